@@ -1,6 +1,6 @@
 /**
- * The connections of a pool to one address: which one carries the next request, when another one is opened beside them, and which are replaced.
- * Invariant: `ready` holds exactly the connections whose state is READY.
+ * The connections of a pool to one address. Decides which one carries the next request, when an extra one is opened, and which are
+ * replaced. Invariant: `ready` holds exactly the connections whose state is READY.
  */
 import type { ConnectionGroup, PooledConnection } from '../../mesh/balance/pooled-connection.ts'
 import type { Clock } from '../../lib/clock.ts'
@@ -9,29 +9,35 @@ import type { PoolLimits } from './pool-limits.ts'
 
 /** A connection that is being opened. */
 export interface Dial {
-  /** Requests that wait for it. */
+  /** Number of requests that wait for this connection. */
   waiting: number
-  /** It was wanted beside others, so its failure fails no request. */
+  /** The connection is opened in addition to existing ones, so its failure fails no request. */
   isExtra: boolean
 }
 
-/** What the connections to an address tell the pool. */
+/** Callbacks by which the connections to an address report to their pool. */
 export interface AddressOwner<Lease> {
   readonly clock: Clock
-  /** The connection takes another request. */
+  /** Called when the connection can accept another request. */
   available(connection: PooledConnection<Lease>): void
-  /** A connection takes no more requests. `byServer`: it is multiplexed, and its server closed it or announced that it will. */
+  /** Called when a connection accepts no more requests. `byServer`: it is multiplexed, and its server closed it or announced that it will. */
   draining(byServer: boolean): void
-  /** No connection to the address answers its ping yet, or one does again. */
+  /** Called with true when every connection to the address has an overdue ping, and with false when that is no longer so. */
   silent(address: string, isSilent: boolean): void
-  /** A connection to the endpoint stopped answering, and nothing arrives on the others. */
+  /** Called when a connection to the endpoint has stopped answering, and nothing arrives on the others. */
   lost(endpoint: Endpoint): void
   completed(connection: PooledConnection<Lease>, bytes: number): void
 }
 
-/** How long the idle time of a server is remembered. A server that restarts closes connections earlier than it usually does. */
+/**
+ * How long an observed idle timeout of a server is remembered. It expires because a server that restarts closes connections earlier than it
+ * usually does.
+ */
 const serverIdleKeptMs = 600_000
-/** A connection lags from so far behind the best one. The margin is wide, because its instance gets no requests meanwhile. */
+/**
+ * A connection is lagging if its RTT exceeds the best one times `factor` plus `marginMs`. The margin is wide, because the instance behind a
+ * lagging connection gets no requests.
+ */
 const lagging = { factor: 1.5, marginMs: 100 } as const
 
 export class AddressConnections<Lease> implements ConnectionGroup {
@@ -41,7 +47,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
   requests = 0
   serverRequests = Infinity
   isSuspect = false
-  /** One multiplexed connection stays open without requests. */
+  /** If true, one multiplexed connection stays open even without requests. */
   isWarm = false
   /** Number of requests in progress at which another connection is opened. */
   growAt = 0
@@ -50,7 +56,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
   readonly #owner: AddressOwner<Lease>
   readonly #limits: PoolLimits
   readonly #ready: PooledConnection<Lease>[] = []
-  /** Multiplexed connections that there should be, however few requests there are. */
+  /** Minimum number of multiplexed connections, however few requests there are. */
   #minConnections: number
   #retryAtMs = 0
   #rewarmAtMs = 0
@@ -83,7 +89,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return this.expectedRequests === 1 || this.#multiplexed.length + this.dials.length < this.#limits.maxConnections
   }
 
-  /** Another connection is being opened, or may be opened beside those that there are. */
+  /** True if another connection is being opened, or may be opened to reach the minimum number. */
   get mayGrow(): boolean {
     return this.dials.length > 0 || (!this.hasMinConnections && this.nowMs() >= this.#retryAtMs)
   }
@@ -93,7 +99,10 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return Math.min(...this.#multiplexed.map(({ link }) => (link!.isSilent ? 0 : link!.rttMs) || Infinity))
   }
 
-  /** True if the caller has to open a connection now, because none would be left for the next request. */
+  /**
+   * Returns true if the caller has to open a connection now, because none would be usable for the next request. It does so at most once per
+   * `rewarmMs`.
+   */
   takeRewarm(nowMs: number): boolean {
     if (this.dials.length > 0 || this.expectedRequests === 1 || nowMs < this.#rewarmAtMs) return false
     if (!this.mayDial || this.#multiplexed.some(each => !each.isExpiring && !each.isSilent && !each.isCongested)) return false
@@ -108,8 +117,9 @@ export class AddressConnections<Lease> implements ConnectionGroup {
   }
 
   /**
-   * The connection for the next request. Those that carry many take turns or, by load, the one with the fewest requests comes first; of those that carry
-   * one, the one used last, so that the others reach their idle time. `fresh`: not one whose only stream has carried a request.
+   * Chooses the connection for the next request. Multiplexed connections take turns, or the one with the fewest requests comes first. Among
+   * HTTP/1.1 connections, the one used last is chosen, so that the others reach their idle timeout. `fresh` excludes HTTP/1.1 connections,
+   * which may have carried a request before.
    */
   choose(fresh: boolean): PooledConnection<Lease> | undefined {
     const ready = this.#ready
@@ -128,7 +138,10 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return best
   }
 
-  /** Begins a request on a connection. Undefined: the connection has just broken. It is drained, so `choose` does not return it again. */
+  /**
+   * Begins a request on a connection. Returns undefined if the connection has just broken; it is then drained, so `choose` does not return
+   * it again.
+   */
   lend(connection: PooledConnection<Lease>, fresh: boolean): Lease | undefined {
     connection.lastUse = ++this.#uses
     const lease = connection.open(fresh)
@@ -150,20 +163,20 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     this.recount()
   }
 
-  /** A connection that was wanted beside others could not be opened. */
+  /** Records that an extra connection could not be opened, and delays the next attempt by `retryMs`. */
   extraFailed(): void {
     this.#retryAtMs = this.nowMs() + this.#limits.retryMs
     this.#recountAfter(this.#limits.retryMs)
   }
 
-  /** Connections opened with another key are used only until there is one with this key. */
+  /** Sets the key of the current TLS settings. Connections that were opened with another key are used only until there is one with this key. */
   setKey(key: string): void {
     for (const connection of this.all) if (connection.key !== key) connection.expire()
     this.#drainReplaced()
     this.recount()
   }
 
-  /** Called regularly. Of the connections opened before `replaceBeforeMs` one is replaced each time. */
+  /** Called periodically. Each call replaces at most one of the connections that were opened before `replaceBeforeMs`. */
   check(nowMs: number, replaceBeforeMs: number): void {
     for (const connection of this.all) connection.check(nowMs)
     this.#drainReplaced()
@@ -207,7 +220,10 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     this.#serverIdle = { ms: idleMs, untilMs: this.nowMs() + serverIdleKeptMs }
   }
 
-  /** Half of the instances keep getting requests, so that errors of all of them do not put the whole load on one. */
+  /**
+   * True if another connection may be ejected. Half of the instances must keep getting requests, so that errors at all of them do not put
+   * the whole load on one.
+   */
   mayEject(instances: number): boolean {
     const all = this.#multiplexed
     const remaining = all.filter(({ isEjected }) => !isEjected).length - 1
@@ -260,12 +276,12 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     this.recount()
   }
 
-  /** Connections that carry many requests and take more, now or when one has ended. */
+  /** The multiplexed connections that are not draining. */
   get #multiplexed(): PooledConnection<Lease>[] {
     return [...this.all].filter(({ isMultiplexed, state }) => isMultiplexed && state !== 'DRAINING')
   }
 
-  /** Now, and once more when that time has passed and another connection may be opened. */
+  /** Calls `recount` now, and again after `ms`, when another connection may be opened. */
   #recountAfter(ms: number): void {
     this.recount()
     // A timer may fire 1 ms early.
@@ -300,7 +316,10 @@ function markLagging(connections: readonly PooledConnection[]): void {
   for (const each of connections) each.isLagging = lagOf(each) > leastMs * lagging.factor + lagging.marginMs
 }
 
-/** The one with fewer requests; of equals, the one used less recently, because each may lead to another instance. */
+/**
+ * True if `one` is preferred: it has fewer requests, or as many and was used less recently. Equal connections take turns because each may
+ * lead to another instance.
+ */
 function isBefore(one: PooledConnection, other: PooledConnection): boolean {
   return one.load < other.load || (one.load === other.load && one.lastUse < other.lastUse)
 }

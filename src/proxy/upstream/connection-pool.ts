@@ -1,6 +1,6 @@
 /**
- * The connections to the endpoints of one upstream, or to the app, for all protocols. `acquire` gives a request a connection that takes one more. Where
- * there is none, the request waits in line, first come first served, for a connection that is being opened or that another request gives back.
+ * The connection pool for the endpoints of one upstream, or for the app, for all protocols. `acquire` gives a request a connection that has
+ * room for it. If there is none, the request waits in a FIFO queue for a connection that is being opened or that another request releases.
  * How a connection carries requests is up to its class: http1-connection.ts, mux-connection.ts, http2/channel.ts.
  */
 import type { PooledConnection, ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
@@ -17,30 +17,36 @@ export type Opened<Stream> = { ok: true; stream: Stream; endpoint: Endpoint } | 
 
 /** Chooses endpoints and opens connections for a pool. */
 export interface PoolDialer<Lease, Stream> {
-  /** The endpoint for the next attempt of a request, or why there is none. `fresh`: another one than the last, if there is one. */
+  /**
+   * Returns the endpoint for the next attempt of a request, or the reason why there is none. `fresh`: prefer another endpoint than the
+   * last.
+   */
   pick(attempts: RequestAttempts, fresh: boolean): Endpoint | ConnectFailure
-  /** The endpoint could not be reached lately. Only a new connection shows whether it is back. */
+  /** True if the endpoint was recently unreachable. Only a new connection shows whether it is back. */
   needsNewConnection?(endpoint: Endpoint): boolean
   /**
-   * Counts a connection that is to be opened. `later`: there are too many, and `dialForWaiting` is called when there are fewer. A failure: no connection
-   * is allowed at all.
+   * Counts a connection that is about to be opened against the connection limit. Returns `later` if the limit is reached; the dialer must
+   * then call `dialForWaiting` when there is room. Returns a failure if no connection is allowed at all.
    */
   beginConnection?(): 'begun' | 'later' | ConnectFailure
   /** Opens a connection for waiting requests: to `first`, or to another endpoint if that one cannot be reached. */
   dial(first: Endpoint, hash: number | undefined): Promise<Opened<Stream>>
-  /** Opens one more connection to this endpoint beside others. */
+  /** Opens a connection to this endpoint in addition to existing ones. */
   dialExtra?(endpoint: Endpoint): Promise<Opened<Stream>>
   connection(stream: Stream, facts: ConnectionFacts): PooledConnection<Lease>
-  /** Counts a waiting request until `endPending`; answers why it may not wait. */
+  /** Counts a waiting request until `endPending`. Returns a failure if the request may not wait. */
   beginPending?(): ConnectFailure | undefined
   endPending?(): void
-  /** Connections opened before this moment are replaced, one after another: a gateway may give their successors to other instances. */
+  /**
+   * Connections opened before the returned time are replaced, one after another, so that a gateway can assign the new ones to other
+   * instances.
+   */
   replaceBeforeMs?(): number
-  /** A connection to this endpoint stopped answering and was closed, and nothing arrives on the others. */
+  /** Called when a connection to this endpoint stopped answering and was closed, and nothing arrives on the others. */
   lost?(endpoint: Endpoint): void
-  /** No connection to this address answers its ping yet, or one does again. */
+  /** Called with true when every connection to the address has an overdue ping, and with false when that is no longer so. */
   silent?(address: string, isSilent: boolean): void
-  /** A server closed a multiplexed connection, or announced that it will. */
+  /** Called when a server has closed a multiplexed connection, or announced that it will. */
   drainedByServer?(): void
   /** False if the control plane no longer lists the endpoint as healthy. A stalled connection to it is then not waited for. */
   isHealthy?(endpoint: Endpoint): boolean
@@ -54,31 +60,37 @@ export interface PoolDialer<Lease, Stream> {
 export interface PoolGateways {
   /** The gateways to which a connection is kept open. */
   readonly warm: readonly Endpoint[]
-  /** Multiplexed connections to each gateway that is in use. */
+  /** Minimum number of multiplexed connections to each gateway that is in use. */
   readonly minConnections: number
   /** How many consecutive requests may stay on one connection. */
   readonly maxRun: number
-  /** True if a request may go to `kept` although `picked` was picked for it. */
+  /** True if a request may stay with the gateway `kept` of the previous request, although the load balancer chose `picked`. */
   isAsGood(kept: Endpoint, picked: Endpoint): boolean
   measured(endpoint: Endpoint, rttMs: number): void
 }
 
-/** What becomes of a connection when the plan changes. */
+/** The action to take on an open connection when the plan changes. */
 export type Verdict = 'keep' | 'drain' | 'close'
 
 interface Waiter<Lease> {
   attempts: RequestAttempts
   attemptId: number
   endpoint: Endpoint
-  /** The connection that is being opened for this request and maybe others. Undefined while no more may be opened: then any connection will do. */
+  /**
+   * The connection that is being opened for this request and maybe others. Undefined while no more may be opened; the request then accepts
+   * any connection.
+   */
   dial: Dial | undefined
-  /** Connections that were opened for it. */
+  /** Number of connections that were opened for this request. */
   dials: number
   resolve: (got: Lease | ConnectFailure) => void
 }
 
 const poolClosed: ConnectFailure = { reset: 'remote connection failure' }
-/** Connections that are opened for one request because its hash leads to another endpoint each time. After that any connection will do. */
+/**
+ * Most connections that are opened for one request whose hash leads to another endpoint each time. After that, the request accepts any
+ * endpoint.
+ */
 const maxHashDials = 3
 
 export class ConnectionPool<Lease extends object, Stream extends { destroyed: boolean; destroy(): unknown }> implements Watched {
@@ -86,15 +98,15 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   readonly #limits: PoolLimits
   readonly #timers: TimerWheel
   readonly #addresses = new Map<string, AddressConnections<Lease>>()
-  /** The same by endpoint, so that a request does not have to build an address string. */
+  /** Cache of `#addresses` by endpoint, so that a request does not have to build an address string. */
   #byEndpoint = new WeakMap<Endpoint, AddressConnections<Lease>>()
-  /** Waiting requests, in their order. */
+  /** The queue of waiting requests, oldest first. */
   readonly #line = new Set<Waiter<Lease>>()
-  /** What each connection was made of, for `update`. */
+  /** The underlying stream of each connection, for `update`. */
   readonly #streams = new WeakMap<PooledConnection, Stream>()
   readonly #owner: AddressOwner<Lease>
   readonly #run: StickyRun<Lease>
-  /** A request has arrived since the last check, and the last check that found one. */
+  /** Whether a request has arrived since the last check, and the time of the last check at which one had. */
   #wasUsed = false
   #usedAtMs = -Infinity
   #key = ''
@@ -122,8 +134,8 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   }
 
   /**
-   * A connection, or a stream of one, for the next attempt of a request; at once if one is ready. If the attempt ends while it waits, the promise stays
-   * pending. `fresh`: the last attempt broke, so the stream must not have carried a request before.
+   * Returns a connection, or a stream of one, for the next attempt of a request; synchronously if one is ready. If the attempt ends while
+   * it waits, the promise stays pending. `fresh`: the last attempt broke, so the stream must not have carried a request before.
    */
   acquire(attempts: RequestAttempts, fresh = false): Lease | ConnectFailure | Promise<Lease | ConnectFailure> {
     const endpoint = this.#dialer.pick(attempts, fresh)
@@ -154,9 +166,10 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     if (dialer.needsNewConnection?.(endpoint) === true) return undefined
     const address = this.#addressOf(endpoint)
     for (let connection = kept ?? address.choose(fresh); connection !== undefined; connection = address.choose(fresh)) {
-      // No app was reached through any of them. Another connection may lead to an instance that has one.
+      // Even the best connection has reported an unreachable app. A new one may lead to an instance whose app is up.
       if (connection.isAvoided && address.mayGrow) break
-      // What is sent into an outage cannot be taken back. The request waits for a new connection, or for this one to respond.
+      // The network may be down, and a request sent into an outage cannot be recalled. So it waits for a new connection, or for this one to
+      // respond.
       if (gateways !== undefined && connection.isSilent) {
         if (attempts !== undefined && address.dials.length === 0 && address.mayDial) this.#dial(endpoint, true)
         break
@@ -171,7 +184,10 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     return undefined
   }
 
-  /** Begins an attempt on a stream that its client has kept. False if the connection is draining or belongs to another pool. */
+  /**
+   * Begins an attempt on a stream that is private to its client (NTLM, Negotiate). False if the connection is draining or belongs to
+   * another pool.
+   */
   resume(connection: PooledConnection | undefined, attempts: RequestAttempts): boolean {
     if (connection === undefined || !this.#streams.has(connection)) return false
     if (connection.state === 'DRAINING' || connection.state === 'CLOSED') return false
@@ -192,7 +208,10 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     })
   }
 
-  /** Opens a connection for a waiting request, unless one that is being opened will carry it too. If none may be opened, any that is ready will do. */
+  /**
+   * Opens a connection for a waiting request, unless one that is being opened will carry it too. If none may be opened, the request takes
+   * any ready connection.
+   */
   #dialFor(waiter: Waiter<Lease>): void {
     const address = this.#addressOf(waiter.endpoint)
     // An extra dial tries no other endpoint, so a request does not wait for one to an address that may be dead.
@@ -210,7 +229,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     }
   }
 
-  /** `isExtra`: beside others, and for no request. */
+  /** Starts to open a connection. `isExtra`: it is opened in addition to existing ones, and for no particular request. */
   #dial(endpoint: Endpoint, isExtra: boolean, hash?: number): Dial | 'later' | ConnectFailure {
     const dialer = this.#dialer
     const address = this.#addressOf(endpoint)
@@ -238,14 +257,17 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
 
   #opened(stream: Stream, endpoint: Endpoint, key: string, waiting: Waiter<Lease>[]): void {
     for (const waiter of waiting) if (waiter.endpoint !== endpoint) this.#redirect(waiter, endpoint)
-    // Also offers the connection to the waiting requests.
+    // `#add` also offers the connection to the waiting requests.
     this.#add(stream, endpoint, key)
-    // The connection carries fewer requests than expected, or older ones were first.
+    // Some requests may still wait, because the connection carries fewer than expected or older requests were served first.
     for (const waiter of waiting) if (this.#line.has(waiter)) this.#dialFor(waiter)
     this.dialForWaiting()
   }
 
-  /** The endpoint of the request could not be reached, and the connection leads to another one. The hash of the request may lead to a third. */
+  /**
+   * Assigns a new endpoint to a waiting request whose own was unreachable. That is `endpoint`, where the dial ended up, unless the
+   * request's hash picks a third one.
+   */
   #redirect(waiter: Waiter<Lease>, endpoint: Endpoint): void {
     const { attempts } = waiter
     const picked = attempts.hash === undefined || waiter.dials >= maxHashDials ? endpoint : this.#dialer.pick(attempts, false)
@@ -265,7 +287,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     this.dialForWaiting()
   }
 
-  /** Gives a connection that takes another request to the line: to the first that waits for its address, or for any. */
+  /** Offers a connection with room to the waiting requests, in order: to those that wait for its address, or for any connection. */
   #offer(connection: PooledConnection<Lease>): void {
     for (const waiter of this.#line) {
       if (connection.state !== 'READY') return
@@ -282,7 +304,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     }
   }
 
-  /** False: the connection has just broken. */
+  /** Gives the connection to a waiting request. Returns false if the connection has just broken. */
   #serve(waiter: Waiter<Lease>, connection: PooledConnection<Lease>): boolean {
     const lease = this.#addressOf(connection.endpoint).lend(connection, false)
     if (lease === undefined) return false
@@ -303,31 +325,37 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     this.#dialer.endPending?.()
   }
 
-  /** Opens connections for requests that could not open one before. Call it when fewer connections count, or more are allowed. */
+  /** Opens connections for requests that could not open one before. Call it when a connection has closed or the connection limit was raised. */
   dialForWaiting(): void {
     for (const waiter of this.#line) if (waiter.dial === undefined) this.#dialFor(waiter)
   }
 
-  /** Takes over a connection that was opened with the present key, but for no request. */
+  /** Adds a connection that was opened with the current key, but for no request. */
   add(stream: Stream, endpoint: Endpoint): PooledConnection<Lease> | undefined {
     if (!this.#isClosed && !stream.destroyed) return this.#add(stream, endpoint, this.#key)
     stream.destroy()
     return undefined
   }
 
-  /** Takes over a connection, and begins a request on it. */
+  /** Adds a connection, and begins a request on it. */
   addAndTake(stream: Stream, endpoint: Endpoint): Lease | undefined {
     const connection = this.add(stream, endpoint)
     return connection && this.#addressOf(endpoint).lend(connection, false)
   }
 
-  /** What new connections are opened with (leaf, roots, server name). Those opened with another key are replaced; requests under way on them go on. */
+  /**
+   * Sets the key that identifies the settings of new connections (leaf certificate, roots, server name). Connections that were opened with
+   * another key are replaced; their in-flight requests continue.
+   */
   setKey(key: string): void {
     this.#key = key
     for (const address of this.#addresses.values()) address.setKey(key)
   }
 
-  /** Multiplexed connections to each endpoint, however few requests there are: a gateway pins each connection to one instance. */
+  /**
+   * Sets the minimum number of multiplexed connections to each endpoint. Several are needed because a gateway pins each connection to one
+   * instance.
+   */
   setMinConnections(count: number): void {
     if (count === this.#minConnections) return
     this.#minConnections = count
@@ -354,29 +382,28 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     for (const connection of this.#connections()) connection.destroy()
   }
 
-  /** The requests that fit on the multiplexed connections to one address, with at most `maxStreams` on each. */
+  /** Returns how many concurrent requests fit on the multiplexed connections to one address, with at most `maxStreams` on each. */
   capacity(maxStreams: number): number {
     let streams = maxStreams
     for (const { serverRequests } of this.#addresses.values()) streams = Math.min(streams, serverRequests)
     return streams * this.#limits.maxConnections
   }
 
-  /** Multiplexed connections. */
   get multiplexedCount(): number {
     return this.#connections().filter(({ isMultiplexed }) => isMultiplexed).length
   }
 
-  /** Idle connections that carry one request at a time, and idle streams of the others. */
+  /** Number of idle HTTP/1.1 connections, plus the idle streams of multiplexed connections. */
   get idleCount(): number {
     return this.#connections().reduce((sum, { idleStreams }) => sum + idleStreams, 0)
   }
 
-  /** Requests under way. */
+  /** Number of in-flight requests. */
   get busyCount(): number {
     return this.#connections().reduce((sum, { requests }) => sum + requests, 0)
   }
 
-  /** Something arrived from this address so lately that it is reachable. */
+  /** True if data arrived from this address within `heardMs`, which shows that it is reachable. */
   isHeard(address: string): boolean {
     return this.#addresses.get(address)?.isHeard === true
   }
@@ -393,7 +420,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       for (const connection of address.all) {
         if (connection.link === undefined) continue
         if (connection.link.isStalled && this.#dialer.isHealthy?.(connection.endpoint) === false) connection.destroy()
-        // It may have been silent until now.
+        // The connection may have been silent until now, so offer it to the waiting requests again.
         else if (this.#line.size > 0 && this.#dialer.needsNewConnection?.(connection.endpoint) !== true) this.#offer(connection)
       }
       isUnused &&= address.isUnused
@@ -401,7 +428,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     for (const [address, endpoint] of warm) {
       const { rttMs } = address
       if (rttMs < Infinity) gateways!.measured(endpoint, rttMs)
-      // An endpoint that is ejected has its probes.
+      // An ejected endpoint is not dialed here, because the probes already do that.
       if (this.#dialer.needsNewConnection?.(endpoint) !== true && address.takeRewarm(nowMs)) this.#dial(endpoint, true)
     }
     if (isUnused) this.#timers.delete(this)
@@ -423,7 +450,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     const facts = { group: address, endpoint, key, openedAtMs, expiresAtMs, limits: this.#limits, outageToleranceMs }
     const connection = this.#dialer.connection(stream, facts)
     this.#streams.set(connection, stream)
-    // The leaf was renewed meanwhile.
+    // The key may have changed during the dial, for example because the leaf certificate was renewed.
     const isOutdated = key !== this.#key
     connection.isExpiring = isOutdated
     address.add(connection)

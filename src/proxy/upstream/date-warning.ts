@@ -14,7 +14,7 @@ export class DateWarning {
   }
 
   warn({ name, resource }: UpstreamPlan, address: string, { text }: DateFault): void {
-    // The wall clock may be what is wrong.
+    // Use the monotonic clock, because a wrong wall clock may be the cause of the warning.
     const nowMs = performance.now()
     if (nowMs - this.#lastMs < everyMs) return
     this.#lastMs = nowMs

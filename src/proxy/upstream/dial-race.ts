@@ -4,17 +4,17 @@ import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 export interface DialRace<Connection> {
   /** The next endpoint to dial, if there is one. */
   next(): Endpoint | undefined
-  /** Resolves with undefined if it fails. */
+  /** Opens a connection to the endpoint. Resolves with undefined if that fails. */
   dial(endpoint: Endpoint): Promise<Connection | undefined>
-  /** How long this dial runs alone; undefined for as long as it takes. */
+  /** How long this dial runs before the next one starts. Undefined means until it has ended. */
   headStartMs(endpoint: Endpoint): number | undefined
-  /** A dial that began later has won. */
+  /** Called for an endpoint whose dial lost to one that began later. */
   overtaken(endpoint: Endpoint): void
   /** Takes over a connection that was opened after the winner. */
   surplus(connection: Connection): void
 }
 
-/** RFC 8305's delay, plus the `roundTrips` that the dial is known to need. */
+/** Returns the Connection Attempt Delay of RFC 8305, plus the `roundTrips` that the dial is known to need. */
 export function headStartMs(rttMs: number | undefined, roundTrips: number): number {
   return 250 + (Number.isFinite(rttMs) ? rttMs! * roundTrips : 0)
 }

@@ -48,7 +48,7 @@ export interface PlainTarget {
   leavesCluster?: boolean | undefined
 }
 
-/** `onSocket` gets the socket before it is connected. */
+/** Opens a connection without TLS. `onSocket` gets the socket before it is connected. */
 export function dialPlain(target: PlainTarget, timeoutMs: number, onSocket?: (socket: Socket) => void): Promise<Dialed<Socket>> {
   if (!target.socketPath && !target.sourceAddress && !dialer.isSingleAttempt(target.address, target.port, target.leavesCluster)) {
     return dialTcp(target, timeoutMs, onSocket).then(tcp => (tcp.ok ? { ...tcp, stream: useSharedBuffer(tcp.stream) } : tcp))
@@ -67,7 +67,7 @@ export function dialUnshared({ address, port, sourceAddress }: PlainTarget, time
   return socket ? settle(socket, 'connect', timeoutMs, () => ({ ok: true, stream: socket })) : Promise.resolve(refused)
 }
 
-/** Connects to a host name, or where the egress proxy applies. */
+/** Opens a TCP connection through the shared dialer, which is needed for a host name and wherever the egress proxy applies. */
 export async function dialTcp(
   { address: host, port, leavesCluster }: PlainTarget,
   timeoutMs: number,
@@ -91,7 +91,7 @@ export async function dialTcp(
   }
 }
 
-/** TLS to the IP address of a server outside the mesh, whose certificate Node verifies by these options. */
+/** Opens a TLS connection to the IP address of a server outside the mesh. Node verifies its certificate according to `tls`. */
 export function dialPublicTls({ address, port }: PlainTarget, timeoutMs: number, tls: ConnectionOptions): Promise<Dialed<Socket>> {
   const socket = tryOpen(() => connectTls({ host: address, port, ...socketOptions, ...tls, rejectUnauthorized: true }))
   if (!socket) return Promise.resolve(refused)
@@ -145,7 +145,7 @@ export async function dialTls(
   // Node destroys a socket whose certificate it rejects, and the certificate with it. Read it first, for the log.
   socket.prependOnceListener('secure', () => {
     identity = serverIdentity(socket, target)
-    // Node would now copy the chain and follow it through the roots of a peer, only to pass it to `checkServerIdentity`.
+    // Saves work: Node would now copy the chain and follow it through the roots of a peer, only to pass it to `checkServerIdentity`.
     Object.assign(socket, { getPeerCertificate: () => ({}) })
   })
   const leftMs = tcp ? Math.max(1, Math.round(startedAt + timeoutMs - performance.now())) : timeoutMs
@@ -162,12 +162,12 @@ export function serverIdentity(
   socket: TLSSocket,
   target: Pick<TlsTarget, 'trustDomain' | 'spiffeIds' | 'roots'>,
 ): PeerIdentity | undefined {
-  // The accepted ids name the partition.
+  // The partition is ignored here, because the accepted SPIFFE IDs include it.
   const made = authenticatePeer(socket, (_, domain) => (domain === target.trustDomain ? target.roots : undefined))
   return made.ok && target.spiffeIds.has(made.tlsPeer.uri) ? made.tlsPeer : undefined
 }
 
-/** Undefined if Node throws, as it does for an invalid port: endpoints come from peers. */
+/** Returns undefined if Node throws while opening the socket. It does so for an invalid port, which a peer may have sent. */
 function tryOpen<S extends Socket>(open: () => S): S | undefined {
   try {
     return unrefInApp(open())

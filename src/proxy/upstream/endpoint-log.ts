@@ -1,4 +1,7 @@
-/** Logs the faults of endpoints: each combination of upstream, endpoint and cause at most once a minute. Only failures reach it. */
+/**
+ * Logs the faults of endpoints: each combination of upstream, endpoint and cause at most once a minute. Only failures are passed to this
+ * log.
+ */
 import { visible } from '../../lib/text/escaped-text.ts'
 import type { Logger } from '../../lib/log.ts'
 
@@ -8,7 +11,7 @@ export interface EndpointFault {
   upstream: string
   endpoint: string
   cause: string
-  /** Such as `ECONNREFUSED`. */
+  /** The error code or a similar detail, such as `ECONNREFUSED`. */
   detail?: string | undefined
 }
 

@@ -1,6 +1,7 @@
 /**
- * A connection that carries one HTTP/1.1 request at a time, and the next one once both messages have ended cleanly. It never reads: the HTTP code,
- * whose listeners stay on the stream, destroys one that receives anything while idle, because it is out of step.
+ * A connection that carries one HTTP/1.1 request at a time, and the next one once both messages have ended cleanly. This class never reads
+ * the stream. The HTTP code keeps its listeners on it, and destroys a stream that receives anything while idle, because such data belongs
+ * to no request.
  */
 import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
 import type { UpstreamStream } from '../http1/request-handler.ts'
@@ -10,7 +11,7 @@ import { cutConnection } from '../io/retire.ts'
 /** Safety margin below the server's keep-alive time: two checks of the pool (500 ms each) plus 500 ms in flight. */
 const keepAliveMarginMs = 1500
 
-/** Has no `appUnreached`: its server is the app or a proxy of another program, whose reports of unreachable apps are ignored. */
+/** This class has no `appUnreached`: its server is the app or a proxy other than isthmus, whose reports of unreachable apps are ignored. */
 export class Http1Connection extends PooledConnection<UpstreamStream> implements UpstreamStream {
   readonly isMultiplexed = false
   readonly stream: ByteStream
@@ -23,7 +24,8 @@ export class Http1Connection extends PooledConnection<UpstreamStream> implements
     super(facts, 1)
     this.stream = stream
     stream.once('close', () => this.ended())
-    // The request learns of an error by its own listener or by `close`; without this one an idle connection would throw.
+    // The request learns of an error by its own listener or by `close`. Without this listener, an error on an idle connection would be
+    // thrown.
     stream.on('error', () => {})
   }
 

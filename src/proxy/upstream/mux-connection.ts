@@ -1,6 +1,6 @@
 /**
- * A multiplexed session to a proxy of this program, and its streams. A stream is used like a connection of HTTP/1.1, one request after another;
- * idle streams are kept for the next requests.
+ * A multiplexed session to an isthmus proxy, and its streams. A stream is used like an HTTP/1.1 connection, for one request after another.
+ * Idle streams are kept for the next requests.
  */
 import type { Socket } from 'node:net'
 import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
@@ -11,7 +11,7 @@ import { defaultMuxLimits } from '../mux/limits.ts'
 import { MuxSession } from '../mux/session.ts'
 import type { MuxStream } from '../mux/stream.ts'
 
-/** What the pooled sessions for requests and for TCP connections have in common. */
+/** Base class of the pooled sessions for HTTP/1.1 requests and for TCP connections. */
 export abstract class PooledSession<Lease> extends PooledConnection<Lease> {
   readonly isMultiplexed = true
   override readonly link: LinkMonitor
@@ -49,10 +49,10 @@ export abstract class PooledSession<Lease> extends PooledConnection<Lease> {
 }
 
 export class MuxConnection extends PooledSession<UpstreamStream> {
-  /** The one used last is at the end. */
+  /** Idle streams, with the most recently used one at the end. */
   private readonly idle: PooledStream[] = []
 
-  /** Sessions take turns: an instance that fails at once, and so has fewer requests, must not attract more. */
+  /** Always 0, so that sessions take turns. An instance that fails at once has fewer in-flight requests, and must not attract more. */
   override get load(): number {
     return 0
   }
@@ -105,27 +105,27 @@ export class MuxConnection extends PooledSession<UpstreamStream> {
     this.end()
   }
 
-  /** A stream broke, or its request ended in the middle. */
+  /** Destroys a stream that broke, or whose request was aborted. */
   drop(pooled: PooledStream): void {
     pooled.stream.destroy()
     this.end()
   }
 
-  /** An idle stream has closed. */
+  /** Removes an idle stream that has closed. */
   forget(pooled: PooledStream): void {
     const at = this.idle.indexOf(pooled)
     if (at >= 0) this.idle.splice(at, 1)
   }
 }
 
-/** One object for all requests of a stream. */
+/** A stream of the session as the HTTP/1.1 code sees it. The same object serves all requests on the stream. */
 class PooledStream implements UpstreamStream {
   readonly stream: MuxStream
   reusable = false
   isBusy = false
-  /** Its connection was used although no app had been reached through it lately: there was no better one. */
+  /** The stream's connection had recently reported an unreachable app, and was chosen because there was no better one. */
   isLastResort = false
-  /** Set by the first check after its request ended. */
+  /** Time of the first check after the stream's last request ended; 0 until that check. */
   idleSinceMs = 0
   readonly connection: MuxConnection
 

@@ -1,22 +1,25 @@
-/** Every limit of a connection pool, named and with its default. */
+/** All limits of a connection pool, and their defaults. */
 import type { ConnectionLimits } from '../../mesh/balance/pooled-connection.ts'
 
 export interface PoolLimits extends ConnectionLimits {
-  /** Age at which a connection takes no more requests; each one's own is up to 20 % less, so that they do not all end at once. */
+  /**
+   * Age at which a connection accepts no more requests. Each connection subtracts a random jitter of up to 20 %, so that they do not all
+   * close at once.
+   */
   maxAgeMs: number
-  /** Idle connections to one address. */
+  /** Most idle connections to one address. */
   maxIdle: number
-  /** Requests that a connection to an address that was never reached is expected to carry; the others that wait open their own. */
+  /** Number of waiting requests that one dial to a new address is expected to serve. Further requests open another connection. */
   expectedRequests: number
-  /** Requests at a time on a multiplexed connection, above which another one is opened. */
+  /** Concurrent requests per multiplexed connection above which another connection is opened. */
   busyRequests: number
-  /** Multiplexed connections to one address, those that are being opened included. */
+  /** Most multiplexed connections to one address, including those that are being opened. */
   maxConnections: number
-  /** Requests that wait for a connection; one more fails. */
+  /** Most requests that may wait for a connection. One more fails. */
   maxWaiting: number
-  /** After a connection could not be opened beside others: how long until the next attempt. */
+  /** Delay of the next attempt after an extra connection could not be opened. */
   retryMs: number
-  /** How long a draining connection counts as open: a gateway should see it leave before its successor comes. */
+  /** How long a draining connection still counts as open, so that a gateway sees it close before its replacement arrives. */
   leavingMs: number
   /** An address from which something arrived within this time is reachable, even if one of its connections is silent. */
   heardMs: number
@@ -27,7 +30,7 @@ export interface PoolLimits extends ConnectionLimits {
 
 export const poolLimits: Readonly<PoolLimits> = {
   maxAgeMs: 300_000,
-  /** Shorter than the idle time of the server on the other side, so that a connection is seldom closed under a request. */
+  /** This is shorter than the server's idle timeout, so that the server seldom closes a connection just as a request is sent. */
   idleMs: 30_000,
   idleMultiplexedMs: 60_000,
   idlePingMs: Infinity,

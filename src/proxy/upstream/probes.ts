@@ -12,13 +12,13 @@ export class Probes {
   #timerAtMs = 0
   #closed = false
 
-  /** `dial` reports the result to the outlier, and calls `schedule` again when it failed. */
+  /** `dial` must report its result to `outlier`, and call `schedule` again if it failed. */
   constructor(outlier: Outlier, dial: (address: string) => void) {
     this.#outlier = outlier
     this.#dial = dial
   }
 
-  /** Call it when an address was ejected. `probeMs` is the timeout of one attempt. */
+  /** Schedules the next probe. Call it when an address was ejected. `probeMs` is the timeout of one attempt. */
   schedule(probeMs: number): void {
     const atMs = this.#outlier.nextProbeMs
     if (atMs === undefined || this.#closed || (this.#timer !== undefined && this.#timerAtMs <= atMs)) return

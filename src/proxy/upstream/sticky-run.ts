@@ -1,17 +1,17 @@
 /**
- * Keeps consecutive large requests to a distant gateway on one connection. TCP shrinks the congestion window of a connection that pauses, so
- * connections that take turns request by request each start slowly, which costs round trips. They take turns run by run instead, which still
- * loads the instances behind them evenly.
+ * Keeps consecutive large requests to a distant gateway on one connection; such a series is a run. TCP shrinks the congestion window of a
+ * connection that pauses, so connections that alternate with every request each start slowly, which costs round trips. They alternate with
+ * every run instead, which still loads the instances behind them evenly.
  */
 import type { Clock } from '../../lib/clock.ts'
 import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'
 
 export const runLimits = {
-  /** Requests in a run, unless all connections lead to the same instance. */
+  /** Most requests in a run. The limit does not apply if all connections lead to the same instance. */
   requests: 32,
-  /** A run ends at so many concurrent requests: they can keep another connection warm. */
+  /** A run ends at this many concurrent requests, which are enough to keep another connection's congestion window open. */
   concurrent: 4,
-  /** A smaller exchange fits into TCP's initial congestion window. */
+  /** Only an exchange of at least this size keeps a run going. A smaller one fits into TCP's initial congestion window. */
   minBytes: 14 * 1024,
   minRttMs: 10,
   /** After a pause of this time plus two round trips, the congestion window is gone anyway. */
@@ -22,7 +22,7 @@ export class StickyRun<Lease> {
   readonly #clock: Clock
   #connection: PooledConnection<Lease> | undefined
   #length = 0
-  /** Until when the last large exchange keeps a run going; 0 if none does. */
+  /** Time at which the run expires unless another large exchange completes; 0 if there is no run. */
   #untilMs = 0
 
   constructor(clock: Clock) {

@@ -15,7 +15,7 @@ import { PooledSession } from './mux-connection.ts'
 export interface TcpLease {
   readonly ok: true
   readonly stream: MuxStream
-  /** Both change when the stream moves. */
+  /** `endpoint` and `connection` change when the stream moves to another session. */
   endpoint: Endpoint
   connection: TcpSession
 }
@@ -41,12 +41,12 @@ export class TcpSession extends PooledSession<TcpLease> {
     }
   }
 
-  /** Only new connections count: established ones may be idle for days, and cannot be moved anyway. */
+  /** True if a stream was opened recently. Established TCP connections do not count: they may be idle for days, and cannot be moved anyway. */
   protected get isAwaited(): boolean {
     return this.facts.group.nowMs() - this.openedStreamAtMs < this.facts.limits.idlePingMs
   }
 
-  /** Also without streams of its own: it may share a reverse session with a transfer. */
+  /** A session can be congested without streams of its own, because it may share a reverse session with another session's transfer. */
   override get isCongested(): boolean {
     return this.link.isCongested
   }
@@ -60,7 +60,7 @@ export class TcpSession extends PooledSession<TcpLease> {
     if (stream === undefined) return undefined
     stream.lingers = true
     if (this.movesStreams) stream.keepUntilAccepted()
-    // The server may be the first to speak.
+    // Announce the stream without waiting for data, because the server may be the first to send.
     this.session.announce(stream)
     const lease: TcpLease = { ok: true, stream, endpoint: this.endpoint, connection: this }
     this.add(lease)
@@ -71,7 +71,7 @@ export class TcpSession extends PooledSession<TcpLease> {
   override check(nowMs: number): void {
     super.check(nowMs)
     if (!this.isSilent || ![...this.leases].some(({ stream }) => stream.isMovable)) return
-    // It is not known which of them lead to the same instance.
+    // Request the fence over every usable session, because it is not known which of them lead to the same instance.
     for (const other of this.siblings) {
       if (!other.isUsable || this.asked.has(other)) continue
       this.asked.add(other)

@@ -1,4 +1,4 @@
-/** Says in the words of `why` why an upstream gives no connection. */
+/** Explains why an upstream gave no connection, with the reason codes that `isthmus why` shows. */
 import { hostPort } from '../../lib/net/address.ts'
 import { detailMarks } from '../../mesh/explain/explain-failures.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'

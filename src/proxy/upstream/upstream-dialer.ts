@@ -25,24 +25,24 @@ import { unreachedCause, type FailedDial } from './unreached-cause.ts'
 import type { Cause } from '../telemetry/request-record.ts'
 import type { Outlier } from '../../mesh/balance/outlier.ts'
 
-/** Endpoints tried for one connection, and how many of them may use up the connect timeout. */
+/** Most endpoints that are tried for one connection, and how many of those attempts may time out. */
 const maxAttempts = 8
 const maxTimeouts = 3
 
 const noEndpoint: ConnectFailure = { reset: 'no healthy upstream', status: 503, body: 'no healthy upstream' }
-/** Connecting to each of the endpoints timed out repeatedly. */
+/** The failure when connecting to each of the endpoints has timed out repeatedly. */
 const allTimedOut: ConnectFailure = { reset: 'connection timeout' }
 /**
- * After meeting a server without sessions, TCP connections to it are not multiplexed for this time. Behind gateways that applies to all servers,
- * or those with sessions would get all connections.
+ * After a server turns out not to support multiplexing, TCP connections to it are not multiplexed for this time. Behind gateways this
+ * applies to all servers, or those that multiplex would get all connections.
  */
 const plainTcpMs = 60_000
-/** A server that speaks mTLS by itself may refuse an offer of protocols that it does not know. */
+/** A server that terminates mTLS by itself may fail the handshake with this error if it knows none of the offered ALPN protocols. */
 const noCommonProtocol = 'ERR_SSL_TLSV1_ALERT_NO_APPLICATION_PROTOCOL'
 
 /** Opens the connections to a service outside the mesh, in place of mTLS. */
 export interface OutsideDialer {
-  /** Connections that were opened with another key are replaced at the next update. */
+  /** Identifies the dialer's settings. Connections that were opened with another key are replaced at the next update. */
   readonly key: string
   dial(endpoint: Endpoint, timeoutMs: number): Promise<Dialed<Socket>>
 }
@@ -64,7 +64,7 @@ interface DialerOwner {
 
 export class UpstreamDialer {
   target!: TlsTarget
-  /** Connections that were opened with another key have to be replaced. */
+  /** Identifies the current TLS settings. Connections that were opened with another key have to be replaced. */
   key!: string
   gateways: UpstreamGateways | undefined
   readonly cpuBudget: CpuBudget | undefined
@@ -115,18 +115,18 @@ export class UpstreamDialer {
     this.gateways = isBehindGateways(plan.resource) ? new UpstreamGateways(plan, this.gateways) : undefined
   }
 
-  /** Why a request got no connection, by the plan and the last dial that failed. */
+  /** The reason why a request got no connection, derived from the plan and the last failed dial. */
   get unreachedCause(): Cause {
     return (this.#cause ??= unreachedCause(this.#plan, this.#failedDial))
   }
 
-  /** True if the present plan accepts the server of this stream. */
+  /** True if the current plan accepts the server of this stream. */
   accepts(stream: ByteStream | Socket, target = this.target): boolean {
     const socket = stream instanceof MuxStream ? stream.session.socket : stream
     return this.#outside !== undefined || !(socket instanceof TLSSocket) || serverIdentity(socket, target) !== undefined
   }
 
-  /** True if the present roots verify the server of this stream, whichever service it is. */
+  /** True if the current roots verify the server of this stream, whichever service it is. */
   trusts(stream: ByteStream | Socket): boolean {
     return this.accepts(stream, { ...this.target, spiffeIds: { has: () => true } })
   }
@@ -137,7 +137,7 @@ export class UpstreamDialer {
     return performance.now() >= ((endpoint && this.#plainEndpoints.get(endpoint)) ?? this.#plainTcpUntilMs)
   }
 
-  /** The protocols that connections offer. HTTP/1.1 requests share multiplexed sessions if the server is a proxy of this program. */
+  /** Returns the ALPN protocols to offer. HTTP/1.1 requests share multiplexed sessions if the server is an isthmus proxy. */
   #alpnFor(endpoint: Endpoint): readonly string[] {
     const { protocol } = this.#plan.resource
     if (this.multiplexesTcp(endpoint)) return tcpProtocols
@@ -196,7 +196,7 @@ export class UpstreamDialer {
       if (!dialled.ok) return this.connect(endpoint, target)
     }
     if (!dialled.ok || this.gateways === undefined) return dialled
-    // Pings measure multiplexed connections.
+    // Multiplexed and HTTP/2 connections measure their RTT with pings, so only the others need the measurements below.
     if (isHttp2(this.#plan.resource.protocol) || [muxProtocol, tcpMuxProtocol].includes(alpnOf(dialled.stream))) return dialled
     this.gateways.measured(endpoint, dialled.connectMs ?? 0)
     measureGateways(this.gateways.distances, this.#plan.endpoints, target.leavesCluster === true, connectTimeoutMs)
@@ -222,7 +222,7 @@ export class UpstreamDialer {
     return this.#plan.picker.size > 0 ? allTimedOut : noEndpoint
   }
 
-  /** In the metrics, each stream of a TCP session counts as a connection, and the session does not. */
+  /** Counts a stream of a TCP session as a dial in the metrics. The session itself is not counted. */
   countStream(): void {
     this.#dials.ok.count += 1
   }

@@ -21,7 +21,7 @@ export class UpstreamGateways implements PoolGateways {
   readonly #instances: number
   readonly #hasPolicy: boolean
 
-  /** `before`: those of the previous plan, whose measurements are kept. */
+  /** `before` is the instance for the previous plan. Its RTT measurements are kept. */
   constructor({ endpoints, picker, instances, resource }: UpstreamPlan, before: UpstreamGateways | undefined) {
     this.distances = before?.distances ?? new Distances()
     this.distances.keep(new Set(endpoints.map(addressOf)))
@@ -33,7 +33,10 @@ export class UpstreamGateways implements PoolGateways {
     this.maxRun = instances === 1 && this.#healthy.length === 1 ? Infinity : runLimits.requests
   }
 
-  /** A gateway leads each connection to one instance, so the gateways in use need one for each, and a few instances an equal number each. */
+  /**
+   * Minimum number of connections to each gateway. A gateway pins each connection to one instance, so the gateways in use need one for each
+   * instance. With few instances, the number is a multiple of theirs, so that each gets equally many.
+   */
   get minConnections(): number {
     const instances = this.#instances
     if (instances < minGatewayConnections) return instances * Math.ceil(minGatewayConnections / instances)
@@ -50,7 +53,10 @@ export class UpstreamGateways implements PoolGateways {
   }
 }
 
-/** Times a TCP handshake with each gateway whose distance is not known from recent connections. A gateway takes that for a health check. */
+/**
+ * Times a TCP handshake with each gateway whose distance is not known from recent connections. A gateway treats such a connection as a
+ * health check.
+ */
 export function measureGateways(distances: Distances, endpoints: readonly Endpoint[], leavesCluster: boolean, timeoutMs: number): void {
   for (const endpoint of distances.takeStale(endpoints)) {
     void dialPlain({ ...endpoint, leavesCluster }, timeoutMs).then(dialed => {

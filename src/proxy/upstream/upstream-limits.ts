@@ -1,4 +1,4 @@
-/** Limits of one upstream: circuit limits, the retry budget and the ejection of endpoints, with their metrics and log lines. */
+/** Limits of one upstream: circuit breaker thresholds, the retry budget and the ejection of endpoints, with their metrics and log lines. */
 import { hostPort } from '../../lib/net/address.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Circuit } from '../../mesh/balance/circuit.ts'
@@ -17,9 +17,9 @@ import { EndpointLog } from './endpoint-log.ts'
 /** Minimum number of multiplexed connections to a gateway: it pins each of them to one instance, and an importer does not see instances. */
 export const minGatewayConnections = 4
 
-/** A circuit limit was exceeded. Envoy has the same name for it (response flag UO). */
+/** The failure when a circuit breaker threshold is exceeded. Envoy has the same name for it (response flag UO). */
 export const overflow: ConnectFailure = { reset: 'overflow' }
-/** The same for a request that exceeds the limit on requests. */
+/** The response to a request that exceeds the limit on concurrent requests. */
 export const tooMany: Refused = { ok: false, status: 503, body: resetText(overflow.reset), reason: 'overflow' }
 
 const ejectionWords: Readonly<Record<EjectionCause, string>> = {
@@ -85,8 +85,8 @@ export class UpstreamLimits implements UpstreamShare {
   }
 
   /**
-   * A sidecar could not reach its app. Behind a peer's gateway there may be several instances, each on other connections. There only the first report of
-   * each connection counts, and the gateway is ejected after as many reports as there are instances.
+   * Records that a sidecar could not reach its app. Behind a peer's gateway there may be several instances, each on different connections.
+   * In that case only the first report of each connection counts, and the gateway is ejected after as many reports as there are instances.
    */
   unreached(endpoint: Endpoint, isFirstReport: boolean): void {
     const { resource, instances = 1 } = this.#plan
@@ -95,7 +95,10 @@ export class UpstreamLimits implements UpstreamShare {
     if (this.outlier.unreached(addressOf(endpoint), reports)) this.#ejected(endpoint, 'app-unreached')
   }
 
-  /** The instances of a peer are not endpoints here. Each connection to its gateway leads to one of them, and is ejected in its place. */
+  /**
+   * Records a server error for outlier detection. The instances of a peer are not endpoints here, so the gateway connection that leads to
+   * an instance is ejected in its place.
+   */
   erred(endpoint: Endpoint, connection: PooledConnection | undefined): void {
     const { outlier, instances = 1 } = this.#plan
     const ejectsConnection = instances > 1 && connection?.erred(outlier, instances) === true

@@ -46,9 +46,9 @@ interface TunnelEnd {
   readonly endpoint: Endpoint
 }
 
-/** Endpoints whose open sessions are tried for one TCP connection, before the proxy dials a new mTLS connection. */
+/** Most endpoints whose open sessions are tried for one TCP connection, before the proxy dials a new mTLS connection. */
 const maxStreamAttempts = 3
-/** The second time is for connections that were being opened at the first. */
+/** Delays after which `#leaveGateway` drains the pool. The second drain catches connections that were still being opened at the first. */
 const leaveAfterMs = [500, 3000]
 /** The nearest gateway gets all requests, so its connections are checked more often than others. */
 const gatewayTimers = new TimerWheel(undefined, 250)
@@ -56,22 +56,22 @@ const gatewayTimers = new TimerWheel(undefined, 250)
 export class Upstream {
   readonly limits: UpstreamLimits
   readonly #dialer: UpstreamDialer
-  /** Which connections to a peer's gateways are replaced because there are more instances behind them. */
+  /** Decides which connections to a peer's gateways are replaced because there are more instances behind them. */
   readonly #redeal = new Redeal()
-  /** One of these three exists, depending on the protocol. */
+  /** Exactly one of these three pools exists, depending on the protocol. */
   readonly #http1: ConnectionPool<UpstreamStream, Socket> | undefined
   readonly #http2: ConnectionPool<Channel, Socket> | undefined
   readonly #tcp: ConnectionPool<TcpLease, Socket> | undefined
   readonly #probes: Probes
   readonly #gauges: ProxyMetrics['gauges']
-  /** Open TCP tunnels. The pool does not know those that have a connection of their own. */
+  /** Open TCP tunnels. They are tracked here because the pool does not know the tunnels that have a connection of their own. */
   readonly #tunnels = new Map<TunnelEnd, (verdict: Verdict) => void>()
   #plan: UpstreamPlan
-  /** Of the plan's endpoints; built on demand. */
+  /** Addresses of the plan's endpoints. Built on demand. */
   #addresses: ReadonlySet<string> | undefined
   /** The addresses of the lost endpoints in the previous plan. */
   #wereLost: readonly string[] = []
-  /** It has left the plan, and a successor may have its name in the metrics. */
+  /** This upstream was removed from the plan, and a new one may use its name in the metrics. */
   #isRetired = false
 
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, parts: UpstreamParts) {
@@ -132,7 +132,7 @@ export class Upstream {
     return (this.#http1 ?? this.#tcp)?.multiplexedCount ?? 0
   }
 
-  /** Takes over a new plan or leaf. */
+  /** Applies a new plan or leaf certificate. */
   update(plan: UpstreamPlan, identity: ProxyIdentity): void {
     const { key } = this.#dialer
     this.#dialer.update(plan, identity)
@@ -155,14 +155,14 @@ export class Upstream {
   }
 
   /**
-   * A gateway of the peer is ending, and only the gateway of this cluster knows which connections lead there. All are replaced, once that one has heard
-   * of the end, too. They are also replaced after a hot restart of a gateway of this cluster.
+   * Replaces all connections when a gateway of the peer shuts down, because only this cluster's gateway knows which connections lead there.
+   * The delay lets that gateway learn of the shutdown too. Connections are also replaced after a hot restart of a gateway of this cluster.
    */
   #leaveGateway(): void {
     for (const ms of leaveAfterMs) setTimeout(() => this.#pool.update(() => 'drain'), ms).unref()
   }
 
-  /** What becomes of an open connection under the present plan. */
+  /** Decides whether an open connection is kept, drained or closed under the current plan. */
   verdict(stream: ByteStream | Socket, endpoint: Endpoint): Verdict {
     if (!this.#dialer.accepts(stream)) return this.#dialer.trusts(stream) ? 'drain' : 'close'
     this.#addresses ??= new Set(this.#plan.endpoints.map(addressOf))
@@ -193,22 +193,28 @@ export class Upstream {
     return this.#plan.picker.size > 0 && this.limits.outlier.reaches(this.#plan.endpoints)
   }
 
-  /** A connection for one attempt of an HTTP/1.1 request, at once where one is ready. `fresh`: after a stream that broke. */
+  /**
+   * Returns a connection for one attempt of an HTTP/1.1 request; synchronously if one is ready. `fresh`: the previous attempt's stream
+   * broke.
+   */
   connect(fresh: boolean, attempts: RequestAttempts): UpstreamStream | ConnectFailure | Promise<UpstreamStream | ConnectFailure> {
     return this.#http1?.acquire(attempts, fresh) ?? unusable
   }
 
-  /** The same for a request of HTTP/2: a connection with a stream reserved on it. */
+  /** Returns a connection with a reserved stream for one attempt of an HTTP/2 request; synchronously if one is ready. */
   connectHttp2(fresh: boolean, attempts: RequestAttempts): Channel | ConnectFailure | Promise<Channel | ConnectFailure> {
     return this.#http2?.acquire(attempts, fresh) ?? unusable
   }
 
-  /** Begins an attempt on a stream that is private to its client. False if the stream leads elsewhere or takes no more requests. */
+  /** Begins an attempt on a stream that is private to its client. False if the stream leads elsewhere or accepts no more requests. */
   resume({ connection }: UpstreamStream, attempts: RequestAttempts): boolean {
     return this.#pool.resume(connection, attempts)
   }
 
-  /** A stream of a session, or else a new connection, for a TCP tunnel. Tunnels with the same `hash` go to the same endpoint. */
+  /**
+   * Connects a TCP tunnel: over a stream of a multiplexed session, or else over a new connection. Tunnels with the same `hash` go to the
+   * same endpoint.
+   */
   async connectTcp(hash?: number): Promise<Opened<Socket | MuxStream>> {
     const { limits } = this
     if (!limits.circuit.beginConnection()) return { ok: false, failure: limits.over('connections') }
@@ -223,7 +229,7 @@ export class Upstream {
     return this.#count<Opened<MuxStream>>(lease ?? { ok: false, failure: unusable })
   }
 
-  /** A stream of an open session, or else the endpoint to dial first. */
+  /** Returns a stream of an open session, or else the endpoint to dial first. */
   async #takeStream(hash: number | undefined): Promise<{ first?: Endpoint | undefined; lease?: TcpLease | undefined }> {
     const dialer = this.#dialer
     const tried = new Set<string>()
@@ -249,7 +255,7 @@ export class Upstream {
     return {}
   }
 
-  /** `hasSuccessor`: another upstream has its name by now, and shows the gauges. */
+  /** `hasSuccessor`: a new upstream with the same name has taken over the gauges, so they must not be removed. */
   close({ hasSuccessor = false } = {}): void {
     this.#probes.close()
     for (const apply of this.#tunnels.values()) apply('close')
@@ -272,7 +278,7 @@ export class Upstream {
     return (this.#http1 ?? this.#http2 ?? this.#tcp)!
   }
 
-  /** How the pool chooses endpoints, opens connections and counts them. */
+  /** Returns the callbacks by which the pool chooses endpoints, opens connections and counts them. */
   #poolDialer(): Omit<PoolDialer<never, Socket>, 'connection'> {
     const { circuit, outlier } = this.limits
     return {
@@ -303,7 +309,7 @@ export class Upstream {
     }
   }
 
-  /** The gauge of the locality tier in use; only for upstreams that prefer near endpoints. */
+  /** Publishes the gauge of the locality tier in use. Only upstreams that prefer near endpoints have one. */
   #showTier(): void {
     if (this.#isRetired) return
     const { locality } = this.#gauges
@@ -312,7 +318,10 @@ export class Upstream {
     else locality.set(name, () => this.#plan.picker.tier ?? 0)
   }
 
-  /** Opens one more connection to this endpoint, beside others. A failure says nothing about the endpoint, which can be reached. */
+  /**
+   * Opens a connection to this endpoint in addition to existing ones. A failure does not count against the endpoint, which is known to be
+   * reachable.
+   */
   async #dialExtra(endpoint: Endpoint): Promise<Opened<Socket>> {
     const target = this.#dialer.target
     const dialled = this.#countPooled(await this.#dialer.connect(endpoint, target))
@@ -347,13 +356,16 @@ export class Upstream {
 
   #failed(endpoint: Endpoint, timedOut: boolean, detail: string): void {
     const address = addressOf(endpoint)
-    // Other connections to the gateway receive data, so something behind it is silent.
+    // Other connections to the gateway still receive data, so the timeout lies with an instance behind it. Do not eject the gateway.
     if (timedOut && this.#pool.isHeard(address)) return
     this.limits.failed(endpoint, timedOut, detail)
     this.#probes.schedule(this.#plan.resource.connectTimeoutMs)
   }
 
-  /** The limit on connections applies to TCP tunnels, not to the sessions that carry them. */
+  /**
+   * Counts a pooled connection against the connection limit. For protocol tcp the limit applies to tunnels, so the sessions that carry them
+   * are not counted.
+   */
   #beginPooled(): boolean {
     return this.#tcp !== undefined || this.limits.circuit.beginConnection()
   }

@@ -1,6 +1,7 @@
 /**
- * The app's HTTP connections to addresses that lead into the mesh. A Kubernetes Service may get other backends while such a connection is open, and its former
- * upstream may then have no endpoint. The connection is asked to close, and its remaining requests go to a present backend.
+ * Tracks the app's HTTP connections to addresses that lead into the mesh. A Kubernetes Service may get other backends while such a
+ * connection is open, and its former upstream may then have no endpoint. The connection is then drained, and its remaining requests go to a
+ * current backend.
  */
 import { retire } from '../io/retire.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
@@ -13,7 +14,7 @@ interface Target {
 }
 
 interface AddressClient {
-  /** `host:port` */
+  /** The `host:port` that the app has dialled. */
   key: string
   target: Target
   served: ServedConnection

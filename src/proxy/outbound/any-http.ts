@@ -38,12 +38,12 @@ function carried(got: UpstreamStream | ConnectFailure): Carrier | ConnectFailure
   return 'reset' in got ? got : new Http1Carrier(got)
 }
 
-/** HTTP/2 allows header names that HTTP/1.1 does not. The admission of each request must call this. */
+/** Refuses an HTTP/2 request with a header name that HTTP/1.1 does not allow. Every `Admission` must call this for each request. */
 export function refuseUntranslatable(head: AdmittedHead): Refused | undefined {
   return head.host === undefined && !fitsHttp1(head.headers) ? badField : undefined
 }
 
-/** `newCall` is called once for an HTTP/1.1 connection, and for each request of HTTP/2. */
+/** Serves one connection. `newCall` is called once for an HTTP/1.1 connection, and for each request of an HTTP/2 connection. */
 export function serveAnyHttp(
   socket: Socket,
   newCall: () => OutboundOptions,

@@ -27,7 +27,7 @@ export interface OutboundHttp2Options extends OutboundOptions {
 
 const connect: Acquire<Channel> = (upstream, attempts, fresh) => upstream.connectHttp2(fresh, attempts)
 
-/** For a request of HTTP/1.1. */
+/** Acquires an HTTP/2 stream for an HTTP/1.1 request, and wraps it so that it translates between the two. */
 export const connectTranslated: Acquire<UpstreamStream> = (upstream, attempts, fresh) => {
   const got = connect(upstream, attempts, fresh)
   return got instanceof Promise ? got.then(translated) : translated(got)
@@ -55,7 +55,10 @@ export class OutboundHttp2 {
     return serveHttp2(socket, handler, xfcc === undefined ? this.#appLimits() : limits)
   }
 
-  /** A gRPC client has one connection, and queues the calls beyond its limit on streams. Other proxies open more connections instead. */
+  /**
+   * Returns the limits for a connection from the app, with more concurrent streams. A gRPC client has one connection, and queues the calls
+   * beyond its stream limit. Other proxies open more connections instead.
+   */
   #appLimits(): Http2Limits {
     const { limits, router } = this.#options
     return { ...limits, maxConcurrentStreams: Math.min(limits.appStreams, Math.max(limits.maxConcurrentStreams, router().maxRequests)) }
@@ -67,7 +70,10 @@ export class OutboundHttp2 {
   }
 }
 
-/** The translation drops an upgrade. For a WebSocket, the app would get a plain GET and hide the cause behind its answer to that. */
+/**
+ * Refuses WebSocket requests. The translation to HTTP/2 drops an upgrade, so the app would get a plain GET, and its response would hide the
+ * cause.
+ */
 class TranslatedHttp1 extends OutboundHttp1 {
   override open(head: RequestHead, startedMs: number): Opened | Refused {
     const opened = super.open(head, startedMs)

@@ -22,7 +22,7 @@ import { RequestRecord, type Cause, type ReadableHead, type RecordedConnection, 
 import { restoreHost, rewriteHost } from '../../mesh/match/host-rewrite.ts'
 
 export const unrouted: Refused = { ok: false, status: 404, body: '', reason: 'no-route' }
-/** The failure that the server's sidecar reported. */
+/** The failure when the server's sidecar has reported that it cannot reach its app. */
 const appUnreached: ConnectFailure = { reset: 'remote connection failure' }
 const appUnreachable: Cause = { reason: 'app-unreachable', detail: 'the sidecar of the server cannot reach its app' }
 export const noUpstream: ConnectFailure = { reset: 'no healthy upstream', status: 503, body: 'no healthy upstream' }
@@ -52,23 +52,26 @@ export interface OutboundHead extends RouteFacts, Hashable, EditableHead {
   retarget(target: string): void
 }
 
-/** With the members in which the two versions differ. */
+/** A request head with the members in which HTTP/1.1 and HTTP/2 differ. */
 export interface AdmittedHead extends OutboundHead {
-  /** HTTP/1.1 only. */
+  /** `host` and `upgrade` are set only for HTTP/1.1. */
   readonly host?: string
   readonly upgrade?: string
 }
 
-/** At an edge gateway: decides for each request what the other options are. */
+/**
+ * The hook by which an edge gateway matches each request to one of its rules. The rule determines the other `OutboundOptions` for that
+ * request.
+ */
 export interface Admission {
-  /** Where the rule of the request is written. */
+  /** The config entry that contains the matched rule. */
   readonly entry: string
-  /** Of that rule. They replace those of the service's route. */
+  /** Timeouts and retries of the matched rule. They replace those of the service's route. */
   readonly limits: RequestLimits | undefined
   /** Called before the request is routed. May edit it. */
   admit(head: AdmittedHead): Refused | undefined
   editResponse(head: EditableHead & ReadableHead): void
-  /** Whether the request has the tokens that the present rules ask for, and until when by the wall clock. */
+  /** Whether the request has the tokens that the current rules require, and the wall-clock time until which that holds. */
   stillAdmits(): boolean
   admitsUntilMs(): number
 }
@@ -83,7 +86,7 @@ export interface OutboundOptions {
   admission?: Admission | undefined
 }
 
-/** Who sends the requests of a connection. */
+/** The client that sends the requests of a connection. */
 export interface Client {
   /** Remote address, which a hash policy may use. */
   address: string
@@ -93,7 +96,7 @@ export interface Client {
   connection: RecordedConnection
 }
 
-/** Acquires a stream to an upstream for one attempt. `fresh`: not a pooled one. */
+/** Acquires a stream to an upstream for one attempt. `fresh`: the stream must not have carried a request before. */
 export type Acquire<S extends { stream: unknown }> = (upstream: Upstream, attempts: RequestAttempts, fresh: boolean) => MaybePromise<S>
 type MaybePromise<S> = S | ConnectFailure | Promise<S | ConnectFailure>
 
@@ -110,7 +113,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
   private wasAppUnreached = false
   private router: Router | undefined
   private routed: Routed | undefined
-  /** Set if the route has replaced the Host. */
+  /** The Host that the client sent. Set only if the route has replaced it. */
   private askedHost: string | undefined
   private head: OutboundHead | undefined
   private tried: Set<Upstream> | undefined
@@ -137,7 +140,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
   }
 
   private route(head: OutboundHead): Refused | undefined {
-    // Set before routing, because a route may match this header.
+    // Set X-Forwarded-Client-Cert before routing, because a route may match this header.
     head.remove(xfccHeader)
     const { xfcc } = this.client
     if (xfcc !== undefined) head.append(xfccHeader, xfcc)
@@ -182,7 +185,10 @@ export class OutboundRequest<S extends { stream: unknown }> {
     })
   }
 
-  /** The identity of the server is not asked here: when it is no longer trusted, its connection is closed. */
+  /**
+   * Checks only the admission of an edge gateway. The server's identity needs no check here: when it is no longer trusted, its connection
+   * is closed.
+   */
   stillAllowed(): boolean {
     return this.options.admission?.stillAdmits() !== false
   }
@@ -266,7 +272,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     return this.switchTarget(next) ? this.acquireStream(false) : overflow
   }
 
-  /** Releases what the request reserved at the previous target, and enters the next one. */
+  /** Releases what the request reserved at the previous target, and reserves a place at the next one. False if that target is at its limit. */
   private switchTarget(next: Upstream): boolean {
     this.attempts.end(failedOver)
     return this.reserveAt(next)

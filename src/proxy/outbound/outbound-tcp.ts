@@ -1,4 +1,4 @@
-/** Serves a connection of the app to a name without requests (protocol tcp): a byte tunnel to the first target that can be reached. */
+/** Serves a connection from the app to an upstream with protocol tcp, as a byte tunnel to the first target that can be reached. */
 import type { EventEmitter } from 'node:events'
 import type { Socket } from 'node:net'
 import type { ClientSocket } from '../sockets/client-socket.ts'
@@ -21,7 +21,7 @@ import { retireLimits } from '../io/retire.ts'
 const firstBytesMs = 500
 const upstreamReset: Cause = { reason: 'upstream-reset', detail: '' }
 
-/** Stands for the request that a TCP connection does not have. Only the client's address can be hashed. */
+/** Placeholder request for routing a TCP connection, which has none. Only the client's address can be hashed. */
 const noRequest: RouteFacts & Hashable = { method: '', path: '', target: '', headers: [], get: () => undefined }
 
 /** `unreachable` is called if no target can be reached; the connection is then reset. */
@@ -41,7 +41,7 @@ export function serveOutboundTcp(
     }
     const { upstream, dialled } = found
     const { stream } = dialled
-    // A stream may move to another endpoint.
+    // Record the endpoint only at the close, because a stream may move to another endpoint.
     socket.prependOnceListener('close', () => (record.endpoint = dialled.endpoint))
     if (socket.destroyed) return void stream.destroy()
     countIfUnanswered(socket, stream, unanswered)
@@ -51,14 +51,14 @@ export function serveOutboundTcp(
     const tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
     upstream.watchTunnel(dialled, verdict => {
       if (verdict === 'close') tunnel.destroy()
-      // Not when it is quiet: a tunnel that waits for the result of a query looks idle.
+      // Do not close the tunnel early when it is quiet: one that waits for the result of a query looks idle.
       else if (verdict === 'drain') tunnel.drain(Infinity, retireLimits.requestsMs)
     })
   })
   return { isUnframed: true, drain: () => {}, reauthorize: () => {} }
 }
 
-/** Dials for the requests that `client` sends to the HTTP proxy port. */
+/** Connects to an upstream with protocol tcp, for the requests that `client` sends to the HTTP proxy port. */
 export async function dialForRequests(
   client: ClientSocket,
   router: Router,
@@ -94,13 +94,16 @@ export function reachesTarget(router: Router): boolean {
   return routed === undefined || router.target(routed.resolver)?.reaches === true
 }
 
-/** Why the peer refuses a connection, if its terms say so. */
+/** Returns why the peer refuses connections, if the peer has announced that its share has ended. */
 export function shareEndOf(router: Router): string | undefined {
   const routed = router.route(noRequest)
   return routed && router.target(routed.resolver)?.plan.resource.shareEnd
 }
 
-/** The first `fetch` of a Node 20 process never ends if its connection is reset before it has sent the request. */
+/**
+ * Resets the connection once the app has sent something, or after `firstBytesMs`. The first `fetch` of a Node 20 process never settles if
+ * its connection is reset before it has sent the request.
+ */
 export function resetWhenHeard(socket: Socket): void {
   const reset = () => {
     clearTimeout(timer)
@@ -110,7 +113,10 @@ export function resetWhenHeard(socket: Socket): void {
   socket.once('readable', reset)
 }
 
-/** A denial looks like this. A server that only receives does not: it waits for the end of the app's stream. */
+/**
+ * Calls `unanswered` if the server closes first without sending a byte, which is how a denial looks. A server that only receives is not
+ * counted, because it waits for the end of the app's stream.
+ */
 function countIfUnanswered(app: Socket, server: EventEmitter, unanswered: () => void): void {
   const stop = () => void server.off('data', stop).off('end', ended).off('error', ended).off('close', ended)
   const ended = () => {

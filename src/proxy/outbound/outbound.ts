@@ -46,37 +46,40 @@ export interface OutboundOptions {
   connections: ConnectionRegistry
   limits?: Partial<Http1Limits & Http2Limits>
   countConnection?: ((via: Via) => void) | undefined
-  /** An upstream whose address is taken gets a spare one. */
+  /** If true, an upstream whose address is in use also listens on a spare address. */
   hasSpares?: boolean
-  /** In a shared process: for the connections to upstreams. */
+  /** CPU budget for the connections to upstreams. Set only in a shared process. */
   cpuBudget?: CpuBudget | undefined
 }
 
 export type ClientHandler = RequestHandler & { close?(): void }
 
-/** The ways into an upstream, for an app in the same process and for calls by name. */
+/** The entry points of an upstream, for an app in the same process and for calls by name. */
 export interface UpstreamPort {
   readonly name: string
   readonly listen: ListenerPlan['listen']
   readonly protocol: string
-  /** It is not listed in the registration, and has no port until `bind` is called. */
+  /** The upstream is not listed in the registration, and has no port until `bind` is called. */
   readonly isOnDemand: boolean
   /** Resolves after the first attempt to bind the port, and the spare one. */
   bind(): Promise<void>
   /** The port of `listen`, or the one that the system has chosen. */
   port(): number | undefined
   isBound(): boolean
-  /** Where it listens instead, if `listen` was taken at first. It stays when `listen` is bound later. */
+  /** Returns the spare address that was bound because `listen` was in use. It stays open when `listen` is bound later. */
   spare(): ListenAddress | undefined
   /** Serves a connection that was made in memory, like one from the listener. */
   serve(socket: ClientSocket): void
-  /** The same for a connection from another listener. It may be paused. `key` is the name or the address that the app has dialled. */
+  /** Serves a connection that another listener has accepted, and may have paused. `key` is the name or the address that the app has dialled. */
   adopt(socket: ClientSocket, key?: string): void
   /** Handles the requests that a client of the HTTP proxy port sends to this upstream. */
   http1(client: ClientSocket): ClientHandler
   /** False if it is known that no endpoint can be reached. */
   reaches(): boolean
-  /** Set if no import allows a connection to it. An HTTP upstream refuses each request instead, because routes may lead elsewhere. */
+  /**
+   * Returns the refusal if no import allows a connection to this upstream. An HTTP upstream refuses each request instead, because routes
+   * may lead elsewhere.
+   */
   refusal(): Refused | undefined
 }
 
@@ -95,7 +98,7 @@ interface OpenListener extends UpstreamPort {
 interface ListenerPlan {
   name: string
   router: Router
-  /** That of the roots which verify the service. */
+  /** Trust domain and partition whose CA roots verify this upstream. */
   realm: string
   listen: NonNullable<ChainResource['listen']>
   protocol: string
@@ -110,10 +113,10 @@ export class Outbound {
   readonly #listeners = new Map<string, OpenListener>()
   /** Closed listeners whose connections may still end by themselves. */
   readonly #ending = new Set<OpenListener>()
-  /** See `track`. */
+  /** Connections of the app that belong to no single upstream (see `track`). */
   readonly #shared: ConnectionSet<ClientSocket>
   #plan: SidecarPlan | undefined
-  /** By the `nameKey` of the upstream. */
+  /** The open listeners by the `nameKey` of their upstream. */
   #byNameKey = new Map<string, OpenListener>()
   /** The subscribed names by their virtual address; built on demand. */
   #byAddress: Map<string | undefined, NameResource> | undefined
@@ -138,7 +141,7 @@ export class Outbound {
     return this.#upstreams.all
   }
 
-  /** Also those that are not bound. */
+  /** The ports of all upstreams, including those that are not bound. */
   get ports(): Iterable<UpstreamPort> {
     return this.#listeners.values()
   }
@@ -153,7 +156,7 @@ export class Outbound {
     return this.#listeners.get(name)?.listener?.port
   }
 
-  /** `key` is one of by-name/name-resolver.ts. */
+  /** Finds the upstream for a name or virtual address. `key` must be in the form that by-name/name-resolver.ts produces. */
   named(key: string): UpstreamPort | undefined {
     const upstream = this.#plan?.names.get(key)?.upstream
     if (upstream !== undefined) return this.#listeners.get(upstream)
@@ -168,7 +171,10 @@ export class Outbound {
     return this.#listeners.get(this.#byAddress.get(address)?.upstream ?? '')
   }
 
-  /** Counts, drains and closes a connection of the app that belongs to no single upstream, until one adopts it. */
+  /**
+   * Tracks a connection of the app that belongs to no single upstream, so that it is counted, drained and closed, until an upstream adopts
+   * it.
+   */
   track(socket: ClientSocket, served?: ServedConnection): void {
     socket.on('error', () => {})
     this.#shared.add(socket, served)
@@ -306,7 +312,7 @@ export class Outbound {
       serve: socket => accept(socket, 'memory'),
       adopt: (client, key = '') => {
         if (client.destroyed) return
-        // `track` has counted it.
+        // `track` has already counted the connection, and `accept` counts it again.
         if (this.#shared.servedOf(client)) this.#accepted.count -= 1
         this.#shared.delete(client)
         const socket = protocol === 'http' ? client : toNodeSocket(client)
@@ -342,7 +348,7 @@ export class Outbound {
       const http1 = (socket: ClientSocket) => new OutboundHttp1({ name, router, requests, failures, logger }, clientOf(socket))
       return { serve: socket => serveHttp1(socket, http1(socket), this.#limits), http1 }
     }
-    // A warning, because the app sees only a reset.
+    // This is logged as a warning, because the app sees only a reset.
     const unreachable = (record: RequestRecord) => {
       const isOverflow = record.cause?.reason === 'overflow'
       const why = isOverflow
@@ -357,9 +363,10 @@ export class Outbound {
       `${shown(names.parse(name))} closed the connection without a response: ${shareEndOf(router()) ?? 'its intentions deny this caller, a quota is used up, or its app is down'}`
     const unanswered = (socket: ClientSocket) => {
       tally.count += 1
-      // A short command exits before the warning from the traffic counts.
+      // control/upstream-warnings.ts normally warns from the traffic counts, but a short command would exit before that. So on-demand
+      // upstreams and ended shares get their warning here.
       if (!isOnDemand && shareEndOf(router()) === undefined) return
-      // No denial while another connection is served: psql cancels a query in this way.
+      // This is no denial if another connection is being served: psql cancels a query over a second connection that gets no response.
       for (const [other] of this.#listeners.get(name)?.connections ?? []) if (other !== socket && other.bytesWritten > 0) return
       failures.report('warn', name, denial())
     }
@@ -381,7 +388,7 @@ function upstreamsOf(name: NameResource | undefined): string[] {
   return [name, ...(name?.backends ?? [])].flatMap(each => each?.upstream ?? [])
 }
 
-/** Open to no more users than `listen` is. */
+/** Returns the spare address for a listener. It is accessible to no more users than the original address. */
 function spareOf({ socketPath, socketMode }: ListenAddress): ListenAddress {
   return { address: '127.0.0.1', port: 0, ...(socketPath && { socketPath: `${socketPath}.${process.pid}`, socketMode }) }
 }
@@ -391,7 +398,7 @@ function stopListening({ listener, spareListener }: OpenListener): void {
   spareListener?.close()
 }
 
-/** `next` is the listener that its upstream has now. */
+/** Drains the connections of a closed listener. `next` is the listener that has replaced it, if any. */
 function drainListener(open: OpenListener, next: OpenListener | undefined): void {
   if (next?.protocol === open.protocol) open.router = next.router
   for (const [socket, served] of open.connections) {

@@ -7,12 +7,15 @@ import type { ByteStream } from '../io/byte-stream.ts'
 export interface PlainHttp1Options {
   dial(): Promise<ByteStream | ConnectFailure>
   edit?(head: RequestHead): void
-  /** See `Opened`. */
+  /** `unansweredBody` and `resetsOnFailure` are described at `Opened` in http1/request-handler.ts. */
   unansweredBody?: string
   resetsOnFailure?: boolean
 }
 
-/** Shorter than the keep-alive time of common servers, so that no request meets a closing connection. */
+/**
+ * How long an idle connection is reused. This is shorter than the keep-alive time of common servers, so that no request meets a closing
+ * connection.
+ */
 const idleMs = 1000
 
 export class PlainHttp1 implements RequestHandler, Opened {
@@ -42,7 +45,7 @@ export class PlainHttp1 implements RequestHandler, Opened {
     this.close()
     return this.#options.dial().then(stream => {
       if (!('write' in stream)) return stream
-      // Tunnels are dialled paused. By the next tick, the exchange listens.
+      // The stream is dialled paused. Resume it in the next tick, when the exchange has attached its listeners.
       process.nextTick(() => stream.resume())
       const release = () => {
         dialled.reusable = true

@@ -18,9 +18,9 @@ export interface Routed {
 }
 
 export interface Router {
-  /** The highest limit on requests in progress of its upstreams. */
+  /** The highest limit on concurrent requests among the router's upstreams. */
   readonly maxRequests: number
-  /** Undefined when no route matches. */
+  /** Selects the route, split and resolver for a request. Undefined when no route matches. */
   route(facts: RouteFacts): Routed | undefined
   /** The target in use. Undefined if none can be reached. */
   target(resolver: ResolverPlan): Upstream | undefined
@@ -31,7 +31,7 @@ export interface Router {
 const onlyResolver: ResolverPlan = { kind: 'resolver', entry: '', name: '', targets: [] }
 const onlyRoute: Routed = { route: plainRoute(onlyResolver), split: undefined, resolver: onlyResolver }
 
-/** For connections whose upstream has left the plan. Their requests are answered 503. */
+/** The router for connections whose upstream has left the plan. Their requests are answered 503. */
 export const noRouter: Router = { maxRequests: 0, route: () => onlyRoute, target: () => undefined, failover: () => undefined }
 
 /** Routes to a single upstream, for names without a discovery chain. */
@@ -65,14 +65,14 @@ function maxRequestsOf(upstream: Upstream | undefined): number {
 
 interface Resolver {
   plan: ResolverPlan
-  /** In order of preference. Undefined for a target without an upstream in the plan. */
+  /** The upstreams of the resolver's targets, in order of preference. Undefined for a target without an upstream in the plan. */
   targets: readonly (Upstream | undefined)[]
   state: FailoverState
 }
 
 export class ChainRouter implements Router, Watched {
   readonly #metrics: ProxyMetrics
-  /** By name, so that the selected target survives a new plan. */
+  /** Resolvers by name, so that the selected target survives a new plan. */
   readonly #resolvers = new Map<string, Resolver>()
   #plan: ChainPlan
 

@@ -20,9 +20,9 @@ export interface RoutedPlan {
   self: Pick<Self, 'service' | 'imports' | 'outgoingTls' | 'outageToleranceMs'>
   upstreams: ReadonlyMap<string, UpstreamPlan>
   chains: ReadonlyMap<string, ChainPlan>
-  /** Absent or empty unless the proxy calls by name. */
+  /** The names that the proxy has subscribed to. Absent or empty unless it calls by name. */
   names?: ReadonlyMap<string, unknown>
-  /** By realm. */
+  /** CA roots by realm (trust domain and partition). */
   roots: ReadonlyMap<string, { pems: readonly string[] }>
 }
 
@@ -34,7 +34,10 @@ interface Held {
   router: Router
 }
 
-/** Another protocol needs a new upstream. So does a redirect away from a peer's service, whose import may be withdrawn while its connections drain. */
+/**
+ * True if the existing upstream can serve the new plan. Another protocol needs a new upstream. So does a redirect away from a peer's
+ * service, whose import may be withdrawn while its connections drain.
+ */
 function isSameTarget({ resource: before }: UpstreamPlan, { resource: now }: UpstreamPlan): boolean {
   return before.protocol === now.protocol && (before.peer === '' || before.service === now.service)
 }
@@ -68,7 +71,10 @@ export class Upstreams {
     return this.#chains.get(name) ?? this.#held.get(name)?.router
   }
 
-  /** Applies a new plan or leaf. The caller calls the returned function once all connections use the new routers. */
+  /**
+   * Applies a new plan or leaf certificate. The caller must call the returned function once all connections use the new routers; it drains
+   * the removed upstreams.
+   */
   update(plan: RoutedPlan, identity: ProxyIdentity): () => void {
     this.#contexts.setLimits(plan.self.outgoingTls)
     this.#outageToleranceMs = plan.self.outageToleranceMs
@@ -82,7 +88,7 @@ export class Upstreams {
       const [held, next] = [this.#held.get(name), plan.upstreams.get(name)]
       if (held === undefined || (next !== undefined && isSameTarget(held.upstream.plan, next))) continue
       this.#held.delete(name)
-      // The old one is retired first, because both have the same name in the metrics.
+      // Retire the old upstream before its replacement is created, because both have the same name in the metrics.
       if (next !== undefined) this.#drain(held, plan, identity)
       else gone.push(held)
     }

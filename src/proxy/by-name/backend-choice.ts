@@ -7,7 +7,10 @@ export class BackendChoice {
   /** The id of the last backend of each Service port with session affinity. */
   #last: LRUCache<string, string> | undefined
 
-  /** Backends that cannot be reached are used only if no other is left. The instances of a mesh name may change before this list does. */
+  /**
+   * Picks a backend. Unreachable backends are used only if no other is left, because the instances of a mesh name may change before the
+   * list of backends does.
+   */
   pick(
     key: string,
     backends: readonly Backend[],

@@ -1,4 +1,7 @@
-/** The ports at which an app calls by name: the HTTP proxy port, and local ports for single names. They lend the sidecar's identity, so they are on loopback only. */
+/**
+ * The ports at which an app calls by name: the HTTP proxy port, and local ports for single names. Whoever connects calls with the sidecar's
+ * identity, so they listen on loopback only.
+ */
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import { isLoopbackHost, type HostPort } from '../../lib/net/address.ts'
 import { MeshError } from '../../lib/errors.ts'
@@ -19,8 +22,9 @@ export interface NameListenerOptions {
   /** A loopback address for an HTTP proxy, through which the app calls any service by name. Port 0 selects a free port. */
   httpProxy?: HostPort | undefined
   /**
-   * With `httpProxy`: where each proxy port sends hosts outside the mesh, by the name of the port. Those other than `http proxy` get a free port. By default
-   * there is only that one, with the `http_proxy` of this process.
+   * Only with `httpProxy`: the HTTP proxy ports by name, each with the proxy to which it forwards requests for hosts outside the mesh.
+   * Ports other than `http proxy` get a free port number. By default there is only `http proxy`, which forwards to the `http_proxy` of this
+   * process.
    */
   formerProxies?: ReadonlyMap<string, FormerProxy | undefined> | undefined
   /** Ports on 127.0.0.1 for services that the registration does not list, by upstream name (`db?peer=west`). */
@@ -50,7 +54,7 @@ export class NameListeners {
     this.#parts = parts
   }
 
-  /** That of `http proxy`, or of a name in `localPorts`. */
+  /** Returns the bound port of a listener. `name` is `http proxy`, or a name in `localPorts`. */
   port(name: string): number | undefined {
     return this.#listeners.get(name)?.port
   }

@@ -1,6 +1,6 @@
 /**
- * Finds the upstream for a name, and subscribes to it at its first use. A key is `names.of` in lower case, or an address. Listed upstreams and
- * names that were used before need no agent.
+ * Finds the upstream for a name, and subscribes to it at its first use. A key is an upstream name as `names.of` formats it, in lower case,
+ * or an address. Listed upstreams and names that were used before are resolved without the agent.
  */
 import { isIP } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -38,14 +38,14 @@ export class NameResolver {
     return this.#control.plan?.self
   }
 
-  /** The key of a real address, if it leads into the mesh. */
+  /** Returns the key of a real (not virtual) address, if connections to it lead into the mesh. */
   capturedKey({ host, port }: HostPort): string | undefined {
     const { plan } = this.#control
     const key = hostPort(host.toLowerCase(), port)
     return plan?.kind === 'sidecar' && plan.captured.has(key) ? key : undefined
   }
 
-  /** The key of an address that may be that of a pod in the mesh; `route` finds out. */
+  /** Returns the key of an address that may belong to a pod in the mesh. `route` finds out whether it does. */
   podKey({ host, port }: HostPort): string | undefined {
     const { plan } = this.#control
     return plan?.kind === 'sidecar' && plan.mayBePod(host, port) ? hostPort(host, port) : undefined
@@ -72,7 +72,8 @@ export class NameResolver {
     const backend = usable && this.#choice.pick(key, usable, name!.affinityMs, each => !each.upstream || portOf(each)?.reaches() === true)
     const plaintext = backend?.plaintext && { host: backend.plaintext.address, port: backend.plaintext.port }
     const upstream = plaintext ? undefined : backend ? portOf(backend) : this.#outbound.named(key)
-    // A client agent also sends the names that other processes of this proxy have asked for.
+    // The plan may have the name without a subscription, because a client agent also sends the names that other processes of this proxy
+    // asked for.
     if ((backend || upstream?.isOnDemand) && this.#control.subscriptions.use(key)) void this.#control.resubscribe()
     return plaintext ?? upstream
   }
@@ -87,7 +88,7 @@ export class NameResolver {
     return this.#find(key, allowsPlaintext) ?? refusal ?? { reason: 'unavailable', text }
   }
 
-  /** What the agent says about the name. */
+  /** Returns the agent's answer for a name, subscribing to the name if necessary. */
   async lookUp(key: string): Promise<NameResource> {
     if (key.length > nameLimits.nameLength || names.isReserved(key))
       return { refusal: { reason: 'unknown', text: 'the name is malformed, or too long for a service' } }
@@ -106,7 +107,7 @@ export class NameResolver {
     return { refusal: { ...found.refusal, text: `${found.refusal.text}; see: isthmus why ${why}` } }
   }
 
-  /** At the limit of names, a request has room for only some of the new ones. The others follow in the next requests. */
+  /** Subscribes to a name, and repeats that if it was left out: at the limit of names, one request has room for only some of the new ones. */
   async #subscribe(key: string, signal: AbortSignal): Promise<void> {
     const control = this.#control
     await control.resubscribe()
@@ -114,18 +115,18 @@ export class NameResolver {
     if (wasLeftOut) await this.#subscribe(key, signal)
   }
 
-  /** For protocols that cannot carry the reason to the app. */
+  /** Logs why a name was refused. Call it for protocols that cannot carry the reason to the app. */
   logRefusal(key: string, { text }: NameRefusal, client?: RecordedSocket): void {
     this.#failures.report('warn', key, `a call by name failed: ${text}`)
     if (client) this.recorded(key, client).refused('no-route', text)
   }
 
-  /** For a call to a host outside the mesh whose client shows only a status or a reset. */
+  /** Logs a failed call to a host outside the mesh. Call it if the client will show only a status or a reset. */
   logOutsideFailure(body: string): void {
     this.#failures.report('warn', '', body.replace(/^isthmus: |\n$/g, ''))
   }
 
-  /** For the access log of calls to a name that has no upstream. */
+  /** Returns a connection record for the access log, for calls to a name that has no upstream. */
   recorded(key: string, client: RecordedSocket): RecordedConnection {
     return this.#recorder.connection('outbound', key.slice(0, nameLimits.nameLength), client)
   }

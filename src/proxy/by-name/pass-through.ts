@@ -19,7 +19,10 @@ const credentialsLine = /\r\nproxy-authorization:[ \t]*([^\r\n]*)/i
 
 export type FormerProxy = ProxySettings & { isSocks: boolean }
 
-/** Reads the first of the variables that is set. Clients differ in which spelling of `no_proxy` they prefer, so both apply. */
+/**
+ * Reads the proxy that the app would have used without isthmus, from the first of `variables` that is set. Clients differ in which spelling
+ * of `no_proxy` they prefer, so both apply.
+ */
 export function readFormerProxy(env: NodeJS.ProcessEnv, variables: readonly string[]): FormerProxy | undefined {
   const variable = variables.find(name => env[name]?.trim())
   if (variable === undefined) return undefined
@@ -30,8 +33,9 @@ export function readFormerProxy(env: NodeJS.ProcessEnv, variables: readonly stri
 }
 
 /**
+ * Returns a handler that forwards HTTP requests to a host outside the mesh.
  * `isTls`: the request has an https URL. Some clients, such as BusyBox's wget, leave TLS to their proxy instead of sending CONNECT.
- * `report` is set if the client was written to call the host itself: a failure then resets its connection, and is reported.
+ * `report` is set if the client does not expect a proxy. A failure then resets its connection, and is passed to `report`.
  */
 export function passRequests(
   to: HostPort & { isTls: boolean },
@@ -58,7 +62,7 @@ export function passRequests(
   })
 }
 
-/** The same for a tcp service in the mesh, whose app serves TLS for this host. */
+/** Returns a handler that forwards requests with an https URL to a tcp service in the mesh, whose app serves TLS for this host. */
 export function passTlsRequests(to: HostPort, upstream: UpstreamPort): RequestHandler & { close(): void } {
   const open = async () => {
     await upstream.bind()
@@ -70,8 +74,9 @@ export function passTlsRequests(to: HostPort, upstream: UpstreamPort): RequestHa
 }
 
 /**
- * `request` is the head of the client's CONNECT. An HTTP proxy gets it as it is and responds itself, so the client sees its refusals and can authenticate in
- * several steps. Otherwise the caller must send `response` to the client.
+ * Connects a CONNECT tunnel to a host outside the mesh. `request` is the head of the client's CONNECT. If the former proxy is an HTTP
+ * proxy, it gets that head and responds itself, so the client sees its refusals and can authenticate in several steps. Otherwise the caller
+ * must send `response` to the client.
  */
 export async function passConnection(
   to: HostPort,
@@ -130,7 +135,7 @@ async function opened(socket: Socket, event: string): Promise<Socket> {
   return socket
 }
 
-/** `proxy` is set if that could not be reached. */
+/** Builds the 502 response for a failed connection. `proxy` is set if it was the former proxy that could not be reached. */
 function failureOf({ host, port }: HostPort, error: unknown, proxy?: FormerProxy): ConnectFailure {
   const cause = messageOf(error) || (error as NodeJS.ErrnoException).code
   const way = proxy ? ` through the proxy in ${proxy.variable}` : ''

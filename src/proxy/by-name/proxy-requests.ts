@@ -13,7 +13,7 @@ import type { NameResolver } from './name-resolver.ts'
 import { established, passConnection, passRequests, passTlsRequests, type FormerProxy } from './pass-through.ts'
 import type { RevocableSockets } from './revocable-sockets.ts'
 
-/** Destinations whose handler and connection one client keeps. */
+/** Most destinations for which one client connection keeps a handler and its upstream connection. */
 const maxHandlers = 16
 const notForProxy = refusedWith(400, 'this is an HTTP proxy: set http_proxy to its address, and request an http:// URL or use CONNECT')
 
@@ -21,12 +21,12 @@ function refusedWith(status: number, text: string): Refused {
   return { ok: false, status, body: `isthmus: ${text}\n`, reason: 'no-route' }
 }
 
-/** Never 404, which the app would take for a response of the service. */
+/** The response for a name that cannot be resolved. It is never 404, which the app would mistake for a response of the service. */
 function refusedName({ reason, text }: NameRefusal): Refused {
   return refusedWith(reason === 'unavailable' ? 503 : 502, text)
 }
 
-/** Undefined for a host outside the mesh. */
+/** Returns the resolver key for a host name; undefined for a host outside the mesh. */
 export function keyOfHost(host: string, resolver: NameResolver): string | undefined {
   const name = parseMeshName(host, resolver.self)
   return name && names.of(name)
@@ -37,7 +37,7 @@ function refusedOutside({ host }: HostPort, { self }: NameResolver): Refused | u
   return refusedWith(403, `${host} is outside the mesh, and the mesh config entry sets MeshDestinationsOnly`)
 }
 
-/** Empty for a request in origin-form. */
+/** Scheme of the request target. Empty for a request in origin-form. */
 type Scheme = '' | 'http' | 'https'
 
 function schemeOf(target: string): Scheme {
@@ -51,7 +51,7 @@ export class ProxyRequests implements RequestHandler {
   readonly #formerProxy: FormerProxy | undefined
   readonly #isHidden: boolean
   readonly #handlers = new Map<UpstreamPort | string, ClientHandler>()
-  /** Of the last request, so that the next one to the same host parses nothing. */
+  /** The parsed destination of the last request, cached so that the next request to the same host parses nothing. */
   #authority = ''
   #scheme: Scheme = ''
   #self: Self | undefined
@@ -78,7 +78,7 @@ export class ProxyRequests implements RequestHandler {
 
   prepare({ host, received }: RequestHead): Promise<unknown> | undefined {
     const scheme = schemeOf(received.target)
-    // A new plan may have other imported hosts.
+    // Also parse the host again after a new plan, which may have other imported hosts.
     if (host !== this.#authority || scheme !== this.#scheme || this.#resolver.self !== this.#self) {
       this.#self = this.#resolver.self
       this.#authority = host
@@ -95,7 +95,7 @@ export class ProxyRequests implements RequestHandler {
     const resolved = this.#resolved
     this.#resolved = this.#current = undefined
     const [address, scheme] = [this.#address, this.#scheme]
-    // A web page can send origin-form to a loopback port, under any name whose DNS it controls.
+    // Accept origin-form only for mesh names: a web page can send it to a loopback port, under any name whose DNS it controls.
     if (address === undefined || (scheme === '' && !parseMeshName(address.host))) return notForProxy
     if (resolved === undefined) return this.#pass(address, head, startedMs)
     if ('reason' in resolved) {
@@ -152,7 +152,7 @@ export class ProxyRequests implements RequestHandler {
     }
     const found = await resolver.resolve(key)
     if ('reason' in found) {
-      // Most clients do not show the body of a response to CONNECT.
+      // Log the reason, because most clients do not show the body of a response to CONNECT.
       resolver.logRefusal(key, found, socket)
       return refuse(socket, refusedName(found))
     }
@@ -177,7 +177,10 @@ export class ProxyRequests implements RequestHandler {
     return opened
   }
 
-  /** The parser has replaced the Host by that of the URL, as a proxy does. A client that addresses the proxy by hand sends the proxy's own. */
+  /**
+   * Restores the Host header that the client sent, which the parser has replaced by the host of the URL. The exception is a Host that names
+   * this proxy port, as a client sends when it addresses the proxy by hand.
+   */
   #restoreHost(head: RequestHead): void {
     const sent = /\r\nhost:([^\r\n]*)/i.exec(head.text)?.[1]?.trim()
     if (!sent || sent === head.host || splitHostPort(sent)?.port === this.#socket.localPort) return

@@ -1,4 +1,4 @@
-/** Connections that one setting permits, and that are closed when it changes. */
+/** Tracks the connections that one setting permits, and closes them when the setting no longer does. */
 import type { Socket } from 'node:net'
 import { resetOnClose } from '../../lib/node-internals/abortive-close.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
@@ -12,7 +12,7 @@ export class RevocableSockets {
     this.#cpuBudget = cpuBudget
   }
 
-  /** One that comes too late, such as that of a retry, is closed at once. */
+  /** Tracks a connection. If the permission was already revoked, as can happen before a retry, the connection is closed at once. */
   add(socket: Socket): void {
     this.#cpuBudget?.add(socket)
     if (!this.#isPermitted) close(socket)

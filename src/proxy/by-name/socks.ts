@@ -40,7 +40,7 @@ export async function socksConnect(
   socket.write(Buffer.of(version, connectCommand, 0, ...address, port >> 8, port & 255))
   const [, status, , type, first] = await read(5)
   if (status !== 0) throw new Error(`the SOCKS proxy refused the connection with the code ${status}`)
-  // The rest of the address at which the proxy has bound, and its port.
+  // Discard the rest of the reply: the address that the proxy has bound, and its port.
   await read((type === addressTypes.name ? first! : type === addressTypes.ipv4 ? 3 : 15) + 2)
 }
 

@@ -1,6 +1,7 @@
 /**
- * Serves the connections that firewall rules redirect to a transparent sidecar, by their original destination. Its ports are on loopback, and a connection
- * that no rule has redirected is refused: only the captured app calls with this identity. A port that cannot be bound never keeps the sidecar from serving.
+ * Serves the connections that firewall rules redirect to a transparent sidecar, according to their original destination. Its ports are on
+ * loopback, and a connection that no rule has redirected is refused: only the captured app may call with this identity. A port that cannot
+ * be bound never keeps the sidecar from serving.
  */
 import type { RemoteInfo, Socket as UdpSocket } from 'node:dgram'
 import { isIP, type Socket } from 'node:net'
@@ -41,7 +42,7 @@ export class Capture {
   readonly #relay: DnsRelay
   /** Connections of callers without mTLS. */
   readonly #plaintext: RevocableSockets
-  /** The local address and destination of this sidecar's own connections to hosts outside the mesh. */
+  /** The local port and destination of this sidecar's own connections to hosts outside the mesh. They reveal a redirect loop. */
   readonly #ownFlows = new Set<string>()
   #listeners: Listener[] = []
   #udp: UdpSocket[] = []
@@ -67,7 +68,7 @@ export class Capture {
   /** Resolves after the first attempt to bind each port. */
   async update({ self, captured }: SidecarPlan): Promise<void> {
     this.#destinations.follow(captured)
-    // Connections to ports other than that of the name must not outlast the mode `observe`.
+    // When the mode `observe` ends, close the plaintext connections: it allowed them to ports other than the service's.
     if (this.#self?.pod?.mode === 'observe' && self.pod?.mode !== 'observe') this.#plaintext.permit(false)
     const { transparent, service } = (this.#self = self)
     this.#plaintext.permit(transparent?.isPermissive === true)
@@ -87,7 +88,10 @@ export class Capture {
     await Promise.all(this.#listeners.map(each => each.firstAttempt()))
   }
 
-  /** Takes a connection of the public port if it was made to a port of the app that accepts callers without mTLS. */
+  /**
+   * Takes over a connection of the public port if it was originally made to a port of the app that accepts callers without mTLS. Returns
+   * true if so.
+   */
   takesPlaintext(socket: Socket): boolean {
     const isTaken = this.#forwardsPlaintext(socket)
     const to = this.#observer && originalDestination(socket)
@@ -120,7 +124,10 @@ export class Capture {
     this.#relay.close()
   }
 
-  /** The usual loopback addresses are for a network namespace with one sidecar. On a shared host another one may have them. */
+  /**
+   * Opens a listener. A failure on 127.0.0.1 or ::1 is logged only at debug level: these addresses are meant for a network namespace with
+   * one sidecar, and on a shared host another sidecar may have bound them.
+   */
   #listen(what: string, { host, port }: HostPort, onConnection: (socket: ClientSocket) => void): Listener {
     const { logger, sockets } = this.#parts
     const options = { logger, sockets, plain: 'raw', optional: usualHosts.includes(host) ? 'debug' : 'warn', onConnection } as const
@@ -138,7 +145,10 @@ export class Capture {
     this.#listenForDns(isStubZone ? 'DNS zone' : 'DNS', at, onConnection, message => respond(message, 'udp'))
   }
 
-  /** Linux reports the original destination only for TCP. For UDP, the rules put it into the source address (connect/redirect-rules.ts). */
+  /**
+   * Relays DNS queries to the name server that the app addressed. Linux reports the original destination only for TCP. For UDP, the
+   * firewall rules put it into the source address (connect/redirect-rules.ts).
+   */
   #relayDns(at: HostPort): void {
     const onConnection = (socket: ClientSocket) => {
       const server = originalDestination(socket)?.host
@@ -150,7 +160,7 @@ export class Capture {
     )
   }
 
-  /** Whoever has the TCP port serves UDP, too. */
+  /** Listens for DNS over TCP and UDP. The UDP port is bound only after the TCP port, so that the same sidecar serves both. */
   #listenForDns(
     what: string,
     at: HostPort,
@@ -191,7 +201,10 @@ export class Capture {
     void this.#serveMesh(client, key ?? podKey!, key === undefined ? to : undefined)
   }
 
-  /** `otherwise` is called in plaintext only if the agent has answered that it is outside the mesh. Without an answer, the connection is reset. */
+  /**
+   * Serves a connection to an address that may be in the mesh. It is forwarded in plaintext to `otherwise` only if the agent has answered
+   * that the address is outside the mesh. Without an answer, the connection is reset.
+   */
   async #serveMesh(client: ClientSocket, key: string, otherwise: HostPort | undefined): Promise<void> {
     const { resolver } = this.#parts
     const routed = resolver.route(key)
@@ -212,7 +225,7 @@ export class Capture {
     peekHost(socket, (host, bytes) => void this.#serveByHost(socket, to, host, bytes))
   }
 
-  /** `host` is the name that the client has sent. Without one, its address decides. */
+  /** Routes a connection by `host`, the name that the client has sent. Without a name, the destination address decides. */
   async #serveByHost(socket: Socket, to: HostPort, host: string, bytes: Buffer): Promise<void> {
     const { resolver } = this.#parts
     const isUnnamed = host === '' || isIP(host) !== 0

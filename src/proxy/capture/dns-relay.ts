@@ -20,7 +20,7 @@ export class DnsRelay {
   readonly #onLoop: () => void
   /** Functions that cancel the queries and connections in flight, oldest first. */
   readonly #inFlight = new Set<() => void>()
-  /** The flows of the relay itself, which come back to it if the rules name the wrong user. */
+  /** The relay's own queries and connections. They are redirected back to it if the firewall rules name the wrong user. */
   readonly #ownFlows = new Set<string>()
 
   constructor(answer: OwnAnswer, onLoop: () => void) {
@@ -28,7 +28,7 @@ export class DnsRelay {
     this.#onLoop = onLoop
   }
 
-  /** Resolves with undefined if the server stays silent. */
+  /** Answers a UDP query itself or relays it to `server`. Resolves with undefined if the server does not respond. */
   async udp(message: Buffer, server: string, clientPort: number): Promise<Buffer | undefined> {
     const flowOf = (port: number) => `udp ${port} ${server} ${message.toString('hex', 0, 2)}`
     if (!this.#ownFlows.has(flowOf(clientPort))) return this.#answer(message) ?? this.#exchange(message, server, flowOf)
@@ -70,13 +70,19 @@ export class DnsRelay {
     for (const cancel of this.#inFlight) cancel()
   }
 
-  /** At the limit, the oldest query gives way, so that a silent server cannot block the queries to the others. */
+  /**
+   * Registers an in-flight query. At the limit, the oldest one is cancelled, so that a silent server cannot block the queries to the
+   * others.
+   */
   #admit(cancel: () => void): void {
     if (this.#inFlight.size >= limits.inFlight) this.#inFlight.values().next().value!()
     this.#inFlight.add(cancel)
   }
 
-  /** The socket is connected and has a port of its own, so only that server can reply (RFC 5452). */
+  /**
+   * Sends one UDP query and waits for the response. The socket is connected and has a port of its own, so only that server can reply (RFC
+   * 5452).
+   */
   #exchange(message: Buffer, server: string, flowOf: (port: number) => string): Promise<Buffer | undefined> {
     return new Promise(resolve => {
       const socket = createSocket(isIPv6(server) ? 'udp6' : 'udp4')
@@ -121,7 +127,7 @@ async function forEachMessage(socket: Socket, handle: (message: Buffer) => Promi
   }
 }
 
-/** Resolves when the system has the message, so that a slow reader slows its sender. */
+/** Sends a message with its length prefix. Resolves when the kernel has accepted it, so that a slow reader slows its sender. */
 function send(socket: Socket, message: Buffer | undefined): Promise<void> {
   return new Promise(resolve => {
     if (message === undefined) return resolve()

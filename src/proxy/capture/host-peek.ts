@@ -1,11 +1,14 @@
-/** Reads the host name that a captured client asks for, from its ClientHello or its first HTTP/1.1 request. Only on ports of a `Destination` with a host name. */
+/**
+ * Reads the host name that a captured client asks for, from its ClientHello or its first HTTP/1.1 request. Used only on the ports of a
+ * `Destination` with a host name.
+ */
 import type { Socket } from 'node:net'
 import { maxHelloBytes, peekServerName } from '../identity/sni-peek.ts'
 
-/** For a client that waits for the server to speak. */
+/** How long to wait for the host name. A client may send nothing, because it waits for the server to speak first. */
 const timeoutMs = 1000
 
-/** Empty if there is none; undefined if more bytes are needed. */
+/** Returns the host name in the first bytes of a connection: empty if there is none, undefined if more bytes are needed. */
 export function hostIn(bytes: Buffer): string | undefined {
   const hello = peekServerName(bytes)
   if (hello.state !== 'refused') return hello.state === 'done' ? hello.sni : undefined
@@ -15,7 +18,7 @@ export function hostIn(bytes: Buffer): string | undefined {
   return /\r\nhost:[ \t]*([\w.-]+)/i.exec(head)?.[1]!.toLowerCase() ?? ''
 }
 
-/** Calls back with the socket paused, and the bytes that were read. */
+/** Reads until the host name is known. Calls `then` with the socket paused, and with the bytes that were read. */
 export function peekHost(socket: Socket, then: (host: string, bytes: Buffer) => void): void {
   let bytes = Buffer.alloc(0)
   const finish = (host = '') => {

@@ -31,7 +31,10 @@ export class MeshDns {
     return read.kind === 'query' ? this.#ownAnswer(read.query) : undefined
   }
 
-  /** `isStubZone`: the query comes from the host's resolver, so it must not go back there. systemd-resolved also sends names outside `.consul`. */
+  /**
+   * Answers a query for a mesh name, and forwards any other. `isStubZone`: the query comes from the host's resolver, so it must not go back
+   * there. systemd-resolved also sends names outside `.consul`.
+   */
   async respond(message: Buffer, transport: Transport, isStubZone: boolean): Promise<Buffer | undefined> {
     const read = readQuery(message)
     if (read.kind !== 'query') return read.kind === 'refused' ? writeRefusal(read) : undefined
@@ -56,13 +59,19 @@ export class MeshDns {
     return this.#hasSearchSuffix(hostKey(query.name)) ? Promise.resolve(reply(query, rcodes.nameError)) : undefined
   }
 
-  /** A resolver also tries a name of the mesh with each search domain. A wildcard record there would lead the call out of the mesh. */
+  /**
+   * True for a mesh name followed by a search domain, which resolvers also try. It must not be forwarded: a wildcard record in that domain
+   * would lead the call out of the mesh.
+   */
   #hasSearchSuffix(name: string): boolean {
     const { search } = this.#resolvConf()
     return search.some(domain => name.endsWith(`.${domain}`) && keyOfHost(name.slice(0, -domain.length - 1), this.#resolver) !== undefined)
   }
 
-  /** The host's resolver routes whole domains here, so other names in those of imported hosts go to the servers behind it. */
+  /**
+   * Returns the servers for a query that the host's resolver sent here. It routes whole domains here, so names that share a domain with an
+   * imported host go on to the servers that it would have used.
+   */
   #serversOfZone(name: string): string[] {
     if (isInDomain(name, 'consul')) return [agentDns]
     return this.#resolver.self?.importedHosts?.some(each => isInDomain(name, domainOf(each))) ? this.#resolvConf().uplinks : []
@@ -76,7 +85,7 @@ export class MeshDns {
     return reply(query, refusal.reason === 'unavailable' ? rcodes.serverFailure : rcodes.nameError)
   }
 
-  /** Follows changes of the files. */
+  /** Returns the host's DNS settings. The files are read again after `rereadMs`, so that changes take effect. */
   #resolvConf(): ResolvConf {
     if (this.#system && performance.now() - this.#readMs < rereadMs) return this.#system
     this.#readMs = performance.now()

@@ -12,11 +12,11 @@ import { systemCalls, type SystemCalls } from '../../lib/net/system-calls.ts'
 const levels = { ip: 0, socket: 1, ipv6: 41 }
 const options = { reuseAddress: 2, reusePort: 15, originalDestination: 80, unicastInterface: 50 }
 const families = { ipv4: 2, ipv6: 10 }
-/** Index 1, in network byte order. */
+/** The interface index of loopback, 1, in network byte order. */
 const loopbackInterface = Uint8Array.of(0, 0, 0, 1)
 const datagramCloseOnExec = 2 | 0o2_000_000
 
-/** Throws with the remedy. */
+/** Loads the system calls. If they are unavailable, it throws an error that says what to do. */
 export function loadSystemCalls(): SystemCalls {
   if (process.platform !== 'linux')
     throw new MeshError('unsupported', 'transparent proxying needs Linux: use "isthmus run --as" or --http-proxy')
@@ -32,7 +32,7 @@ export function loadSystemCalls(): SystemCalls {
 const address = Buffer.alloc(28)
 const length = new Uint32Array(1)
 
-/** Where the client connected to. Undefined unless a firewall rule has redirected the connection. */
+/** Returns the address that the client originally connected to. Undefined unless a firewall rule has redirected the connection. */
 export function originalDestination(socket: ClientSocket): HostPort | undefined {
   const fd = (socket instanceof RawSocket ? socket : handleOf(socket))?.fd ?? -1
   const local = socket.localAddress?.replace(/^::ffff:/, '') ?? ''
@@ -66,7 +66,7 @@ export function bindSharedUdp({ host, port }: HostPort): UdpSocket {
     throw new Error(code)
   }
   const socket = createSocket(isIpv6 ? 'udp6' : 'udp4').bind({ fd, exclusive: true })
-  // libuv has set it.
+  // Clear SO_REUSEADDR, which libuv has set while binding.
   set(options.reuseAddress, 0)
   // The rules give a query the address of its name server as the source. Linux sends from 127/8 to such an address only through the loopback interface.
   if (!isIpv6) system.setsockopt(fd, levels.ip, options.unicastInterface, loopbackInterface, 4)

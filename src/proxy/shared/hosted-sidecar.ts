@@ -1,6 +1,6 @@
 /**
- * The lifecycle of one sidecar in a shared process. While another process has its public port, it is on standby: it requests no certificate and
- * binds nothing. Its failures never reach the other sidecars.
+ * The lifecycle of one sidecar in a shared process. While another process has its public port, it is on standby: it requests no certificate
+ * and binds nothing. Its failures never affect the other sidecars.
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { hostPort } from '../../lib/net/address.ts'
@@ -22,13 +22,19 @@ export interface HostParts {
   draining: ReadonlySet<HostedSidecar>
 }
 
-/** A port must stay free for as long as it was taken, up to `takeOverMs`, because its proxy may be restarting. */
+/**
+ * Before a sidecar on standby takes over its port, the port must stay free for as long as it was in use, up to `takeOverMs`. The other
+ * proxy may only be restarting.
+ */
 const times = { probeMs: 500, takeOverMs: 15_000, pollMs: 100, startMs: 20_000 } as const
 
 export class HostedSidecar {
   entry: HostSidecar
   sidecar: Sidecar | undefined
-  /** Resolves when it serves, is on standby or has failed. One that a predecessor serves must serve here, too, unless the agent refuses it. */
+  /**
+   * Resolves when the sidecar serves, is on standby or has failed. In a hot restart, a sidecar that the predecessor serves must be serving
+   * here, too, unless the agent refuses it.
+   */
   readonly settled: Promise<void>
   readonly logger: Logger
   readonly #parts: HostParts
@@ -53,7 +59,7 @@ export class HostedSidecar {
       .then(this.#settle)
   }
 
-  /** It stops serving when the predecessor hands over. */
+  /** True if the predecessor serves this sidecar but the agent refuses it here, so that it stops serving when the predecessor hands over. */
   get isLostByRestart(): boolean {
     return this.#isInherited && this.sidecar?.isRefused === true
   }
@@ -64,7 +70,10 @@ export class HostedSidecar {
     this.#isUnknown = false
   }
 
-  /** For a list that lacks it. A token that has lost its permissions, or a server that has lost its data, does not stop a running sidecar. */
+  /**
+   * Decides whether this sidecar has to be removed, given a list that lacks it. A token that has lost its permissions, or a server that has
+   * lost its data, does not stop a running sidecar.
+   */
   isRemovedBy({ isComplete, trustDomain }: HostSidecars): boolean {
     const self = this.sidecar?.self
     if (self === undefined || self.deregistered) return true
@@ -91,7 +100,7 @@ export class HostedSidecar {
     const { proxyId } = this.entry
     // A removed sidecar releases its ports now, or it would pass the health check of this one. Its open connections keep draining.
     for (const other of draining) if (other.#blocks(this.entry)) await other.sidecar?.drain(0)
-    // On demand, which keeps the data plane out of the bundle of other commands.
+    // Imported on demand, which keeps the data plane out of the bundle of other commands.
     const loaded = await import('../sidecar.ts')
     const isInherited = (this.#isInherited = (await this.#awaitPort()) === 'inherited')
     if (this.#isStopping) return
@@ -114,7 +123,7 @@ export class HostedSidecar {
         () => {},
       )
       .then(() => (isPending = false))
-    // Longer than `ready()` waits: many sidecars queue at the CA's rate limit.
+    // Wait longer than `ready()` does, because many sidecars queue at the CA's rate limit.
     const endMs = performance.now() + times.startMs
     const isStarting = () => isPending && !sidecar.isBlocked && performance.now() < endMs
     while (isStarting()) await delay(times.pollMs)

@@ -1,10 +1,16 @@
-/** Renders the metrics of many sidecars as one Prometheus text, in pieces: 200 at once would stall requests for 300 ms, and leave megabytes in the old heap. */
+/**
+ * Renders the metrics of many sidecars as one Prometheus text, in pieces: rendering 200 sidecars at once would stall requests for 300 ms,
+ * and leave megabytes in the old heap.
+ */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Registry } from '../../lib/metrics.ts'
 
 const pieceLength = 16 * 1024
 
-/** The registries share no series. The format requires that the series of a family are adjacent, under one HELP and TYPE. */
+/**
+ * Merges the registries, which must share no series. The text format requires that the series of a family are adjacent, under one HELP and
+ * TYPE.
+ */
 export async function* metricsText(registries: readonly Registry[]): AsyncGenerator<string> {
   for (const name of new Set(registries.flatMap(each => each.getMetricsAsArray().map(metric => metric.name)))) {
     let piece = ''

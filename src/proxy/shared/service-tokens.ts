@@ -1,4 +1,7 @@
-/** Chooses the ACL token of each service: `SERVICE.token` in the token directory, or else that of the process. Never that of another service. */
+/**
+ * Chooses the ACL token of each service: `SERVICE.token` in the token directory, or else the token of the process. A service never gets the
+ * token of another service.
+ */
 import { existsSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { AgentAddress } from '../../lib/net/agent-address.ts'
@@ -15,7 +18,10 @@ export class ServiceTokens {
     this.#directory = directory
   }
 
-  /** Looks for the file at each request. Inherits the address, which changes when a secure agent starts later. */
+  /**
+   * Returns the agent settings for one service. The token file is looked up at each request. The other settings are inherited, not copied,
+   * because the address changes when a secure agent starts later.
+   */
   agentFor(service: () => string): AgentAddress {
     const get = () => {
       const file = this.#directory && join(this.#directory, `${encodeURIComponent(service())}.token`)
@@ -24,7 +30,7 @@ export class ServiceTokens {
     return Object.create(this.#agent, { tokenFile: { get } }) as AgentAddress
   }
 
-  /** Any service identity may list the sidecars, so the process needs no token of its own. */
+  /** Returns the agent settings for listing the sidecars. Any service identity may list them, so the process needs no token of its own. */
   agentForList(): AgentAddress {
     const directory = this.#directory
     const files = directory && existsSync(directory) ? readdirSync(directory).filter(name => name.endsWith('.token')) : []

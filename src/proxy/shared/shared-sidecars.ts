@@ -22,7 +22,7 @@ export interface SharedSidecarsOptions extends Pick<ProxyOptions, 'agent' | 'adm
   sockets: SocketSource
   tokenDir: string | undefined
   maxConnections: number | undefined
-  /** For a sidecar that was deregistered. */
+  /** Drain time of a sidecar that was deregistered. */
   drainMs: number
 }
 
@@ -72,7 +72,7 @@ export class SharedSidecars implements ProcessProxy {
     })
   }
 
-  /** A sidecar that cannot start does not delay this. */
+  /** Resolves when the process is ready. A sidecar that cannot start does not delay this. */
   serving(): Promise<void> {
     return this.#serving
   }
@@ -102,7 +102,7 @@ export class SharedSidecars implements ProcessProxy {
     return all
   }
 
-  /** If the restart fails, the next list adds what was skipped. */
+  /** While a hot restart is in progress, no new sidecars are started. If it fails, the next list from the agent adds the skipped ones. */
   setRestarting(isRestarting: boolean): void {
     this.#isRestarting = isRestarting
   }
@@ -114,7 +114,7 @@ export class SharedSidecars implements ProcessProxy {
 
   handOver(limitMs?: number): Promise<void> {
     this.#adminSockets.handOver()
-    // One long connection must not keep the snapshot streams of all sidecars open.
+    // Close each sidecar as soon as it has drained: one long connection must not keep the snapshot streams of all sidecars open.
     return this.#stopAll(each => each.stop('handOver', limitMs).then(() => each.close()))
   }
 
@@ -166,7 +166,10 @@ export class SharedSidecars implements ProcessProxy {
     this.#adminSockets.settled()
   }
 
-  /** A deleted token does not block the hot restart of the others. If most tokens are refused, the fault is probably the host's. */
+  /**
+   * Decides whether a hot restart may proceed although the agent refuses some sidecars. One deleted token must not block the others. If
+   * most tokens are refused, the fault is probably the host's, and the restart waits.
+   */
   async #acceptLosses(): Promise<void> {
     const started = [...this.#hosted.values()].filter(each => each.sidecar)
     const lost = started.filter(each => each.isLostByRestart)
@@ -181,7 +184,7 @@ export class SharedSidecars implements ProcessProxy {
     if (admin) this.admin ??= await startAdminServer(admin, this.status, this.#adminSockets)
   }
 
-  /** Lets requests run between the sidecars. */
+  /** Collects the metrics of all sidecars. It yields to the event loop after each one, so that requests are not stalled. */
   async #allMetrics(): Promise<MetricsJson> {
     const all = await this.#registry.getMetricsAsJSON()
     for (const { sidecar } of this.#hosted.values()) {

@@ -18,12 +18,12 @@ export interface SidecarListOptions {
   onList: (list: HostSidecars) => void
 }
 
-/** `wait` is within the timeout of the client. `pauseMs` batches a burst of registrations. */
+/** `wait` is the duration of a blocking query, and must stay within the client's timeout. `pauseMs` batches a burst of registrations. */
 const times = { wait: '5s', pauseMs: 50, retryMs: 1000 } as const
 const tokenAdvice = 'give it a token with service:read for all of them, such as any service identity (--token-file or --token-dir)'
 
 export class SidecarList {
-  /** Empty while the list is current and complete. */
+  /** Why the list may be outdated or incomplete. Empty while it is current and complete. */
   problem = 'waiting for the list of sidecars'
   readonly #options: SidecarListOptions
   readonly #file: string | undefined
@@ -78,7 +78,10 @@ export class SidecarList {
     }
   }
 
-  /** Stays with the first token that sees all sidecars. If none does, returns what they see together. */
+  /**
+   * Reads the list, trying the tokens in turn. The first token that sees all sidecars is used from then on. If none does, returns the union
+   * of what they see.
+   */
   async #read(hash: string, signal: AbortSignal): Promise<HostSidecars | undefined> {
     const { tokens, logger } = this.#options
     let list: HostSidecars | undefined

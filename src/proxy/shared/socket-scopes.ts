@@ -1,6 +1,6 @@
 /**
- * Divides the socket source of a process among its sidecars. Sockets and quota reports carry the proxy id, so that no sidecar gets those
- * of another from a predecessor or a sibling worker.
+ * Divides the socket source of a process among its sidecars. Sockets and quota reports carry the proxy id, so that no sidecar gets
+ * another's sockets or reports from a predecessor or a sibling worker.
  */
 import { createServer } from 'node:net'
 import type { Siblings } from '../sockets/siblings.ts'
@@ -12,7 +12,7 @@ export interface SocketScope extends SocketSource {
 
 export class SocketScopes {
   readonly #source: SocketSource
-  /** An id that was registered again has two scopes, while the former drains. */
+  /** The open scopes. A proxy id that was registered again has two while its former sidecar drains. */
   readonly #scopes = new Set<{ proxyId: string; open: readonly OpenSocket[]; siblings: Siblings }>()
 
   constructor(source: SocketSource) {
@@ -27,14 +27,14 @@ export class SocketScopes {
     const probe = () =>
       new Promise<PortState>(resolve => {
         const server = createServer(socket => socket.destroy())
-        // The sidecar reports other errors.
+        // Other errors count as available here; the sidecar reports them when it binds the port.
         server.once('error', ({ code }: NodeJS.ErrnoException) => resolve(code === 'EADDRINUSE' ? 'taken' : 'available'))
         server.listen(port, address, () => server.close(() => resolve('available')))
       }).catch((): PortState => 'available')
     return this.#source.stateOf?.(scopedName(proxyId, 'public'), probe) ?? probe()
   }
 
-  /** `succeeds`: a predecessor serves this sidecar. */
+  /** Opens the scope of one sidecar. `succeeds`: a predecessor process serves this sidecar. */
   open(proxyId: string, succeeds: boolean): SocketScope {
     const source = this.#source
     const current = () => [...this.#scopes].findLast(each => each.proxyId === proxyId)
@@ -53,7 +53,7 @@ export class SocketScopes {
         scope.open = open.map(each => ({ ...each, name: scopedName(proxyId, each.name) }))
         source.changed?.([...this.#scopes].flatMap(each => each.open))
       },
-      // Other sidecars may still claim their sockets.
+      // Do not close the unclaimed sockets: other sidecars may still claim theirs.
       settled: () => {},
       close: () => {
         this.#scopes.delete(scope)

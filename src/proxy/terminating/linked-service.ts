@@ -65,7 +65,7 @@ export class LinkedService {
       metrics,
       recorder,
       logger,
-      // The gateway has registered them already.
+      // This set belongs to no drain, because the gateway has already registered the connections.
       connections: new ConnectionSet(),
       quotaCounters: options.quotaCounters,
       earliestMs: options.earliestMs,
@@ -87,7 +87,7 @@ export class LinkedService {
     if (saved) this.#leaf.restore(saved)
   }
 
-  /** What it lacks to serve a call; undefined if nothing. */
+  /** Describes what the service still needs before it can serve a call; undefined if it is ready. */
   get missing(): string | undefined {
     if (this.#binding === undefined) return `no certificate from the agent yet${this.#leaf.failure ? ` (${this.#leaf.failure})` : ''}`
     return [...this.subsets.values()].every(each => each.isResolved) ? undefined : 'looking up its addresses'
@@ -118,7 +118,7 @@ export class LinkedService {
     for (const subset of [...this.subsets.values(), ...this.#removed]) subset.close()
   }
 
-  /** What a predecessor may have from before its source went away. */
+  /** Describes DNS answers or JWT keys that could not be fetched. A predecessor process may still have them from before their source failed. */
   get notFetched(): string | undefined {
     if ([...this.subsets.values()].some(each => each.awaitsDns)) return 'DNS does not answer'
     return this.#keys.missing.map(each => `cannot load ${each}`)[0]

@@ -1,6 +1,7 @@
 /**
- * Opens connections to a service outside the mesh: plain, or by TLS with the files of its link. Files that were replaced count for new connections
- * within a second. While they cannot be used, the last usable ones stay; without any, nothing is dialled.
+ * Opens connections to a service outside the mesh: in plaintext, or by TLS with the files that the gateway's config entry names for it.
+ * Replaced files apply to new connections within a second. While they cannot be used, the last usable ones stay in use; without any,
+ * nothing is dialled.
  */
 import { X509Certificate } from 'node:crypto'
 import { readFileSync } from 'node:fs'
@@ -41,7 +42,7 @@ export class ServiceDialer implements OutsideDialer {
     this.#tls = tls
     this.#files = undefined
     this.#readAtMs = -Infinity
-    // Logs a wrong path before the first call.
+    // Read the files now, so that a wrong path is logged before the first call.
     if (tls) this.#context(tls)
   }
 
@@ -73,7 +74,7 @@ export class ServiceDialer implements OutsideDialer {
       const [ca, cert, key] = [caFile, certFile, keyFile].map(path => (path ? readFileSync(path, 'utf8') : undefined))
       const text = [ca, cert, key].join('\0')
       if (text === this.#files?.text) return this.#files.context
-      // Throws for a file without a certificate.
+      // This throws if the CA file contains no certificate.
       void new X509Certificate(ca!)
       this.#files = { text, context: createSecureContext({ ...trustOnly(ca!), cert, key, minVersion: 'TLSv1.2' }) }
     } catch (error) {

@@ -1,6 +1,7 @@
 /**
- * The instances of one subset of a linked service, as an upstream whose endpoints are addresses: each host name is replaced by what DNS says of it.
- * Requests to a host name get it as their Host, so of several names a service with requests uses only the first healthy one, as in Consul.
+ * The instances of one subset of a linked service, as an upstream whose endpoints are IP addresses: each host name is replaced by its
+ * addresses from DNS. Requests to a host name get it as their Host header, so an HTTP service with several host names uses only the first
+ * healthy one, as in Consul.
  */
 import { isIP } from 'node:net'
 import { HostAddresses } from '../../lib/dial/host-addresses.ts'
@@ -40,13 +41,13 @@ const noRequest: Hashable = { target: '', get: () => undefined }
 export class ServiceSubset implements OutsideService {
   readonly upstream: Upstream
   host: string | undefined
-  /** Each host name has been looked up once. Until then, the endpoints are the former ones. */
+  /** True once each host name has been looked up. Until then, the upstream keeps its previous endpoints. */
   isResolved = false
   readonly #options: SubsetOptions
   readonly #hosts = new Map<string, HostAddresses>()
-  /** With host names. */
+  /** The plan as received, with its host names unresolved. */
   #plan: UpstreamPlan
-  /** An upstream asks for one. The dialer does not use it. */
+  /** Required by `Upstream`, although the dialer for outside services does not use it. */
   readonly #identity: ProxyIdentity
   #dialerKey: string | undefined
 
@@ -59,7 +60,7 @@ export class ServiceSubset implements OutsideService {
     this.#follow()
   }
 
-  /** The plan must have the same protocol. */
+  /** Applies a new plan, which must have the same protocol. */
   update(plan: UpstreamPlan): void {
     const key = this.#options.outside?.key
     // Replaces the connections that were opened with other TLS settings.

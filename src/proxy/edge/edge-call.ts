@@ -1,6 +1,7 @@
 /**
- * Admits a request from outside the mesh: finds its rule and target, edits it, and says where it came from. From there on it is a request of an app to its
- * sidecar (outbound/outbound-request.ts). An HTTP/1.1 connection has one object for all its requests, and HTTP/2 one for each.
+ * Admits a request from outside the mesh: finds its rule and target, edits it, and adds where it came from. After that it is handled like a
+ * request from an app to its sidecar (outbound/outbound-request.ts). An HTTP/1.1 connection has one object for all its requests, and HTTP/2
+ * one for each.
  */
 import type { Logger } from '../../lib/log.ts'
 import type { JwtRequirement } from '../../mesh/config/intention-entry.ts'
@@ -20,15 +21,15 @@ import { noRouter, type Router } from '../outbound/router.ts'
 import { restoreHost } from '../../mesh/match/host-rewrite.ts'
 import type { ReadableHead } from '../telemetry/request-record.ts'
 
-/** A service that listeners lead to. */
+/** A service that the gateway's listeners route to. */
 export interface EdgeService {
   router: Router
-  /** Empty if it has no upstream. */
+  /** Protocol of the service. Empty if it has no upstream. */
   protocol: string
   requests: RequestTallies
 }
 
-/** One port, in the present plan. */
+/** One port of the gateway, as configured by the current plan. */
 export interface EdgePort {
   readonly routes: EdgeRoutes
   readonly redirectPort: number | undefined
@@ -37,7 +38,7 @@ export interface EdgePort {
   readonly failures: FailureLog
   readonly logger: Logger
   service(name: string): EdgeService
-  /** Undefined if no rule of the gateway asks for a token. */
+  /** Returns the JWT verifier. Undefined if no rule of the gateway requires a token. */
   tokens(): JwtVerifier | undefined
 }
 
@@ -58,7 +59,7 @@ export class EdgeCall implements OutboundOptions, Admission {
   readonly #client: EdgeClient
   #target: TargetPlan | undefined
   #router = noRouter
-  /** What the request needed and showed. */
+  /** The JWT requirements that the request had to meet, and the tokens that it carried. */
   #proof: { needed: readonly JwtRequirement[]; carried: Carried } | undefined
   /** The request, the routes that admitted it, and its URL before a rewrite. */
   #head: AdmittedHead | undefined
@@ -120,12 +121,16 @@ export class EdgeCall implements OutboundOptions, Admission {
     return tokenRefusal(this.#changedRequirements() ?? this.#proof?.needed ?? [], this.#proof?.carried) === undefined
   }
 
-  /** What the present routes require of the request. Undefined if that has not changed, or if they have no rule for it. */
+  /**
+   * Returns the JWT requirements of the current routes for this request. Undefined if they have not changed, or if the routes have no rule
+   * for it.
+   */
   #changedRequirements(): readonly JwtRequirement[] | undefined {
     if (this.#routes === undefined || this.#routes === this.#port.routes) return undefined
     const { method, headers } = this.#head!
     const facts = { method, headers, authority: this.#authority, target: this.#url, path: this.#url.split('?')[0]! }
-    // Filters may have edited the headers since, so the former routes are asked about the same facts.
+    // Filters may have edited the headers since admission, so evaluate both the former and the current routes on the headers as they are
+    // now.
     const [before, now] = [this.#routes, this.#port.routes].map(routes => {
       const rule = routes.rule(facts.authority, facts)
       return rule && routes.requirements(rule, facts.authority, facts)
@@ -154,7 +159,7 @@ export class EdgeCall implements OutboundOptions, Admission {
   }
 }
 
-/** 308, because a 301 would turn a POST into a GET. */
+/** Redirects to HTTPS. The status is 308, because a 301 would turn a POST into a GET. */
 function redirect(authority: string, port: number, target: string): Refused {
   const location = `https://${withoutPort(authority)}${port === 443 ? '' : `:${port}`}${target.startsWith('/') ? target : '/'}`
   return { ok: false, status: 308, body: '', reason: 'ok', headers: ['location', location] }

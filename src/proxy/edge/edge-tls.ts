@@ -1,4 +1,7 @@
-/** Ends the TLS of clients at one port of an edge gateway, with the certificate that has the server name they ask for. Clients show no certificate. */
+/**
+ * Terminates TLS at one port of an edge gateway, with the certificate that matches the client's server name (SNI). No client certificate is
+ * requested.
+ */
 import { constants, X509Certificate } from 'node:crypto'
 import type { Socket } from 'node:net'
 import { createSecureContext, TLSSocket, type SecureContext } from 'node:tls'
@@ -31,7 +34,7 @@ export class EdgeTlsServer {
     }))
   }
 
-  /** Begins the handshake; `secure` is emitted after it. There must be a certificate. */
+  /** Begins the handshake; the returned socket emits `secure` when it is complete. `pairs` must not be empty. */
   accept(raw: Socket): TLSSocket {
     return new TLSSocket(raw, {
       isServer: true,
@@ -41,7 +44,7 @@ export class EdgeTlsServer {
     })
   }
 
-  /** A certificate with the very name goes before one with a wildcard. */
+  /** Finds the context for a server name. A certificate with the exact name takes precedence over a wildcard. */
   #contextOf(name: string): SecureContext | undefined {
     if (!/^[\w.-]+$/.test(name)) return undefined
     const find = (wildcards: boolean) => this.#contexts.find(({ leaf }) => leaf.checkHost(name, { wildcards }) !== undefined)

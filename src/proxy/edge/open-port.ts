@@ -27,7 +27,7 @@ import { serveAnyHttp, type HttpLimits } from '../outbound/any-http.ts'
 import { EdgeCall, type EdgePort, type EdgeService } from './edge-call.ts'
 import { EdgeTlsServer } from './edge-tls.ts'
 
-/** What all ports of a gateway share. */
+/** The services and limits that all ports of a gateway share. */
 export interface PortOwner {
   metrics: ProxyMetrics
   recorder: Recorder
@@ -101,7 +101,10 @@ export class OpenPort implements EdgePort {
     this.#connections.reauthorize()
   }
 
-  /** Keeps the contexts while nothing differs, because clients can resume sessions with them. */
+  /**
+   * Rebuilds the TLS contexts, but only if a certificate or setting has changed: clients can resume their sessions only with the existing
+   * contexts.
+   */
   updateCertificates(hasOtherSettings = false): void {
     const { tls, protocol } = this.#plan!
     const pairs = tls?.certificates.flatMap(each => this.#owner.certificates.pair(each) ?? []) ?? []
@@ -113,7 +116,7 @@ export class OpenPort implements EdgePort {
     this.#connections.drain()
   }
 
-  /** Closes the port. Requests under way may end. */
+  /** Closes the port and drains its connections. In-flight requests may finish. */
   close(): void {
     this.listener.close()
     this.routes = new EdgeRoutes({ hosts: [] }, [])
@@ -141,7 +144,7 @@ export class OpenPort implements EdgePort {
     this.#connections.add(raw)
     this.#owner.balancers.readHeader(raw, {
       timeoutMs: this.#owner.limits.handshakeMs,
-      // If it were optional, a load balancer that sends none would go unnoticed, and its clients could send their own.
+      // If the PROXY protocol header were optional, a load balancer that sends none would go unnoticed, and its clients could forge one.
       isOptional: false,
       proceed: () => this.#begin(raw),
       refuse: () => this.#refuse(raw, 'proxy-protocol'),
@@ -158,7 +161,8 @@ export class OpenPort implements EdgePort {
     raw.allowHalfOpen = false
     const timer = setTimeout(() => raw.destroy(), this.#owner.limits.handshakeMs).unref()
     raw.once('close', () => clearTimeout(timer))
-    // Node keeps the first read buffer of a TLS socket for good: 64 KiB if it reads the hello itself, and the size of the hello if that was read before.
+    // Read the ClientHello before starting TLS, to save memory. Node never frees the first read buffer of a TLS socket: it has 64 KiB if
+    // Node reads the hello itself, and only the size of the hello if that was read before.
     raw.once('readable', () => {
       if (raw.destroyed || raw.readableLength === 0) return void raw.destroy()
       const first = raw.read() as Buffer
@@ -187,7 +191,7 @@ export class OpenPort implements EdgePort {
     if (socket.destroyed) return
     useSharedBuffer(socket)
     const served = plan.protocol === 'tcp' ? this.#serveTcp(socket) : this.#serveHttp(socket, client)
-    // On a tcp listener a header may be meant for the app.
+    // On a tcp listener, a PROXY protocol header may be meant for the app, so it is not diagnosed.
     if (plan.protocol !== 'tcp') socket.prependOnceListener('data', (first: Buffer) => this.#owner.balancers.diagnose(socket, first))
     this.#connections.add(socket, served)
     if (this.#owner.isDraining()) served?.drain()

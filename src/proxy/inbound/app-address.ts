@@ -12,7 +12,10 @@ export class AppAddress {
   readonly #loopback = new Loopback()
   #self: Self | undefined
 
-  /** A sidecar's `self` changes when its app becomes healthy, so each worker learns the app's address even without a call. */
+  /**
+   * Applies new settings and probes the app's loopback address. A sidecar's `self` changes when its app becomes healthy, so each worker
+   * learns the address even without a call.
+   */
   update(self: Self): void {
     if (self === this.#self) return
     this.#self = self
@@ -29,7 +32,10 @@ export class AppAddress {
     return fallback ? first.then(dialed => (isRefused(dialed) ? dial({ ...fallback, port }, timeoutMs) : dialed)) : first
   }
 
-  /** An app may trust ::1 like 127.0.0.1, which a source address is meant to avoid. */
+  /**
+   * True if ::1 may be tried in place of 127.0.0.1. Not with a source address: it is meant to avoid the trust that an app may give to
+   * loopback callers, including ::1.
+   */
   #mayFallBack({ address, port, socketPath, sourceAddress }: App): boolean {
     return address === ipv4Loopback && !socketPath && !sourceAddress && !this.#self?.othersIpv6Ports?.includes(port)
   }

@@ -22,7 +22,7 @@ const settings: TimeSettings = {
 /** Opens a connection to the app. `callerUri`: the identity that the connection is for, if it is for only one. */
 export type DialApp = (app: App, timeoutMs: number, callerUri: string | undefined) => Promise<Dialed<Socket>>
 
-/** The host's listeners are read no more often than this. */
+/** Minimum interval between two lookups of the host's listening sockets, which explain a refused connection. */
 const noteMs = 2000
 
 export class AppDialer {
@@ -46,7 +46,7 @@ export class AppDialer {
     this.#dial = dial
   }
 
-  /** Undefined if the proxy has no app. */
+  /** Connects to the app and logs a failure. Resolves with undefined if the proxy has no app. */
   async dial(
     { app, localConnectTimeoutMs }: Pick<Self, 'app' | 'localConnectTimeoutMs'>,
     callerUri?: string,
@@ -78,17 +78,17 @@ export function appTimeoutCause(attempts: RequestAttempts): Cause {
   return timeoutCause(attempts, settings)
 }
 
-/** Logs a request that the app was connected for but did not answer. */
+/** Logs a request that got a connection to the app, but no response. */
 export function reportUnanswered({ app }: Self, record: RequestRecord, attempts: RequestAttempts, failures: FailureLog): void {
   const { outcome } = record
-  // `AppDialer` has logged a failed connection.
+  // `AppDialer` has already logged a failed connection.
   if (!app || outcome.reason === 'remote connection failure' || outcome.reason === 'connection timeout') return
   failures.report('warn', '', failureText(`the app at ${addressText(app)}`, outcome, attempts, settings), record)
 }
 
 const endpoints = new WeakMap<App, Endpoint>()
 
-/** The app as an endpoint of a connection pool. The same object as long as the plan stays. */
+/** Returns the app as an endpoint of a connection pool. The result is the same object until the plan changes. */
 export function appEndpoint(app: App): Endpoint {
   let endpoint = endpoints.get(app)
   if (!endpoint)

@@ -15,7 +15,7 @@ export type AppHttp2Pool = ConnectionPool<Channel, Socket>
 type Binding = () => SidecarBinding | undefined
 
 const noApp: ConnectFailure = { reset: 'remote connection failure' }
-/** An app may be several processes that share its port. */
+/** Minimum number of HTTP/2 connections to the app, which may be several processes that share its port. */
 const http2Connections = 2
 const maxWaitingHttp2 = 1024
 

@@ -1,6 +1,7 @@
 /**
- * Peers and partitions that reached this service only by a route of another exported name, after that route was removed. Nothing was revoked, so
- * their in-flight requests may finish under the present intentions. Removing that export or one of their roots revokes this.
+ * Lets the requests of former callers drain. These are peers and partitions that reached this service only through a route of another
+ * exported service, after that route was removed. No permission was revoked, so their in-flight requests may finish under the current
+ * intentions. Removing that export or one of their CA roots ends this at once.
  */
 import { compileIntentions, type Authorizer } from '../../mesh/authorization/authorize.ts'
 import { keepsExports, type ConsumerExports } from '../../mesh/snapshot/consumer-exports.ts'
@@ -8,11 +9,11 @@ import type { RootsPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
 import { names } from '../../mesh/snapshot/snapshot.ts'
 import { retireLimits } from '../io/retire.ts'
 
-/** Time for requests that were sent by the route before it was removed. */
+/** How long new requests are still accepted, because they may have been routed before the route was removed. */
 const arrivalMs = 2000
 
 interface Former {
-  /** Those of this cluster for a partition. */
+  /** CA roots that verify the caller. For a partition, these are the roots of this cluster. */
   roots: RootsPlan
   partition?: string
   exports: ConsumerExports
@@ -21,10 +22,13 @@ interface Former {
 }
 
 export class DrainingCallers {
-  /** Decide about their open and their new requests. Undefined while no such caller may have any. */
+  /**
+   * Authorizers for the in-flight and for the new requests of former callers. Each is undefined while no former caller may have such
+   * requests.
+   */
   forOpenRequests: Authorizer | undefined
   forNewRequests: Authorizer | undefined
-  /** Keyed like `Self.consumerExports`. */
+  /** The former callers, keyed like `Self.consumerExports`. */
   readonly #callers = new Map<string, Former>()
   readonly #onChange: () => void
   #plan: SidecarPlan | undefined

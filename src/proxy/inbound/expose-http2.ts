@@ -10,16 +10,16 @@ export interface Http2PathOptions {
   target: string
   connect: () => Promise<Socket>
   isExposed: (url: string | undefined) => boolean
-  /** Gets the function that drains the session on this socket. */
+  /** Called for each HTTP/2 session, with the function that drains it. */
   onSession: (socket: Socket, drain: () => void) => void
   serveHttp1: (socket: Socket) => void
-  /** For a request, and for an idle connection. */
+  /** Timeout of a request, and of an idle connection. */
   timeoutMs: number
   cpuBudget: CpuBudget | undefined
 }
 
 const prefaceStart = 'PRI'
-/** Each stream opens a connection to the app. */
+/** Kept low, because each stream opens a connection to the app. */
 const maxConcurrentStreams = 4
 
 /** Returns the handler of new connections. */

@@ -27,7 +27,7 @@ const defaultLimits = {
   maxConnections: 256,
   requestMs: 15_000,
   headersMs: 5000,
-  /** How often Node looks for requests that take longer. */
+  /** How often Node checks for requests that have exceeded these timeouts. */
   checkMs: 1000,
 }
 type Limits = typeof defaultLimits
@@ -37,14 +37,14 @@ interface Exposed {
   path: string
   app: { address: string; port: number; sourceAddress: string | undefined }
   isHttp2: boolean
-  /** Addresses of the clients that it serves; undefined for all. */
+  /** Client addresses that may use this path; undefined allows all. */
   sources: readonly string[] | undefined
 }
 
 interface Entry {
   listener: Listener
   server: Server
-  /** Closes the listener. */
+  /** Closes the listener and drains its connections. */
   close(): void
 }
 
@@ -136,10 +136,11 @@ export class Expose {
         if (!response.writableFinished) toApp.destroy()
       })
     })
-    // http-proxy leaves the client waiting for the rest.
+    // If the app's response breaks off, http-proxy would leave the client waiting for the rest.
     proxy.on('proxyRes', (answer, _request, response) => closeIfCut(answer, response))
     proxy.on('proxyReqWs', (toApp: ClientRequest, _request, socket) => {
-      // The app may refuse a websocket. http-proxy passes its headers on, and its body without the chunks that they announce.
+      // The app may refuse a WebSocket. http-proxy then forwards the response headers but removes the chunk framing of the body, so the
+      // headers must not announce it.
       toApp.once('response', answer => {
         delete answer.headers['transfer-encoding']
         answer.headers.connection = 'close'
@@ -151,7 +152,7 @@ export class Expose {
       if (!listener.listening || connections.isDraining) response.shouldKeepAlive = false
       if (!isPath(path, request.url)) return void response.writeHead(404, { 'content-type': 'text/plain' }).end('not found')
       delete request.headers[xfccHeader]
-      // Node has answered it, and http-proxy leaves out `proxyReq` for such requests.
+      // Node has already answered the Expect header, and http-proxy does not emit `proxyReq` for requests that have one.
       delete request.headers.expect
       request.headers.connection = 'close'
       try {
@@ -215,8 +216,8 @@ export class Expose {
 }
 
 /**
- * The response to a request that is served as if it had not asked for an upgrade (RFC 9110, 7.8). Some clients offer `h2c` with every request; what they would
- * send over it could have any path.
+ * Creates the response object for a request that is served as if it had not asked for an upgrade (RFC 9110, 7.8). Some clients offer `h2c`
+ * with every request. Accepting that would let them request any path over the upgraded connection.
  */
 function withoutUpgrade(request: IncomingMessage, socket: Socket): ServerResponse {
   for (const name of ['connection', 'upgrade', 'http2-settings']) delete request.headers[name]
@@ -227,7 +228,7 @@ function withoutUpgrade(request: IncomingMessage, socket: Socket): ServerRespons
   return response
 }
 
-/** An answer that ends early must not look complete. */
+/** Closes the client's connection if the app's response ends early, so that it does not look complete. */
 function closeIfCut(answer: IncomingMessage, client: { destroy(): void }): void {
   answer.once('close', () => {
     if (!answer.complete) client.destroy()

@@ -26,23 +26,23 @@ export interface InboundAuthorizerOptions {
   tlsPeer: PeerIdentity
   binding: () => SidecarBinding
   former?: Pick<DrainingCallers, 'forNewRequests' | 'forOpenRequests'>
-  /** The proxy runs in the process of its app. */
+  /** True if the proxy runs in the process of its app. */
   isInApp?: boolean
   /** Counts a decision and returns its metric label. */
   countDecision: (decision: Decision, xfcc: string | undefined) => DecisionLabel
 }
 
-/** What a request was authorized by. Kept to authorize an open tunnel or stream again after the plan has changed. */
+/** The facts that a request was authorized on. They are kept to authorize an open tunnel or stream again after the plan has changed. */
 export interface RequestAuthorization {
   head: HttpFacts
   xfcc: string | undefined
   /** Set if the request is allowed, and the current plan knows its caller. */
   caller?: Principal | undefined
-  /** Tokens of the caller. Undefined if the plan has no provider of tokens. */
+  /** JWTs that the request carried. Undefined if the plan has no jwt-provider. */
   tokens: Carried | undefined
-  /** `none` until the request was authorized. */
+  /** Metric label of the decision; `none` until the request was authorized. */
   decision: DecisionLabel | 'none'
-  /** Gets each decision, and the caller behind a gateway. */
+  /** The access log record. Each decision is written to it, and so is the original caller behind a gateway. */
   record?: RequestRecord
 }
 
@@ -58,11 +58,14 @@ function refusalOf(decision: Decision): Refused {
   return refusal
 }
 
-/** The decision about a caller that no intention could name. */
+/** The decision for a caller whose identity no intention could match. */
 export const unknownCaller: Decision = { allow: false, reason: 'identity', rule: '' }
 export const expiredCaller: Decision = { ...unknownCaller, expired: true }
 
-/** Replaces a header of that name from the caller. `mesh.caller` reads it only where X-Forwarded-Client-Cert is missing. */
+/**
+ * Sets the header that names the caller to an in-process app, replacing any that the caller sent. `mesh.caller` reads it only if
+ * X-Forwarded-Client-Cert is missing.
+ */
 function nameCaller(head: EditableRequest, by: string, uri: string | undefined): void {
   head.remove(callerHeader)
   if (uri !== undefined) head.append(callerHeader, `By=${by};URI=${uri}`)
@@ -70,7 +73,10 @@ function nameCaller(head: EditableRequest, by: string, uri: string | undefined):
 
 let requestIds: string[] = []
 
-/** Made in batches, and joined once: `randomUUID` returns a chain of 20 strings that each use would have to walk. */
+/**
+ * Returns a new UUID. They are generated in batches, then joined and split to flatten them: `randomUUID` returns a rope of 20 strings that
+ * each use would have to walk.
+ */
 function newRequestId(): string {
   if (requestIds.length === 0)
     requestIds = Array.from({ length: 64 }, () => randomUUID())
@@ -129,7 +135,10 @@ export class InboundAuthorizer {
     return undefined
   }
 
-  /** Wall clock at which the request has to be authorized again even if the plan stays: one of its tokens expires. */
+  /**
+   * Returns the wall-clock time at which one of the request's tokens expires. It then has to be authorized again even if the plan has not
+   * changed.
+   */
   allowedUntilMs({ tokens }: RequestAuthorization): number {
     return tokens === undefined ? Infinity : tokens.endsMs
   }
@@ -137,7 +146,7 @@ export class InboundAuthorizer {
   stillAllows(request: RequestAuthorization): boolean {
     const { tlsPeer, binding } = this.#options
     const { headers } = request.head
-    // The header that this proxy has added was no part of the first decision.
+    // Leave out the X-Forwarded-Client-Cert that this proxy added, because the first decision did not see it.
     const head = { ...asSent(request.head), headers: headers.filter((_, i) => headers[i - (i % 2)] !== xfccHeader) }
     const decision = this.#decide(binding().plan.authorizer.identify(tlsPeer.uri), { ...request, head }, 'forOpenRequests')
     if (!decision.allow) request.decision = this.#options.countDecision(decision, request.xfcc)

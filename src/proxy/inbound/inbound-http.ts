@@ -1,4 +1,7 @@
-/** Adapts `InboundRequest` to the handler interfaces of the two codecs, and to their pools. An app of HTTP/2 speaks it without TLS. */
+/**
+ * Adapts `InboundRequest` to the handler interfaces of the HTTP/1.1 and HTTP/2 codecs, and to their pools. HTTP/2 to the app is sent
+ * without TLS.
+ */
 import type { RequestHead } from '../http1/head.ts'
 import type { Opened, Refused, RequestHandler } from '../http1/request-handler.ts'
 import type { RequestFields } from '../http2/fields.ts'

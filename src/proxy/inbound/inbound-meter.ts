@@ -32,7 +32,7 @@ export class InboundMeter {
     if (!this.#isGateway) this.#callers.follow(stream, this.#usage)
   }
 
-  /** It has failed if its record has a cause or a denial when it closes. */
+  /** Counts a TCP connection and its bytes. It counts as failed if its record has a failure cause or a denial when it closes. */
   countConnection(stream: MeteredStream, record: RequestRecord): void {
     this.#usage.connections += 1
     this.countBytes(stream)

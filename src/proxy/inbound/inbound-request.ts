@@ -28,11 +28,11 @@ export interface InboundRequestOptions<Pool> {
   /** Connections to the app. */
   pool: Pool
   dialer?: AppDialer
-  /** Takes the place of the app. */
+  /** At a terminating gateway: the outside service, which takes the place of the app. */
   outside?: OutsideService | undefined
   /** The client is an isthmus proxy. */
   isIsthmusClient: boolean
-  /** By decision; `none` for requests without one. */
+  /** Request counters by decision; `none` is for requests without one. */
   requests: Readonly<Record<DecisionLabel | 'none', RequestTallies>>
   failures: FailureLog
   connection: RecordedConnection
@@ -45,7 +45,7 @@ const noHead: HttpFacts = { method: '', path: '', headers: [] }
 export class InboundRequest<Pool> implements RequestAuthorization {
   readonly attempts = new RequestAttempts()
   readonly record: RequestRecord
-  /** Valid until `finished`. */
+  /** The head of the current request. Valid until `finished`. */
   head = noHead
   xfcc: string | undefined
   caller: Principal | undefined

@@ -20,14 +20,14 @@ const deniedLingerMs = 1000
 export interface InboundTcpOptions {
   binding: () => SidecarBinding | undefined
   dialer: AppDialer
-  /** Takes the place of the app. */
+  /** At a terminating gateway: the outside service, which takes the place of the app. */
   outside?: OutsideService | undefined
-  /** In a pod: the app's port, if it is not that of the service. */
+  /** In a pod: the port of the app that the caller asked for, if it is not the service's own port. */
   furtherPort?: number | undefined
   callerUri: string
   connection: RecordedConnection
   meter: InboundMeter
-  /** `isOpen`: the connection was allowed before. */
+  /** Authorizes the connection. `isOpen`: it was allowed before, and is being checked again. */
   authorize: (isOpen: boolean) => Decision
   countDecision: (decision: Decision) => void
   allowed: Tally
@@ -43,7 +43,7 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
   let tunnel: Tunnel | undefined
   const dialApp = async () => {
     const { self } = binding()!.plan
-    // Without the fallback, because a Service cannot reach a port that listens only on loopback.
+    // Do not use the fallback address for a further port, because a Kubernetes Service cannot reach a port that listens only on loopback.
     const app = furtherPort === undefined ? self.app : { ...self.app!, port: furtherPort, fallback: undefined }
     const dialed = await dialer.dial({ app, localConnectTimeoutMs: self.localConnectTimeoutMs }, callerUri)
     if (dialed?.ok) return dialed.stream

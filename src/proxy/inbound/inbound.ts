@@ -53,24 +53,30 @@ import { DrainingCallers, isForeignCaller } from './draining-callers.ts'
 /** Minimum interval between log lines about the same audited rule. */
 const auditLogIntervalMs = 10_000
 const maxAuditedRules = 1024
-/** Handshakes at a time. One more closes the oldest. */
+/** Most concurrent TLS handshakes. One more closes the oldest. */
 export const maxHandshakes = 1024
 
-/** Time for the gateway to get a change of routes, and the certificate that it needs for it. */
+/**
+ * Delay before connections through the gateway are drained. The gateway needs it to receive the changed routes and the certificate for
+ * them.
+ */
 const gatewayChangeMs = 1000
 const healthWatchMs = 1000
 
 interface InboundCaller extends Caller {
   /** Protocol of the service when the connection began. When it changes, the connection is drained. */
   protocol: string
-  /** When its server name leads elsewhere, the connection is drained. */
+  /** At a terminating gateway: the service that the server name selected. When the name leads elsewhere, the connection is drained. */
   outside: OutsideService | undefined
-  /** In a pod: the app's port that the server name asks for. Kubernetes has chosen this pod then, so its health does not drain the connection. */
+  /**
+   * In a pod: the app's port that the server name asks for. If it is set, Kubernetes has chosen this pod, so the connection is not drained
+   * when the service's health changes.
+   */
   port: number | undefined
   isFurtherPort: boolean
 }
 
-/** What the requests of one connection share. */
+/** State that all requests of one connection share. */
 interface Link {
   quotas: QuotaGate
   connection: RecordedConnection
@@ -83,24 +89,27 @@ export interface InboundOptions extends EarliestTime {
   binding: () => SidecarBinding | undefined
   metrics: ProxyMetrics
   recorder: Recorder
-  /** Gets every accepted socket, also during its handshake. */
+  /** Every accepted socket is added to this set, before its handshake. */
   connections: ConnectionSet<Socket>
   quotaCounters: QuotaCounters
   logger: Logger
   limits?: Partial<Http1Limits & Http2Limits>
-  /** Default: a connection to the app's address. */
+  /** Override how the app is reached. By default, a connection to its registered address is opened. */
   appAddress?: AppAddress
   dialApp?: DialApp | undefined
-  /** In a shared process: for the connections of callers, and for those to the app. */
+  /** In a shared process: the CPU budgets for the connections of callers, and for those to the app. */
   callerShare?: CpuBudget | undefined
   appShare?: CpuBudget | undefined
-  /** At a terminating gateway, in place of an app: where a server name leads. */
+  /** At a terminating gateway, which has no app: returns the outside service for a server name. */
   outsideOf?: (serverName: string) => OutsideService | undefined
-  /** Like `Self.refusesCallers`, for a proxy that runs the checks of its app itself. */
+  /**
+   * Returns true while new callers must be refused. It replaces `Self.refusesCallers` for a proxy that runs the health checks of its app
+   * itself.
+   */
   refusesCallers?: (() => boolean) | undefined
   /** The proxy runs in a pod, where callers may name a port (`podSni`). */
   isInPod?: boolean | undefined
-  /** No intention matches a caller: the default has allowed or denied it. */
+  /** Called when no intention matches a caller, so that the default policy has allowed or denied it. */
   onDefaultDecision?: (callerUri: string) => void
   observer?: CallerObserver | undefined
 }
@@ -130,7 +139,7 @@ export class Inbound {
   #appAddress = ''
   /** The raw sockets of callers that have chosen this pod by its address. */
   readonly #pinned = new Set<Socket>()
-  /** Set once the pod terminates. */
+  /** The group to which pinned connections move. Set once the pod terminates. */
   #pinnedGroup: ConnectionSet<Socket> | undefined
   #servesOnlyPinned = false
   #closed = false
@@ -149,7 +158,7 @@ export class Inbound {
     this.#decisions = byDecision(label => metrics.decision(label))
     const requests = byDecision(label => metrics.requests('inbound', '', label))
     this.#requests = { ...requests, none: metrics.requests('inbound', '') }
-    // No plan announces this state, and open sessions would keep carrying new calls.
+    // Poll `refusesCallers`, because no plan announces its changes, and open sessions would keep carrying new calls.
     if (options.refusesCallers)
       this.#healthWatch = setInterval(() => options.refusesCallers!() && this.#drainCallers(), healthWatchMs).unref()
     this.#tlsServer = new TlsServer<InboundCaller>({
@@ -190,7 +199,7 @@ export class Inbound {
     if (binding.plan.self.refusesCallers || this.#options.refusesCallers?.()) return this.#reject(raw, 'not-ready')
     if (!this.#quotas.mayConnect('')) return this.#reject(raw, 'limit')
     if (this.#handshakes.size >= maxHandshakes) {
-      // Anyone who can reach the gateway can leave handshakes unfinished. An honest one takes milliseconds, so the oldest is closed.
+      // Anyone who can reach the gateway can leave handshakes unfinished. A legitimate one takes milliseconds, so the oldest is closed.
       const [oldest] = this.#handshakes.values()
       this.#reject(oldest!, 'limit')
     }
@@ -244,7 +253,7 @@ export class Inbound {
     if (furtherPort !== undefined && !this.#mayUse(furtherPort, tlsPeer)) return this.#reject(socket, 'unknown-server-name')
     const protocol = furtherPort === undefined ? self.protocol : 'tcp'
     const peer = this.#peerOf(tlsPeer)
-    // The gateway has counted the connection for the peer in its server name.
+    // Refuse a peer that uses another peer's server name, because the gateway has counted the connection against that other peer's quota.
     const isForOtherPeer = peer !== '' && peer !== (peerOfSni(normalizedServerName(socket.servername), trustDomain) ?? peer)
     if (isForOtherPeer) return this.#reject(socket, 'unknown-server-name')
     if (!this.#quotas.admit(peer, socket, isMultiplexed(socket))) return this.#reject(socket, 'limit')
@@ -264,7 +273,10 @@ export class Inbound {
     return port !== undefined && port !== this.#options.binding()?.plan.self.app?.port
   }
 
-  /** Further ports are for the own partition. An export, and a route of a gateway, cover only the port of the name. */
+  /**
+   * True if the caller may use this further port of the pod. Only callers of the own partition may: an export, and a route of a gateway,
+   * cover only the service's own port.
+   */
   #mayUse(furtherPort: number, { uri }: PeerIdentity): boolean {
     const { self, authorizer } = this.#options.binding()!.plan
     const caller = authorizer.identify(uri)
@@ -275,7 +287,7 @@ export class Inbound {
     return this.#options.binding()!.plan.authorizer.identify(uri)?.peer ?? ''
   }
 
-  /** The calls that fit to the app at once. */
+  /** Returns a function that reports how many concurrent calls the app or outside service can be sent. */
   #capacity(protocol: string, outside: OutsideService | undefined): () => number {
     if (outside === undefined) return isHttp2(protocol) ? () => this.#appHttp2Pool.capacity(appChannelLimits.maxStreams) : () => Infinity
     return () => {
@@ -304,7 +316,8 @@ export class Inbound {
     if (socket.alpnProtocol !== tcpMuxProtocol) return this.#serveTcp(socket, tlsPeer, link)
     return this.#serveMux(socket, tlsPeer, stream => {
       this.#accepted.count += 1
-      // Otherwise the caller would mistake a used-up quota for the connection limit, and try another instance.
+      // Accept the stream before checking quotas. Otherwise the caller would mistake an exhausted quota for the connection limit, and try
+      // another instance.
       stream.session.announce(stream)
       return this.#serveTcp(stream, tlsPeer, link)
     })
@@ -410,7 +423,7 @@ export class Inbound {
     if (decision.reason === 'default') this.#options.onDefaultDecision?.(uri)
   }
 
-  /** The caller closes the connection or answers 500. */
+  /** Only logs the error. The code that calls this closes the connection or answers 500. */
   #internalError(error: unknown): void {
     logInternalError(this.#options.logger, error, 'serving an inbound connection')
   }
@@ -485,7 +498,10 @@ export class Inbound {
     for (const { served } of this.#tlsServer.callers) served.drain()
   }
 
-  /** Connections of peers and other partitions pass through the gateway unread, so only this end can tell them to connect again. */
+  /**
+   * Drains connections of peers and other partitions. They pass through the gateway encrypted, so only this end can ask their callers to
+   * reconnect.
+   */
   #drainForwarded(isAffected: (caller: PeerIdentity) => boolean): void {
     const drain = () => {
       for (const { tlsPeer, served } of this.#tlsServer.callers) if (isAffected(tlsPeer)) served.drain()
@@ -499,15 +515,15 @@ export class Inbound {
   }
 
   /**
-   * Moves the connections to this pod's address into `group`, for which the drain does not wait. Their callers have nowhere else to go, so waiting would
-   * only delay the pod's successor.
+   * Moves the pinned connections, whose callers chose this pod by its address, into `group`, for which the drain does not wait. These
+   * callers have nowhere else to go, so waiting would only delay the pod's successor.
    */
   releasePinned(group: ConnectionSet<Socket>): void {
     this.#pinnedGroup = group
     for (const raw of this.#pinned) this.#movePinned(raw, group)
   }
 
-  /** For a pod that terminates: from now on, it serves only callers that have chosen it by its address. */
+  /** From now on, serves only callers that have chosen this pod by its address. Call it when the pod terminates. */
   refuseOthers(): void {
     this.#servesOnlyPinned = true
   }

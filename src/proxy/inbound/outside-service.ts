@@ -1,4 +1,4 @@
-/** What a terminating gateway has in place of a sidecar's app: the instances of a service outside the mesh, for one server name. */
+/** The instances of a service outside the mesh, for one server name. At a terminating gateway they take the place of a sidecar's app. */
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
@@ -13,13 +13,13 @@ export interface OutsideService {
   readonly host: string | undefined
   /** Counts an authorized request towards the limits, and sets its hash and timeout. Returns the refusal, if any. */
   enter(attempts: RequestAttempts, head: Hashable, record: RequestRecord): Refused | undefined
-  /** Ends the record of a request, before its attempts are ended. */
+  /** Completes the record of a request. Must be called before `attempts.end`. */
   leave(attempts: RequestAttempts, record: RequestRecord, outcome: Outcome): void
   /** Opens a connection for a tunnel. Undefined if that fails: the record has the cause. */
   dial(record: RequestRecord): Promise<ByteStream | undefined>
 }
 
-/** A copy of a head that is about to be edited, so that an open stream is authorized again by what the caller has sent. */
+/** Copies a head that is about to be edited, so that an open stream can later be authorized again on what the caller really sent. */
 export function asSent({ method, path, headers, authority }: HttpFacts): HttpFacts {
   return { method, path, headers: [...headers], ...(authority !== undefined && { authority }) }
 }

@@ -1,10 +1,10 @@
 /**
- * Finds out quickly when an agent that is down listens again: until then, its proxies miss every revocation. A refused connection costs little,
- * but a process may have hundreds of sidecars, so only one of them retries often, and wakes the others.
+ * Detects quickly when an agent that was down listens again, because its proxies miss every revocation until they reconnect. A refused
+ * connection costs little, but a process may have hundreds of sidecars, so only one of them retries often, and wakes the others.
  */
 const retryMs = 400
 
-/** By the address of the agent. The first of each set retries often. */
+/** The waiting proxies by agent address. Only the first of each set retries often. */
 const waiting = new Map<string, Set<AgentWait>>()
 
 export class AgentWait {
@@ -24,7 +24,10 @@ export class AgentWait {
     return all.values().next().value === this ? retryMs * (0.5 + Math.random() / 2) : Infinity
   }
 
-  /** Call it after any other result, and at the end. The others retry at once. */
+  /**
+   * Stops waiting, and makes the other proxies of this agent retry at once. Call it after any result other than a refused connection, and
+   * on close.
+   */
   end(): void {
     if (this.#agent === undefined) return
     const all = waiting.get(this.#agent)!

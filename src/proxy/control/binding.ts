@@ -13,7 +13,7 @@ export interface SidecarBinding {
   tokens: JwtVerifier | undefined
 }
 
-/** `keys` are those of the providers that have a `keySource`. Without them, the tokens of these providers are refused. */
+/** `keys` are the loaded keys of the jwt-providers that have a `keySource`. Without them, the tokens of these providers are refused. */
 export function bindSidecar(plan: SidecarPlan, identity: ProxyIdentity, keys?: ReadonlyMap<string, LoadedKeys>): SidecarBinding {
   const tokens = plan.jwtProviders.size > 0 ? new JwtVerifier(plan.jwtProviders, keys) : undefined
   return { plan, identity, tokens }

@@ -20,7 +20,7 @@ import type { ProxyIdentity } from '../identity/tls.ts'
 
 const SavedSet = z.object({
   proxyId: z.string(),
-  /** The version of isthmus that saved the resources. It dropped what it did not know. */
+  /** The version of isthmus that saved the resources. That version dropped the fields that it did not know. */
   by: z.string().default(''),
   revision: z.number(),
   savedAtMs: z.number(),
@@ -31,7 +31,7 @@ const SavedLeaf = z.object({ certPem: z.string(), keyPem: z.string() })
 export interface SavedResources {
   resources: ReadonlyMap<string, Resource>
   revision: number
-  /** Wall clock. */
+  /** Wall-clock time at which the snapshot was saved. */
   savedAtMs: number
 }
 
@@ -58,7 +58,7 @@ export class ProxyCache {
     this.#dir = dir
     this.#proxyId = proxyId
     this.#logger = logger
-    // A proxy id may contain characters that a file name cannot.
+    // File names use a hash, because a proxy id may contain characters that a file name cannot.
     this.#stem = createHash('sha256').update(proxyId).digest('hex').slice(0, 32)
   }
 
@@ -119,7 +119,7 @@ export class ProxyCache {
     try {
       replaceFile(this.#path(what), withChecksum(text), 0o600, { isSecret: true, durable: false })
     } catch (error) {
-      // The former snapshot may allow what is denied by now.
+      // Delete the previous snapshot, because it may allow what is denied by now.
       if (what === 'snapshot') this.#discard(what)
       this.#logger.warn(
         { what, error: messageOf(error) },
@@ -132,7 +132,7 @@ export class ProxyCache {
     try {
       rmSync(this.#path(what), { force: true })
     } catch {
-      // The caller reports the directory.
+      // `#write` already warns that the directory cannot be written.
     }
   }
 
@@ -166,7 +166,7 @@ export function cachedProxies(dir: string): CachedProxy[] {
       const self = resources.map(decodeResource).find(each => each?.kind === 'self')
       return self?.kind === 'self' && self.value ? [{ proxyId, serviceId: self.value.serviceId, listen: self.value.listen, savedAtMs }] : []
     } catch {
-      // Loading this proxy will report the error.
+      // Skip an unreadable file. The error is reported when that proxy loads it.
       return []
     }
   })

@@ -1,6 +1,7 @@
 /**
- * The certificates that an edge gateway shows to clients, with their keys: its own leaf, those of inline-certificate entries, whose keys it asks its agent
- * for, and files, which it reads again every few seconds. A pair that cannot be had, or does not fit together, leaves the former one in use.
+ * The certificates that an edge gateway presents to clients, with their keys. They come from three sources: its own leaf certificate,
+ * inline-certificate entries, whose keys it requests from its agent, and files, which it reads again every few seconds. If a pair cannot be
+ * loaded, or its key does not match, the previous pair stays in use.
  */
 import { createPrivateKey, X509Certificate } from 'node:crypto'
 import { readFile, stat } from 'node:fs/promises'
@@ -31,7 +32,7 @@ type Named = Exclude<EdgeCertificate, { source: 'mesh' }>
 interface Held {
   wanted: Named
   pair: KeyPair | undefined
-  /** The last one that was logged. */
+  /** The last problem that was logged for this certificate. */
   problem: string
   loading: Promise<void> | undefined
 }
@@ -49,7 +50,7 @@ export class Certificates {
     this.#options = options
   }
 
-  /** Resolves after the first attempt to get each. */
+  /** Sets the certificates that are needed. Resolves after the first attempt to load each. */
   update(certificates: readonly EdgeCertificate[], own: KeyPair | undefined): Promise<void> {
     this.#own = own
     const wanted = new Map(certificates.flatMap(each => (each.source === 'mesh' ? [] : [[keyOf(each), each] as const])))
@@ -62,12 +63,12 @@ export class Certificates {
     return this.#loadAll()
   }
 
-  /** The same object until the pair changes. */
+  /** Returns the loaded key pair of a certificate. The result is the same object until the pair changes. */
   pair(certificate: EdgeCertificate): KeyPair | undefined {
     return certificate.source === 'mesh' ? this.#own : this.#held.get(keyOf(certificate))?.pair
   }
 
-  /** The names of those that have no pair. */
+  /** Names of the certificates that could not be loaded yet. */
   get missing(): string[] {
     return [...this.#held.values()].flatMap(({ wanted, pair }) => (pair ? [] : [wanted.name]))
   }

@@ -29,7 +29,7 @@ import { TrafficReporter } from './traffic-reporter.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 
 const maxKeysInLog = 16
-/** Longer than an agent needs to run the checks of a proxy. */
+/** Timeout of `announceReady`. It is longer than an agent needs to run the health checks of a proxy. */
 const servingTimeoutMs = 3000
 
 export interface ControlOptions {
@@ -43,7 +43,7 @@ export interface ControlOptions {
   adapt?: (self: Self) => Self
   /** Called for each `sync` line. */
   onAsks?: (asks: Asks | undefined) => void
-  /** Called after each attempt to follow an agent that has no such proxy. */
+  /** Called after each connection attempt to which the agent answers that this proxy is not registered. */
   onUnknown?: (() => void) | undefined
   isEnding?: () => boolean
   /**
@@ -62,7 +62,7 @@ export class Control {
   readonly #client: SnapshotClient
   readonly #leaf: Leaf
   readonly #cache: ProxyCache | undefined
-  /** Undefined if a cache directory is configured, or an empty text, which forbids to store anything. */
+  /** The default cache for the certificate. Undefined if `cacheDir` is set, also to an empty string, which forbids storing anything. */
   readonly #ownCache: OwnCache | undefined
   readonly #abort = new AbortController()
   readonly #defaultCalls: DefaultCalls
@@ -126,7 +126,7 @@ export class Control {
     return this.#plan
   }
 
-  /** A certificate that ends before this time has expired, even if the clock of this host was set back. */
+  /** Returns a lower bound for the current time. A certificate that ends before it has expired, even if the clock of this host was set back. */
   earliestMs(): number {
     return this.#client.clusterClock.earliestMs()
   }
@@ -224,7 +224,10 @@ export class Control {
     }
   }
 
-  /** A report that fails is not repeated: the gateway's next probe makes another one. */
+  /**
+   * Reports to the agent whether a peer is reached directly or over reverse sessions. A failed report is not repeated: the gateway's next
+   * probe makes another one.
+   */
   reportWay(peer: string, way: PeerWay): void {
     const { proxyId, logger } = this.#options
     this.#agent.put(internalApi.way(proxyId), { peer, way }, this.#abort.signal).catch((error: unknown) => {
@@ -232,7 +235,7 @@ export class Control {
     })
   }
 
-  /** No intention matches a caller. */
+  /** Records a caller that no intention matches, and reports it if the agent has asked for that. */
   noteDefaultCall(callerUri: string): void {
     const self = this.#plan?.self
     if (self?.reportsDefaultCalls) this.#defaultCalls.note(callerUri, self.defaultAction)
@@ -252,9 +255,11 @@ export class Control {
   }
 
   /**
-   * Refuses an agent that comes back with another trust domain or partition: started with the wrong data, it has none of the intentions. Not refused are
-   * a restore, which changes the trust domain on an open connection; any agent after a plan from disk, because the proxy was restarted; and
-   * any agent after one that stored nothing.
+   * Returns a problem if the agent has come back with another trust domain or partition: started with the wrong data, it has none of the
+   * intentions. Three cases are accepted:
+   * - a restore, which changes the trust domain on an open connection;
+   * - any agent while the plan is from disk, because the proxy was restarted;
+   * - any agent after one that stored nothing.
    */
   #otherCluster(resources: ReadonlyMap<string, Resource>): string | undefined {
     const own = this.#plan?.self
@@ -312,14 +317,14 @@ export class Control {
       return
     }
     this.#rejection = undefined
-    // Only now is it certain which agent this proxy has.
+    // The default cache is specific to an agent, and only the first snapshot makes it certain which agent this proxy has.
     const kept = this.#plan ? undefined : this.#ownCache?.loadLeaf()
     if (kept) this.#leaf.restore(kept)
     if (plan.self.deregistered && !this.#plan?.self.deregistered) {
       const text =
         'this proxy was deregistered; it keeps its ports and its last plan, and asks callers to reconnect elsewhere: register it again, or stop it'
       const warn = () => logger.warn({ proxyId: plan.self.proxyId }, text)
-      // A proxy that registers itself also deregisters itself, just before it drains.
+      // Delay the warning for a proxy that registers itself, because it also deregisters itself, just before it drains.
       if (onUnknown === undefined) warn()
       else setTimeout(() => this.#plan?.self.deregistered && this.#options.isEnding?.() === false && warn(), ownEndMs).unref()
     }
@@ -345,7 +350,10 @@ export class Control {
     onChange(plan, this.#usableIdentity(plan))
   }
 
-  /** Stores the cluster's time with each expiry, so that a restart with an earlier clock does not undo it. */
+  /**
+   * Turns expired intentions into denials. If any intention has an expiry, the cluster's time is cached, so that a restart with an earlier
+   * clock does not undo it.
+   */
   #withExpired(received: ReadonlyMap<string, Resource>): ReadonlyMap<string, Resource> {
     const { clusterClock } = this.#client
     const again = () => this.#plan && this.#compile(this.#received, this.#plan.revision, false)
@@ -354,7 +362,10 @@ export class Control {
     return resources
   }
 
-  /** Without the agent the certificate is not renewed, and the calls of this proxy fail from then on. */
+  /**
+   * Returns the certificate's expiry as a log field. Without the agent the certificate is not renewed, so the proxy's calls fail from that
+   * time on.
+   */
   #certificateUntil(): { certificateUntil?: string } {
     const { identity } = this.#leaf
     return identity ? { certificateUntil: new Date(identity.validBeforeMs).toISOString() } : {}

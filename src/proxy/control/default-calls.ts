@@ -33,7 +33,10 @@ export class DefaultCalls {
     this.#clock = options.clock ?? systemClock
   }
 
-  /** `defaultAction` is what happens to the call. The agent forgets what it knew when that changes. */
+  /**
+   * Reports a caller, unless it was reported recently. `defaultAction` is the decision for the call. When that changes, the agent discards
+   * its reports, so all callers are reported again.
+   */
   note(caller: string, defaultAction: string): void {
     if (defaultAction !== this.#defaultAction) this.forget()
     this.#defaultAction = defaultAction
@@ -44,7 +47,7 @@ export class DefaultCalls {
     void this.#report(caller)
   }
 
-  /** The agent no longer asks for reports. If it asks again, it gets all callers. */
+  /** Forgets which callers were reported. Call it when the agent no longer asks for reports, so that it gets all callers if it asks again. */
   forget(): void {
     this.#reported.clear()
   }

@@ -1,6 +1,7 @@
 /**
- * The addresses behind the host names of Destinations. A connection that names no host, such as one to a database, is recognized by them, and would
- * otherwise bypass the Destination's intentions. Earlier addresses are kept, because DNS may give the app another part of a pool.
+ * The addresses behind the host names of Destinations. A connection that names no host, such as one to a database, is recognized by them,
+ * and would otherwise bypass the Destination's intentions. Earlier addresses are kept, because DNS may give the app other addresses of the
+ * same pool.
  */
 import { lookup } from 'node:dns/promises'
 import { isIP } from 'node:net'
@@ -9,16 +10,16 @@ import { splitHostPort, type HostPort } from '../../lib/net/address.ts'
 const limits = { addressesOfName: 256, freshMs: 1000 } as const
 
 interface Name extends HostPort {
-  /** Oldest first. */
+  /** IP addresses that the name has resolved to, oldest first. */
   addresses: Set<string>
   lookup?: Promise<boolean> | undefined
 }
 
 export class DestinationAddresses {
-  /** By `host:port`. */
+  /** The host names that are tracked, by `host:port`. */
   #names = new Map<string, Name>()
 
-  /** `keys` are captured addresses as `host:port`; those with a host name are followed. */
+  /** Sets the names to track. `keys` are the captured addresses as `host:port`; those with an IP address are ignored. */
   follow(keys: Iterable<string>): void {
     const before = this.#names
     this.#names = new Map()
@@ -45,7 +46,7 @@ export class DestinationAddresses {
     return undefined
   }
 
-  /** By the key of each Destination. */
+  /** The known addresses of each Destination, by its key. */
   get all(): Map<string, string[]> {
     return new Map([...this.#names].map(([key, { addresses }]) => [key, [...addresses].sort()]))
   }

@@ -58,7 +58,7 @@ function leadOfHost(clusterMs: number): number {
   return ms < negligibleSkewMs ? 0 : ms
 }
 
-/** Each request also compares the expiry with the clock of this host. */
+/** Shifts an expiry from the cluster's clock to this host's, because each request also compares the expiry with the host's clock. */
 function byHostClock(source: Source, hostLeadMs: number): Source {
   return source.expiresAt && hostLeadMs > 0 ? { ...source, expiresAt: new Date(expiryMsOf(source) + hostLeadMs).toISOString() } : source
 }

@@ -27,7 +27,10 @@ export interface LeafOptions {
   service?: string
   logger: Logger
   onLeaf: (identity: ProxyIdentity) => void
-  /** True while a failure is no news: the proxy was deregistered, which has a warning of its own. */
+  /**
+   * Returns true if the proxy was deregistered. Failures are then logged only at debug level, because deregistration has a warning of its
+   * own.
+   */
   isDeregistered?: () => boolean
   clock?: Clock
   /** Returns numbers in [0, 1). */
@@ -42,7 +45,10 @@ export class Leaf {
   readonly #abort = new AbortController()
   #identity: ProxyIdentity | undefined
   #uri = ''
-  /** The certificates of `#identity`. Each plan checks them, and parsing costs more than the rest of a small change. */
+  /**
+   * The parsed certificate chain of `#identity`. It is cached because each plan checks it, and parsing costs more than the rest of a small
+   * change.
+   */
   #chain: readonly X509Certificate[] = []
   #roots: readonly string[] = []
   #dnsNames: readonly string[] = []
@@ -51,7 +57,7 @@ export class Leaf {
   #dueMs = Infinity
   /** Fires when the certificate has to be renewed or expires. */
   #watch: DueTimer | undefined
-  /** When it has to be renewed (wall clock). */
+  /** Wall-clock time at which the certificate has to be renewed. */
   #renewAtMs = 0
   /** A new certificate is wanted although the current one is still valid. */
   #renewalWanted = false
@@ -107,7 +113,7 @@ export class Leaf {
     if (this.problem !== undefined) this.#watch?.look()
   }
 
-  /** Servers answer again: requests a certificate now if this proxy has none that is valid. */
+  /** Call it when the servers are reachable again. It requests a certificate at once if this proxy has no valid one. */
   serversReturned(): void {
     if (!this.#isUsable()) this.retryNow()
   }
@@ -152,7 +158,8 @@ export class Leaf {
   async #renew(): Promise<void> {
     this.#dueMs = Infinity
     if (this.#isUsable() && !this.#renewalWanted) {
-      // It was out of date by a clock that has been set since, or not valid yet. That ended its watch.
+      // The certificate has become valid: it was not valid yet, or the clock was corrected. Its renewal timer ended when it was invalid, so
+      // start it again.
       this.#watchUntil(this.#identity!, this.#renewAtMs)
       return this.#backoff.reset()
     }

@@ -1,6 +1,7 @@
 /**
- * A client agent that restarts while no server answers sends the snapshot on its disk, which may be older than the one that a running proxy has.
- * Accepting it would undo a restriction. Only the fields that the agent corrects by itself may differ, so a new field is protected by default.
+ * Detects a snapshot whose rules are older than the proxy's. A client agent that restarts while no server answers sends the snapshot on its
+ * disk, and accepting an older one would undo a restriction. Only the health fields that the agent updates by itself may differ, so a new
+ * field is protected by default.
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { hostHealthFields, type Resource, type SyncMarker } from '../../mesh/snapshot/snapshot.ts'
@@ -10,7 +11,10 @@ type Resources = ReadonlyMap<string, Resource>
 const ofSelf = new Set<string>(hostHealthFields.self)
 const ofEndpoint = new Set<string>(hostHealthFields.endpoint)
 
-/** True for an unconfirmed snapshot from before `revision` with other rules. One with the same rules is accepted for the health of its host. */
+/**
+ * True if `offered` was not confirmed by a server, predates `revision`, and has other rules than `held`. A snapshot with the same rules is
+ * accepted, because it has the current health of its host.
+ */
 export function hasOlderRules(offered: Resources, sync: SyncMarker, held: Resources, revision: number): boolean {
   if (!sync.ageMs || sync.revision >= revision) return false
   return offered.size !== held.size || [...offered].some(([key, each]) => !hasSameRules(each, held.get(key)))

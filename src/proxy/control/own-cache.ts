@@ -1,6 +1,6 @@
 /**
- * Where a proxy keeps its certificate and key if no cache directory is configured: in the cache of its own user. Only used on the hosts of client
- * agents, where a proxy that restarts may find no server to sign another certificate.
+ * The default cache for a proxy's certificate and key, in the cache directory of its user. It is used only if no cache directory is
+ * configured, and only on the hosts of client agents, where a proxy that restarts may find no server to sign another certificate.
  */
 import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
@@ -12,7 +12,10 @@ import { ProxyCache } from './cache.ts'
 
 export interface OwnCacheOptions {
   proxyId: string
-  /** The address of the agent: proxies of several agents may have the same id and the same user. It changes when a secure agent starts after its proxy. */
+  /**
+   * Returns the address of the agent, which selects the directory: proxies of several agents may have the same id and the same user. The
+   * address changes when a secure agent starts after its proxy.
+   */
   agent: () => string
   logger: Logger
   env?: Readonly<Record<string, string | undefined>>
@@ -32,7 +35,7 @@ export class OwnCache {
     return base && join(base, `proxies-${createHash('sha256').update(agent()).digest('hex').slice(0, 12)}`)
   }
 
-  /** Creates nothing. */
+  /** Loads the cached certificate, without creating the directory. */
   loadLeaf(): ProxyIdentity | undefined {
     if (this.#directory === undefined || !existsSync(this.#directory)) return undefined
     return this.#open()?.loadLeaf()
@@ -63,7 +66,7 @@ export class OwnCache {
   }
 }
 
-/** systemd creates the first one for `CacheDirectory=`. */
+/** Returns the user's cache directory. systemd sets CACHE_DIRECTORY for a unit with `CacheDirectory=`. */
 function baseDirectory(env: Readonly<Record<string, string | undefined>>): string | undefined {
   const given = env['CACHE_DIRECTORY']?.split(':')[0]
   if (given && isAbsolute(given)) return given

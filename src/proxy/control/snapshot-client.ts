@@ -32,13 +32,13 @@ export interface SnapshotClientOptions {
   refuses?: ((resources: ReadonlyMap<string, Resource>, sync: SyncMarker) => string | undefined) | undefined
   /** Called for every sync, also without changes. */
   onSync?: ((asks: Asks | undefined) => void) | undefined
-  /** Called when the agent of this host, which is not a server, reaches one again. */
+  /** Called when the client agent of this host reaches a server again. */
   onServersReturned?: (() => void) | undefined
   /** Called when the agent does not know this proxy. */
   onUnknown?: (() => void) | undefined
   /** Called when the agent refuses the token. */
   onRefused?: ((error: MeshError) => void) | undefined
-  /** Logged when the connection is lost: until when the certificate of the proxy is valid. Undefined: the proxy has no plan. */
+  /** Returns the expiry of the proxy's certificate, which is logged when the connection is lost. Returns undefined if the proxy has no plan. */
   validUntil?: (() => { certificateUntil?: string } | undefined) | undefined
   /** The names to subscribe to. Called for each connection and each `resubscribe`. */
   names?: () => readonly string[]
@@ -48,7 +48,10 @@ export interface SnapshotClientOptions {
   namesWaitMs?: () => number
   /** The revision of the plan in use. */
   revision?: () => number | undefined
-  /** Whether the last snapshot is in force. The agent asks for that after a revocation. Without it, this client never confirms. */
+  /**
+   * Returns whether the last snapshot is in force. The agent asks for that confirmation after a revocation. Without this option, the client
+   * never confirms.
+   */
   isApplied?: () => boolean
   backoff?: Backoff
 }
@@ -86,15 +89,18 @@ export class SnapshotClient {
   readonly #wait = new AgentWait(() => this.retryNow())
   readonly #process = randomUUID().slice(0, 13)
   readonly #abort = new AbortController()
-  /** `asks.confirm` of the last `sync`, until it is answered, and the one whose answer is under way. */
+  /** Confirmation requests of the agent: the unanswered `asks.confirm` of the last `sync`, and the one whose answer is in flight. */
   #ask: string | undefined
   #answering: string | undefined
   #request: ClientRequest | undefined
-  /** The stream before `resubscribe`. It stays open until the next one has begun, because an agent takes the end of all streams for the end of the proxy. */
+  /**
+   * The stream that `resubscribe` is replacing. It stays open until the new one has begun, because an agent assumes that a proxy has
+   * stopped when all its streams have ended.
+   */
   #replaced: ClientRequest | undefined
-  /** The names of the current stream, with those of a change that is under way. */
+  /** The names that the current stream subscribes to, including a change that is still in flight. */
   #names: ReadonlySet<string> = new Set()
-  /** Set while the current stream accepts a change of names. */
+  /** The agent's key for changing the names of the current stream. Undefined while the stream accepts no change. */
   #namesKey: string | undefined
   /** Resolves when the current request has brought its first snapshot or the current change of names is complete, or either has failed. */
   #attempt: Promise<void> = Promise.resolve()
@@ -105,7 +111,7 @@ export class SnapshotClient {
   #closed = false
   /** When the cluster last confirmed the snapshot (monotonic). Undefined before the first. */
   confirmedMs: number | undefined
-  /** The agent is not a server, so that certificates come from another host. */
+  /** True if the agent is a client agent, so that certificates are signed on another host. */
   isOfClient = false
   #areServersAway = false
   #isOutageLogged = false
@@ -208,7 +214,10 @@ export class SnapshotClient {
     this.#replaced = this.#settleAttempt = undefined
   }
 
-  /** Answers the agent's ask if the snapshot is in force. Call it when that may have become true. After a failure, the next `sync` asks again. */
+  /**
+   * Answers the agent's confirmation request if the snapshot is in force. Call it when that may have become true. After a failure, the next
+   * `sync` asks again.
+   */
   confirm(): void {
     const { agent, proxyId, isApplied } = this.#options
     const ask = this.#ask
@@ -284,7 +293,7 @@ export class SnapshotClient {
     answer.on('close', () => end('the agent closed the stream'))
   }
 
-  /** Returns the problem if the snapshot is refused. */
+  /** Applies a `sync` line. Returns the problem if the snapshot is refused. */
   #apply(resources: ReadonlyMap<string, Resource>, sync: SyncMarker, changed: boolean, first: boolean): string | undefined {
     const wasLost = !this.connected
     const refused = first ? this.#options.refuses?.(resources, sync) : undefined
@@ -299,7 +308,7 @@ export class SnapshotClient {
     this.#logOutage(sync.ageMs ?? 0)
     this.problem = ''
     this.#backoff.reset()
-    // The end of an outage has the level of its beginning.
+    // The end of an outage is logged at the same level as its beginning.
     if (wasLost && this.#wasConnected) this.#options.logger.warn({ revision: sync.revision }, 'following the agent again')
     else if (wasLost) this.#options.logger.info({ revision: sync.revision }, 'following the agent')
     this.#wasConnected = true
@@ -314,7 +323,7 @@ export class SnapshotClient {
     return undefined
   }
 
-  /** Once for each outage of the servers. */
+  /** Logs the beginning and the end of each outage of the servers, once each. */
   #logOutage(ageMs: number): void {
     const { logger, validUntil } = this.#options
     if (ageMs >= outageLogMs && !this.#isOutageLogged) {

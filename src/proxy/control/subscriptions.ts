@@ -1,17 +1,17 @@
 /**
- * The names that a sidecar asks its agent for. Refused names stay, too, so that repeated calls fail without a request and succeed as soon as the service
- * appears. At the limit, the least recently used names are dropped.
+ * The names that a sidecar subscribes to at its agent. Refused names stay subscribed, too, so that repeated calls fail without a request
+ * and succeed as soon as the service appears. At the limit, the least recently used names are dropped.
  */
 import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import { outsideMesh, type NameResource } from '../../mesh/snapshot/snapshot.ts'
 import { withinNameLimits } from '../../wire/name-subscriptions.ts'
 
 const maxRefused = 64
-/** The rate of requests that bring only refusals. Names that are used meanwhile share the next request. */
+/** Rate limit for subscription requests whose new names are all refused. Names that are used during the wait share the next request. */
 const futileRequests = { burst: 50, perSecond: 10 }
 
 export class Subscriptions {
-  /** Sent with every request. */
+  /** Names that are sent with every request. */
   readonly pinned: string[] = []
   readonly #lastUse = new Map<string, number>()
   readonly #futile = new TokenBucket(futileRequests.burst, futileRequests.perSecond)
@@ -19,7 +19,7 @@ export class Subscriptions {
   #fresh: readonly string[] = []
   #uses = 0
 
-  /** Returns true if the name is new. */
+  /** Records a use of the name. Returns true if the name is new. */
   use(name: string): boolean {
     const { size } = this.#lastUse
     return this.#lastUse.set(name, ++this.#uses).size > size
@@ -30,7 +30,7 @@ export class Subscriptions {
     return this.#futile.waitMs(performance.now())
   }
 
-  /** The names for the next snapshot request. Those of the current plan stay, which may come from a cache. */
+  /** Returns the names for the next snapshot request. They include `known`, the names of the current plan, which may come from a cache. */
   next(known: ReadonlyMap<string, NameResource> = new Map()): string[] {
     const recent = [...this.#lastUse].sort((a, b) => b[1] - a[1]).map(([name]) => name)
     const all = [...new Set([...recent, ...known.keys()])]
@@ -46,7 +46,7 @@ export class Subscriptions {
       ...all.filter(name => known.has(name) && !known.get(name)!.refusal),
       ...fresh,
       ...recent.filter(wasRefused).slice(0, maxRefused),
-      // Calls to these addresses work, and need the answer during an outage of the control plane.
+      // Keep the addresses that are outside the mesh: calls to them work, and need that answer during an outage of the control plane.
       ...all.filter(isOutside),
     ])
     const isKept = new Set(kept)

@@ -1,4 +1,7 @@
-/** The usage by caller in a traffic report. Each peer gets an equal share of the rows, and its total is kept whatever it calls itself. */
+/**
+ * Computes the usage by caller for a traffic report. Each peer gets an equal part of the rows, and its total is kept whichever service
+ * names its callers use.
+ */
 import { busiestCallers, reportLimits, type CallerCounts } from '../../wire/traffic-report.ts'
 import type { CallerUsage, Usage } from '../telemetry/caller-usage.ts'
 
@@ -6,7 +9,7 @@ export type CallerSample = Map<Usage, CallerCounts>
 
 const totals = ['requests', 'errors', 'clientErrors', 'connections', 'failedConnections', 'receivedBytes', 'sentBytes'] as const
 
-/** An idle or departed caller shares its counts with the previous sample. */
+/** Copies the counters of all callers. For a caller without new traffic, the object of the previous sample is reused. */
 export function sampleCallers(callers: CallerUsage, previous: CallerSample | undefined): CallerSample {
   const sample: CallerSample = new Map()
   for (const usage of callers.read()) {
@@ -38,7 +41,7 @@ function countsOf({ labels, byClass, buckets, connections, failedConnections, re
     failedConnections,
     receivedBytes,
     sentBytes,
-    // A spread would box each number, at twice the memory.
+    // `Array.from` is used because a spread would box each number, at twice the memory.
     buckets: Array.from(buckets),
   }
 }

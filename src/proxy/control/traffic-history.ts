@@ -1,8 +1,11 @@
-/** The inbound rates of the last minutes, in all and by peer. It is kept while nobody asks, so that a page shows it as soon as it opens. */
+/**
+ * The inbound rates of the last minutes, in total and by peer. They are recorded even while the agent asks for no reports, so that a page
+ * of the UI can show them as soon as it opens.
+ */
 import { historyLimits, type TrafficReport } from '../../wire/traffic-report.ts'
 import type { TrafficSample } from './traffic-sample.ts'
 
-/** By peer; all callers under ''. */
+/** Counts by peer. The key '' has the total of all callers. */
 type Totals = Map<string, { calls: number; errors: number }>
 
 const { points, stepMs, series } = historyLimits
@@ -18,7 +21,7 @@ export class TrafficHistory {
     this.#last = { atMs: first.atMs, totals: totalsOf(first) }
   }
 
-  /** After a gap, such as a control-plane outage, each missed point gets the average. */
+  /** Adds a sample. After a gap, such as a control-plane outage, each missed point gets the average rate. */
   add(sample: TrafficSample): void {
     const last = this.#last
     const steps = Math.floor(sample.atMs / stepMs) - Math.floor(last.atMs / stepMs)

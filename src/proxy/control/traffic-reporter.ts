@@ -32,13 +32,13 @@ export class TrafficReporter {
   readonly #options: TrafficReporterOptions
   readonly #agent: InternalClient
   readonly #process = randomUUID().slice(0, 13)
-  /** Oldest first. The first one is the start of the window. */
+  /** Samples of the counters, oldest first. The first one is the start of the report window. */
   readonly #samples: TrafficSample[]
   readonly #history: TrafficHistory
   readonly #warnings: UpstreamWarnings
   #round: string | undefined
   #dueMs = 0
-  /** At the last sample. */
+  /** The value of `metrics.activity()` at the last sample. */
   #activity = 0
   #isSending = false
 
@@ -46,14 +46,15 @@ export class TrafficReporter {
     const { agent, metrics, signal } = options
     this.#options = options
     this.#warnings = new UpstreamWarnings(options.logger)
-    // A kept connection saves a TLS handshake for each report, but counts against the limit that the proxies of an agent's host share.
+    // A keep-alive connection saves a TLS handshake for each report. Proxies on the agent's own host do without, because it would count
+    // against the connection limit that they share.
     this.#agent = new InternalClient(agent, { keepAlive: agent.node !== undefined && agent.url.startsWith('https:') })
     signal.addEventListener('abort', () => this.#agent.close(), { once: true })
     this.#samples = [takeSample(metrics, performance.now())]
     this.#history = new TrafficHistory(this.#samples[0]!)
   }
 
-  /** `asked` is `asks.traffic` of the line. */
+  /** Called for each `sync` line, with its `asks.traffic`. Takes a sample and sends a report when they are due. */
   onSync(asked: unknown): void {
     const nowMs = performance.now()
     const ask = asked === undefined ? undefined : TrafficAsk.safeParse(asked).data

@@ -1,4 +1,4 @@
-/** Copies the counters of a proxy, and says what was counted between two copies. Requests pay nothing for it. */
+/** Takes samples of a proxy's counters, and computes what was counted between two samples. This adds no cost to requests. */
 import type { Plan } from '../../mesh/plan/plan.ts'
 import { reportLimits, type CallCounts, type Counts, type FailureCause, type TrafficReport } from '../../wire/traffic-report.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
@@ -7,19 +7,19 @@ import { deniedBetween, missingTarget, namesOf, remoteTarget, shortened, targets
 
 export interface TrafficSample {
   atMs: number
-  /** By the name that the app dials; `inbound` for the calls that the proxy receives. */
+  /** Counts by the upstream name that the app dials. The key `inbound` has the calls that the proxy receives. */
   counts: Map<string, Counts>
   callers: CallerSample
-  /** By the labels of the series. */
+  /** Denial counts by the labels of their metric series. */
   denials: Map<Record<string, string>, number>
-  /** By the same names as `counts`, then by door and reason. */
+  /** Failures by the same names as `counts`, then by door (listener direction) and reason. */
   failures: Map<string, Map<string, FailureCause>>
   unanswered: Map<string, number>
   transfers: Map<string, number>
   refusedHost: TrafficReport['refusedHost']
   unbound: readonly string[]
   remoteDenials: ProxyMetrics['remoteDenials']
-  /** By chain and resolver: the index of the target in use. */
+  /** The index of the target in use, by chain and resolver. */
   failovers: Map<string, number>
 }
 
@@ -75,7 +75,10 @@ export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: Traff
   }
 }
 
-/** Beyond the limits of a report, failing and busy upstreams are kept. */
+/**
+ * Returns what was counted between two samples. If there are more upstreams than a report allows, the failing and the busiest ones are
+ * kept.
+ */
 export function countedBetween(
   before: TrafficSample,
   after: TrafficSample,
@@ -137,7 +140,7 @@ function failed({ errors, failedConnections, cause, unanswered = 0 }: CallCounts
   return errors + failedConnections + (cause?.count ?? 0) + unanswered
 }
 
-/** A caller that gives up is a symptom, so every other reason comes first. */
+/** Returns the most frequent failure cause between two samples. A client abort is only a symptom, so every other reason comes first. */
 function mainCause(after?: Map<string, FailureCause>, before?: Map<string, FailureCause>): FailureCause | undefined {
   const isAbort = ({ reason }: FailureCause) => Number(reason === 'client-abort')
   const causes = [...(after ?? [])]

@@ -1,16 +1,19 @@
-/** The members of a traffic report that say where the calls to an upstream go. Its name does not: routes, splits and resolvers may lead elsewhere. */
+/**
+ * Builds the members of a traffic report that say where the calls to an upstream go. The upstream's name does not say that, because routes,
+ * splits and resolvers may lead elsewhere.
+ */
 import { targetName } from '../../mesh/explain/why-route.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'
 import { names, type UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import { reportLimits, type Target, type UpstreamCounts } from '../../wire/traffic-report.ts'
 
-/** Empty for a service of the own partition. */
+/** Returns the `target` member for a service of a peer or another partition, and an empty object for one of the own partition. */
 export function remoteTarget(to: Target | undefined): { target?: Target } {
   if (!to?.peer && !to?.partition) return {}
   return { target: { ...namesOf(names.of(to)), ...(to.throughGateways && { throughGateways: true }) } }
 }
 
-/** `indexes` is the gauge of failovers. */
+/** Returns the targets that an upstream currently uses. `indexes` has the index of the target in use, by chain and resolver. */
 export function targetsInUse(
   upstream: string,
   plan: Plan | undefined,
@@ -30,7 +33,7 @@ export function targetsInUse(
   }
 }
 
-/** The main target of a resolver that the plan lacks, because its peer has told no address for it. */
+/** Returns the preferred target of a resolver if the plan has no upstream for it, because its peer has reported no address for it. */
 export function missingTarget(upstream: string, plan: Plan | undefined): { target?: Target } {
   const chain = plan?.chains.get(upstream)
   const id = chain?.routing.resolvers.map(({ targets }) => targets[0] ?? '').find(each => !chain.resource.targets[each])
@@ -38,7 +41,7 @@ export function missingTarget(upstream: string, plan: Plan | undefined): { targe
   return remoteTarget(target && { service: target.service, peer: target.peer ?? '' })
 }
 
-/** Takes the counts by target of two samples. */
+/** Returns the denials by target between two samples. `before` and `after` are their counts by target. */
 export function deniedBetween(before?: ReadonlyMap<string, number>, after?: ReadonlyMap<string, number>): Pick<UpstreamCounts, 'deniedBy'> {
   const deniedBy = [...(after ?? [])]
     .map(([target, count]) => ({ ...namesOf(target), count: count - (before?.get(target) ?? 0) }))

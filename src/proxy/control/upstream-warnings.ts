@@ -1,6 +1,6 @@
 /**
  * Logs one warning when the calls to an upstream begin to fail, are denied elsewhere, or fail over. It reads the counts of traffic reports,
- * so requests pay nothing for it, and a single failure among many calls logs nothing.
+ * so it adds no cost to requests, and a single failure among many calls logs nothing.
  */
 import { visible } from '../../lib/text/escaped-text.ts'
 import type { Logger } from '../../lib/log.ts'

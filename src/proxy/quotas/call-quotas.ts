@@ -1,4 +1,7 @@
-/** Admits the authorized calls of one service (requests, or TCP connections) by their quotas, and by each peer's share of the connections to the app. */
+/**
+ * Admits the authorized calls of one service (requests, or TCP connections) according to their quotas, and to each peer's fair share of the
+ * connections to the app.
+ */
 import type { EventEmitter } from 'node:events'
 import { Socket } from 'node:net'
 import type { Principal } from '../../mesh/authorization/authorize.ts'
@@ -12,10 +15,13 @@ import { tooMany } from '../upstream/upstream-limits.ts'
 import { connectionsWithinDescriptors } from './descriptors.ts'
 import { quotaKeyOf, type QuotaKey, type QuotaCounters } from './quota-counters.ts'
 
-/** What peers share if nothing is configured: sockets on either side within the local ports of a host, and streams within its memory. */
+/**
+ * The capacity that peers share if no limit is configured. The sockets on either side must fit into the local ports of a host, and the
+ * streams into its memory.
+ */
 const sharedCapacity = { sockets: Math.min(16_384, connectionsWithinDescriptors()), streams: 65_536 }
 
-/** Below this number, callers without calls are not worth a scan. */
+/** Callers without in-flight calls are swept only once there are this many entries. */
 const minSweepSize = 1024
 
 interface Counted {
@@ -23,32 +29,32 @@ interface Counted {
   quota: CallLimit['quota']
   rate: QuotaKey
   concurrency: QuotaKey
-  /** The caller's part of a rate that all share. It may be used even when others have exhausted the rate. */
+  /** The caller's reserved part of a rate limit that all callers share. It may be used even when others have exhausted the rate. */
   reserve: QuotaKey | undefined
-  /** The last one, which a flood gets again. */
+  /** The last 429 response, cached for reuse during a flood. */
   refusal: { seconds: number; response: Refused } | undefined
 }
 
-/** The same object for all calls of a caller to which the same limits apply. */
+/** The result of admitting a call. All calls of a caller to which the same limits apply share one object. */
 export interface Admitted {
   ok: true
   peer: string
   caller: Principal
-  /** Replaced by a new plan, so that a new limit counts the calls in flight. */
+  /** The limits that the calls count against. A new plan replaces them, so that a new limit also counts the calls in flight. */
   limits: readonly Counted[]
   active: number
 }
 
-/** For the calls of one connection. An admitted call must `leave`. */
+/** Admits the calls of one connection. `leave` must be called for each admitted call when it ends. */
 export interface QuotaGate {
   enter(caller: Principal, request: HttpFacts | undefined): Admitted | Refused
   leave(admitted: Admitted): void
 }
 
 export class CallQuotas {
-  /** What MaxInboundConnections limits: connections of callers, and those streams of multiplexed sessions that carry a call. */
+  /** The count that MaxInboundConnections limits: connections of callers, and the streams of multiplexed sessions that carry a call. */
   readonly #connections = new FairShare()
-  /** Also the idle ones. */
+  /** All open sockets and streams of callers, including idle ones. */
   readonly #sockets = new FairShare()
   readonly #streams = new FairShare()
   readonly #calls = new FairShare()
@@ -56,7 +62,7 @@ export class CallQuotas {
   #plan!: SidecarPlan
   #serviceLimit!: ReturnType<typeof compileServiceLimits>
   #known = new WeakMap<Principal, Map<CallLimit | undefined, Admitted>>()
-  /** Has at least those with calls in flight. */
+  /** Contains at least the entries that have calls in flight. */
   #admitted: Admitted[] = []
   #sweepSize = minSweepSize
 
@@ -101,7 +107,10 @@ export class CallQuotas {
     return true
   }
 
-  /** `capacity`: the calls that fit to the app at once. `isStream`: each call counts as a connection. */
+  /**
+   * Returns the gate for one connection. `capacity` returns how many concurrent calls the app can be sent. `isStream`: each call counts as
+   * a connection.
+   */
   gate(capacity: () => number, isStream: boolean): QuotaGate {
     return {
       enter: (caller, request) => this.#enter(caller, request, capacity(), isStream),

@@ -12,13 +12,13 @@ import type { Pace } from '../sockets/tunnel.ts'
 import { quotaKeyOf, type QuotaKey, type QuotaCounters } from './quota-counters.ts'
 import { UnverifiedClients } from './unverified-clients.ts'
 
-/** The party of connections from outside that name no calling peer, such as those to the servers. No peer can have this name. */
+/** Stands in for the peer name of outside connections that name no calling peer, such as those to the servers. No peer can have this name. */
 const unnamed = '?'
-/** Bytes for this time may pass at once. */
+/** The burst of a bandwidth limit, in seconds of its rate. */
 const burstSeconds = 0.1
 /** Handshakes that began below `MaxConnections` may already carry a call when they finish, so they are reset only at this multiple of it. */
 const overshoot = 2
-/** How a TLS record of application data begins. */
+/** The first bytes of a TLS record of application data. */
 const dataRecord = Buffer.from([23, 3, 3])
 
 /** The members of a route that decide whose limits apply to a connection. */
@@ -26,13 +26,13 @@ export type Party = Pick<GatewayRoute, 'scope' | 'peer'>
 
 export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
   readonly unverified = new UnverifiedClients<Client>()
-  /** The party that each of the others counts for. */
+  /** The verified connections, each with the peer that it counts for. */
   readonly #verified = new Map<Client, string>()
   readonly #quotaCounters: QuotaCounters
   readonly #capacity: number
   readonly #connections = new FairShare()
   #limits: readonly PeerLimit[] | undefined
-  /** By peer: from it, and to it. */
+  /** The bandwidth quotas of each peer: for bytes from it, and for bytes to it. */
   #bandwidth = new Map<string, QuotaKey[]>()
 
   constructor(quotaCounters: QuotaCounters, capacity: number) {
@@ -54,7 +54,10 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
     }
   }
 
-  /** False if the route's peer may have no more connections. `isAuthenticated`: it came over a reverse session of that peer. */
+  /**
+   * Admits a new connection. False if the route's peer may have no more connections. `isAuthenticated`: the connection came over a reverse
+   * session of that peer.
+   */
   admit(route: Party, client: Client, isAuthenticated: boolean): boolean {
     if (this.#verified.has(client)) return true
     const peer = partyOf(route)
@@ -64,7 +67,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
     return true
   }
 
-  /** Counts an admitted connection until `forget`. False if it must be closed. */
+  /** Counts an admitted connection for its peer until `forget`. False if the connection must be closed. */
   verify(route: Party, client: Client): boolean {
     if (this.#verified.has(client)) return true
     const peer = partyOf(route)
@@ -76,8 +79,9 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
   }
 
   /**
-   * Verifies a connection by what its TLS server sends. A handshake flight is one write that begins with a plaintext record. A later write is a session
-   * ticket or a response, or else a rejection, after which the server closes.
+   * Verifies a connection when its TLS server sends encrypted data after the handshake. A handshake flight is one write that begins with a
+   * plaintext record. A later write is a session ticket or a response, or else a rejection; the server then closes, and the connection
+   * counts as unverified again.
    */
   verifyBy(server: Pick<ByteStream, 'on'>, route: Party, client: Client & { destroyed: boolean }, refuse: () => void): void {
     if (this.#verified.has(client)) return
@@ -104,7 +108,10 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
     return this.#bandwidth.has(peer)
   }
 
-  /** Follows later changes of the limit. An unverified connection is paced by itself. */
+  /**
+   * Returns the bandwidth limiter of a connection, which follows later changes of the limit. An unverified connection has a token bucket of
+   * its own, so it does not use up the peer's.
+   */
   paceOf(route: Party, client: Client): Pace {
     const peer = partyOf(route)
     let own: TokenBucket | undefined
@@ -118,7 +125,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
       const [, perSecond, burst] = quotaKey.terms
       own ??= new TokenBucket(burst, perSecond)
       own.charge(nowMs, bytes)
-      // The server's end must be seen at once after a rejection.
+      // Never pause the server's side, so that its close after a rejection is seen at once.
       return isFromLeft ? own.waitMs(nowMs) : 0
     }
   }

@@ -8,16 +8,16 @@ import type { Siblings, Terms, UsageReport } from '../sockets/siblings.ts'
 /** While calls are active, the report is repeated so that new workers get it. The report of a worker that has died expires. */
 const times = { reportMs: 5, repeatMs: 1000, expiryMs: 5000 }
 
-/** Below this number, unused counters are not worth a scan. */
+/** Unused counters are swept only once there are this many counters. */
 const minSweepSize = 64
 
-/** A key holds no state, so it stays valid when its counters are dropped. */
+/** Identifies the counters of a quota. A key holds no state, so it stays valid when its counters are dropped. */
 export interface QuotaKey {
   key: string
   terms: Terms
 }
 
-/** Each rate has its own key, because workers apply a change at different moments. */
+/** The key includes the rate and the burst, because workers apply a change of them at different moments. */
 export function quotaKeyOf(name: string, perSecond = 0, burst = 0): QuotaKey {
   return { key: `${perSecond} ${burst} ${name}`, terms: [name, perSecond, burst] }
 }
@@ -30,7 +30,7 @@ interface QuotaUsage {
   activeElsewhere: number
 }
 
-/** Has no timer while nothing is in use, and none at all without siblings. */
+/** The counters hold no timer while no quota is in use, and none at all without other workers. */
 export class QuotaCounters {
   readonly #siblings: Siblings | undefined
   readonly #usages = new Map<string, QuotaUsage>()

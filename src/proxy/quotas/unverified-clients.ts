@@ -1,6 +1,9 @@
-/** The connections at a gateway that anyone could have opened. They count for no peer, and make room when the gateway is full. */
+/**
+ * The connections at a gateway whose client is not verified yet, so that anyone could have opened them. They count for no peer, and are
+ * evicted when the gateway is full.
+ */
 export class UnverifiedClients<Client extends object> {
-  /** Oldest first. */
+  /** The remote address of each connection, oldest connection first. */
   readonly #addresses = new Map<Client, string | undefined>()
   readonly #counts = new Map<string | undefined, number>()
 
@@ -20,7 +23,10 @@ export class UnverifiedClients<Client extends object> {
     else this.#counts.delete(address)
   }
 
-  /** The oldest whose address holds at least the average number: a flood evicts its own connections first. */
+  /**
+   * Returns the oldest connection whose address has at least the average number of connections, so that a flood evicts its own connections
+   * first.
+   */
   nextToEvict(): Client | undefined {
     const average = Math.floor(this.#addresses.size / this.#counts.size)
     for (const [client, address] of this.#addresses) if (this.#counts.get(address)! >= average) return client

@@ -10,7 +10,7 @@ export class Closing {
     return part
   }
 
-  /** A part that fails to close keeps no other open: the first failure is thrown at the end. */
+  /** Closes all parts, even if some fail to close. The first failure is thrown at the end. */
   async close(): Promise<void> {
     const failures: unknown[] = []
     for (const each of this.#closers.splice(0).reverse()) {

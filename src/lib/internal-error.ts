@@ -5,7 +5,10 @@ import { TokenBucket } from './time/token-bucket.ts'
 
 const limits = new WeakMap<object, Map<string, { rate: TokenBucket; suppressed: number }>>()
 
-/** `doing` is a constant that continues "internal error while". It is logged three times at once, then every ten seconds. */
+/**
+ * `doing` is a constant that continues "internal error while". For each value, three errors are logged at once, and then one every ten
+ * seconds.
+ */
 export function logInternalError(logger: Pick<Logger, 'error'>, error: unknown, doing: string, fields?: object): void {
   const sites = limits.get(logger) ?? limits.set(logger, new Map()).get(logger)!
   const site = sites.get(doing) ?? sites.set(doing, { rate: new TokenBucket(3, 0.1), suppressed: 0 }).get(doing)!

@@ -1,7 +1,7 @@
 /** A mutex for each key: work of one key runs in order and never overlaps. Keys do not wait for each other. */
 
 export class KeyedMutex {
-  /** The last work of each key; never rejects. */
+  /** For each key, a promise that resolves when its last queued work has ended. It never rejects. */
   readonly #last = new Map<string, Promise<void>>()
 
   run<T>(key: string, work: () => Promise<T>): Promise<T> {

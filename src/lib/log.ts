@@ -8,7 +8,7 @@ import { LogOutput } from './output/log-output.ts'
 
 export type { Logger }
 
-/** Consul's level names (case-insensitive) to pino's. */
+/** Maps Consul's level names (case-insensitive) to pino's. */
 const levels: Record<string, string> = {
   trace: 'trace',
   debug: 'debug',
@@ -36,7 +36,7 @@ const secretFields = [
   'authorization',
   'x-consul-token',
 ]
-/** Redact them at the top level and two levels below, which is as deep as logged data goes. */
+/** The secret fields are redacted at the top level and two levels below, which is as deep as logged data goes. */
 const secretPaths = secretFields.flatMap(field => [`["${field}"]`, `*["${field}"]`, `*.*["${field}"]`])
 
 export interface LogOptions {
@@ -54,7 +54,7 @@ export function createLogger(options: LogOptions = {}): Logger {
       timestamp: pino.stdTimeFunctions.isoTime,
       formatters: { level: label => ({ level: label }) },
       redact: { paths: secretPaths, censor: '[secret]' },
-      // JSON leaves C1 controls and marks of direction as they are.
+      // JSON does not escape C1 control characters or bidirectional marks, so they are escaped here.
       hooks: { streamWrite: visibleLines },
     },
     options.stream ?? new LogOutput(2),
@@ -83,10 +83,10 @@ export interface LogLine {
  */
 export class LogTap implements DestinationStream {
   readonly #beneath: DestinationStream
-  /** With the level that each wants. */
+  /** The listeners, each with the lowest level that it wants. */
   readonly #listeners = new Map<(line: string) => void, string>()
   #logger: Logger | undefined
-  /** The pino level of the log. That of the logger may be lower while there are listeners. */
+  /** The configured pino level of the log. The logger's own level may be lower while there are listeners. */
   #level = 'trace'
 
   constructor(beneath: DestinationStream = new LogOutput(2)) {
@@ -111,7 +111,7 @@ export class LogTap implements DestinationStream {
     this.#adjust()
   }
 
-  /** `least` is a pino level. Lines below it may be passed, too. */
+  /** Adds a listener. `least` is the lowest pino level that it wants; it may also get lines below that. */
   listen(listener: (line: string) => void, least = 'fatal'): { close(): void } {
     this.#listeners.set(listener, least)
     this.#adjust()

@@ -16,7 +16,7 @@ export { Counter, Gauge, Histogram, Registry } from 'prom-client'
 
 /** Interval of measuring the event loop's lag. prom-client's default of 10 ms would wake an idle proxy a hundred times a second. */
 const loopLagMs = 250
-/** Node measures the time between two runs of its timer, so these include the interval. */
+/** Metrics whose values include `loopLagMs`, because Node measures the whole time between two runs of its timer. */
 const includesInterval = /^nodejs_eventloop_lag_(?:min|max|mean|p\d+)_seconds$/
 
 /** A registry's metrics as JSON, as workers send them to the process that adds them up. */
@@ -33,7 +33,7 @@ export function addUp(parts: MetricsJson[]): Promise<string> {
   return AggregatorRegistry.aggregate(parts).metrics()
 }
 
-/** The same as a registry, with further labels on each series. */
+/** Like `addUp`, but returns a registry, and adds `labels` to each series. */
 export function merged(parts: MetricsJson[], labels: Record<string, string>): Registry {
   const registry = AggregatorRegistry.aggregate<PrometheusContentType>(parts)
   registry.setDefaultLabels(labels)
@@ -52,7 +52,7 @@ export async function countersOf(parts: MetricsJson[]): Promise<MetricsJson> {
  */
 let ofProcess: Registry | undefined
 
-/** Creates a registry with process metrics, labelled with the component. Nothing outside holds it. */
+/** Creates a registry with process metrics, labelled with the component. No global state refers to it. */
 export function createRegistry(component: string): Registry {
   if (ofProcess === undefined) {
     ofProcess = new Registry()
@@ -81,24 +81,27 @@ export function registerCollected(
   registry.registerMetric({ ...about, labelNames, get: async () => ({ ...about, values: values() }) } as unknown as Metric)
 }
 
-/** prom-client's own counter would hold a copy of each series between scrapes. Series at 0 are left out. */
+/**
+ * Registers a counter that is read at each scrape; prom-client's own counter would hold a copy of each series between scrapes. Series at 0
+ * are left out.
+ */
 export function registerCounter(
   registry: Registry,
   description: MetricDescription,
   read: () => Iterable<[labels: object, value: number]>,
 ): void {
-  // A registry writes its default labels into what it reads.
+  // Copy the labels, because a registry writes its default labels into the values that it reads.
   const values = () => [...read()].filter(([, value]) => value > 0).map(([labels, value]) => ({ labels: { ...labels }, value }))
   registerCollected(registry, 'counter', description, values)
 }
 
-/** What a registry reads of a metric. */
+/** The members of a metric that a registry uses. */
 interface Readable {
   name: string
   get(): Promise<MetricObjectWithValues<MetricValue<string>>>
 }
 
-/** A metric of another registry. Its values are copied, because a registry writes its default labels into what it reads. */
+/** Wraps a metric of another registry. Its values are copied, because a registry writes its default labels into the values that it reads. */
 function viewOf(metric: Readable): Readable {
   const correct = includesInterval.test(metric.name) ? lagOf : (value: number) => value
   return {
@@ -110,7 +113,10 @@ function viewOf(metric: Readable): Readable {
   }
 }
 
-/** Without a sample since the last reading, Node reports NaN as the mean and 2^63 ns as the minimum. */
+/**
+ * Subtracts the timer interval from a measurement, and returns 0 for an invalid one: without a sample since the last reading, Node reports
+ * NaN as the mean and 2^63 ns as the minimum.
+ */
 function lagOf(measuredSeconds: number): number {
   return measuredSeconds < 1e9 ? Math.max(0, measuredSeconds - loopLagMs / 1000) : 0
 }

@@ -33,7 +33,7 @@ const acronyms = new Set([
   'h2ping',
 ])
 
-/** `checkId` -> `CheckID`, `enforcingConsecutive5xx` -> `EnforcingConsecutive5xx`. */
+/** Derives the JSON name from a key: `checkId` -> `CheckID`, `enforcingConsecutive5xx` -> `EnforcingConsecutive5xx`. */
 export function wireName(key: string): string {
   return key
     .split(/(?=[A-Z])/)
@@ -42,8 +42,8 @@ export function wireName(key: string): string {
 }
 
 /**
- * A duration: Go text or nanoseconds in JSON, ms inside. `print` selects how Consul writes this one. Use it for keys that end in `Ms`, and
- * pass the JSON name.
+ * Schema of a duration: Go text or nanoseconds in JSON, milliseconds in the program. `print` selects the form in which Consul writes this
+ * field. Use it for keys that end in `Ms`, and pass the JSON name as `wire`.
  */
 export function duration(wire: string, print: 'text' | 'nanoseconds' = 'text'): z.ZodNumber {
   return z.number().meta({ wire, duration: print })
@@ -57,7 +57,7 @@ export function base64(): z.ZodString {
 export interface DecodeIssue {
   /** Path of the value in Consul's names, such as `Checks[0].Interval`; empty for the top level. */
   path: string
-  /** What is wrong, in lower case. */
+  /** Description of the problem, in lower case. */
   message: string
   /** Set if the schema does not know this key. */
   unknownKey?: string
@@ -70,7 +70,7 @@ interface Codec {
   encode(value: unknown): unknown
 }
 
-/** Which other forms of values a decoder accepts. */
+/** How lenient a decoder is about the types of values (see `decode`). */
 type Weak = 'nothing' | 'blocks' | 'everything'
 
 interface WireMeta {
@@ -78,9 +78,9 @@ interface WireMeta {
   duration?: 'text' | 'nanoseconds'
   /** Further names accepted on input. */
   aliases?: string[]
-  /** A pointer to a struct in Go: written only if it is not empty. */
+  /** The member is written only if it is not empty, like a pointer to a struct in Go. */
   sparse?: boolean
-  /** A pointer to a number in Go: 0 differs from unset, and is written. */
+  /** 0 differs from unset and is written, like a pointer to a number in Go. */
   keepsZero?: boolean
   /** Stored and sent between agents, but neither shown nor accepted by the API. */
   internal?: boolean
@@ -111,7 +111,10 @@ export function decode<S extends z.ZodType>(
   return { ok: false, issues: result.error.issues.map(issue => ({ path: wirePath(schema, issue.path), message: issue.message })) }
 }
 
-/** zod compiles a parser for each object at its first use. That costs more than it saves for a schema that is used a few times, such as the configuration's. */
+/**
+ * True for the first uses of a schema, which skip zod's compiler. zod compiles a parser for each object at its first use, which costs more
+ * than it saves for a schema that is used only a few times, such as the configuration's.
+ */
 function isRarelyUsed(schema: z.core.$ZodType): boolean {
   const count = uses.get(schema) ?? 0
   if (count < usesBeforeCompiling) uses.set(schema, count + 1)
@@ -160,7 +163,7 @@ function isWrapper(schema: z.core.$ZodType): schema is z.ZodOptional | z.ZodNull
 function codecOf(schema: z.core.$ZodType): Codec {
   const known = codecs.get(schema)
   if (known) return known
-  // Built at its first use: a schema can contain itself, and most members of a large one are never given.
+  // The codec is built at its first use: a schema can contain itself, and most members of a large one are never given.
   let built: Codec | undefined
   const codec: Codec = {
     decode: (...args) => (built ??= buildCodec(schema)).decode(...args),
@@ -185,7 +188,7 @@ function buildCodec(schema: z.core.$ZodType): Codec {
   return leaf(input => input)
 }
 
-/** Not in the issue, which is shown: the value may be a secret. */
+/** The values of unknown keys. They are kept out of the `DecodeIssue`, which is shown to users, because they may be secrets. */
 const unknownValues = new WeakMap<DecodeIssue, unknown>()
 
 function leaf(loosen: (input: unknown) => unknown): Codec {

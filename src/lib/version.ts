@@ -9,5 +9,8 @@ export const dataFormat = 6
 /** Defined by scripts/build-program.js. */
 declare const ISTHMUS_COMMIT: string | undefined
 
-/** Empty outside the bundled program, and if that was not built in a git checkout. It ends in `-dirty` if tracked files had changes. */
+/**
+ * The git commit of this build. Empty outside the bundled program, and if that was not built in a git checkout. It ends in `-dirty` if
+ * tracked files had changes.
+ */
 export const commit = typeof ISTHMUS_COMMIT === 'string' ? ISTHMUS_COMMIT : ''

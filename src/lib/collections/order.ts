@@ -3,7 +3,7 @@ export function compareText(a: string, b: string): number {
   return a < b ? -1 : a > b ? 1 : 0
 }
 
-/** Compares like the UTF-8 bytes, which Go and the store sort by: surrogates come after every other code unit. */
+/** Compares strings in the order of their UTF-8 bytes, which Go and the store sort by: surrogates come after every other code unit. */
 export function compareUtf8(a: string, b: string): number {
   const length = Math.min(a.length, b.length)
   for (let i = 0; i < length; i += 1) {
@@ -16,7 +16,7 @@ export function compareUtf8(a: string, b: string): number {
   return a.length - b.length
 }
 
-/** Binary search: the number of leading items that pass a test, which all later ones fail. */
+/** Returns the number of leading items that pass `test`, by binary search. All later items must fail it. */
 export function partitionPoint<T>(items: readonly T[], test: (item: T) => boolean): number {
   let [low, high] = [0, items.length]
   while (low < high) {

@@ -1,4 +1,4 @@
-/** A map that evicts the entry set longest ago. Caches whose keys come from peers need a bound. */
+/** A map of bounded size that evicts the least recently set entry. Use it for caches whose keys come from peers. */
 
 export class RecentMap<Value> extends Map<string, Value> {
   readonly #maxEntries: number

@@ -1,6 +1,9 @@
-/** Compares values as JSON would show them, without writing it. */
+/** Compares values by their JSON form, without serializing them. */
 
-/** True if both values have the same JSON, apart from the order of members. For values that came from JSON, or consist of the same types. */
+/**
+ * True if both values have the same JSON, apart from the order of members. The values must have come from JSON, or consist of the same
+ * types.
+ */
 export function isSameJson(a: unknown, b: unknown, ignored: ReadonlySet<string> = none): boolean {
   if (a === b) return true
   if (typeof a !== 'object' || typeof b !== 'object' || a === null || b === null) return false
@@ -20,8 +23,8 @@ export function isSameJson(a: unknown, b: unknown, ignored: ReadonlySet<string> 
 }
 
 /**
- * Both lists without the items at their start and at their end that are the same JSON. As in a diff, `context` of these items stay on either side. A small
- * change of a long list then costs one comparison for each unchanged item.
+ * Returns both lists without their common prefix and suffix, compared as JSON. As in a diff, `context` common items stay on either side. A
+ * small change of a long list then costs one comparison for each unchanged item.
  */
 export function withoutCommonEnds<T>(before: readonly T[], after: readonly T[], context = 0): [T[], T[]] {
   const shorter = Math.min(before.length, after.length)

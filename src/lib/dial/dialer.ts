@@ -41,7 +41,7 @@ export interface DialTarget {
   onProxyProblem?: (text: string) => void
 }
 
-/** What is known about a target to which the proxy applies. */
+/** The routing state of a target to which the egress proxy applies. */
 interface Route {
   lastUsed?: 'direct' | 'proxy'
   probedMs: number
@@ -52,7 +52,7 @@ export class Dialer {
   readonly #clock: Clock
   readonly #resolver: CachingResolver
   readonly #proxy: ProxySettings | undefined
-  /** By `address:port`: until when it is tried last. */
+  /** The time until which a failed address is tried last, by `address:port`. */
   readonly #deadUntilMs = new RecentMap<number>()
   readonly #routes = new RecentMap<Route>()
 
@@ -67,7 +67,10 @@ export class Dialer {
     return isIP(host) !== 0 && this.#proxyFor(host, port, leavesCluster) === undefined
   }
 
-  /** Rejects as soon as `signal` is aborted, which has no effect afterwards. The socket has keep-alive and an error listener. */
+  /**
+   * Opens a connection. Rejects as soon as `signal` is aborted; an abort after that has no effect. The socket has keep-alive and an error
+   * listener.
+   */
   connect(target: DialTarget, signal: AbortSignal): Promise<Connected> {
     const proxy = this.#proxyFor(target.host, target.port, target.leavesCluster)
     const attempts: Attempt[] = proxy ? this.#egressAttempts(target, proxy) : [each => this.#direct(target, each)]
@@ -99,7 +102,10 @@ export class Dialer {
     return [tunnel, signal => this.#briefly(direct, signal)]
   }
 
-  /** When its usual route fails, a target is probably down, so the other route must not hold up failover. A late success still sets the next dial's route. */
+  /**
+   * Tries the fallback route, but only for `routeDelayMs`. When its usual route fails, a target is probably down, so the other route must
+   * not hold up failover. A late success still sets the route of the next dial.
+   */
   async #briefly(attempt: Attempt, signal: AbortSignal): Promise<Connected> {
     const pending = attempt(abortAfter(signal, dialLimits.probeMs))
     try {
@@ -121,7 +127,7 @@ export class Dialer {
         ({ host, port }) => this.connect({ ...target, host, port, leavesCluster: false }, signal),
         signal,
       )
-      // Unless a direct connection has succeeded meanwhile.
+      // Prefer the proxy from now on, unless a direct connection has succeeded meanwhile.
       if (route.lastUsed === lastUsed) route.lastUsed = 'proxy'
       return connected
     } catch (thrown) {
@@ -158,7 +164,7 @@ export class Dialer {
       await once(socket, 'connect', { signal })
     } catch (error) {
       socket.destroy()
-      // Also after a lost race: an address that drops packets fails in no other way.
+      // An address that lost a race is marked too, because one that drops packets fails in no other way.
       this.#deadUntilMs.set(hostPort(host, port), this.#clock.monotonicMs() + dialLimits.deadMs)
       throw error
     }

@@ -14,12 +14,12 @@ import { race, type Connected } from './race.ts'
 export interface EgressOptions extends Pick<DialTarget, 'leavesCluster' | 'onProxyProblem'> {
   method: string
   headers: OutgoingHttpHeaders
-  /** Default: the system roots. */
+  /** CA certificates to trust, in PEM. Default: the system roots. */
   ca: string | undefined
   signal: AbortSignal
 }
 
-/** Resolves once connected. The caller ends the request. */
+/** Creates the request, and resolves once it is connected. The caller must call `end` on it. */
 export async function egressRequest(url: URL, { method, headers, ca, signal, ...egress }: EgressOptions): Promise<ClientRequest> {
   const isTls = url.protocol === 'https:'
   const target = { ...egress, host: hostOfUrl(url), port: Number(url.port || (isTls ? 443 : 80)) }
@@ -40,10 +40,13 @@ export async function egressRequest(url: URL, { method, headers, ca, signal, ...
   }
 }
 
-/** With `proxy`, the socket leads to that forward proxy. */
+/** A connection. If `proxy` is set, the socket leads to that forward proxy. */
 type Route = Connected & { proxy?: ProxyServer }
 
-/** Proxies rarely allow CONNECT to port 80. As in the dialer, a direct connection has a head start. */
+/**
+ * Connects for an http URL: directly, or to a forward proxy, because proxies rarely allow CONNECT to port 80. As in the dialer, a direct
+ * connection has a head start.
+ */
 function connectPlain({ host, port, leavesCluster }: DialTarget, signal: AbortSignal): Promise<Route> {
   const settings = readProxySettings(process.env, ['HTTP_PROXY', 'http_proxy'])
   const proxy = leavesCluster && settings?.bypasses(host, port) === false ? settings.server : undefined

@@ -1,6 +1,7 @@
 /**
- * Follows the addresses of one host name, of both IP families. It is looked up again when the shortest TTL of its records, CNAMEs included, has
- * passed. While no DNS server answers, the last addresses stay. For load balancing over all addresses; a single connection uses dialer.ts.
+ * Follows the addresses of one host name, of both IP families. It is looked up again when the shortest TTL of its records, CNAMEs included,
+ * has passed. While no DNS server answers, the last addresses stay. Use it for load balancing over all addresses, and dialer.ts for a
+ * single connection.
  */
 import { Resolver } from 'node:dns/promises'
 import { readFile } from 'node:fs/promises'
@@ -13,7 +14,7 @@ const lookupLimits = {
   /** Bounds of the time between two lookups. */
   leastMs: resolverLimits.retryMs,
   mostMs: 300_000,
-  /** The time for answers without a TTL, and after a failure. */
+  /** Time until the next lookup after an answer without a TTL, and after a failure. */
   defaultMs: resolverLimits.ttlMs,
   queryMs: 1000,
   tries: 2,
@@ -27,7 +28,7 @@ export interface HostOptions {
   onFailure: (text: string) => void
 }
 
-/** Of one IP family. `addresses` is undefined if no server has answered. */
+/** The result of a lookup for one IP family. `addresses` is undefined if no server has answered. */
 interface Answer {
   addresses: string[] | undefined
   ttlMs: number
@@ -87,7 +88,7 @@ export class HostAddresses {
     const { servers } = this.#options
     const listed = servers.length > 0 ? [] : await inHostsFile(this.#name)
     if (listed.length > 0) return withoutTtl(listed)
-    // A new one each time, which reads the settings of the system again and has no cache.
+    // A new resolver is created for each lookup, because it reads the system's settings again and has no cache.
     const resolver = (this.#resolver = new Resolver({ timeout: lookupLimits.queryMs, tries: lookupLimits.tries }))
     if (servers.length > 0) resolver.setServers(servers)
     const answers = await Promise.all([
@@ -95,7 +96,7 @@ export class HostAddresses {
       answerOf(() => resolver.resolve6(this.#name, { ttl: true })),
     ])
     if (servers.length > 0 || answers.some(({ addresses }) => addresses?.length !== 0)) return answers
-    // Only the resolver of the system knows search domains.
+    // Fall back to the system resolver, which alone applies search domains.
     return systemResolver
       .recheck(this.#name)
       .then(withoutTtl, (error: NodeJS.ErrnoException) =>
@@ -147,7 +148,7 @@ function ownFamilies(): Set<number> {
     const all = Object.values(networkInterfaces()).flatMap(each => each ?? [])
     return new Set(all.filter(({ internal, address }) => !internal && !address.startsWith('fe80:')).map(({ address }) => isIP(address)))
   } catch {
-    // A sandbox may forbid to list the interfaces.
+    // A sandbox may forbid listing the interfaces.
     return new Set([4, 6])
   }
 }

@@ -9,7 +9,7 @@ import { dialer } from './dialer.ts'
 
 type SocketOptions = ClientRequestArgs & { socket?: Socket }
 
-/** Unlike `createConnection`, this method of Node's agents gets the request, whose abort and timeout must cancel the dial. */
+/** An internal method of Node's agents. Unlike `createConnection`, it gets the request, whose abort and timeout must cancel the dial. */
 interface CreatesSockets {
   createSocket(request: ClientRequest, options: SocketOptions, done: (error: unknown) => void): void
 }
@@ -26,7 +26,7 @@ export function httpAgent(isTls: boolean, agentOptions: AgentOptions = {}): Agen
   const agent = new (isTls ? nodeHttps().Agent : Agent)(agentOptions) as Agent & CreatesSockets
   const createSocket = agent.createSocket.bind(agent)
   const createConnection = agent.createConnection.bind(agent)
-  // `tls.connect` has the option `socket` already.
+  // `tls.connect` already supports the option `socket`; for plain connections it is applied here.
   if (isTls) agent.createConnection = (options, done) => createConnection(withTrust(options as ConnectionOptions), done)
   else agent.createConnection = (options: SocketOptions, done) => options.socket ?? createConnection(options, done)
   agent.createSocket = (request, options, onCreated) => {
@@ -46,7 +46,7 @@ export function httpAgent(isTls: boolean, agentOptions: AgentOptions = {}): Agen
   return agent
 }
 
-/** A request that has no socket yet emits no event when it is destroyed. */
+/** Returns a signal that is aborted when the request is destroyed. A request that has no socket yet emits no event for that. */
 function destroySignal(request: ClientRequest): AbortSignal {
   const controller = new AbortController()
   const destroy = request.destroy.bind(request)

@@ -10,7 +10,10 @@
 const idleMs = { usual: 55_000, throughNat: 15_000 }
 const probeIntervalMs = 10_000
 const probes = 10
-/** Shorter than Node's own interval, so that each turn sends one probe. */
+/**
+ * How long keep-alive stays enabled for a socket in each interval. It is shorter than Node's own probe interval, so that each turn sends
+ * one probe.
+ */
 const turnMs = 500
 const isPaced = process.platform === 'linux'
 
@@ -27,7 +30,7 @@ let added = 0
 let currentTurn = 0
 let timer: NodeJS.Timeout | undefined
 
-/** Only the first call for a socket counts. */
+/** Enables TCP keep-alive. Only the first call for a socket counts. */
 export function keepAlive(socket: ProbingSocket, mayCrossNat = false): void {
   const afterMs = mayCrossNat ? idleMs.throughNat : idleMs.usual
   if (!isPaced) return enable(socket, afterMs)

@@ -1,4 +1,7 @@
-/** Finds the addresses at which programs of this host listen, without connecting to them. Only Linux tells; elsewhere there are none. */
+/**
+ * Finds the addresses at which programs of this host listen, without connecting to them. Only Linux reports them; on other systems the
+ * result is empty.
+ */
 import { open } from 'node:fs/promises'
 import { SocketAddress } from 'node:net'
 import { endianness } from 'node:os'
@@ -12,7 +15,10 @@ type Table = [address: string, port: number][]
 let next: Promise<Table> | undefined
 let last: Promise<unknown> = Promise.resolve()
 
-/** Never rejects. Callers share the next read of the kernel's tables, so the result is never older than the call. */
+/**
+ * Returns the addresses at which `port` is open. Never rejects. Concurrent callers share the next read of the kernel's tables, so the
+ * result is never older than the call.
+ */
 export async function listeningAddresses(port: number): Promise<string[]> {
   last = next ??= last.then(async () => {
     next = undefined
@@ -21,11 +27,11 @@ export async function listeningAddresses(port: number): Promise<string[]> {
   return [...new Set((await next).flatMap(([address, each]) => (each === port ? addressOf(address) : [])))]
 }
 
-/** For a refused connection to a loopback address: a note on where its port is open, if anywhere. */
+/** Explains a refused connection to a loopback address: returns a note on where else its port is open, if anywhere. */
 export async function noteOnRefusal(address: string, port: number): Promise<string | undefined> {
   if (address !== '::1' && !address.startsWith('127.')) return undefined
   const all = await listeningAddresses(port)
-  // The app may have begun to listen since.
+  // The app may have begun to listen on this address since the refusal.
   if (all.length === 0 || all.includes(address) || all.includes(address === '::1' ? '::' : '0.0.0.0')) return undefined
   return otherListenerNote(hostPort(all[0]!, port))
 }
@@ -34,7 +40,7 @@ async function readTable(path: string): Promise<Table> {
   const file = await open(path)
   let text = ''
   try {
-    // Listeners come first, and a busy host has far more connections.
+    // Stop after the listeners, which come first in the table. A busy host has far more connections than listeners.
     while (text.length < maxTableBytes) {
       const { buffer, bytesRead } = await file.read()
       const chunk = buffer.toString('latin1', 0, bytesRead)

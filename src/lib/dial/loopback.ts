@@ -1,17 +1,21 @@
 /**
- * Chooses the loopback address of one app. An app that binds `localhost` may get only ::1, so that is tried when 127.0.0.1 refuses. Another program
- * may have the same port on ::1, and must not get the app's calls while the app is down. So a port that was ever open on 127.0.0.1 stays there.
+ * Chooses the loopback address of one app. An app that binds `localhost` may get only ::1, so that is tried when 127.0.0.1 refuses. Another
+ * program may have the same port on ::1, and must not get the app's calls while the app is down. So ::1 is never tried for a port that was
+ * ever open on 127.0.0.1.
  */
 import { listeningAddresses } from './listeners.ts'
 
 export const ipv4Loopback = '127.0.0.1'
 
-/** The name of the check that a service without checks gets. It follows the app to ::1, whereas a written check has the address that it names. */
+/**
+ * The name of the default check of a service without checks. That check follows the app to ::1, whereas a configured check uses the address
+ * that it names.
+ */
 export const appCheckName = 'App Listening'
 
 const foreignPorts = new Set<number>()
 
-/** Records that ::1 had this port before this process started its app. */
+/** Records that another program listened on this port of ::1 before this process started its app. */
 export function noteForeignListener(port: number): void {
   foreignPorts.add(port)
 }
@@ -19,7 +23,10 @@ export function noteForeignListener(port: number): void {
 export class Loopback {
   readonly #ipv4Ports = new Set<number>()
 
-  /** `attempt` connects to one address. If both fail, the result is that of 127.0.0.1. */
+  /**
+   * Connects to 127.0.0.1, and to ::1 if that is refused and allowed. `attempt` connects to one address. If both fail, the result for
+   * 127.0.0.1 is returned.
+   */
   async connect<Result extends { ok: boolean }>(
     port: number,
     attempt: (address: string) => Promise<Result>,

@@ -4,7 +4,7 @@ export function otherListenerNote(at: string): string {
   return `the port is open only on ${at}`
 }
 
-/** The address of such a note in a text. */
+/** Extracts the address from a text that contains the note of `otherListenerNote`. */
 export function otherListenerIn(text: string): string | undefined {
   return /the port is open only on ([\d.]+:\d+|\[[\da-f:]+\]:\d+)/.exec(text)?.[1]
 }

@@ -15,7 +15,7 @@ export interface ProxyServer {
 export interface ProxySettings {
   /** The environment variable that names the proxy. */
   variable: string
-  /** Undefined if the URL is invalid. */
+  /** The proxy server. Undefined if its URL is invalid. */
   server: ProxyServer | undefined
   /** Direct connections are not attempted. */
   isRequired: boolean

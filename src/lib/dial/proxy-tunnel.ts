@@ -11,7 +11,7 @@ import type { ProxyServer, ProxySettings } from './proxy-settings.ts'
 import type { Connected } from './race.ts'
 
 export class ProxyError extends Error {
-  /** EACCES if a retry will not help until a setting changes. */
+  /** The code is EACCES if a retry will not help until a setting changes. */
   readonly code: 'EACCES' | 'EHOSTUNREACH'
 
   constructor(code: ProxyError['code'], message: string) {
@@ -24,7 +24,7 @@ export function proxyName({ server }: ProxySettings): string {
   return server ? `egress proxy ${hostPort(server.host, server.port)}` : 'egress proxy'
 }
 
-/** `connect` opens the TCP connection to the proxy. Rejects with a `ProxyError`. */
+/** Opens a tunnel to `host` and `port`. `connect` opens the TCP connection to the proxy. Rejects with a `ProxyError`. */
 export async function openTunnel(
   settings: ProxySettings,
   { host, port }: { host: string; port: number },
@@ -34,7 +34,7 @@ export async function openTunnel(
   const { server, variable } = settings
   const failure = (code: ProxyError['code'], text: string) => new ProxyError(code, `${proxyName(settings)} ${text}`)
   if (!server) throw failure('EACCES', `has an invalid URL: set ${variable} to http[s]://[USER:PASSWORD@]HOST:PORT`)
-  // The host comes from a peer, and goes into the request line.
+  // Validate the host, because it comes from a peer and goes into the request line.
   if (isIP(host) === 0 && !/^[\w.-]{1,254}$/.test(host)) throw failure('EACCES', "was not asked: correct the peer's invalid host name")
   let socket: Socket | undefined
   let status: number

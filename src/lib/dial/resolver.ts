@@ -8,27 +8,27 @@ import { systemClock, type Clock } from '../clock.ts'
 import { RecentMap } from '../collections/recent-map.ts'
 
 export const resolverLimits = {
-  /** getaddrinfo reports no TTL. This is Envoy's default refresh rate. */
+  /** How long addresses are cached. getaddrinfo reports no TTL, so this is Envoy's default refresh rate. */
   ttlMs: 5000,
   /** Minimum time between two lookups of a name, and so the TTL of a failure. */
   retryMs: 1000,
   /** Stale addresses are served once a lookup has taken this long. */
   staleAfterMs: 250,
-  /** The same when the cached addresses do not accept connections. */
+  /** Replaces `staleAfterMs` when the cached addresses do not accept connections. */
   recheckMs: 1000,
   addresses: 64,
 } as const
 
 interface Entry {
   addresses: readonly string[]
-  /** Of the last lookup. */
+  /** The error of the last lookup, if it failed. */
   error?: NodeJS.ErrnoException | undefined
   updatedMs: number
   pending?: { startedMs: number; done: Promise<void> } | undefined
 }
 
 async function systemLookup(name: string): Promise<string[]> {
-  // The hints of `net.connect`.
+  // These are the hints that `net.connect` uses.
   const found = await dns.promises.lookup(name, { all: true, hints: process.platform === 'win32' ? 0 : dns.ADDRCONFIG })
   return found.map(each => each.address)
 }
@@ -37,7 +37,10 @@ export class CachingResolver {
   readonly #clock: Clock
   readonly #lookup: typeof systemLookup
   readonly #entries = new RecentMap<Entry>()
-  /** libuv runs two lookups at a time, and cannot cancel one. Names that got no answer queue here, which leaves a thread for the others. */
+  /**
+   * Queue for retrying the names that got no answer, one at a time. libuv runs only two lookups at once and cannot cancel one, so this
+   * leaves a thread for other names.
+   */
   #retries = Promise.resolve()
 
   constructor(clock = systemClock, lookup = systemLookup) {
@@ -45,12 +48,12 @@ export class CachingResolver {
     this.#lookup = lookup
   }
 
-  /** At least one address, with alternating families. Rejects with the error of the lookup. */
+  /** Returns at least one address, with alternating IP families. Rejects with the error of the lookup. */
   resolve(host: string): Promise<readonly string[]> {
     return this.#resolve(host, resolverLimits.ttlMs, resolverLimits.staleAfterMs)
   }
 
-  /** Like `resolve`, when the name may have moved within its TTL. */
+  /** Like `resolve`, but refreshes the cache sooner. Call it when the name may have moved within its TTL. */
   recheck(host: string): Promise<readonly string[]> {
     return this.#resolve(host, resolverLimits.retryMs, resolverLimits.recheckMs)
   }
@@ -95,7 +98,7 @@ export function isNegativeAnswer({ code }: { code?: string | undefined }): boole
   return code === 'ENOTFOUND' || code === 'ENODATA'
 }
 
-/** The attempt after a failed one then goes to the other family (RFC 8305 4). */
+/** Alternates IPv4 and IPv6 addresses, so that the attempt after a failed one goes to the other family (RFC 8305 4). */
 export function interleaveFamilies(addresses: readonly string[]): string[] {
   const family = isIP(addresses[0] ?? '')
   const first = addresses.filter(each => isIP(each) === family)

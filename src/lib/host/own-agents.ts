@@ -1,7 +1,7 @@
 /**
- * Agents with `secure = true` leave here what programs of the same user need to reach them: for each a folder `~/.isthmus/PORT` with its
- * address, its CA and a management token, while it runs. Only that user can read the folder. One of another user, or of an agent that no longer
- * runs, is ignored.
+ * Lets programs find the local agents of their user. While it runs, an agent with `secure = true` keeps a folder `~/.isthmus/PORT` with its
+ * address, its CA and a management token. Only that user can read the folder. A folder of another user, or of an agent that no longer runs,
+ * is ignored.
  */
 import type { X509Certificate } from 'node:crypto'
 import { chmodSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
@@ -18,13 +18,13 @@ export interface OwnAgent {
   /** Undefined if the system roots, or those in a directory that the user named, have to verify the agent. */
   caFile: string | undefined
   tokenFile: string
-  /** Of an agent that verifies its clients. */
+  /** Client certificate and key, if the agent verifies its clients. */
   pair: { certFile: string; keyFile: string } | undefined
   /** The certificate that the agent serves, if its configuration names one. Its CA may be unknown to the agent. */
   servedFile?: string | undefined
 }
 
-/** The content of `agent.json`. The process is identified by its start, too, because another one may get its pid after a crash. */
+/** The content of `agent.json`. The process is identified by its start time, too, because another one may get its pid after a crash. */
 interface Description extends Pick<OwnAgent, 'url' | 'pair' | 'servedFile'> {
   pid: number
   realm: string
@@ -35,7 +35,7 @@ export class OwnAgentFolder {
   readonly #path: string
   readonly #description: string
 
-  /** Throws where the home directory cannot be written to. */
+  /** Creates the folder. Throws if the home directory is not writable. */
   constructor(home: string, agent: Pick<OwnAgent, 'url' | 'pair' | 'servedFile'> & { ca: string; token: string }) {
     this.#path = folderOf(home, Number(new URL(agent.url).port))
     mkdirSync(this.#path, { recursive: true, mode: 0o700 })
@@ -60,7 +60,7 @@ export class OwnAgentFolder {
     this.#write('ca.pem', pem)
   }
 
-  /** Keeps the folder if another agent has taken it over: agents in different network namespaces can have the same port. */
+  /** Removes the folder, unless another agent has taken it over: agents in different network namespaces can have the same port. */
   remove(): void {
     if (readText(join(this.#path, 'agent.json'))?.trimEnd() !== this.#description) return
     rmSync(this.#path, { recursive: true, force: true })
@@ -85,8 +85,9 @@ export function ownAgents(home: string | undefined): OwnAgent[] {
 }
 
 /**
- * The agent with the CA that the user named, provided that each certificate of it belongs to the agent: it is in the agent's CA, or issued the
- * certificate that the agent serves. Undefined otherwise: another server could be trusted at the address, and must not get the token.
+ * Returns the agent with the CA that the user named, provided that each certificate in that CA belongs to the agent: it is in the agent's
+ * own CA, or it issued the certificate that the agent serves. Otherwise returns undefined, because another server could be trusted at the
+ * address, and must not get the token.
  */
 export function withCaOfUser(agent: OwnAgent, { caFile, caPath }: Pick<ClientTls, 'caFile' | 'caPath'>): OwnAgent | undefined {
   if (caFile === undefined && caPath === undefined) return agent

@@ -1,7 +1,7 @@
 /** Identifies processes by more than a pid, because the pid of a process that ended is given to another one. */
 import { readFileSync, readlinkSync } from 'node:fs'
 
-/** Identifies boot and pid namespace. Two processes with the same realm see the same pids. Empty without /proc. */
+/** Returns an id of the current boot and pid namespace. Two processes with the same id see the same pids. Empty without /proc. */
 export function pidRealm(): string {
   try {
     return `${readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()}/${readlinkSync('/proc/self/ns/pid')}`

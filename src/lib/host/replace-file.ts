@@ -19,18 +19,21 @@ import { open, rename, rm } from 'node:fs/promises'
 import { dirname } from 'node:path'
 
 export interface ReplaceOptions {
-  /** The file has `mode` and belongs to this user, even if an existing one differs. Default: an existing file keeps its mode and owner. */
+  /**
+   * If true, the file gets `mode` and belongs to this user, even if an existing one differs. By default, an existing file keeps its mode
+   * and owner.
+   */
   isSecret?: boolean
   /**
-   * Sync the file to disk and read it back before the former one is replaced, so that it survives a crash of the machine. Default: true. Syncing
-   * blocks the process, so a proxy does without.
+   * Sync the file to disk and read it back before the former one is replaced, so that it survives a crash of the machine. Default: true.
+   * Syncing blocks the process, so a proxy turns it off.
    */
   durable?: boolean
 }
 
 /**
- * Replaces or creates a file. A link to a file remains a link. A device or pipe, such as `/dev/stdout`, is
- * written to directly. `mode` is that of a new file.
+ * Replaces or creates a file. A link to a file remains a link. A device or pipe, such as `/dev/stdout`, is written to directly. `mode`
+ * applies to a new file.
  */
 export function replaceFile(
   path: string,
@@ -61,7 +64,7 @@ export function replaceFile(
   if (durable) syncDirectory(dirname(target))
 }
 
-/** Replaces or creates a file that only this user may read. The process goes on meanwhile. Calls for one file must not overlap. */
+/** Replaces or creates a file that only this user may read. It does not block the process. Calls for one file must not overlap. */
 export async function replaceSecretFile(path: string, content: string | Uint8Array): Promise<void> {
   const temporary = `${path}.new`
   try {
@@ -100,7 +103,7 @@ export function createFiles(files: readonly { path: string; content: string; mod
   }
 }
 
-/** Adds the file to an error that does not name one: those of writing, such as that of a full disk, know only a number. */
+/** Adds the path to an error that lacks one. Errors of a write, such as a full disk, know only the file descriptor. */
 function naming(error: unknown, path: string | undefined): unknown {
   const failure = error as NodeJS.ErrnoException
   if (failure.syscall === undefined || failure.path !== undefined || path === undefined) return error
@@ -112,13 +115,13 @@ function writeTemporary(
   content: string | Uint8Array,
   { mode, former, durable }: { mode: number; former: { mode: number; uid: number; gid: number } | undefined; durable: boolean },
 ): void {
-  // Left by a process with the same id that was killed.
+  // A killed process with the same pid may have left this file behind.
   rmSync(path, { force: true })
   const file = openSync(path, 'wx', mode)
   try {
     if (former) {
       if (former.uid !== process.getuid?.() || former.gid !== process.getgid?.()) keepOwner(file, former)
-      // Set after the owner, because a change of owner can reset it.
+      // Set the mode after the owner, because a change of owner can reset it.
       fchmodSync(file, former.mode & 0o777)
     }
     writeFileSync(file, content)

@@ -12,7 +12,6 @@ export interface UserStreams {
 
 const maxInputBytes = 16 * 1024 * 1024
 
-/** Reads all of standard input. */
 export async function readStdin(context: UserStreams): Promise<Buffer> {
   const tooLarge = () => new UserError(`standard input is longer than the maximum of ${maxInputBytes} bytes`)
   return readLimited(context.stdin, maxInputBytes, { tooLarge })

@@ -11,7 +11,7 @@ export function addressBytes(address: string): Buffer {
   return Buffer.from([...before, ...middle, ...after])
 }
 
-/** Parses by hand, because it runs for every address in every answer. */
+/** Parses an IPv4 address by hand, because this runs for every address in every DNS answer. */
 function quad(address: string): Buffer {
   const bytes = Buffer.allocUnsafe(4)
   let at = 0

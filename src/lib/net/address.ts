@@ -1,4 +1,4 @@
-/** Addresses as text. */
+/** Formats, parses and classifies network addresses. */
 import { BlockList, isIP } from 'node:net'
 
 /** `host:port`, with brackets around an IPv6 literal. */

@@ -5,14 +5,14 @@ export interface AgentAddress {
   /** `http://127.0.0.1:8500`, `https://…` or `unix:///path/to/socket`. */
   url: string
   token?: string | undefined
-  /** Instead of `token`: read for each request. */
+  /** File with the token, as an alternative to `token`. It is read for each request. */
   tokenFile?: string | undefined
   /** `user:password` for a reverse proxy in front of the agent. */
   basicAuth?: string | undefined
-  /** For an address with `https://`. */
+  /** TLS settings for a URL with `https://`. */
   tls?: ClientTls | undefined
   /** For a proxy: the node that it is registered on, if that is not the agent's own. For a proxy without an agent, the id of that node. */
   node?: string | undefined
-  /** Without it: the admin partition of the token, or else that of the agent. */
+  /** The admin partition. Default: the partition of the token, or else that of the agent. */
   partition?: string | undefined
 }

@@ -10,9 +10,9 @@ const lookEveryMs = 2000
 export interface FollowOptions {
   /** The address at the start. It is preferred whenever the host has it, so that a new interface or route moves nothing. */
   first: string
-  /** The address that a start would choose now. Undefined or loopback while the host has none. */
+  /** Returns the address that the process would choose if it started now. Undefined or loopback while the host has none. */
   derive: () => string | undefined | Promise<string | undefined>
-  /** Repeated if it throws. */
+  /** Advertises a new address. It is called again if it throws. */
   move: (address: string) => Promise<void>
   clock: Clock
   logger: Logger

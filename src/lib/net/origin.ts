@@ -11,10 +11,13 @@ export type Origin =
   | { kind: 'tcp'; address: string }
   /** Relayed by the agent of a node that joined the cluster, from a client on that host. */
   | { kind: 'node'; address: string; node: string; id: string; partition: string; translateWanAddrs?: boolean }
-  /** Passed on by another server of the cluster, which has judged where the request comes from. */
+  /** Forwarded by another server of the cluster, which has already checked where the request comes from. */
   | { kind: 'server'; address: string }
 
-/** Undefined for a TCP connection without an address. It was reset before it was accepted, and must be closed. */
+/**
+ * Returns the origin of an accepted connection. Undefined for a TCP connection without an address: it was reset before it was accepted, and
+ * must be closed.
+ */
 export function originOf(server: Pick<Server, 'address'>, socket: Pick<Socket, 'remoteAddress'>): Origin | undefined {
   // The address of a server on a unix socket is its path.
   if (typeof server.address() === 'string') return { kind: 'unix' }
@@ -23,12 +26,12 @@ export function originOf(server: Pick<Server, 'address'>, socket: Pick<Socket, '
   return { kind: address.startsWith('127.') || address === '::1' ? 'loopback' : 'tcp', address }
 }
 
-/** For logs. */
+/** Formats an origin for logs. */
 export function originText(origin: Origin): string {
   return origin.kind === 'unix' ? 'unix' : origin.address
 }
 
-/** IPv4 clients of a socket for both families have an IPv6 address. */
+/** Removes the `::ffff:` prefix that the addresses of IPv4 clients have on a dual-stack socket. */
 export function plainAddress(address: string): string {
   return address.replace(/^::ffff:(?=\d+\.)/i, '')
 }

@@ -3,7 +3,7 @@ import { BlockList, isIP } from 'node:net'
 import { networkInterfaces } from 'node:os'
 import { isLoopbackHost } from './address.ts'
 
-/** Listing the interfaces takes milliseconds on a host with many containers. */
+/** The addresses are cached for this time, because listing the interfaces takes milliseconds on a host with many containers. */
 const cacheMs = 1000
 let cached: { list: BlockList; atMs: number } | undefined
 
@@ -33,7 +33,7 @@ function listAddresses(): BlockList {
   try {
     for (const { address } of Object.values(networkInterfaces()).flatMap(each => each ?? [])) add(address)
   } catch {
-    // A sandbox may forbid it. Requests from this host's network addresses then count as remote.
+    // A sandbox may forbid listing the interfaces. Requests from this host's network addresses then count as remote.
   }
   return list
 }

@@ -18,7 +18,7 @@ export function fitsSocketPath(path: string): boolean {
  */
 export const unsharedStats = { bigint: true } as const
 
-/** `rmSync` would make a plain `stat`. */
+/** Removes the file if it exists. `rmSync` is avoided because it makes a plain `stat` (see `unsharedStats`). */
 export function removeSocketFile(path: string): void {
   try {
     unlinkSync(path)

@@ -3,7 +3,7 @@ import { Duplex } from 'node:stream'
 
 class End extends Duplex {
   other!: End
-  /** Of the other end's write that waits for this one to read. */
+  /** Callback of the other end's write, while that write waits for this end to read. */
   #written: (() => void) | undefined
   #timer: NodeJS.Timeout | undefined
 

@@ -1,12 +1,12 @@
 /**
- * Ends an answer that is sent before the whole request was read. Node closes such a connection with data unread, which resets it, and the client may lose the
- * answer: it sees a broken pipe and tries again.
+ * Ends a response that is sent before the whole request was read. Node closes such a connection with data unread, which resets it, and the
+ * client may lose the response: it sees a broken pipe and tries again.
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 
 /**
- * Sends the last part of the answer at once, and closes this side of the connection if a header set on the response says so. The rest of the request is read,
- * but not kept, before the other side closes; `requestTimeout` limits that.
+ * Sends the last part of the response at once, and half-closes the connection if the response has `Connection: close`. The rest of the
+ * request is read and discarded before the connection is fully closed; `requestTimeout` limits that.
  */
 export function endAnswer(request: IncomingMessage, response: ServerResponse, body: Buffer | string = ''): void {
   if (!hasBody(request) || request.complete || request.destroyed) return void response.end(body)
@@ -19,7 +19,7 @@ export function endAnswer(request: IncomingMessage, response: ServerResponse, bo
   } else {
     request.once('close', () => response.end())
   }
-  // Reads on in place of a handler that has stopped. Something that passes the body on still reads it, at its own speed.
+  // Drain the request if its handler has stopped reading. A handler that forwards the body still reads it, at its own speed.
   if (request.listenerCount('data') === 0) request.resume()
 }
 

@@ -15,7 +15,7 @@ const errorLength = Uint32Array.of(pendingError.byteLength)
 /** The TCP handles whose next close or half-close restores the default. */
 const armed = new WeakSet<StreamHandle>()
 
-/** Null if the calls are not available. */
+/** The system calls, once loaded. Null if they are not available. */
 let system: SystemCalls | null | undefined
 
 function load(): SystemCalls | null {
@@ -42,7 +42,7 @@ function setLinger({ fd }: StreamHandle, value: Int32Array): void {
   if (fd >= 0) system!.setsockopt(fd, socketLevel, options.linger, value, value.byteLength)
 }
 
-/** Call it for a connection on which only the end marks the end of the data. */
+/** Makes a crash of this process reset the connection. Call it for a connection on which only the close marks the end of the data. */
 export function resetOnCrash(stream: { readonly writable: boolean }): void {
   const tcp = stream.writable ? tcpHandleOf(stream) : undefined
   if (tcp === undefined || armed.has(tcp) || load() === null) return
@@ -55,20 +55,23 @@ export function resetOnCrash(stream: { readonly writable: boolean }): void {
     disarm()
     close(done)
   }
-  // Node calls it once the kernel has all data.
+  // Node calls `shutdown` once the kernel has all data.
   top.shutdown = request => {
     disarm()
     return shutdown(request)
   }
 }
 
-/** After `resetOnCrash`: the next close is a reset too, unless all data were written. */
+/** Makes the next close a reset too, unless all data were written. It has an effect only after `resetOnCrash`. */
 export function resetOnClose(stream: object): void {
   const tcp = tcpHandleOf(stream)
   if (tcp) armed.delete(tcp)
 }
 
-/** Call it at the end of a stream: libuv reports a reset that arrives together with data as an ordinary end. Clears the socket's error. */
+/**
+ * True if the stream ended by a TCP reset. Call it on `end`, because libuv reports a reset that arrives together with data as an ordinary
+ * end. It clears the socket's pending error.
+ */
 export function endedByReset(stream: object): boolean {
   const tcp = tcpHandleOf(stream)
   if (tcp === undefined || load()?.getsockopt(tcp.fd, socketLevel, options.error, pendingError, errorLength) !== 0) return false

@@ -15,7 +15,7 @@ export class Block {
     return free.pop() ?? new Block()
   }
 
-  /** Call it once nothing reads the bytes. */
+  /** Returns the block to the pool. Call it only once nothing reads its bytes any more. */
   release(): void {
     this.length = 0
     this.next = undefined

@@ -10,7 +10,7 @@ export class DirectWriter {
   private readonly socket: Duplex
   private readonly written: () => void
   private handle: StreamHandle | undefined
-  /** Used in turns, because Node releases a request only after its callback, which may start the next write. */
+  /** Two write requests that alternate, because Node releases a request only after its callback, which may start the next write. */
   private readonly requests: WriteRequest[] = []
   private turn = 0
   private isWriting = false
@@ -51,7 +51,7 @@ export class DirectWriter {
     if (!streamBinding || handle?._parent?.constructor.name !== 'TCP' || !socket.writable || socket.writableLength > 0) return
     this.handle = handle
     while (this.requests.length < 2) this.requests.push(Object.assign(new streamBinding.WriteWrap(), { oncomplete: this.handleWritten }))
-    // A stream has only one of these calls outstanding.
+    // A stream has only one of these calls outstanding, so one `waiting` slot is enough.
     for (const name of ['_write', '_writev', '_final'] as const) {
       const usual = socket[name]!.bind(socket) as (...args: unknown[]) => void
       socket[name] = (...args: unknown[]) => {

@@ -8,13 +8,13 @@ import { writeLatin1 } from './latin1.ts'
 import { streamBinding, type WriteRequest } from './stream-binding.ts'
 
 export interface WriterOwner {
-  /** Everything is written, after a write had to wait. Never called from within a method of the writer. */
+  /** Called when everything is written after a write had to wait. Never called from within a method of the writer. */
   flushed(): void
-  /** The remaining bytes were discarded. */
+  /** Called when a write has failed. The remaining bytes were discarded. */
   writeFailed(status: number): void
 }
 
-/** A request is used up only by a write that has to wait. */
+/** A write request that is reused until a write has to wait. A write that completes at once does not use it up. */
 let spareRequest: WriteRequest | undefined
 
 export class HandleWriter {
@@ -34,7 +34,7 @@ export class HandleWriter {
     this.owner = owner
   }
 
-  /** Text is latin1. An empty write reaches the system, and so reveals a reset. */
+  /** Writes bytes or latin1 text. Even an empty write reaches the kernel, and so reveals a reset. */
   write(data: string | Buffer): void {
     const isDirect = this.length === 0 && !this.isWriting && this.corks === 0
     this.length += data.length

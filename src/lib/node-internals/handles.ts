@@ -2,14 +2,14 @@
 import { Socket, type AddressInfo, type SocketConstructorOpts } from 'node:net'
 import { getSystemErrorName } from 'node:util'
 
-/** All that code outside this folder knows of a handle. */
+/** The part of a handle that code outside this folder may use. */
 export interface Handle {
-  /** -1 on Windows. */
+  /** The file descriptor; -1 on Windows. */
   fd: number
   close(done?: () => void): void
 }
 
-/** Numbers are libuv's error codes, or 0. */
+/** The handle of a stream. Its methods return a libuv error code, or 0. */
 export interface StreamHandle extends Handle {
   /** Node's own record of `readStart`. */
   reading: boolean
@@ -24,7 +24,7 @@ export interface StreamHandle extends Handle {
   unref(): void
   setBlocking?(on: boolean): number
   writeQueueSize?: number
-  /** TCP only. */
+  /** The following methods exist only on TCP handles. */
   getpeername?(out: object): number
   getsockname?(out: object): number
   setNoDelay?(on: boolean): number
@@ -44,20 +44,26 @@ export function streamHandleOf(socket: object): StreamHandle | undefined {
   return (socket as { _handle?: StreamHandle | null })._handle ?? undefined
 }
 
-/** Undefined for a socket or server that is closed, not open yet, or in memory. */
+/** Returns the handle of a socket or server. Undefined if that is closed, not open yet, or in memory. */
 export const handleOf: (owner: object) => Handle | undefined = streamHandleOf
 
-/** A socket that is never read or written is the only way to get the handle of a listening descriptor without accepting connections. */
+/**
+ * Returns a handle for a listening descriptor. A socket that is never read or written is the only way to get one without accepting
+ * connections.
+ */
 export function handleOfDescriptor(fd: number): Handle {
   return handleOf(new Socket({ fd, readable: false, writable: false }))!
 }
 
-/** Does nothing in a worker thread, whose standard streams have no handle. */
+/** Sets the blocking mode of a standard stream. Does nothing in a worker thread, whose standard streams have no handle. */
 export function setBlocking(stream: object, on: boolean): void {
   streamHandleOf(stream)?.setBlocking?.(on)
 }
 
-/** The socket caches its peer in `_peername`, and a TLS socket on top of it asks the same handle. */
+/**
+ * Overrides the remote address of a socket, in two places: the socket caches it in `_peername`, and a TLS socket on top of it asks the
+ * handle.
+ */
 export function setRemoteAddress(socket: Socket, client: AddressInfo): void {
   streamHandleOf(Object.assign(socket, { _peername: client }))!.getpeername = out => {
     Object.assign(out, client)

@@ -12,7 +12,7 @@ export function readLatin1(bytes: Buffer, from: number, to: number): string {
   return (bytes as Buffer & Latin1).latin1Slice(from, to)
 }
 
-/** The text must fit. */
+/** Writes `text` at offset `at`. The caller must ensure that it fits. */
 export function writeLatin1(into: Buffer, text: string, at: number): void {
   ;(into as Buffer & Latin1).latin1Write(text, at, text.length)
 }

@@ -10,7 +10,7 @@ export function handleToPass(socket: Socket): Handle | undefined {
   return handle
 }
 
-/** The paused socket of a received handle. `client` is the remote address that the sender knew, possibly from a load balancer. */
+/** Wraps a received handle in a paused socket. `client` is the remote address that the sender knew, possibly from a load balancer. */
 export function socketOfHandle(handle: Handle, client: AddressInfo): Socket {
   const socket = useSharedBuffer(new Socket({ ...socketOptions, handle } as SocketConstructorOpts))
   setRemoteAddress(socket, client)

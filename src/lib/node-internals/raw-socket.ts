@@ -1,6 +1,7 @@
 /**
- * A plain socket that reads and writes its handle directly, without the cost of Node's streams. Whatever is rare (errors, half-closes, resets,
- * keep-alive) is left to a `net.Socket` on the same handle, which an accepted connection gets only when it needs one. Listeners get the shared read buffer.
+ * A plain socket that reads and writes its handle directly, without the cost of Node's streams. Rare operations (errors, half-closes,
+ * resets, keep-alive) are left to a `net.Socket` on the same handle, which an accepted connection gets only when it needs one. Listeners
+ * get the shared read buffer.
  */
 import { Socket, type AddressInfo, type Server, type SocketConstructorOpts } from 'node:net'
 import { getSystemErrorName } from 'node:util'
@@ -43,7 +44,7 @@ export function toRawSocket<S extends object>(stream: S): S | RawSocket {
 export class RawSocket implements WriterOwner {
   readonly copies = true
   acceptsSharedBuffer = true
-  /** After a failed write it stays readable, and `writable` is false. */
+  /** If true, the socket stays readable after a failed write, and only `writable` becomes false. */
   readsAfterFailedWrite = false
   destroyed = false
   closed = false
@@ -61,7 +62,7 @@ export class RawSocket implements WriterOwner {
   private paused = false
   /** Bytes that no listener has taken yet. The handle is not read meanwhile. */
   private unread: Buffer | undefined
-  /** Set from `end` until everything is written. */
+  /** The callback of `end`, until everything is written. */
   private onFinish: (() => void) | undefined
   private remote: Partial<AddressInfo> | undefined
   private local: Partial<AddressInfo> | undefined
@@ -152,7 +153,7 @@ export class RawSocket implements WriterOwner {
     this.flow()
   }
 
-  /** Puts bytes back, while it is paused. */
+  /** Puts bytes back to be read again. The socket must be paused. */
   unshift(bytes: Buffer): void {
     this.unread = this.unread === undefined ? bytes : Buffer.concat([bytes, this.unread])
   }
@@ -286,7 +287,7 @@ export class RawSocket implements WriterOwner {
     const { handle } = this
     this.nodeOnread = handle.onread
     handle.onread = onRead
-    // Keeps the socket from resuming a paused handle.
+    // This keeps the Node socket from resuming a paused handle.
     handle.reading = true
     socket.on('error', error => this.onError?.(error)).on('close', () => this.emitClose())
     if (this.readableEnded) endReading(socket)

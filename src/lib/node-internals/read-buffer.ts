@@ -15,12 +15,12 @@ export function isSharedBuffer(bytes: Buffer): boolean {
   return bytes.buffer === memory
 }
 
-/** The same bytes in memory that is not reused. */
+/** Returns the bytes in memory that is not reused: a copy if they are in the shared buffer. */
 export function copyIfShared(bytes: Buffer): Buffer {
   return isSharedBuffer(bytes) ? Buffer.from(bytes) : bytes
 }
 
-/** The class that `subarray` constructs, after a call into C++ for the memory. */
+/** The class that `subarray` constructs. Using it directly avoids the call into C++ that `subarray` makes for the memory. */
 const View = Reflect.get(Buffer, Symbol.species) as (new (memory: ArrayBufferLike, at: number, length: number) => Buffer) | undefined
 
 /** A faster `Buffer.from` for a part of an ArrayBuffer. */
@@ -28,7 +28,7 @@ export function view(of: ArrayBufferLike, from: number, to: number): Buffer {
   return View === undefined ? Buffer.from(of, from, to - from) : new View(of, from, to - from)
 }
 
-/** The bytes that listeners are handling. */
+/** The bytes of the read that listeners are handling now, if any. */
 let current: Buffer | undefined
 let deferred: (() => void) | undefined
 

@@ -1,6 +1,6 @@
 /**
- * Holds the reads of a socket until its time share has time for them. It works below sockets and codecs, and so for every protocol. At most two reads
- * from the system are held; further bytes stay in the kernel.
+ * Delays the reads of a socket until its `FairScheduler` has time for them. This works below sockets and codecs, and so for every protocol.
+ * At most two reads are held; further bytes stay in the kernel.
  */
 import { Socket } from 'node:net'
 import type { FairScheduler, Work } from '../time/fair-scheduler.ts'
@@ -15,15 +15,18 @@ export const readGateLimits = {
   sliceMs: 1,
   firstSliceBytes: 4096,
   minSliceBytes: 256,
-  /** A longer read is taken for a part of a long body. */
+  /** A longer read is assumed to be part of a long body. */
   messageBytes: 8192,
 } as const
 
 type GatedHandle = StreamHandle & { gate: ReadGate }
 
-/** The socket must not be passed to `node:tls`, `node:http` or `node:http2` afterwards, which would read past held bytes. */
+/**
+ * Schedules the reads of `socket` with `share`. The socket must not be passed to `node:tls`, `node:http` or `node:http2` afterwards, which
+ * would read past held bytes.
+ */
 export function gateReads(socket: object, share: FairScheduler): void {
-  // Node may still replace its handle.
+  // Wait until the socket is connected, because Node may still replace its handle.
   if (socket instanceof Socket && socket.connecting) return void socket.once('connect', () => gateReads(socket, share))
   const handle = socket instanceof RawSocket ? socket.handle : streamHandleOf(socket)
   if (streamBinding && typeof handle?.onread === 'function') (handle as GatedHandle).gate ??= new ReadGate(handle, share)
@@ -32,7 +35,7 @@ export function gateReads(socket: object, share: FairScheduler): void {
 interface HeldRead {
   bytes: Buffer
   block?: Block
-  /** Node allocated the bytes, for a socket that does not use the shared buffer. */
+  /** Set if Node allocated the bytes, for a socket that does not use the shared buffer. */
   memory?: ArrayBuffer
 }
 
@@ -42,7 +45,7 @@ class ReadGate implements Work {
   private readonly handle: StreamHandle
   private readonly native: StreamHandle
   private readonly share: FairScheduler
-  /** Bytes, possibly followed by the status of the end or of an error. */
+  /** The reads that wait, possibly followed by the status code of the end or of an error. */
   private readonly held: (HeldRead | number)[] = []
   private sliceBytes: number = readGateLimits.firstSliceBytes
   private lastBytes = 0
@@ -87,7 +90,7 @@ class ReadGate implements Work {
       return this.took(share.charge(startMs))
     }
     held.push(result < 0 ? result : hold(result, memory))
-    // A client that awaits its response sends nothing more, so two system calls can be saved.
+    // Do not stop reading after one short message: a client that awaits its response sends nothing more, so two system calls can be saved.
     if (held.length > 1 || result > readGateLimits.messageBytes) this.stop()
     share.enqueue(this)
   }

@@ -22,7 +22,8 @@ const slots = onreadSlots()
 export function useSharedBuffer<S extends Socket>(socket: S): S {
   const handle = streamHandleOf(socket)
   if (slots === undefined || typeof handle?.useUserBuffer !== 'function') return socket
-  // TLS over a stream of a session decrypts while the session is still reading the rest of its own bytes from the buffer.
+  // TLS over a multiplexed stream cannot use the shared buffer: it decrypts while the session is still reading the rest of its own bytes
+  // from there.
   const { _parent: below } = handle
   if (below?.constructor.name === 'JSStream') return socket
   Object.assign(socket, { [slots.kBuffer]: true, [slots.kBufferGen]: () => readBuffer, [slots.kBufferCb]: onRead })
@@ -37,7 +38,7 @@ function onRead(this: Socket, length: number): boolean {
     this.readableLength === 0 &&
     !this.isPaused() &&
     this.emit('data', (this as SharedBufferReader).acceptsSharedBuffer === true ? bytes : Buffer.from(bytes))
-  // Otherwise there is no listener yet, or earlier bytes are still queued: keep the order.
+  // If no listener took the bytes, because there is none yet or earlier bytes are still queued, queue them to keep the order.
   const hasRoom = isTaken || this.push(Buffer.from(bytes))
   endRead()
   return hasRoom
@@ -51,7 +52,7 @@ export function readDirectly(socket: Duplex & SharedBufferReader, listener: (byt
     if (streamBinding && handle && isSharedBuffer(bytes) && socket.listenerCount('data') === 1) {
       const { streamBaseState, kReadBytesOrError } = streamBinding
       const usual = handle.onread
-      // Node replaces it when the socket is destroyed.
+      // Node replaces `onread` when the socket is destroyed.
       handle.onread = memory => {
         const length = streamBaseState[kReadBytesOrError]!
         if (length <= 0) return usual.call(handle, memory)

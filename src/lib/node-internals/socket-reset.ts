@@ -1,7 +1,7 @@
 /**
- * Closes a socket with a TCP reset, so that a truncated transfer does not look complete. Destroys it without one if it is a unix socket, which has no
- * reset: Node would throw. So it does while its half-close is being sent: libuv refuses to reset such a socket, and Node would then leak it and spin when the
- * process exits.
+ * Closes a socket with a TCP reset, so that a truncated transfer does not look complete. In two cases the socket is destroyed without a
+ * reset. A unix socket has none, and Node would throw. And while a half-close is being sent, libuv refuses the reset, and Node would then
+ * leak the socket and spin when the process exits.
  */
 import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
@@ -17,8 +17,8 @@ export function resetSocket(socket: Socket): void {
 }
 
 /**
- * Leaving out close_notify is not enough: Node reads that as an ordinary end. `resetAndDestroy` throws for a TLS socket, so its TCP handle is made to reset
- * when Node closes it. Where these fields do not exist, the socket is closed without a reset.
+ * Resets a TLS socket. Leaving out close_notify is not enough: Node reads that as an ordinary end. `resetAndDestroy` throws for a TLS
+ * socket, so its TCP handle is made to reset when Node closes it. Where these fields do not exist, the socket is closed without a reset.
  */
 function resetTls(socket: TLSSocket): void {
   const tcp = streamHandleOf(socket)?._parent

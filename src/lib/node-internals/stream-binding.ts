@@ -25,7 +25,8 @@ function detect(): StreamBinding | undefined {
   const { env, versions, platform, noDeprecation } = process
   if (env['ISTHMUS_RAW_SOCKETS'] === 'off' || platform === 'win32' || 'bun' in versions || 'deno' in versions) return undefined
   if (Number.parseInt(versions.node) > newestTestedNode) return undefined
-  // --pending-deprecation would warn. With --no-deprecation the property is read-only.
+  // Suppress the warning that `process.binding` causes with --pending-deprecation. `Reflect.set` does not throw if --no-deprecation has
+  // made the property read-only.
   Reflect.set(process, 'noDeprecation', true)
   try {
     const binding = (process as unknown as { binding(name: string): Partial<StreamBinding> }).binding('stream_wrap')
@@ -34,7 +35,7 @@ function detect(): StreamBinding | undefined {
     if (kReadBytesOrError === undefined || kArrayBufferOffset === undefined || kLastWriteWasAsync === undefined) return undefined
     return { WriteWrap, streamBaseState, kReadBytesOrError, kArrayBufferOffset, kLastWriteWasAsync }
   } catch {
-    // The permission model forbids it.
+    // Node's permission model forbids `process.binding`.
     return undefined
   } finally {
     Reflect.set(process, 'noDeprecation', noDeprecation)

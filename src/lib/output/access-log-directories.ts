@@ -1,4 +1,7 @@
-/** The directories in which a host allows access logs. Path and format come from the cluster, so the environment of the host has the last word. */
+/**
+ * The directories in which a host allows access logs. The path and format of a log come from the cluster's configuration, so the host's
+ * environment restricts where it may be written.
+ */
 import { lstatSync, realpathSync } from 'node:fs'
 import { delimiter, dirname, isAbsolute, join, normalize, sep } from 'node:path'
 
@@ -11,7 +14,10 @@ export function accessLogDirectories(env: NodeJS.ProcessEnv): string[] {
   return named.filter(each => isAbsolute(each))
 }
 
-/** For a file that another process opens, perhaps in another file system. Links are found only if this process sees them. */
+/**
+ * Checks the path of a log file that another process will open, perhaps in another file system. Symbolic links are detected only if this
+ * process sees them.
+ */
 export function isAllowedLogPath(path: string, directories: readonly string[]): boolean {
   if (['/dev/stdout', '/dev/stderr', '/dev/null'].includes(path)) return true
   if (path.split(/[/\\]/).includes('..')) return false

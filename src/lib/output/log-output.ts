@@ -23,7 +23,10 @@ export class LogOutput implements LogSink {
   /** The last line was cut, so the next one must start on a new line. */
   #cut = false
 
-  /** A file descriptor, or a function that opens one and may throw. `format` rewrites each line, also that about lost ones. */
+  /**
+   * `descriptor` is a file descriptor, or a function that opens one and may throw. `format` rewrites each line, including the notice about
+   * lost lines.
+   */
   constructor(descriptor: number | (() => number), format = (line: string) => line) {
     this.#format = format
     this.#descriptor = typeof descriptor === 'number' ? () => descriptor : descriptor

@@ -8,7 +8,7 @@ import { setBlocking } from '../node-internals/handles.ts'
 import { unsharedStats } from '../net/socket-file.ts'
 
 export interface StandardStream {
-  /** `pipe` includes terminals, `file` other devices. */
+  /** `pipe` includes terminals, and `file` includes other devices. */
   kind: 'file' | 'socket' | 'pipe'
   /** Returns the number of bytes written. Throws EAGAIN while the reader is behind. */
   write(bytes: Buffer): number
@@ -19,14 +19,14 @@ const streams = new Map<number, StandardStream>()
 let restoresBlocking = true
 
 /**
- * For processes that share their streams with other processes of one proxy. If each of them restored the blocking mode after a write, it
- * could do so just before another one writes.
+ * Stops restoring the blocking mode after a write. Call it in processes that share their streams with other processes of one proxy: one of
+ * them could restore the mode just before another one writes.
  */
 export function leaveStreamsNonBlocking(): void {
   restoresBlocking = false
 }
 
-/** Throws if the descriptor is closed. */
+/** Returns the writer for standard output (1) or standard error (2). Throws if the descriptor is closed. */
 export function standardStream(descriptor: 1 | 2): StandardStream {
   let stream = streams.get(descriptor)
   if (stream === undefined) streams.set(descriptor, (stream = openStream(descriptor)))
@@ -43,7 +43,10 @@ function openStream(descriptor: 1 | 2): StandardStream {
   return { kind, write: bytes => writeSync(own ?? descriptor, bytes) }
 }
 
-/** Opens a descriptor with a mode of its own. Undefined without /proc, and for the pipe or terminal of another user. */
+/**
+ * Opens the stream again, so that its blocking mode is not shared with other processes. Undefined without /proc, and for the pipe or
+ * terminal of another user.
+ */
 function reopen(descriptor: number): number | undefined {
   try {
     return openSync(`/proc/self/fd/${descriptor}`, O_WRONLY | O_NONBLOCK | O_NOCTTY)
@@ -64,7 +67,7 @@ function writeShared(descriptor: 1 | 2, bytes: Buffer): number {
   }
 }
 
-/** True if the system does not tell. */
+/** True if the descriptor is in blocking mode, or if the system does not report the mode. */
 function isBlocking(descriptor: number): boolean {
   try {
     const flags = /^flags:\s*([0-7]+)/m.exec(readFileSync(`/proc/self/fdinfo/${descriptor}`, 'latin1'))?.[1] ?? '0'

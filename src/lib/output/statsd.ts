@@ -13,18 +13,18 @@ import type { MetricsJson } from '../metrics.ts'
 export interface StatsdOptions {
   host: string
   port: number
-  /** DogStatsD has labels as tags. For statsd, their values are appended to the name. */
+  /** DogStatsD gets labels as tags. For statsd, the label values are appended to the name. */
   dialect: 'statsd' | 'dogstatsd'
-  /** Parts before each name. */
+  /** Components that precede each metric name. */
   prefix: readonly string[]
-  /** `name:value`, for DogStatsD. */
+  /** Tags as `name:value`, added to each metric. DogStatsD only. */
   tags: readonly string[]
   everyMs: number
   read: () => Promise<MetricsJson>
   logger: Logger
 }
 
-/** Fits into one Ethernet frame, also over IPv6. */
+/** Largest datagram. It fits into one Ethernet frame, also over IPv6. */
 const datagramBytes = 1432
 /** A last flush delays the end of the process by this time at most. */
 const closingMs = 500
@@ -39,7 +39,7 @@ export class StatsdSink {
 
   constructor(options: StatsdOptions) {
     this.#options = options
-    // What was counted before may have been sent by a sink with other settings.
+    // Record the current totals without sending them, because a sink with other settings may already have sent them.
     void this.#alone(async () => void this.#lines(await options.read()))
     this.#timer = setInterval(() => void this.#alone(() => this.#flush()), options.everyMs).unref()
   }
@@ -51,7 +51,7 @@ export class StatsdSink {
     await Promise.race([flushed, new Promise(resolve => setTimeout(resolve, closingMs).unref())])
   }
 
-  /** Skips the work while another one is under way. */
+  /** Runs `work` and logs its failure. It is skipped while a previous call is still running. */
   #alone(work: () => Promise<void>): Promise<void> {
     const { host, port, dialect, logger } = this.#options
     const failed = (error: unknown) => {
@@ -93,7 +93,7 @@ export class StatsdSink {
         const { name, tags } = this.#seriesOf(metricName, labels)
         // Labels that differ only in replaced characters are one series.
         if (String(metric.type) !== 'gauge') counted.set(name + tags, { name, tags, total: value + (counted.get(name + tags)?.total ?? 0) })
-        // For statsd, a sign means a change of the gauge.
+        // For statsd, a signed value means a relative change, so a negative gauge is first set to 0.
         else lines.push(`${value < 0 && this.#options.dialect === 'statsd' ? `${name}:0|g\n` : ''}${name}:${decimal(value)}|g${tags}`)
       }
     }

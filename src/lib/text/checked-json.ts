@@ -7,7 +7,7 @@ import { crc32 } from 'node:zlib'
 const bits = 32
 const [newline, tab, space] = [0x0a, 0x09, 0x20]
 
-/** `boundTo` names the place of the text, such as its key, if it must not be valid elsewhere. */
+/** Appends the checksum line. `boundTo` names where the text is stored, such as its key, if it must not be valid anywhere else. */
 export function withChecksum(json: string | Uint8Array, boundTo = ''): Buffer {
   const body = typeof json === 'string' ? Buffer.from(json) : json
   const bytes = Buffer.allocUnsafe(body.length + 1 + bits)

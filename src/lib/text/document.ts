@@ -5,7 +5,7 @@ import { parseHcl } from './hcl.ts'
 import { UserError } from '../user-error.ts'
 import { parseYaml } from './yaml-on-demand.ts'
 
-/** `name` is the name of the file, or `-`. */
+/** Parses a document. `name` is the name of its file, or `-` for standard input. */
 export function parseDocument(text: string, name: string): Record<string, unknown> {
   const where = name === '-' ? 'standard input' : name
   const format = formatOf(text)

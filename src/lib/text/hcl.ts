@@ -161,7 +161,7 @@ class Parser {
     return list
   }
 
-  /** `${...}` may contain quotes and line breaks. */
+  /** Reads a quoted string. Within `${...}` it may contain quotes and line breaks. */
   #string(): string {
     const start = this.#at
     this.#at += 1

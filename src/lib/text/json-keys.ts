@@ -6,7 +6,7 @@ export interface DuplicateKey {
   line: number
 }
 
-/** The text must be valid JSON. */
+/** Returns the duplicate keys in `text`, which must be valid JSON. */
 export function duplicateKeys(text: string): DuplicateKey[] {
   const found: DuplicateKey[] = []
   /** The enclosing maps and lists, each with its keys so far and the key whose value is being read. */

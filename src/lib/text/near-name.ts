@@ -2,7 +2,7 @@
 
 /** The nearest of the known names. Undefined if none is within two edits, or within one for a name of up to four characters. */
 export function nearName(name: string, known: readonly string[]): string | undefined {
-  // Two edits turn a short name into any other.
+  // Short names allow only one edit, because two would turn them into almost any other.
   const most = name.length < 5 ? 1 : 2
   return known
     .filter(each => Math.abs(each.length - name.length) <= most)
@@ -11,7 +11,7 @@ export function nearName(name: string, known: readonly string[]): string | undef
     .toSorted((a, b) => a.edits - b.edits)[0]?.each
 }
 
-/** Characters to insert, remove, replace, or swap with the next one. */
+/** The edit distance: how many characters have to be inserted, removed, replaced, or swapped with the next one. */
 function distance(a: string, b: string): number {
   let before: number[] = []
   let row = Array.from({ length: b.length + 1 }, (_, i) => i)

@@ -7,7 +7,7 @@ import { publicMembers, wireName } from '../shape.ts'
 
 export type JsonSchema = { [key: string]: unknown }
 
-/** Recursive schemas are cut here. */
+/** Recursive schemas are cut off at this depth. */
 const maxDepth = 12
 
 export function wireSchema(schema: z.core.$ZodType, depth = 0): JsonSchema {

@@ -1,10 +1,10 @@
-/** Time limits for calls that something else can end, too. */
+/** Timeouts for operations that can also be aborted in other ways. */
 import type { Clock, Timer } from '../clock.ts'
 import { timerDelay } from '../duration.ts'
 
 /**
- * Aborted with `signal`, and after `ms`. `AbortSignal.any([signal, AbortSignal.timeout(ms)])` may never time out: Node collects a time-out that
- * nothing else refers to.
+ * Returns a signal that is aborted with `signal`, or after `ms`. `AbortSignal.any([signal, AbortSignal.timeout(ms)])` may never time out,
+ * because Node garbage-collects a timeout signal that nothing else refers to.
  */
 export function abortAfter(signal: AbortSignal, ms: number): AbortSignal {
   const controller = new AbortController()
@@ -20,7 +20,7 @@ export function abortAfter(signal: AbortSignal, ms: number): AbortSignal {
   return controller.signal
 }
 
-/** Ends after `ms`, or when `signal` is aborted. */
+/** Resolves after `ms`, or when `signal` is aborted. */
 export function pause(clock: Clock, ms: number, signal?: AbortSignal): Promise<void> {
   return new Promise(resolve => {
     const end = () => {
@@ -33,7 +33,7 @@ export function pause(clock: Clock, ms: number, signal?: AbortSignal): Promise<v
   })
 }
 
-/** Fails with the error that `late` makes if the promise takes longer. */
+/** Awaits `promise`, but rejects with the error that `late` returns if it takes longer than `ms`. */
 export async function inTime<T>(clock: Clock, ms: number, promise: Promise<T>, late: () => Error): Promise<T> {
   let timer: Timer | undefined
   const limit = new Promise<never>((_, reject) => (timer = clock.after(Math.max(0, ms), () => reject(late()))))

@@ -3,7 +3,7 @@
 export interface BackoffLimits {
   firstMs: number
   maxMs: number
-  /** Random share of the wait, 0..1. */
+  /** The fraction of the wait that is random, from 0 to 1. */
   jitter: number
 }
 

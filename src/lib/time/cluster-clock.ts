@@ -1,16 +1,17 @@
 /**
- * The time of a cluster's servers, as another host estimates it. Shares and tokens expire by this clock, so a host with a skewed clock ends them neither
- * early nor late. While no server answers it never goes back, whatever the clock of the host does. A server can set it back only as far as the wall
- * clock or the monotonic clock of this host confirms, so no single clock that is set back revives what has expired.
+ * Estimates the time of a cluster's servers on another host. Shares and tokens expire by this clock, so a host with a skewed clock expires
+ * them neither early nor late. While no server answers, the estimate never goes back, whatever the host's clock does. A server can set it
+ * back only as far as the wall clock or the monotonic clock of this host confirms, so no single clock that is set back revives what has
+ * expired.
  */
 import * as z from 'zod'
 import type { Clock } from '../clock.ts'
 
-/** A smaller difference from the host's clock may be the delay of a message. */
+/** A smaller difference between the servers' clock and the host's is ignored, because it may be the delay of a message. */
 export const negligibleSkewMs = 2000
-/** A larger difference means that one of the clocks is wrong, and the later one counts. */
+/** A larger difference between the servers' clock and the host's means that one of them is wrong. The later time is then used. */
 const maxSkewMs = 3_600_000
-/** The clocks of two hosts may run at slightly different rates. */
+/** Lowest assumed rate of the servers' clock relative to this host's. The clocks of two hosts may run at slightly different rates. */
 const slowestRate = 0.999
 
 export const SavedClock = z.object({ nowMs: z.number(), offsetMs: z.number() })
@@ -30,19 +31,25 @@ export class ClusterClock {
     this.#host = host
   }
 
-  /** Follows the wall clock forwards, because the monotonic clock stops while the host is suspended. */
+  /**
+   * Returns the estimated time of the servers. It follows the wall clock forwards, because the monotonic clock stops while the host is
+   * suspended.
+   */
   nowMs(): number {
     const monotonicMs = this.#host.monotonicMs()
     this.#baseMs = Math.max(this.#baseMs, this.#host.nowMs() + this.#offsetMs - monotonicMs)
     return Math.floor(this.#baseMs + monotonicMs)
   }
 
-  /** A time that has passed by the servers' clock and by this host's, even if the host's was set back since. One clock that is ahead does not raise it. */
+  /**
+   * Returns a lower bound for the current time: both the servers' clock and this host's have passed it, even if the host's was set back
+   * since. One clock that is ahead does not raise it.
+   */
   earliestMs(): number {
     return this.#earliestBaseMs + this.#host.monotonicMs()
   }
 
-  /** Call with each message of a server. Earlier releases send no time. */
+  /** Sets the servers' time. Call it with each message of a server. Earlier releases send no time, so the default is the host's. */
   set(serverMs = this.#host.nowMs()): void {
     const [hostMs, monotonicMs] = [this.#host.nowMs(), this.#host.monotonicMs()]
     const last = this.#reading

@@ -6,10 +6,13 @@
 /** How often a server compares its wall clock with the next expiry. A clock that is ahead for a shorter time may go unnoticed. */
 export const expiryPollMs = 1000
 
-/** Servers of one cluster may differ by this much without being wrong. */
+/** The clocks of one cluster's servers may differ by this much without being wrong. */
 const marginMs = 60_000
 
-/** For something that is recorded as expired: true if its end is in the future, so that the clock was wrong then or is wrong now. */
+/**
+ * True if something that is recorded as expired has its end in the future. That means that the clock was wrong when it was recorded, or is
+ * wrong now.
+ */
 export function isEarly(endMs: number, nowMs: number): boolean {
   return endMs - nowMs > marginMs
 }

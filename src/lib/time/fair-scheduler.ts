@@ -1,13 +1,17 @@
 /**
- * Divides the event loop among groups of work, by deficit round robin. Each group gets `turnMs` in every turn, and one that took longer sits out
- * until it has made up for that. The loop never sleeps while work is waiting, so a group that is alone loses only some empty turns.
+ * Divides the event loop among groups of work, by deficit round robin. Each group gets `turnMs` in every turn, and one that took longer
+ * skips turns until it has made up for that. The loop never sleeps while work is waiting, so a group that is alone loses only some empty
+ * turns.
  */
 
 export const timeShareLimits = {
   turnMs: 0.25,
-  /** So much may be used at once. */
+  /** Most time that a group may use at once. */
   burstMs: 1,
-  /** A long delay is more likely a garbage collection or a descheduled process than the group's own work. */
+  /**
+   * Most time that one step is charged. A longer delay is more likely a garbage collection or a descheduled process than the group's own
+   * work.
+   */
   maxChargeMs: 5,
   /** Time is added up across turns until a pause of this length. A quiet group thus never has to observe the end of a turn. */
   pauseMs: 5,
@@ -16,7 +20,7 @@ export const timeShareLimits = {
 export interface Work {
   readonly hasStep: boolean
   step(): void
-  /** The duration of the last step. */
+  /** Called with the duration of the last step. */
   took?(ms: number): void
 }
 
@@ -31,12 +35,12 @@ export class FairScheduler {
     this.now = now
   }
 
-  /** Work may be done at once, and is then reported to `charge`. */
+  /** True if work may run at once. The caller must then report it to `charge`. */
   get hasTime(): boolean {
     return this.spentMs < timeShareLimits.burstMs && this.waiting.size === 0
   }
 
-  /** Returns the time since `startMs`. */
+  /** Charges the group for the time since `startMs`, and returns that time. */
   charge(startMs: number): number {
     const { pauseMs, maxChargeMs, burstMs } = timeShareLimits
     if (startMs - this.lastWorkMs > pauseMs && !this.isScheduled) this.spentMs = 0
@@ -46,13 +50,13 @@ export class FairScheduler {
     return this.lastWorkMs - startMs
   }
 
-  /** Runs its steps until it has none left, after the work that is already waiting. */
+  /** Runs the steps of `work` until it has none left, after the work that is already waiting. */
   enqueue(work: Work): void {
     this.waiting.add(work)
     this.schedule()
   }
 
-  /** Resolves when work may begin whose duration can only be estimated. */
+  /** Resolves when work of unmeasurable duration may begin, and charges `estimateMs` for it. */
   reserve(estimateMs: number): Promise<void> {
     return new Promise(resolve => {
       const step = () => {
@@ -86,7 +90,10 @@ export class FairScheduler {
     this.isScheduled = false
   }
 
-  /** As with any callback of the loop, the ticks and promises that a step causes run before the next one. They count as its time. */
+  /**
+   * Runs one step. As with any callback of the event loop, the ticks and promises that it causes run before the next step. They count as
+   * its time.
+   */
   private run(work: Work): void {
     const startMs = this.now()
     const done = () => {

@@ -1,12 +1,12 @@
-/** Long loops in time slices, so that DNS, checks and other requests are served in between. The items must not change meanwhile. */
+/** Runs long loops in time slices, so that DNS, checks and other requests are served in between. The items must not change meanwhile. */
 
 const sliceMs = 4
-/** A loop over no more items never yields, however busy the host is. */
+/** A loop over at most this many items never yields, however busy the host is. */
 const fewItems = 8
 
 const waiting: (() => void)[] = []
 
-/** Loops take turns: each iteration of the event loop runs one slice, however many loops there are. */
+/** Resolves when the caller may run its next slice. Each iteration of the event loop runs one slice, however many loops are waiting. */
 export function nextSlice(): Promise<void> {
   return new Promise(resolve => {
     if (waiting.push(resolve) === 1) setImmediate(resumeOne)
@@ -44,7 +44,7 @@ export function filterInSlices<T>(items: Iterable<T>, test: (item: T) => boolean
   return mapInSlices(items, item => (test(item) ? item : undefined))
 }
 
-/** For pure code, which yields wherever it may be paused. */
+/** Runs a generator in time slices. This suits pure code, which can `yield` wherever it may be paused. */
 export async function runInSlices<T>(steps: Generator<void, T>): Promise<T> {
   let result!: T
   function* all() {

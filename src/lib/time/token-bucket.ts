@@ -11,7 +11,7 @@ export class TokenBucket {
     this.left = burst
   }
 
-  /** Takes a token. False if none is left, not even on `credit`, which later tokens repay. */
+  /** Takes a token. Returns false if none is left. Up to `credit` tokens may be borrowed, which later refills repay. */
   take(nowMs: number, credit = 0): boolean {
     if (this.waitMs(nowMs) > 0 && this.left + credit < 1) return false
     this.left -= 1

@@ -20,20 +20,20 @@ const shortestUseMs = 120_000
 /** How long a peer or host may be absent and still return by itself: a year, with time to spare. */
 export const absenceLimitMs = 400 * 86_400_000
 
-/** What is wrong with the certificate, to append to its name, such as `expired at 2026-…`; undefined while it is valid. */
+/** Describes why the certificate is not valid now, such as `expired at 2026-…`, to append to its name. Undefined while it is valid. */
 export function outOfDate({ validAfterMs, validBeforeMs }: Validity, nowMs: number): string | undefined {
   if (nowMs >= validBeforeMs) return `expired at ${new Date(validBeforeMs).toISOString()}`
   return nowMs < validAfterMs ? `is not valid before ${new Date(validAfterMs).toISOString()}` : undefined
 }
 
-/** Time until it must be replaced: at `renewAtMs`, or at once if it is not valid. */
+/** Time until the certificate must be replaced: until `renewAtMs`, or 0 if it is not valid now. */
 export function untilRenewal(validity: Validity, renewAtMs: number, nowMs: number): number {
   return outOfDate(validity, nowMs) === undefined ? Math.max(0, renewAtMs - nowMs) : 0
 }
 
 /**
- * When to renew a certificate: after `share` of its lifetime, or earlier if it is short. Pass `receivedMs` for one that was just issued. It is then used
- * for a while in any case, or a host whose clock is ahead would renew without pause.
+ * Returns when to renew a certificate: after the fraction `share` of its lifetime, or earlier if the lifetime is short. Pass `receivedMs`
+ * for one that was just issued. It is then used for a minimum time, or a host whose clock is ahead would renew it continuously.
  */
 export function renewalTime({ validAfterMs, validBeforeMs }: Validity, share: number, receivedMs?: number): number {
   const dueMs = Math.min(validAfterMs + (validBeforeMs - validAfterMs) * share, validBeforeMs - renewalLeadMs)

@@ -1,6 +1,6 @@
 /**
- * How a client of an agent proves itself and whom it trusts, as files. They are read for each connection, so that a renewed certificate
- * counts without a restart.
+ * The TLS settings of an agent's client: the files with its certificate and with the CAs that it trusts. They are read for each connection,
+ * so that a renewed certificate applies without a restart.
  */
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
@@ -11,14 +11,14 @@ import { nodeTls } from '../node-on-demand.ts'
 export interface ClientTls {
   /** CA of the agent. Default: the system roots. */
   caFile?: string | undefined
-  /** Directory of CA files; `caFile` wins over it. */
+  /** Directory of CA files. `caFile` takes precedence. */
   caPath?: string | undefined
-  /** Certificate and key that the agent is shown. */
+  /** Client certificate and key to present to the agent. */
   certFile?: string | undefined
   keyFile?: string | undefined
   /** Name to expect in the certificate of the agent, where it is not the host of its address. */
   serverName?: string | undefined
-  /** False: any certificate is accepted. */
+  /** If false, any certificate is accepted. */
   verify?: boolean | undefined
 }
 

@@ -105,7 +105,7 @@ export function bytesOf(node: Node | undefined, kind: string): Buffer | undefine
   return node && kindOf(node) === kind && typeof node.value === 'string' ? Buffer.from(node.value, 'latin1') : undefined
 }
 
-/** Undefined for another kind of node, and for an OID with an arc above 53 bits. */
+/** Returns an OID in dotted form. Undefined for another kind of node, and for an OID with an arc above 53 bits. */
 export function oidOf(node: Node | undefined): string | undefined {
   const bytes = bytesOf(node, 'oid')
   try {

@@ -3,7 +3,7 @@ import { X509Certificate } from 'node:crypto'
 import type { PeerCertificate, TLSSocket } from 'node:tls'
 import { RecentMap } from '../collections/recent-map.ts'
 
-/** By SHA-256 fingerprint. Parsing is a large part of a handshake. */
+/** Parsed certificates by SHA-256 fingerprint. They are cached because parsing is a large part of a handshake's cost. */
 const leaves = new RecentMap<X509Certificate>(1024)
 
 export function peerLeaf(socket: TLSSocket): X509Certificate | undefined {

@@ -1,12 +1,12 @@
 /**
- * Envoy's SPIFFE validator, which Consul uses for callers from peers, ends a chain only at a certificate that names itself as its issuer. So an anchor
- * that is an intermediate is given to it in that form. This trusts nothing more: the name, key, dates and constraints stay, and no verifier checks
- * the signature of a trust anchor.
+ * Rewrites an intermediate CA certificate so that it names itself as its issuer. Envoy's SPIFFE validator, which Consul uses for callers
+ * from peers, ends a chain only at such a certificate. This trusts nothing more: the name, key, dates and constraints stay, and no verifier
+ * checks the signature of a trust anchor.
  */
 import { decode, encode, explicit, kindOf, membersOf, oidOf, oids, pem, sequence } from './der.ts'
 import { certificateBlocks } from './pem.ts'
 
-/** Returns a root, and text that is not one X.509 v3 certificate, unchanged. */
+/** A root certificate is returned unchanged, and so is text that is not exactly one X.509 v3 certificate. */
 export function selfIssued(anchor: string): string {
   const blocks = certificateBlocks(anchor)
   const der = blocks.length === 1 ? decode(Buffer.from(blocks[0]!.split('-----')[2]!, 'base64')) : undefined

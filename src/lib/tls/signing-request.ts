@@ -20,7 +20,7 @@ export async function createKey(): Promise<KeyObject> {
 export function createCsr(key: KeyObject, uri: string): string {
   const spki = createPublicKey(key).export({ type: 'spki', format: 'der' })
   const san = encode(sequence(tagged(tags.uri, Buffer.from(uri))))
-  // Critical, because the subject is empty (RFC 5280 4.2.1.6).
+  // The extension is critical, because the subject is empty (RFC 5280 4.2.1.6).
   const extension = sequence(oid(oids.subjectAltName), boolean(true), octets(san))
   const attribute = sequence(oid(oids.extensionRequest), set(sequence(extension)))
   const info = sequence(integer(0), sequence(), decode(spki)!, explicit(tags.attributes, attribute))

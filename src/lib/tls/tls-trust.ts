@@ -11,7 +11,7 @@ import { certificateBlocks } from './pem.ts'
 
 type Pem = string | Buffer
 
-/** Debian and Alpine; Red Hat (two); SUSE; macOS and the BSDs. The first that exists is used. */
+/** Paths of the CA bundle on Debian and Alpine, Red Hat (two), SUSE, and macOS and the BSDs. The first that exists is used. */
 const hostBundles = [
   '/etc/ssl/certs/ca-certificates.crt',
   '/etc/pki/tls/certs/ca-bundle.crt',
@@ -23,24 +23,24 @@ const hostDirectory = '/etc/ssl/certs'
 const maxSystemContexts = 8
 
 let roots: string[] | undefined
-/** By client certificate and key. Creating one takes about 30 ms. */
+/** Cached contexts with the system roots, by client certificate and key. Creating one takes about 30 ms. */
 const systemContexts = new Map<string, SecureContext>()
 
-/** Always a list, because Node replaces an empty string by its own roots. */
+/** Returns options that trust only `anchors`. `ca` is always a list, because Node replaces an empty string by its own roots. */
 export function trustOnly(anchors: Pem | readonly Pem[]): SecureContextOptions {
   return { ca: [anchors].flat(), allowPartialTrustChain: true }
 }
 
 /**
- * Node's servers ignore `allowPartialTrustChain`, so call this whenever one that verifies clients gets a context. If the inner context is not found,
- * only chains up to a root are trusted.
+ * Lets a server accept intermediates as trust anchors. Node's servers ignore `allowPartialTrustChain`, so call this whenever one that
+ * verifies clients gets a context. If the inner context is not found, only chains up to a root are trusted.
  */
 export function trustIntermediates(server: Server): void {
   const { _sharedCreds: shared } = server as { _sharedCreds?: { context?: { setAllowPartialTrustChain?: () => void } } }
   shared?.context?.setAllowPartialTrustChain?.()
 }
 
-/** For a server outside the mesh: trusts `ca`, or without it the system roots. */
+/** Returns the context for connecting to a server outside the mesh. It trusts `ca`, or without that the system roots. */
 export function clientContext({ ca, cert, key }: Pick<SecureContextOptions, 'ca' | 'cert' | 'key'>): SecureContext {
   const create = () => nodeTls().createSecureContext({ ...trustOnly(ca ?? systemRoots()), cert, key })
   if (ca !== undefined) return create()

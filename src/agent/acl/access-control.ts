@@ -1,6 +1,6 @@
 /**
- * Access control lists of one agent: their parts, and how a cluster comes to its first management token. What every cluster has, the built-in
- * policies and the anonymous token, is written at each start and after each restore, so that no archive can leave it without them.
+ * Assembles the ACL components of a server, and bootstraps the cluster's first management token. The built-in policies and the anonymous
+ * token are written at each start and after each restore, so that they exist even if the restored archive lacks them.
  */
 import { randomUUID } from 'node:crypto'
 import { readFileSync, rmSync } from 'node:fs'
@@ -25,7 +25,7 @@ import { isExpired } from './token-resolver.ts'
 
 export interface AccessControlOptions extends PartitionAccessOptions {
   store: SealedStore
-  /** `needsAcls` of the configuration. */
+  /** The non-loopback address on which only ACLs keep other hosts out, if there is one (`needsAcls` of the configuration). */
   openAddress: string | undefined
   /** `secure = true`: the agent enforces ACLs, and registers the services of its configuration with its own management token. */
   secure?: boolean
@@ -48,7 +48,7 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     this.#ownTokens = new AgentTokenCheck({ ...options, agentTokens, resolver: this.resolver })
   }
 
-  /** Some token may write tokens: without one, only the reset file leads back. */
+  /** True if some unexpired token has `acl:write`. Without such a token, only the bootstrap reset file can restore access. */
   get isManaged(): boolean {
     const { records, clock } = this.#options
     const manages = (token: AclToken) =>
@@ -60,7 +60,7 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
   #isOpen = false
   #subscription: { close(): void } | undefined
 
-  /** Anew after a restore. */
+  /** Applies the ACL mode and writes the built-in records. Call it at startup, and again after each restore. */
   async start(): Promise<void> {
     this.agentTokens.sealAgain()
     await this.#adoptMode()
@@ -91,8 +91,8 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
   }
 
   /**
-   * `acl.enabled` sets the mode of a cluster that has none; later the cluster's own counts. Its default policy is kept with the mode, and counts
-   * where the configuration has none.
+   * Reconciles the configuration with the stored ACL mode. `acl.enabled` sets the mode only in a cluster that has none; afterwards the
+   * stored mode takes precedence. The default policy is stored with the mode, and applies if the configuration has no `acl.default_policy`.
    */
   async #adoptMode(): Promise<void> {
     const { records, logger, openAddress } = this.#options
@@ -140,7 +140,7 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     return `${this.isBootstrapped ? '' : `${report}"isthmus acl bootstrap", `}"isthmus acl mode enforce"`
   }
 
-  /** Other settings win over `secure`: with `acl.enabled = false` beside it, the mode of the cluster counts. */
+  /** Explicit settings override `secure`: together with `acl.enabled = false`, it no longer requires the mode `enforce`. */
   get #mustEnforce(): boolean {
     return this.#options.secure === true && this.settings.enabled === true
   }
@@ -173,14 +173,14 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     await tables.reached(revision)
   }
 
-  /** What every cluster with access control lists has. */
+  /** Writes the built-in policies, the anonymous token and the configured initial management token, if they are missing. */
   async #keepFirstRecords(): Promise<void> {
     for (const policy of builtinPolicies) await this.#keepBuiltin(policy)
     if (!this.#options.records.tokens.get(anonymousAccessorId).value) {
       await this.#put({ accessorId: anonymousAccessorId, secretId: 'anonymous', description: 'Anonymous Token' }, { manages: false })
     }
     const initial = this.settings.tokens.initialManagement ?? ''
-    // One that was deleted or lost with a restore comes back: it is the operator's own way in.
+    // Recreate the initial management token if it was deleted or lost in a restore: the operator relies on it for access.
     if (initial !== '' && !this.#options.records.token(initial)) {
       const earlier = this.tokens.list().value.filter(each => each.description === initialDescription)
       // With `secure`, each of several servers has a token of its own.
@@ -200,7 +200,7 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     this.logins.close()
   }
 
-  /** Of a configuration that was read again, the tokens count at once. */
+  /** Applies the agent tokens of a reloaded configuration at once. */
   reload(settings: AclSettings): void {
     this.agentTokens.reload(settings)
     this.#checkOwnTokens()
@@ -208,8 +208,8 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
   }
 
   /**
-   * Whether a service or check of a configuration file may be registered: with its own token, or else with the agent's for them. An agent with
-   * `secure = true` made its management token itself and needs no other.
+   * Whether a service or check of a configuration file may be registered. Its own token is used, or else the agent's
+   * `config_file_service_registration` token. With `secure = true`, the agent falls back to the management token that it created.
    */
   mayRegister(token: string, permissions: readonly Permission[]): boolean {
     const { mode } = this
@@ -226,7 +226,7 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     return mode !== 'enforce'
   }
 
-  /** `name` as in the API. */
+  /** Replaces one of the agent's own tokens. `name` is the token's name in the HTTP API. */
   setAgentToken(name: string, secret: string): void {
     this.agentTokens.set(name, secret)
     this.#checkOwnTokens()
@@ -237,7 +237,7 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     void this.#ownTokens.run()
   }
 
-  /** A default token that manages makes a manager of whoever reaches the API. */
+  /** Warns if the agent's default token has `acl:write`, because anyone who reaches the API then has full control. */
   #warnOfOpen(): void {
     if (this.mode === 'off') return
     const found = this.resolver.resolve(this.agentTokens.get('default'))
@@ -252,8 +252,8 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
   }
 
   /**
-   * Makes the first management token, and another one when the reset file of the data directory names the bootstrap that it takes back: only
-   * those who may write there can.
+   * Creates the first management token. To bootstrap again, the reset file in the data directory must contain the index of the previous
+   * bootstrap, so only someone with write access to that directory can do it.
    */
   async bootstrap(secret: string): Promise<AclToken> {
     const { records, logger } = this.#options
@@ -279,13 +279,13 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     )
     if (!won)
       throw new MeshError('permission-denied', 'Permission denied: ACL bootstrap no longer allowed (a concurrent bootstrap succeeded)')
-    // It must not count again after a restore.
+    // Delete the reset file, or a restore could make its index valid again.
     if (done) rmSync(join(this.#options.dataDir!, resetFile), { force: true })
     logger.info({ accessor: accessorId }, 'access control lists have a management token')
     return this.tokens.read(accessorId).value!
   }
 
-  /** What the reset file says; undefined without one. */
+  /** Returns the index in the reset file: NaN if it is malformed, undefined if there is no readable file. */
   #resetIndex(): number | undefined {
     const { dataDir, logger } = this.#options
     if (dataDir === undefined) return undefined
@@ -316,8 +316,8 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
   }
 
   /**
-   * Writes a token that no request made. One that manages closes the bootstrap; `after` names the one that it follows, and false is answered when
-   * there has been another since.
+   * Writes a token that the agent creates itself. A management token (`manages`) also marks the cluster as bootstrapped. `after` is the
+   * index of the previous bootstrap, or 0; returns false if another bootstrap has happened since.
    */
   async #put(
     { accessorId, secretId, description }: Pick<AclToken, 'accessorId' | 'secretId' | 'description'>,
@@ -329,7 +329,7 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     return commit(store, tables, (): Proposal<boolean> => {
       const done = records.bootstrapped()
       if (after !== undefined && (done?.modifyIndex ?? 0) !== after) return { result: false }
-      // Another server has made it at the same time.
+      // Another server has created the same token concurrently.
       if (records.token(secretId)) return { result: false }
       const [key, secret] = [keys.aclToken(accessorId), keys.aclSecret(storedDigest(secretId))]
       const closes = manages && (after !== undefined || done === undefined)

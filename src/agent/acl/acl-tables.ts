@@ -20,7 +20,7 @@ export function storedDigest(secretId: string): string {
 
 const maxFound = 4096
 
-/** Touched when the mode changes. Every result that depends on permissions depends on it. */
+/** Topic that changes with the ACL mode. Every result that depends on permissions must depend on this topic. */
 export const aclModeTopic = 'acl-mode'
 
 /** `hasExpired` is only stored: the API does not show such a token. */
@@ -39,7 +39,7 @@ export class AclTables {
   /** The tables of the default partition. Only they have the mode and the bootstrap. */
   readonly cluster: AclTables
   readonly #key: string
-  /** Only in `cluster`: the tables of other partitions by the digests of their secrets, and a cache like `#found`. */
+  /** Used only in `cluster`: maps the digest of a secret to the tables of its partition. `#foundElsewhere` caches that, like `#found`. */
   readonly #elsewhere = new Map<string, AclTables>()
   readonly #foundElsewhere = new Map<string, AclTables>()
   readonly #accessorsElsewhere = new Map<string, AclTables>()
@@ -55,7 +55,7 @@ export class AclTables {
   readonly expired = new Map<string, number>()
   /** Undefined in a cluster whose mode was never set. */
   mode: AclMode | undefined
-  /** Kept with the mode, so that a configuration without `acl` does not open the cluster. */
+  /** The default policy, stored with the mode so that a configuration without an `acl` block does not open the cluster. */
   defaultPolicy: DefaultPolicy | undefined
   /** Increases with each change of policies, roles and the mode. Authorizers that were compiled before may be outdated. */
   rulesVersion = 0
@@ -73,7 +73,7 @@ export class AclTables {
     this.#bootstrap = new RecordTable(topics, 'acl-bootstrap')
   }
 
-  /** For the catalog's tables, which pass changes of the store to them. */
+  /** Returns all ACL tables for the catalog's `Tables`, which forwards the changes of the store to them. */
   all(): PrivateTable[] {
     const table = (prefix: string, schema: z.ZodType, apply: (change: Change) => void, clear: () => void): PrivateTable => ({
       prefix,

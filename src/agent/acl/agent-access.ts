@@ -1,6 +1,6 @@
 /**
- * What the HTTP API of every agent needs of access control. A server has more: `AccessControl`, with the tokens and policies of the cluster. An agent
- * on another host follows the mode and the default policies of the cluster.
+ * The part of access control that the HTTP API of every agent needs. A server's `AccessControl` adds the tokens and policies of the
+ * cluster. A client agent follows the mode and the default policies of the cluster.
  */
 import type { DefaultPolicy } from '../../mesh/acl/compile-rules.ts'
 import type { AclMode, AclSettings } from '../../mesh/acl/settings.ts'
@@ -8,12 +8,12 @@ import type { Denials } from './denials.ts'
 
 export interface AgentAccess {
   readonly mode: AclMode
-  /** Applies where no rule matches. Clients are told of it. */
+  /** The policy that applies where no rule matches. The API reports it to clients. */
   readonly defaultPolicy: DefaultPolicy
-  /** Applies to calls between services that no intention matches. */
+  /** The policy for calls between services that no intention matches. */
   readonly defaultIntentionPolicy: DefaultPolicy
   readonly settings: AclSettings
   readonly denials: Denials
-  /** Replaces a token of the agent itself; `name` as in the API. */
+  /** Replaces one of the agent's own tokens. `name` is the token's name in the HTTP API. */
   setAgentToken(name: string, secret: string): void
 }

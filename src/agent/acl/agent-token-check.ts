@@ -23,7 +23,7 @@ export interface AgentTokenCheckOptions {
 
 export class AgentTokenCheck {
   readonly #options: AgentTokenCheckOptions
-  /** Secrets that a warning was about, by name. */
+  /** The refused secrets that have been logged already, by token name. */
   readonly #refused = new Map<string, string>()
 
   constructor(options: AgentTokenCheckOptions) {
@@ -42,7 +42,7 @@ export class AgentTokenCheck {
         if (this.#refused.delete(name) && found) logger.info(`the cluster accepts the token acl.tokens.${key} again`)
         continue
       }
-      // Another code: no server can say it now.
+      // Any other error code means that no server can verify the token right now.
       if (found.code !== 'permission-denied' || this.#refused.get(name) === secret) continue
       this.#refused.set(name, secret)
       logger.warn(

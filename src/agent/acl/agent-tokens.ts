@@ -12,7 +12,7 @@ import type { Seal } from '../store/seal.ts'
 import { keyIdsOf, openRecord, sealRecord } from '../store/sealed-records.ts'
 import { storedDigest } from './acl-tables.ts'
 
-/** By their names in the API and in the file. Older clients use some former names. */
+/** The agent's tokens by their names in the HTTP API, including the legacy names that older clients use. */
 const names: Record<string, AgentTokenName> = {
   default: 'default',
   acl_token: 'default',
@@ -50,7 +50,7 @@ export class AgentTokens {
     this.#given = this.#file === undefined ? {} : readTokens(this.#file, seal)
   }
 
-  /** Returns an empty text if the token is not set. */
+  /** Returns an empty string if the token is not set. */
   get(name: AgentTokenName): string {
     return this.#given[name] ?? this.#configured[name] ?? ''
   }
@@ -79,7 +79,7 @@ export class AgentTokens {
     return own !== '' && timingSafeEqual(Buffer.from(storedDigest(own)), Buffer.from(storedDigest(secret)))
   }
 
-  /** `name` as in the API. An empty secret removes the token. */
+  /** Sets a token by its name in the HTTP API. An empty secret removes the token. */
   set(name: string, secret: string): void {
     const known = Object.hasOwn(names, name) ? names[name] : undefined
     if (known === undefined) throw new MeshError('not-found', `Token ${JSON.stringify(name)} is unknown`)
@@ -97,7 +97,7 @@ export class AgentTokens {
     if (!isCurrent) writeTokens(this.#file, this.#given, this.#seal)
   }
 
-  /** Applies the tokens of a reloaded configuration. They replace those of the API, unless these are in the file. */
+  /** Applies the tokens of a reloaded configuration. They replace the tokens set through the API, unless those are persisted. */
   reload({ tokens }: Pick<AclSettings, 'tokens'>): void {
     this.#configured = tokens
     if (this.#file === undefined) this.#given = {}

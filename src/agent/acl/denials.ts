@@ -11,7 +11,7 @@ import type { Permission } from '../../mesh/acl/permission.ts'
 export interface Asking {
   /** Accessor of the token; empty if the token is unknown. */
   accessorId: string
-  /** An address, `unix`, `dns`, or the id of a proxy. */
+  /** The caller: an address, `unix`, `dns`, or the id of a proxy. */
   from: string
   /** The route, or another name of the request. */
   request: string
@@ -60,7 +60,7 @@ export class Denials {
   readonly #calls = new Map<string, DefaultCall>()
   /** The number of callers by `token ACCESSOR`, and of calls by `service NAME`. */
   readonly #counts = new Map<string, number>()
-  /** When `noteOutside` last logged each. */
+  /** When `noteOutside` last logged each distinct request. */
   readonly #outside = new Map<string, number>()
   /** When the certificates of proxies expire, by the ids of the proxies. */
   readonly #certificates = new Map<string, number>()
@@ -75,15 +75,15 @@ export class Denials {
   }
 
   /**
-   * `permissions` is empty if the token is unknown. `isDenied` is false in the mode `report`, which lets the request pass. An agent on another host
-   * notes several equal requests at once.
+   * Records a denial. `permissions` is empty if the token is unknown. `isDenied` is false in the mode `report`, which lets the request
+   * pass. `count` is above 1 when a client agent reports several identical requests at once.
    */
   note(asking: Asking, permissions: readonly Permission[], isDenied: boolean, count = 1): void {
     this.followMode()
     const caller = `${asking.accessorId} ${asking.from}`
     let known = this.#callers.get(caller)
     if (known === undefined) {
-      // Clients may have any number of addresses.
+      // Limit the number of callers, because clients may have any number of addresses.
       if (this.#callers.size >= limits.callers) return this.#logFull()
       const { accessorId, from } = asking
       const isOwnToken = accessorId !== '' && accessorId !== anonymousAccessorId
@@ -95,7 +95,10 @@ export class Denials {
     for (const permission of permissions) this.#noteOne(known, asking, permission, isDenied, count)
   }
 
-  /** A request about `partition`, in which its token has no rights at all, or about the whole cluster. It is only logged: no rule of this partition would allow it. */
+  /**
+   * Logs a denied request to a `partition` in which its token has no permissions at all, or to the whole cluster (undefined). The request
+   * is left out of the report, because no rule of this partition could allow it.
+   */
   noteOutside({ accessorId, from, request }: Asking, partition: string | undefined): void {
     const key = `${accessorId} ${from} ${request} ${partition}`
     const nowMs = this.#clock.nowMs()
@@ -106,7 +109,7 @@ export class Denials {
     this.#logger.warn({ accessor: accessorText(accessorId), from, request, about }, 'permission denied')
   }
 
-  /** A call between services that no intention matches. */
+  /** Records a call between services that no intention matches. */
   noteCall(source: string, destination: string, isDenied: boolean): void {
     this.followMode()
     const known = this.#calls.get(`${source} ${destination}`)
@@ -121,7 +124,7 @@ export class Denials {
       )
   }
 
-  /** A certificate was signed for a proxy. If the agent refuses the proxy later, its calls still succeed until the certificate expires. */
+  /** Records when a proxy's certificate expires. Even if the agent refuses the proxy later, its calls succeed until then. */
   noteCertificate(proxyId: string, untilMs: number): void {
     if (this.#certificates.has(proxyId) || this.#certificates.size < limits.callers) this.#certificates.set(proxyId, untilMs)
   }
@@ -134,12 +137,15 @@ export class Denials {
     return [...this.#calls.values()]
   }
 
-  /** Grouped by caller, in the order of their first denial. */
+  /** Returns the denials grouped by caller, in the order of each caller's first denial. */
   list(): Denied[] {
     return [...this.#callers.values()].flatMap(kinds => [...kinds.values()].flatMap(names => [...names.values()]))
   }
 
-  /** The record begins anew with each mode. Open streams are judged again by the same change, and may be noted before anyone else calls this. */
+  /**
+   * Clears the recorded denials if the ACL mode has changed. `note` and `noteCall` call this first: a change of the mode also authorizes
+   * open streams again, and their denials may arrive before any other call of this method.
+   */
   followMode(): void {
     const mode = this.#mode?.()
     if (mode === this.#recordedMode) return
@@ -183,7 +189,7 @@ export class Denials {
   #log({ accessorId, from, request, permission, count }: Denied, isDenied: boolean): void {
     if (!this.#mayLog()) return
     const facts = {
-      // Not "token", which is always redacted.
+      // The field is not named "token", because the logger always redacts that name.
       accessor: accessorText(accessorId),
       from,
       request,
@@ -212,7 +218,7 @@ function accessorText(accessorId: string): string {
   return accessorId === '' ? 'unknown' : accessorId === anonymousAccessorId ? 'none' : accessorId
 }
 
-/** `service:read "web"`, or `service_prefix:read "we"` for all names with this prefix. */
+/** Formats a permission as `service:read "web"`, or as `service_prefix:read "we"` for all names with a prefix. */
 function permissionText({ resource, access, name, of }: Permission): string {
   return `${resource}${of === 'all' ? '_prefix' : ''}:${access}${name === undefined ? '' : ` ${JSON.stringify(name)}`}`
 }

@@ -28,7 +28,7 @@ export function storedLinks(
   return [...new Set(ids)].map(id => ({ id, name: '' }))
 }
 
-/** Adds the present names to links. Leaves out links to deleted records. */
+/** Adds the current names to links, and omits links to deleted records. */
 export function shownLinks(links: readonly AclLink[] | undefined, byId: (id: string) => Linked | undefined): AclLink[] {
   return (links ?? []).flatMap(({ id }) => {
     const found = byId(id)
@@ -38,7 +38,7 @@ export function shownLinks(links: readonly AclLink[] | undefined, byId: (id: str
 
 const allowed = "Only lowercase alphanumeric characters, '-' and '_' are allowed"
 
-/** Checks identities and merges duplicates. `holder` is what errors say has them. */
+/** Validates identities and merges duplicates. `holder` names their owner in error messages. */
 export function storedIdentities(
   { serviceIdentities = [], nodeIdentities = [], templatedPolicies = [] }: Grants,
   holder: 'token' | 'role',

@@ -11,7 +11,7 @@ const maxRedirects = 10
 const redirects = new Set([301, 302, 303, 307, 308])
 
 export interface IdentityRequest {
-  /** CA of the server in PEM. Default: the system roots. */
+  /** CA certificate that verifies the server, in PEM. Default: the system roots. */
   ca?: string
   /** Token that authenticates the agent. A request with one follows no redirect and uses no proxy. */
   bearer?: string
@@ -81,7 +81,7 @@ async function jsonOf(response: IncomingMessage): Promise<unknown> {
   }
 }
 
-/** Without a password and a query, which may be secrets. */
+/** Formats a URL for error messages, without the password and the query, which may be secrets. */
 function shownUrl(url: string): string {
   if (!URL.canParse(url)) return 'the identity provider'
   const { protocol, host, pathname } = new URL(url)

@@ -33,7 +33,7 @@ const JwtConfig = z.object({
 })
 type JwtConfig = z.infer<typeof JwtConfig>
 
-/** 0 means the default, a negative value means 0. */
+/** Converts a configured leeway to seconds: 0 selects the default, and a negative value means no leeway. */
 const seconds = (ms: number, byDefault: number) => (ms === 0 ? byDefault : Math.max(0, ms / 1000))
 const defaultLeeway = 150
 const defaultSkew = 60
@@ -42,7 +42,7 @@ export class JwtLogin {
   readonly #config: JwtConfig
   readonly #name: string
   readonly #context: LoginContext
-  /** Undefined if the provider publishes the keys. */
+  /** The static keys of `JWTValidationPubKeys`. Undefined if the provider publishes its keys. */
   readonly #configured: Key[] | undefined
   #published: LoginKeys | undefined
 

@@ -21,7 +21,7 @@ interface LoginKeysOptions extends LoginContext {
 }
 
 const refreshMs = 60_000
-/** Shorter than in proxies, because a login waits for the fetch. */
+/** Interval between fetches for tokens with an unknown key. It is shorter than in proxies, because a login waits for the fetch. */
 const unknownKeyMs = 1000
 
 export class LoginKeys {
@@ -47,7 +47,10 @@ export class LoginKeys {
     })
   }
 
-  /** Fetches again for an unknown key (OpenID Connect Core 10.1.1). Throws while no fetch has succeeded. */
+  /**
+   * Whether a published key has signed the token. Refetches the keys if none has (OpenID Connect Core 10.1.1). Throws until one fetch has
+   * succeeded.
+   */
   async haveSigned(token: Token): Promise<boolean> {
     const isSigned = () => this.#keys?.some(key => isSignedBy(token, key)) === true
     if (isSigned()) return true

@@ -28,7 +28,7 @@ import { tokenTtl, type Tokens } from './tokens.ts'
 export interface Authenticator extends IdentityShape {
   /** Throws if no login could succeed. */
   check(): Promise<void>
-  /** `meta` is that of the request, and is not authenticated. */
+  /** Verifies the bearer token and returns the caller's identity. `meta` comes from the login request, and is not authenticated. */
   identify(token: string, meta: LoginRequest['meta']): Promise<Identity>
   close?(): void
 }
@@ -53,7 +53,7 @@ export interface LoginsOptions {
   logger: Logger
 }
 
-/** The same for a partition that does not exist, because anyone may try a login. */
+/** The error for an unknown auth method. An unknown partition gets the same error, because anyone may try a login. */
 export function unknownLogin(): MeshError {
   return new MeshError('permission-denied', 'ACL not found: auth method not found in this partition')
 }
@@ -62,7 +62,7 @@ export class Logins {
   /** Authenticators that the server provides, by the method's name in lower case. The `Config` of such a method is ignored. */
   readonly builtIn = new Map<string, Authenticator>()
   readonly #options: LoginsOptions
-  /** By the method's name in lower case. */
+  /** Cached authenticators, by the method's name in lower case. */
   readonly #authenticators = new Map<string, { method: AuthMethod; authenticator: Authenticator }>()
 
   constructor(options: LoginsOptions) {
@@ -221,7 +221,7 @@ export class Logins {
     return stored?.type === type && isSameJson(stored.config, config)
   }
 
-  /** Closes the authenticator of a method that was changed or deleted, by any server. */
+  /** Returns the cached authenticator of a method. Closes and evicts it if any server has changed or deleted the method. */
   #cached(name: string): Authenticator | undefined {
     const known = this.#authenticators.get(name.toLowerCase())
     if (known && this.#isCurrent(known.method)) return known.authenticator

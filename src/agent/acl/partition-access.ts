@@ -1,6 +1,6 @@
 /**
- * Access control of one admin partition: its tokens, policies, roles and auth methods, and the judging of requests to it. The mode and the default
- * policies are those of the cluster.
+ * Access control of one admin partition: its tokens, policies, roles and auth methods, and the authorization of requests to it. The mode
+ * and the default policies apply to the whole cluster.
  */
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -23,15 +23,15 @@ import { Tokens } from './tokens.ts'
 
 export interface PartitionAccessOptions {
   store: Store
-  /** Deletes expired tokens. */
+  /** The leader's view of the store, used to record the expiry of tokens. */
   leaderStore?: Store
   isLeading?: () => boolean
   tables: Tables
-  /** Others write to the store, too. */
+  /** True if other servers also write to the store. */
   hasOtherServers?: boolean
   records: AclTables
   settings: AclSettings
-  /** `default_intention_policy`, where the configuration has it. */
+  /** `default_intention_policy`, if the configuration sets it. */
   defaultIntentionPolicy: DefaultPolicy | undefined
   datacenter: string
   node: string
@@ -67,27 +67,27 @@ export class PartitionAccess {
     return this.resolver.mode
   }
 
-  /** A cluster without a management token is managed from its own machine. */
+  /** True once the cluster has had a management token. Until then, it is managed from its own machine. */
   get isBootstrapped(): boolean {
     return this.#options.records.cluster.bootstrapped() !== undefined
   }
 
-  /** What clients are told: the policy that decides where no rule does. */
+  /** The default policy that the API reports to clients: the ACL default, or the intention default while ACLs are off. */
   get defaultPolicy(): DefaultPolicy {
     return this.mode === 'off' ? this.defaultIntentionPolicy : this.resolver.defaultPolicy
   }
 
-  /** What no intention decides. */
+  /** The policy for calls between services that no intention matches. */
   get defaultIntentionPolicy(): DefaultPolicy {
     return this.#options.defaultIntentionPolicy ?? (this.mode === 'enforce' ? this.resolver.defaultPolicy : 'allow')
   }
 
-  /** For snapshots of proxies, which are made anew when the mode changes. */
+  /** `defaultIntentionPolicy` with its topic, so that the snapshots of proxies are rebuilt when the ACL mode changes. */
   defaultIntention(): Reading<DefaultPolicy> {
     return this.#byMode(this.defaultIntentionPolicy)
   }
 
-  /** Likewise. */
+  /** True unless the ACL mode is `off`. The reading has the topic of the mode, so that snapshots are rebuilt when it changes. */
   isReporting(): Reading<boolean> {
     return this.#byMode(this.mode !== 'off')
   }
@@ -97,7 +97,7 @@ export class PartitionAccess {
   }
 }
 
-/** What every new partition has: the policy for its operators. */
+/** Returns the writes that give a new partition its built-in management policy. */
 export function firstAclRecords(): Op[] {
   const { id, ...named } = partitionManagement
   const content = { ...named, datacenters: [] }

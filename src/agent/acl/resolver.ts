@@ -1,4 +1,4 @@
-/** The interface by which all servers of the agent find the permissions of a request from the secret of its token. */
+/** The interface through which the agent's listeners resolve the secret of a request's token to its permissions. */
 import type { MeshError } from '../../lib/errors.ts'
 import { anonymousAccessorId, managementAuthorizer, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
@@ -15,22 +15,23 @@ export interface Resolved {
    * they change. So they end when the token is revoked or expires.
    */
   topics: readonly string[]
-  /** The partition of the token; absent for the default one, and on other hosts. */
+  /** The partition of the token. Absent for the default partition, and on client agents. */
   partition?: string
-  /** Whether it has rights in another partition than its own. Absent if it has none in any. */
+  /** Whether the token has permissions in another partition. Absent if it has none outside its own. */
   reaches?: ((partition: string) => boolean) | undefined
 }
 
 export interface Resolver {
-  /** May change at any time. Read it once for each decision. */
+  /** The ACL mode. It may change at any time, so read it once for each decision. */
   readonly mode: AclMode
-  /** ACLs are enforced and deny by default, so other hosts may reach the API. */
+  /** True if ACLs are enforced and deny by default, so that other hosts may be allowed to reach the API. */
   readonly deniesByDefault: boolean
   /** Applies the rules in every mode. An empty secret means the anonymous token. Fast: call it for every request, and do not cache the result. */
   resolve(secretId: string): Resolved | MeshError
   /**
-   * Where the token may be known elsewhere: a server of several waits for what the others wrote, another agent asks a server. Not if it is known here, or ACLs are
-   * off. Call it before `resolve`, which does not wait. Never fails: `resolve` then says why the token is not known.
+   * Fetches a token that may exist elsewhere: one of several servers waits for the writes of the others, and a client agent asks a server.
+   * Does nothing if the token is already known or ACLs are off. Call it before `resolve`, which does not wait. It never rejects: `resolve`
+   * reports why the token is still unknown.
    */
   learn?: ((secretId: string) => Promise<void>) | undefined
   /** Records a denial. `isDenied` is false in the mode `report`, which lets the request pass. */
@@ -40,5 +41,5 @@ export interface Resolver {
 /** The permissions of every request in the mode `off`. */
 export const unrestricted: Resolved = { authorizer: managementAuthorizer, accessorId: anonymousAccessorId, topics: [aclModeTopic] }
 
-/** For servers without access control lists. */
+/** A resolver that allows everything, for listeners without ACLs. */
 export const openResolver: Resolver = { mode: 'off', deniesByDefault: false, resolve: () => unrestricted, noteDenied() {} }

@@ -1,4 +1,4 @@
-/** Compiles the rules of a token into an `Authorizer`, once for each distinct set of policies. Servers and the agents of other hosts use it alike. */
+/** Compiles the rules of a token into an `Authorizer`, once for each distinct set of policies. Servers and client agents both use it. */
 import { createHash } from 'node:crypto'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { compileRules, type DefaultPolicy } from '../../mesh/acl/compile-rules.ts'
@@ -21,13 +21,13 @@ export function recoverySource(node: string): RuleSource {
   return ruleSource(`recovery ${node}`, `agent ${JSON.stringify(node)} { policy = "write" } node_prefix "" { policy = "read" }`)
 }
 
-/** Authorizers that tokens with the same policies share. */
+/** Maximum number of cached authorizers. Tokens with the same policies share one. */
 const maxCompiled = 4096
 
 export class RuleCompiler {
   readonly #compiled = new Map<string, Authorizer>()
 
-  /** The sources must be readable: a policy that cannot be parsed may contain denials. */
+  /** The caller must check first that every source parses: one that does not is skipped here, although it may contain denials. */
   compile(sources: readonly RuleSource[], defaultPolicy: DefaultPolicy): Authorizer {
     const unique = new Map(sources.map(each => [each.key, each]))
     const id = createHash('sha256')

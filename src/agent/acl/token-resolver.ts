@@ -1,6 +1,6 @@
 /**
- * Finds the permissions that a token of any partition has in one partition. They are compiled once for each distinct set of policies and cached by the token's record, which is replaced
- * when the token changes. After a change of any policy or role, they are determined again.
+ * Resolves a token of any partition to its permissions in one partition. Rules are compiled once for each distinct set of policies. The
+ * result is cached by the token's record, which is replaced when the token changes. A change of any policy or role invalidates the cache.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
@@ -34,26 +34,29 @@ export interface TokenResolverOptions {
   node: string
   clock: Clock
   denials: Denials
-  /** Waits for what other servers wrote; undefined if there are none. */
+  /** Waits until the tables have the writes of the other servers. Undefined for a single server. */
   catchUp?: (() => Promise<void> | undefined) | undefined
-  /** True while the records may be too old to judge by. */
+  /** True while the ACL records may be too stale to authorize requests. */
   isOutdated?: (() => boolean) | undefined
 }
 
-/** A token with more policies than this waits on all of them. */
+/** A token with more policies and roles than this watches the whole tables instead of each record. */
 const maxTopics = 64
 
-/** The rules of a token, from which an agent on another host compiles the same permissions. */
+/** The rules of a token, from which a client agent compiles the same permissions. */
 export interface TokenRules {
   accessorId: string
   sources: readonly RuleSource[]
-  /** RFC 3339. */
+  /** When the token expires, in RFC 3339. */
   expirationTime: string | undefined
   topics: readonly string[]
   reaches?: Resolved['reaches']
 }
 
-/** The partitions of a cluster share compiled rules: most have the same ones. So the key of a source must stand for its text in all of them. */
+/**
+ * One compiler per cluster, because most partitions have the same rules. So the key of a `RuleSource` must identify its text across all
+ * partitions.
+ */
 const compilers = new WeakMap<AclTables, RuleCompiler>()
 const parsedPolicies = new WeakMap<AclPolicy, ParsedRules>()
 const management = ruleSource(partitionManagement.name, partitionManagement.rules)
@@ -90,7 +93,7 @@ export class TokenResolver implements Resolver {
     return this.#options.records.cluster.mode ?? 'off'
   }
 
-  /** Applies where no rule matches. The configuration wins over the value in the cluster's store. */
+  /** The policy that applies where no rule matches. The configuration overrides the value in the cluster's store. */
   get defaultPolicy(): DefaultPolicy {
     return this.#options.configuredDefault ?? this.#options.records.cluster.defaultPolicy ?? 'allow'
   }
@@ -122,7 +125,7 @@ export class TokenResolver implements Resolver {
     return resolved instanceof MeshError ? undefined : resolved?.authorizer
   }
 
-  /** For the agents of other hosts. The recovery token of this agent is unknown to them. */
+  /** Returns the rules of a token for a client agent. This server's recovery token is not valid there. */
   rulesOf(secret: string): TokenRules | MeshError {
     const { records, clock } = this.#options
     const isAnonymous = secret === '' || secret === 'anonymous'
@@ -153,7 +156,7 @@ export class TokenResolver implements Resolver {
     return { authorizer: this.#compile([]), accessorId: anonymousAccessorId, topics: this.#topics(token.topics, cluster) }
   }
 
-  /** For a cluster whose other tokens are lost. */
+  /** Resolves the agent's recovery token, which works even if all tokens of the cluster are lost. */
   #recovery(): Resolved {
     const { records, node } = this.#options
     const authorizer = this.#compile([records === records.cluster ? recoverySource(node) : noRights])

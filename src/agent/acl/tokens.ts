@@ -25,9 +25,9 @@ import { isExpired } from './token-resolver.ts'
 
 export interface TokensOptions {
   store: Store
-  /** Records expiries. Default: `store`. */
+  /** The leader's view of the store, used to record expiries. Default: `store`. */
   leaderStore?: Store
-  /** This server is the leader. Default: it always is. */
+  /** Whether this server is the leader. Default: always true. */
   isLeading?: () => boolean
   tables: Tables
   records: AclTables
@@ -35,12 +35,12 @@ export interface TokensOptions {
   logger: Logger
 }
 
-/** The upper limit is that of Consul: its longest duration, about 292 years. */
+/** Limits of a token's TTL. The maximum is Consul's longest duration, about 292 years. */
 export const tokenTtl = { minMs: 60_000, maxMs: 9_223_372_036_854 } as const
 const retryMs = 15_000
-/** Expired tokens are deleted by their number, never by a clock: those with the latest expiration times stay. */
+/** Number of expired tokens to retain; those that expired first are deleted beyond it. The clock alone never deletes them. */
 const maxExpired = 1000
-/** Each has a condition and up to two writes. */
+/** Tokens per transaction. Each token needs one condition and up to two writes. */
 const batchTokens = Math.floor(storeLimits.batchOps / 3)
 
 type Content = Pick<
@@ -90,7 +90,7 @@ export class Tokens {
     this.#methods?.close()
   }
 
-  /** Finds a token by its accessor, and adds the present names of its policies and roles. */
+  /** Finds a token by its accessor, and adds the current names of its policies and roles. */
   read(accessorId: string): Reading<AclToken | undefined> {
     const reading = this.#options.records.tokens.get(accessorId)
     const live = reading.value && !isExpired(reading.value, this.#options.clock.nowMs()) ? reading.value : undefined
@@ -102,7 +102,7 @@ export class Tokens {
     return token && this.read(token.accessorId).value
   }
 
-  /** The newest first. */
+  /** Returns the unexpired tokens that match the filter, newest first. */
   list({ policy, role, authMethod, serviceName }: TokenFilter = {}): Reading<AclToken[]> {
     const { records, clock } = this.#options
     const named = (service: string) => (each: { serviceName: string }) => each.serviceName === service
@@ -180,7 +180,7 @@ export class Tokens {
     return this.create({ ...token, accessorId: '', secretId: '', description: description || token.description })
   }
 
-  /** The tokens that expired by a clock that was ahead, or that would be valid by one that is behind now. */
+  /** Returns the tokens that are recorded as expired before their time: the clock was ahead then, or is behind now. */
   expiredEarly(): AclToken[] {
     const { records, clock } = this.#options
     const early = [...records.expired].filter(([, expiry]) => isEarly(expiry, clock.nowMs()))
@@ -215,7 +215,7 @@ export class Tokens {
     })
   }
 
-  /** The members that a request may set, in the stored form. */
+  /** Returns the fields that a request may set, in their stored form. */
   #content(request: AclToken): Content {
     const { policies, roles } = this.#options.records
     const content = {
@@ -282,7 +282,7 @@ export class Tokens {
     this.#timer = whenDue(clock, leftMs, () => void this.#expire(), expiryPollMs)
   }
 
-  /** The server that deletes an auth method deletes its tokens afterwards, unless it crashes in between. */
+  /** Deletes the tokens whose auth method is gone. They remain if a server crashes between deleting a method and deleting its tokens. */
   async #reapOrphans(): Promise<void> {
     const { store, leaderStore = store, isLeading = () => true, tables, records, logger } = this.#options
     const orphans = records.tokens.list().value.filter(({ authMethod }) => authMethod && !records.authMethods.get(authMethod).value)
@@ -304,7 +304,7 @@ export class Tokens {
     if (!this.#closed) this.#orphanTimer = this.#options.clock.after(retryMs, () => void this.#reapOrphans())
   }
 
-  /** The holder of a login's token logs in again, so that token is deleted. */
+  /** Marks due tokens as expired. A token from a login is deleted instead, because its holder can log in again. */
   async #expire(): Promise<void> {
     const { store, leaderStore = store, isLeading = () => true, tables, records, clock, logger } = this.#options
     if (!isLeading()) return void (this.#timer = clock.after(retryMs, () => void this.#expire()))
@@ -357,7 +357,7 @@ function expiryOf({ expirationTtlMs = 0, expirationTime }: AclToken, now: number
     throw invalid(`ExpirationTime cannot be more than ${formatDuration(tokenTtl.maxMs)} in the future (was ${formatDuration(left)})`)
   if (left < tokenTtl.minMs)
     throw invalid(`ExpirationTime cannot be less than ${formatDuration(tokenTtl.minMs)} in the future (was ${formatDuration(left)})`)
-  // RFC 3339 reads back as written: Terraform replaces a token whose time differs.
+  // Return an RFC 3339 time exactly as it was written, because Terraform replaces a token whose time differs.
   const isStandard = isSet && /^\d{4}-\d\d-\d\dT(?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d{1,9})?(?:Z|[+-]\d\d:\d\d)$/.test(expirationTime)
   // Date.parse also accepts a day that its month does not have.
   const day = isStandard && expirationTime.slice(0, 10)

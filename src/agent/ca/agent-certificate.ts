@@ -30,7 +30,7 @@ export interface AgentCa extends Signer {
   certificate: X509Certificate
 }
 
-/** Reads a CA that isthmus, Consul or another program made. Throws if the two do not belong together or cannot sign. */
+/** Reads a CA that isthmus, Consul or another program created. Throws if the key does not match the certificate, or the CA cannot sign. */
 export function readAgentCa(certPem: string, keyPem: string, nowMs = Date.now()): AgentCa {
   const ca = new X509Certificate(certPem)
   const key = createPrivateKey(keyPem)
@@ -51,7 +51,7 @@ export interface AgentCertificateOptions {
   validity: Validity
 }
 
-/** Throws if the CA would not vouch for the new certificate. */
+/** Issues the certificate of an agent. Throws if the result does not verify against the CA's certificate. */
 export function agentCertificate(options: AgentCertificateOptions): string {
   const { commonName, dnsNames, addresses, usages, publicKey, signer, validity } = options
   const names = [...dnsNames.map(name => tagged(2, Buffer.from(name, 'latin1'))), ...addresses.map(each => tagged(7, addressBytes(each)))]

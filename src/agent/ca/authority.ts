@@ -1,4 +1,4 @@
-/** The certificate authority of a cluster: signs leaves with the root or issuer that `RootKeeper` keeps. Keys never leave this folder. */
+/** The certificate authority of a cluster: signs leaves with the root or issuer that `RootKeeper` manages. CA keys never leave this folder. */
 import { createPublicKey, type KeyObject } from 'node:crypto'
 import { isIP } from 'node:net'
 import { systemClock, type Clock } from '../../lib/clock.ts'
@@ -39,7 +39,7 @@ export interface OwnLeaf extends SignedLeaf {
   privateKeyPem: string
 }
 
-/** Defaults are those of a server that is alone. */
+/** The defaults of the optional fields suit a single server. */
 export interface CertificateAuthorityOptions
   extends
     Pick<RootKeeperOptions, 'store' | 'tables' | 'datacenter' | 'logger'>,
@@ -57,7 +57,7 @@ interface Signing extends Pick<CaCondition, 'anchor' | 'lastThirdMs'> {
 const shorteningMs = 60_000
 
 export class CertificateAuthority {
-  /** This start has created the cluster's id and first root. */
+  /** True if this start of the server created the cluster's id and first root. */
   readonly isNew: boolean
   /** The peers, hosts and proxies that lack the staged root. Only the leading server knows them (root-activation.ts). */
   awaited: readonly string[] = []
@@ -69,9 +69,9 @@ export class CertificateAuthority {
   readonly #datacenter: string
   readonly #clock: Clock
   readonly #random: () => number
-  /** By SPIFFE ID, in monotonic ms. */
+  /** Time of the last signing request that passed the rate limit, by SPIFFE ID, in monotonic ms. */
   readonly #signedAtMs = new RecentMap<number>()
-  /** Made at the first request of a partition. Each has its own, so that one cannot use up the rate or the cache of the others. */
+  /** Rate limit and leaf cache of each partition, created on first use. They are separate so that no partition can starve the others. */
   readonly #partitions = new Map<string, { rate?: TokenBucket; leaves: LeafCache }>()
   readonly #listeners = new Set<() => void>()
   /** Cache of the parsed certificates of each root, until the state is read again. */
@@ -135,7 +135,7 @@ export class CertificateAuthority {
     return this.#state.settings.leafTtlMs
   }
 
-  /** `<uuid>.consul`. */
+  /** The cluster's trust domain, `<uuid>.consul`. */
   get trustDomain(): string {
     return `${this.#state.configuration.clusterId}.consul`
   }
@@ -192,27 +192,27 @@ export class CertificateAuthority {
   }
 
   /**
-   * Signs a certificate for the agent of a node, with the names and addresses of its HTTPS listener. The caller must have checked that the
-   * owner of the key may have them, and limits how often: hundreds of new hosts may start at once.
+   * Signs a certificate for the agent of a node, with the names and addresses of its HTTPS listener. The caller must authorize those names.
+   * The caller must also limit the rate: `CSRMaxPerSecond` does not apply here, because hundreds of new hosts may start at once.
    */
   signNode(id: string, publicKey: KeyObject, dnsNames: string[] = [], partition = defaultPartition): Promise<SignedLeaf> {
     const own = dnsNames.filter(name => partition === defaultPartition || !this.namesServer(name))
     return this.#sign({ spiffeId: nodeId(this.trustDomain, this.#datacenter, id, partition), publicKey, dnsNames: own })
   }
 
-  /** When a certificate that is signed now would be valid. */
+  /** The validity period of a certificate that is signed now. */
   get nextValidity(): Validity {
     // Certificates store whole seconds.
     const nowMs = Math.floor(this.#clock.nowMs() / 1000) * 1000
     return { notBeforeMs: nowMs - backdateMs, notAfterMs: Math.min(nowMs - shorteningMs + this.leafTtlMs, this.#signing.endMs) }
   }
 
-  /** When the last of the leaf certificates that were signed so far expires, also if their lifetime has been lowered since. */
+  /** Returns when the last leaf certificate signed so far expires, even if the leaf TTL has been lowered since. */
   async leavesUntilMs(): Promise<number> {
     return Math.max(this.nextValidity.notAfterMs, (await readLedger(this.#store)).ledger.leavesUntilMs ?? 0)
   }
 
-  /** The leaf of a service with its key; the same one until it is due for renewal. Works for any name. */
+  /** Returns the leaf of a service with its key, from the cache until it is due for renewal. The service need not exist. */
   issueLeaf(service: string, partition = defaultPartition): Promise<OwnLeaf> {
     return this.#of(partition).leaves.get(service)
   }
@@ -228,14 +228,20 @@ export class CertificateAuthority {
     this.#partitions.delete(partition)
   }
 
-  /** Certificate of a server of this agent, with the DNS name that peering dialers send as SNI, further names and addresses, and its SPIFFE id. */
+  /**
+   * Issues a certificate for one of this server's listeners. It has the server's SPIFFE ID, the DNS name that peers send as SNI, and
+   * `names`.
+   */
   issueServerCertificate(names: readonly string[] = []): Promise<OwnLeaf> {
     const name = peeringServerName(this.#datacenter, this.trustDomain)
     for (const each of names) if (each !== 'localhost' && isIP(each) === 0) this.#serverNames.add(each.toLowerCase())
     return this.#issueOwn(serverId(this.trustDomain, this.#datacenter), [name, ...names])
   }
 
-  /** True if a certificate with this name, which may be a wildcard, would pass for that of a server. Only the default partition may have one. */
+  /**
+   * True if a certificate with this name, which may be a wildcard, could impersonate a server. Only the default partition may use such a
+   * name.
+   */
   namesServer(name: string): boolean {
     const servers = [...this.#serverNames, ...this.#tables.instances('consul').value.map(({ node }) => node.node.toLowerCase())]
     return servers.some(each => [each, each.replace(/^[^.]+\./, '*.')].includes(name.toLowerCase()))
@@ -257,8 +263,8 @@ export class CertificateAuthority {
   // ---- signing
 
   /**
-   * Allows a burst of one second's worth of signatures. A rate of 0 means no limit. An identity without a signature in the last second may
-   * overdraw it by a tenth, so that one service cannot keep the others from renewing.
+   * Applies `CSRMaxPerSecond`, with a burst of one second's worth of signatures; 0 means no limit. An identity without a signature in the
+   * last second may exceed the limit by a tenth, so that one service cannot keep the others from renewing.
    */
   #limitRate(partition: string, uri: string): void {
     const [own, perSecond] = [this.#of(partition), this.#state.settings.csrMaxPerSecond]
@@ -285,7 +291,10 @@ export class CertificateAuthority {
     return { ...leaf, privateKeyPem: privateKeyPem(key) }
   }
 
-  /** A staged root signs while the active one has expired. That is not stored, because the clock may be wrong. */
+  /**
+   * The root that signs now. A staged root signs while the active one has expired; this switch is not stored, because the clock may be
+   * wrong.
+   */
   get #signing(): Signing {
     const { active, staged } = this.#state
     const signing = this.#signingOf(active)
@@ -304,7 +313,7 @@ export class CertificateAuthority {
 
   async #sign(request: { spiffeId: string; publicKey: KeyObject; dnsNames?: string[] }): Promise<SignedLeaf> {
     const hasExpired = () => this.#signing.endMs <= this.#clock.nowMs()
-    // The server was off, or a backup was restored.
+    // The issuer may have expired while the server was down, or may come from a restored backup. Try to renew it first.
     if (hasExpired()) await this.#keeper.issuer.look()
     const { root, signer, endMs } = this.#signing
     // A server needs its certificate to start, even an invalid one.

@@ -1,6 +1,6 @@
 /**
- * The CA's records in the store. Configuration and roots are public. Keys lie under a secret prefix and are only handed out as KeyObjects
- * within agent/ca. The ledger record holds the last serial number and how long each root is needed.
+ * The CA's records in the store. The configuration and the roots are public. Keys are stored under a secret prefix, and are only passed as
+ * KeyObjects within agent/ca. The record `ca/ledger` holds the last serial number and how long each root is needed.
  */
 import type { KeyObject } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
@@ -11,10 +11,10 @@ import { privateKeyPem, readPrivateKey } from './certificate.ts'
 import { readSettings, type CaConfiguration, type CaSettings } from './configuration.ts'
 import type { SigningRoot } from './root.ts'
 
-/** -> ca/configuration. The cluster id is created once and never changes. */
+/** The record `ca/configuration`. The cluster id is created once and never changes. */
 export interface StoredConfiguration extends CaConfiguration {
   clusterId: string
-  /** Keys of `config` that a write left out. Reads leave them out, too. */
+  /** Keys of `config` that the last write omitted, so that they have their defaults. API responses omit them, too. */
   implied?: string[] | undefined
   /** Roots that were dropped as compromised. They are never accepted again. */
   droppedRootIds?: string[] | undefined
@@ -26,11 +26,11 @@ export interface CaState {
   roots: CaRoot[]
   active: SigningRoot
   staged: SigningRoot | undefined
-  /** The secret members of the provider's configuration. */
+  /** The secret fields of the provider's configuration. */
   credentials: Record<string, unknown>
 }
 
-/** True if the operator supplies the CA, or changes it now. Such a CA is never replaced automatically. */
+/** True if the operator supplies the CA, or has staged a new root. Such a CA is never replaced automatically. */
 export function isSupplied({ configuration: { provider, config }, staged }: Pick<CaState, 'configuration' | 'staged'>): boolean {
   return provider !== 'consul' || config['RootCert'] !== undefined || staged !== undefined
 }
@@ -53,12 +53,12 @@ export async function readState(store: Store): Promise<CaState> {
   }
 }
 
-/** -> ca/ledger. */
+/** The record `ca/ledger`. */
 export interface Ledger {
   lastSerial: number
   /** By root id: when the last certificate signed by the root expires, in ms since the epoch. */
   neededUntilMs: Record<string, number>
-  /** When the last leaf certificate expires. Earlier releases do not keep it. */
+  /** When the last leaf certificate expires. Earlier releases do not store this field. */
   leavesUntilMs?: number | undefined
 }
 
@@ -95,7 +95,7 @@ interface SerialRequest {
   reject(error: unknown): void
 }
 
-/** Hands out serial numbers, unique across all servers of a store. Requests that arrive during a write share the next one. */
+/** Allocates serial numbers that are unique across all servers of a store. Requests that arrive during a write are batched into the next. */
 export class SerialNumbers {
   readonly #store: Store
   #waiting: SerialRequest[] = []
@@ -144,7 +144,7 @@ export class SerialNumbers {
   }
 }
 
-/** The configuration to store and show. Of an operator's own root it contains the certificate, never the key. */
+/** Returns the configuration to store and show. For a root that the operator supplied, it contains the certificate but never the key. */
 export function configurationWith(configuration: StoredConfiguration, own: CaRoot | undefined): StoredConfiguration {
   const { RootCert: _before, ...config } = configuration.config
   return { ...configuration, config: { ...config, ...(own && { RootCert: own.rootCert }) } }

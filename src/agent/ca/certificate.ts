@@ -124,7 +124,7 @@ export function caCertificate(options: {
 export function leafCertificate(options: {
   serial: number
   spiffeId: string
-  /** IP addresses among them become what TLS calls IP names. */
+  /** Subject alternative names. IP addresses among them become IP SANs. */
   dnsNames?: string[]
   publicKey: KeyObject
   signer: Signer

@@ -2,9 +2,9 @@
 export interface CaCondition {
   provider: string
   isSupplied: boolean
-  /** The validity of the anchor; undefined unless an issuer signs below it. */
+  /** The validity of the trust anchor. Undefined unless an issuer below the anchor signs the leaves. */
   anchor: { notBeforeMs: number; notAfterMs: number } | undefined
-  /** When the certificate that signs leaves, or one above it, expires; and when a third of its life remains. */
+  /** When the signing certificate, or one above it, expires. `lastThirdMs` is when a third of its lifetime remains. */
   signingEndMs: number
   lastThirdMs: number
   leafTtlMs: number

@@ -24,7 +24,7 @@ export interface CaSettings {
   intermediateTtlMs: number
   rootTtlMs: number
   key: KeyKind
-  /** 0: no limit. */
+  /** Rate limit of signing requests; 0 means no limit. */
   csrMaxPerSecond: number
 }
 
@@ -42,7 +42,7 @@ const known = [
 ]
 /** Consul's keys that are refused, because ignoring them would change whom the server trusts or how it authenticates. */
 export const unsupportedOfVault = ['CAPath', 'CertFile', 'KeyFile', 'TLSServerName', 'TLSSkipVerify']
-/** The further keys of each provider. */
+/** The configuration keys that each provider accepts in addition to `known`. */
 const providerKeys: Record<string, readonly string[]> = {
   consul: ['PrivateKey', 'RootCert'],
   files: ['AnchorFile', 'CertFile', 'KeyFile'],
@@ -59,15 +59,15 @@ const providerKeys: Record<string, readonly string[]> = {
   ],
 }
 export const caProviders = Object.keys(providerKeys)
-/** The API shows them as `hiddenValue`. */
+/** Configuration keys with credentials. The API shows `hiddenValue` in place of their values. */
 const secretKeys = ['Token', 'AuthMethod']
 export const hiddenValue = 'hidden'
 
 export interface GivenConfiguration {
-  /** Without the key, and with `hiddenValue` for credentials. */
+  /** The configuration without the private key, and with `hiddenValue` in place of credentials. */
   configuration: CaConfiguration
   credentials: Record<string, unknown>
-  /** PEM, empty where none was given. */
+  /** The supplied private key and root certificate, in PEM. Each is empty if it was not given. */
   privateKey: string
   rootCert: string
   /** Keys of `config` that were not given, and have their defaults. */
@@ -102,7 +102,7 @@ export function ownConfiguration(own: { provider?: string | undefined; initialCo
   return readConfiguration({ provider: own.provider || 'consul', config: own.initialConfig ?? {} })
 }
 
-/** Returns the members with these names, which may be written in any case and with underscores. */
+/** Returns the fields of `object` that have one of these names, ignoring case and underscores. */
 export function knownMembers(object: object, names: readonly string[]): Record<string, unknown> {
   const spelled = new Map(names.map(name => [name.toLowerCase(), name]))
   const members = Object.entries(object).map(([key, value]) => [spelled.get(key.toLowerCase().replaceAll('_', '')), value as unknown])
@@ -155,7 +155,7 @@ function problemOf({ leafTtlMs, intermediateTtlMs, rootTtlMs, key, csrMaxPerSeco
   return "private key type must be either 'ec' or 'rsa'"
 }
 
-/** A Go duration, or nanoseconds. */
+/** Reads a TTL, given as a Go duration or in nanoseconds. Returns milliseconds. */
 function ttl(config: Record<string, unknown>, name: string): number {
   const value = config[name]
   const ms = typeof value === 'number' ? value / 1e6 : parseDuration(String(value))

@@ -1,6 +1,6 @@
 /**
- * Reads certificate signing requests (RFC 2986). They are untrusted: anyone who can reach the API can send one. Only the key and the single
- * URI are used. Another name is refused; extensions are ignored.
+ * Parses certificate signing requests (RFC 2986). They are untrusted: anyone who can reach the API can send one. Only the key and the
+ * single URI SAN are used. A request with any other SAN is refused; other extensions are ignored.
  */
 import { createPublicKey, verify, type KeyObject } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
@@ -31,7 +31,7 @@ export function readSigningRequest(pem: string): SigningRequest {
   return { uri: uriOf(attributes), publicKey }
 }
 
-/** The same for callers who choose the names of the certificate themselves: those in the request do not count. */
+/** Checks a request's signature and returns only its key, for callers that choose the names of the certificate themselves. */
 export function readRequestedKey(pem: string): KeyObject {
   return readRequest(pem).publicKey
 }

@@ -30,7 +30,7 @@ export interface FirstRootOptions {
   logger: Logger
   /** The UUID in the trust domain of a new cluster. Default: random. */
   clusterId?: string | undefined
-  /** `ca_provider` of the agent's configuration. Another one than `consul` also applies to an existing cluster. */
+  /** `ca_provider` of the agent's configuration. A provider other than `consul` also applies to an existing cluster. */
   provider?: string | undefined
   /** `ca_config` of the agent's configuration. */
   initialConfig?: Record<string, unknown>
@@ -52,7 +52,10 @@ export async function ensureRoot(options: FirstRootOptions): Promise<{ revision:
   return { revision: store.revision, isNew: false }
 }
 
-/** True also without a root of the operator. A configuration that cannot be read must not end the start of a cluster that has a root. */
+/**
+ * True if the agent's configuration supplies the active root, or no root at all. An invalid configuration returns false instead of
+ * throwing, because it must not fail the start of a cluster that already has a root.
+ */
 function namesActiveRoot(options: FirstRootOptions, active: CaRoot): boolean {
   try {
     const { privateKey, rootCert } = ownConfiguration(options)
@@ -77,7 +80,7 @@ async function createCluster(options: FirstRootOptions): Promise<{ revision: num
       putRoot(root),
     ],
   })
-  // Created here or by another server.
+  // If the comparison failed, another server has created the cluster first.
   return { revision, isNew: ok }
 }
 
@@ -98,7 +101,10 @@ async function configuredRoot(
   return signing
 }
 
-/** The cluster's key was lost, and with it that of the root. The cluster keeps its id, and its root if the agent's configuration supplies it. */
+/**
+ * Recovers from a lost cluster key, which had sealed the root's key. The cluster keeps its id. It keeps its root only if the agent's
+ * configuration supplies that root.
+ */
 async function replaceRoot(options: FirstRootOptions, stored: StoredConfiguration, active: CaRoot): Promise<number> {
   const { store, logger } = options
   const { serial } = await new SerialNumbers(store).take()

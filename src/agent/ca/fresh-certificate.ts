@@ -1,4 +1,4 @@
-/** Keeps the certificate of a server fresh: it is asked for again before it ends, and when the roots of the CA change. */
+/** Renews the certificate of a server's listener before it expires, and when the roots of the CA change. */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -10,15 +10,15 @@ export type ServerCertificate = Pick<OwnLeaf, 'certPem' | 'privateKeyPem' | 'val
 export interface FreshCertificateOptions {
   ca: Pick<CertificateAuthority, 'onRootsChanged'>
   issue: () => Promise<ServerCertificate>
-  /** For each certificate after the first. */
+  /** Called with each renewed certificate, but not with the first one. */
   use: (certificate: ServerCertificate) => void
-  /** In the log: `gRPC`. */
+  /** Name of the listener in log messages, such as `gRPC`. */
   server: string
   clock: Clock
   logger: Logger
 }
 
-/** Delay before the CA is asked again: after a failure, and where it has no newer certificate. */
+/** Minimum delay before the next renewal: after a failure, or if the new certificate is already due. */
 const retryMs = 5000
 
 /** Asks for a new certificate when the roots change, after two thirds of the current one's lifetime, and when it has expired. */

@@ -1,6 +1,6 @@
 /**
  * A root certificate and key supplied by an operator (`RootCert`, `PrivateKey`). They are checked before anything changes, so that no
- * cluster signs with a pair that its proxies would refuse. Errors name the member and the next step, and never contain the key.
+ * cluster signs with a pair that its proxies would refuse. Errors name the field and the next step, and never contain the key.
  */
 import { createPrivateKey, X509Certificate, type KeyObject } from 'node:crypto'
 import type { CaRoot } from '../catalog/tables.ts'
@@ -46,7 +46,7 @@ function readKey(text: string): KeyObject {
   return key
 }
 
-/** Undefined for a key type that a CA here cannot use. */
+/** Returns the type and size of a key, or undefined if the CA does not support them. */
 export function kindOfKey(key: KeyObject): KeyKind | undefined {
   const { namedCurve = '', modulusLength = 0 } = key.asymmetricKeyDetails ?? {}
   if (key.asymmetricKeyType === 'rsa') return modulusLength >= smallestRsaBits ? { type: 'rsa', bits: modulusLength } : undefined
@@ -71,7 +71,7 @@ function readRoot(text: string, key: KeyObject): string {
   return pem
 }
 
-/** Checks that depend on the cluster and the time. */
+/** Throws unless the root is valid now, outlasts its leaves, and has the cluster's trust domain as its only URI. */
 export function checkRoot(rootCert: string, trustDomain: string, leafTtlMs: number, nowMs: number): void {
   const certificate = new X509Certificate(rootCert)
   const [from, to] = [certificate.validFrom, certificate.validTo]
@@ -89,7 +89,7 @@ export function checkRoot(rootCert: string, trustDomain: string, leafTtlMs: numb
   )
 }
 
-/** The cluster id in a root's name; undefined if there is none. */
+/** Returns the cluster id in a root's SPIFFE URI, or undefined if there is none. */
 export function clusterIdOf(rootCert: string): string | undefined {
   return /^spiffe:\/\/([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.consul$/i
     .exec(urisOf(new X509Certificate(rootCert))[0] ?? '')?.[1]

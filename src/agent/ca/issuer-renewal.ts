@@ -1,6 +1,6 @@
 /**
- * Keeps the issuer of a company's CA fresh, on the leading server. What is due follows from the stored issuer alone, so a leader election renews
- * nothing. A failure leaves the current issuer in place, and is reported until the source works again.
+ * Renews the issuer from a company's CA, on the leader. The renewal time depends only on the stored issuer, so a leader election causes no
+ * renewal. A failure leaves the current issuer in place, and is reported until the source works again.
  */
 import { Backoff } from '../../lib/time/backoff.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -29,7 +29,7 @@ export class IssuerRenewal {
   problem: string | undefined
   readonly #parts: RenewalParts
   readonly #backoff = new Backoff({ firstMs: pollMs, maxMs: 600_000, jitter: 0.2 })
-  /** Monotonic. A renewal or login that has failed is not repeated before `#retryMs`, and one that has worked not before `#loginMs`. */
+  /** Monotonic times of the next attempt: `#retryMs` after a failed renewal or login, and `#loginMs` for the daily test login. */
   #retryMs = 0
   #loginMs = 0
   #failure: string | undefined
@@ -56,7 +56,7 @@ export class IssuerRenewal {
     return (this.#running ??= this.#look().finally(() => (this.#running = undefined)))
   }
 
-  /** Call when the source has worked, or has been replaced. */
+  /** Clears the failure and the backoff. Call it after the source has succeeded, or has been replaced. */
   reset(): void {
     this.#backoff.reset()
     this.#retryMs = 0
@@ -103,7 +103,10 @@ export class IssuerRenewal {
 
 const textOf = (error: unknown) => messageOf(error).replace('error configuring provider: ', '')
 
-/** The time at which this share of the actual lifetime of a root's signer has passed. Vault may have shortened it, and backdating is no part of it. */
+/**
+ * Returns the time at which the fraction `share` of the signing certificate's lifetime has passed. It uses the actual lifetime, which Vault
+ * may have shortened, and excludes the backdated period.
+ */
 export function signerLifeMs(root: CaRoot, share: number): number {
   const startMs = validityOf(signerCertificate(root)).notBeforeMs + (root.issuerBackdatedMs ?? 0)
   return startMs + (signingEndMs(root) - startMs) * share

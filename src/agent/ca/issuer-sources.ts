@@ -1,4 +1,4 @@
-/** Makes the source of issuers that a configuration names. Only the agent's own configuration may name files with secrets. */
+/** Creates the `IssuerSource` that a CA configuration selects. Only the agent's own configuration may name files with secrets. */
 import { createPrivateKey } from 'node:crypto'
 import { readFile } from 'node:fs/promises'
 import { messageOf } from '../../lib/errors.ts'
@@ -6,7 +6,7 @@ import { providerError, type CaConfiguration } from './configuration.ts'
 import type { IssuerSource } from './issuer.ts'
 import { vaultSource } from './vault-source.ts'
 
-/** Undefined for the built-in CA. Throws if the settings are incomplete; reads nothing yet. */
+/** Returns undefined for the built-in CA. Throws if the settings are incomplete, but does not read from the source yet. */
 export function issuerSource(
   { configuration, credentials }: { configuration: CaConfiguration; credentials: Record<string, unknown> },
   origin: 'agent' | 'api',
@@ -16,7 +16,7 @@ export function issuerSource(
   return provider === 'files' && origin === 'agent' ? fileSource(config) : undefined
 }
 
-/** Reads the contents at each poll: Kubernetes replaces the files through a symbolic link, which file events miss. */
+/** Rereads the files at each poll: Kubernetes replaces them through a symbolic link, which file events miss. */
 function fileSource(config: Record<string, unknown>): IssuerSource {
   const paths = [config['AnchorFile'], config['CertFile'], config['KeyFile']]
   if (!paths.every((path): path is string => typeof path === 'string' && path !== ''))

@@ -18,28 +18,31 @@ import { chainOf, rootOf, signerOf, type SigningRoot } from './root.ts'
 
 export interface Issuer {
   key: KeyObject
-  /** PEM: the issuer's certificate, then those above it. */
+  /** The issuer's certificate, followed by its parent certificates, in PEM. */
   chain: string
-  /** PEM. The first that the chain reaches becomes the cluster's root. */
+  /** Trust anchors in PEM. The first one that the chain reaches becomes the cluster's root. */
   anchors: string
-  /** How long before its creation it is valid, if that was requested. */
+  /** How far the issuer's certificate is backdated, if backdating was requested. */
   backdatedMs?: number
 }
 
-/** Where issuers come from. Errors name the source and the next step, and never contain a secret. */
+/** A provider of issuers, such as Vault or files. Errors name the source and the next step, and never contain a secret. */
 export interface IssuerSource {
-  /** The source has its own schedule, so it is read at each poll. Otherwise an issuer is requested at half of the last one's lifetime. */
+  /**
+   * True if the source renews on its own schedule, and is read at each poll. Otherwise a new issuer is requested at half of the current
+   * one's lifetime.
+   */
   readonly isPolled: boolean
   fetch(request: { trustDomain: string; settings: CaSettings }): Promise<Issuer>
   /** Throws if a renewal would fail now. Only a thorough probe uses credentials. */
   probe?(isThorough: boolean): Promise<void>
 }
 
-/** With the leaf and its cross-certificates, a chain has at most the 8 certificates that proxies read. */
+/** Proxies read at most 8 certificates of a chain: the leaf, and this many issuer certificates and cross-certificates. */
 export const maxIntermediates = 7
 const maxIssuerChain = 5
 
-/** Checks what can be checked without a handshake. */
+/** Builds the root record of an issuer, and validates its key and chain. `checkByHandshake` does the remaining checks. */
 export function signingRootOf({ key, chain, anchors, backdatedMs }: Issuer, clusterId: string): SigningRoot {
   const [given, trusted] = [certificatesOf(chain, 'the issuer'), certificatesOf(anchors, 'the anchor')]
   const issuer = given[0]!

@@ -19,7 +19,7 @@ export class LeafCache {
   readonly #clock: Clock
   readonly #random: () => number
   readonly #issue: (service: string) => Promise<OwnLeaf>
-  /** Ordered by last use. */
+  /** Cached leaves by service, least recently used first. */
   readonly #held = new Map<string, Held>()
   readonly #pending = new Map<string, Promise<OwnLeaf>>()
   readonly #waiting = new Set<() => void>()
@@ -50,13 +50,13 @@ export class LeafCache {
       const now = this.#clock.monotonicMs()
       if (leaf.index > index || now >= deadline || signal?.aborted || this.#closed) return leaf
       const held = this.#held.get(service)
-      // Look again at least every `lookEveryMs`: the clock may be set, or the machine may sleep.
+      // Wake up at least every `lookEveryMs`, because the wall clock may be changed, or the machine may sleep.
       const leftMs = Math.min(held ? this.#leftMs(held) : 1, lookEveryMs, deadline - now)
       await this.#sleep(Math.max(1, leftMs), signal)
     }
   }
 
-  /** Makes every leaf due: at once, or each at a random time soon. */
+  /** Schedules the renewal of every leaf: at once if `isUrgent`, otherwise at a random time within `rotationJitterMs`. */
   rootChanged(isUrgent = false): void {
     const nowMs = this.#clock.nowMs()
     for (const held of this.#held.values()) {

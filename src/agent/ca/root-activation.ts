@@ -1,4 +1,4 @@
-/** Activates a staged root once nobody is awaited. It runs on the leading server, which has the streams of the peers. */
+/** Activates a staged root once all peers, hosts and proxies have it. This runs on the leader, which holds the peer streams. */
 import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'

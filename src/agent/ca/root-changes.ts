@@ -1,6 +1,6 @@
 /**
- * Plans the changes of the CA's roots as store operations. A new root takes over at once if the active one can cross-sign it. Otherwise it is staged:
- * it is trusted first, and signs only when everyone has it.
+ * Plans the changes of the CA's roots as store operations. A new root becomes active at once if the active one can cross-sign it. Otherwise
+ * it is staged: it joins the trust bundle first, and signs only when all peers, hosts and proxies have it.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { CaRoot } from '../catalog/tables.ts'
@@ -13,15 +13,15 @@ import { crossSign, type SigningRoot } from './root.ts'
 export interface ChangeParts {
   serials: SerialNumbers
   datacenter: string
-  /** Servers of releases that know no issuers and no staged roots. */
+  /** Returns the servers whose release supports neither issuers nor staged roots. */
   olderServers: () => string[]
 }
 
 export interface RootChange {
   next: SigningRoot
-  /** The operator has supplied `next`, so it is tried in a handshake first. */
+  /** True if the operator has supplied `next`, which must then pass a trial handshake. */
   isForeign: boolean
-  /** Until when the active root vouches for the new one. Undefined: the new one takes over at once, without a cross-certificate. */
+  /** When the cross-certificate expires. If undefined, the new root becomes active at once, without a cross-certificate. */
   crossSignsUntilMs: number | undefined
 }
 
@@ -37,10 +37,11 @@ export async function changeRoot(state: CaState, { next, isForeign, crossSignsUn
   const ops = [...(staged?.root.id === root.id ? [] : cancelStaging(state)), putKey(root.id, key)]
   if (root.id === active.root.id) return [...ops, putRoot({ ...root, intermediateCerts: active.root.intermediateCerts })]
   if (crossSignsUntilMs === undefined) return [...ops, ...activation(state, root)]
-  // An issuer expires too soon to vouch for a root, and its anchor's key is not here.
+  // A root with an issuer cannot cross-sign: the issuer expires too soon, and the cluster does not have the anchor's key.
   if (!active.root.issuerChain) {
     const cross = crossSign(root, active, (await parts.serials.take()).serial, crossSignsUntilMs)
-    // The older ones stay for those that have missed several changes. Expired ones stay too, because the clock may be wrong.
+    // Older cross-certificates stay, for verifiers that have missed several rotations. Expired ones stay too, because the clock may be
+    // wrong.
     const room = Math.min(maxCrossCertificates, maxIntermediates - (root.issuerChain?.length ?? 0))
     const crossSigned = { ...root, intermediateCerts: [cross, ...(active.root.intermediateCerts ?? [])].slice(0, room) }
     const isBuiltIn = !isForeign && !isSupplied(state)
@@ -55,14 +56,14 @@ export function activation({ active }: CaState, root: CaRoot): Op[] {
   return [putRoot({ ...active.root, active: false }), putRoot({ ...root, active: true, isStaged: undefined })]
 }
 
-/** A root that was staged by mistake must not stay trusted. */
+/** Deletes the staged root, if any: a root that was staged by mistake must not stay trusted. */
 export function cancelStaging({ staged }: CaState): Op[] {
   return staged ? deleteRoot(staged.root) : []
 }
 
 /**
- * Makes `kept` the only root, without cross-certificates. Former roots always go together: the holder of one's key could use its public
- * cross-certificate to pass for the root before it.
+ * Makes `kept` the only root, without cross-certificates. Former roots are always dropped together: whoever has the key of one could use
+ * its public cross-certificate to be trusted under the root before it.
  */
 export function dropRoots({ roots }: CaState, kept: CaRoot): { ops: Op[]; dropped: CaRoot[] } {
   const dropped = roots.filter(({ id }) => id !== kept.id)

@@ -1,6 +1,6 @@
 /**
- * Keeps the CA's configuration, roots and issuer: applies changes one at a time, follows those of other servers, and renews what is due. Everything is
- * stored before it is used, so several servers with one store act as one CA.
+ * Manages the CA's configuration, roots and issuer: applies changes one at a time, watches the changes of other servers, and runs renewals.
+ * Everything is stored before it is used, so several servers with one store act as one CA.
  */
 import type { Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -39,7 +39,7 @@ import { RootRenewal, rootRenewalMs } from './root-renewal.ts'
 import { newRoot, signerCertificate, signingEndMs, validityOf, type SigningRoot } from './root.ts'
 
 export interface RootKeeperOptions extends FirstRootOptions {
-  /** For changes that no client asked for. */
+  /** The leader's view of the store, for automatic changes such as renewals. */
   leaderStore: Store
   isLeading: () => boolean
   olderServers: () => string[]
@@ -59,7 +59,7 @@ export class RootKeeper {
   readonly serials: SerialNumbers
   readonly issuer: IssuerRenewal
   readonly #options: RootKeeperOptions
-  /** The provider in the agent's configuration, unless it is the built-in one. It wins over the stored one. */
+  /** The CA configuration from the agent's own settings, unless its provider is the built-in one. It overrides the stored configuration. */
   readonly #own: GivenConfiguration | undefined
   readonly #renewal: RootRenewal
   readonly #pruning: Timer
@@ -118,7 +118,7 @@ export class RootKeeper {
     })
   }
 
-  /** Lets the staged root sign, if it still has this id. */
+  /** Activates the staged root, if it still has this id. */
   activate(id: string): Promise<void> {
     const change = (state: CaState) => (state.staged?.root.id === id ? { ops: activation(state, state.staged.root) } : undefined)
     return this.#change(change, this.#options.leaderStore)
@@ -186,7 +186,7 @@ export class RootKeeper {
     return { ops: [...ops, putCredentials({})], configuration: configurationWith(wanted, own || named ? next.root : undefined) }
   }
 
-  /** Checks again, because the timer may be older than the state. */
+  /** Renews the built-in root. Checks again that it is due, because the state may have changed since the timer was set. */
   async #renewRoot(state: CaState): Promise<Change> {
     if (isSupplied(state) || this.#options.clock.nowMs() < rootRenewalMs(state)) {
       this.#renewal.follow(state)
@@ -232,7 +232,7 @@ export class RootKeeper {
     return this.#hasMoved(configuration) || this.#options.clock.nowMs() >= signerLifeMs((staged ?? active).root, 0.5)
   }
 
-  /** Asks the source before the change, so that a slow one does not hold up others. */
+  /** Fetches the issuer before it queues the change, so that a slow source does not block other changes. */
   async #renewIssuer(source: IssuerSource, isManual: boolean): Promise<void> {
     const before = this.#state
     const { clusterId } = before.configuration
@@ -253,7 +253,10 @@ export class RootKeeper {
     })
   }
 
-  /** Other PKIs do not backdate, so a new issuer waits until it is valid for clocks that are behind, if the current one lasts that long. */
+  /**
+   * Whether to postpone a new issuer. Other PKIs do not backdate, so the issuer waits until it is also valid for clocks that are behind,
+   * provided that the current one lasts that long.
+   */
   #isTooNew(next: CaRoot, current: CaRoot): boolean {
     const { clock, clockLagMs = () => 0 } = this.#options
     const usableMs = validityOf(signerCertificate(next)).notBeforeMs + Math.min(clockLagMs(), backdateMs)
@@ -273,7 +276,10 @@ export class RootKeeper {
     return { ops: [...ops, putCredentials(credentials)], configuration: wanted }
   }
 
-  /** The agent's configuration names the source. The API can still change lifetimes and limits, and force a staged root. */
+  /**
+   * Applies a change from the API while the agent's configuration selects the provider. The API can then only change lifetimes and limits,
+   * and force a staged root to become active.
+   */
   #changeLifetimes(state: CaState, wanted: StoredConfiguration, isForced: boolean): Change {
     const { provider, config } = state.configuration
     const isOfSource = (name: string) => !/TTL$|^CSRMax|^PrivateKey(?:Type|Bits)$|^SkipValidate$/.test(name)

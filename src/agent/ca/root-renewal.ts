@@ -1,6 +1,7 @@
 /**
- * Renews the built-in root two years before it expires, so that a peer or host that is off for a year returns while the root that it knows is still
- * valid and cross-signs the new one. A renewal that a wrong clock causes is harmless for the same reason. A clock that is behind causes none.
+ * Renews the built-in root two years before it expires. A peer or host that is offline for a year then returns while the root that it knows
+ * is still valid and cross-signs the new one. For the same reason, an early renewal by a wrong clock is harmless. A clock that is behind
+ * triggers no renewal.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -11,7 +12,7 @@ import { isSupplied, type CaState } from './ca-records.ts'
 
 const retryMs = 60_000
 const lookEveryMs = 60_000
-/** A server that has just started leads a moment later, and its root may have expired. */
+/** Poll for leadership often: a server becomes the leader shortly after its start, and its root may already have expired. */
 const leaderPollMs = 1000
 const leadMs = 2 * 365 * 86_400_000
 
@@ -19,7 +20,7 @@ interface RenewalParts {
   clock: Clock
   logger: Logger
   renew: () => Promise<void>
-  /** Another server may be the one that renews. */
+  /** Whether this server is the leader. Only the leader renews the root. */
   isLeading: () => boolean
 }
 
@@ -32,7 +33,7 @@ export class RootRenewal {
     this.#parts = parts
   }
 
-  /** Call with every new state. */
+  /** Schedules the renewal of the active root. Call it whenever the state changes. */
   follow(state: CaState): void {
     const { clock, logger, renew, isLeading } = this.#parts
     const { id, notAfter } = state.active.root
@@ -55,7 +56,7 @@ export class RootRenewal {
   }
 }
 
-/** When the built-in root is due. */
+/** Returns when the built-in root is due for renewal, in wall-clock ms. */
 export function rootRenewalMs({ active, settings }: CaState): number {
   return Date.parse(active.root.notAfter) - Math.min(leadMs, settings.rootTtlMs / 2)
 }

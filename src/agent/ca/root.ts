@@ -19,7 +19,7 @@ import { kindOfKey, type ImportedRoot } from './imported-root.ts'
 /** Roots are valid from this date or earlier, so that one which was created by a clock that is ahead works once the clock is corrected. */
 const latestStartMs = Date.UTC(2026, 0, 1)
 
-/** A root with the key that signs its leaves: its own, or that of its issuer. */
+/** A root with the key that signs its leaves: the root's own key, or its issuer's. */
 export interface SigningRoot {
   root: CaRoot
   key: KeyObject
@@ -97,8 +97,8 @@ export function validityOf(pem: string): Validity {
 }
 
 /**
- * A certificate with the new root's name and key, signed by the old root. It starts with the old root, so it also works if the clock is wrong now. It
- * never outlasts the old root.
+ * Issues a cross-certificate: the new root's name and key, signed by the old root. Its validity starts when the old root's does, so it
+ * works even if the clock is wrong now. It never outlasts the old root.
  */
 export function crossSign(root: CaRoot, old: SigningRoot, serial: number, untilMs: number): string {
   const { notBeforeMs, notAfterMs } = validityOf(old.root.rootCert)
@@ -112,14 +112,17 @@ export function crossSign(root: CaRoot, old: SigningRoot, serial: number, untilM
   })
 }
 
-/** The cross-certificates up to the first that has expired. Some verifiers refuse a chain with an expired one, and those after it lead nowhere. */
+/**
+ * Returns the cross-certificates before the first expired one. Some verifiers refuse a chain with an expired certificate, and the later
+ * ones are unreachable without it.
+ */
 export function validCrossCertificates({ intermediateCerts }: CaRoot, nowMs: number): string[] {
   const all = intermediateCerts ?? []
   const expired = all.findIndex(pem => validityOf(pem).notAfterMs <= nowMs)
   return expired === -1 ? all : all.slice(0, expired)
 }
 
-/** The certificates that follow a leaf. */
+/** Returns the certificates that are sent after a leaf: the issuer's chain, then the valid cross-certificates. */
 export function chainOf(root: CaRoot, nowMs: number): string[] {
   return [...(root.issuerChain ?? []), ...validCrossCertificates(root, nowMs)]
 }

@@ -18,7 +18,7 @@ import { hiddenValue, knownMembers, providerError, unsupportedOfVault } from './
 import type { IssuerSource } from './issuer.ts'
 
 const timeoutMs = 10_000
-/** Vault's default. */
+/** How far Vault backdates a certificate by default. */
 const vaultBackdateMs = 30_000
 const maxResponseBytes = 1024 * 1024
 const accountTokenFile = '/var/run/secrets/kubernetes.io/serviceaccount/token'
@@ -29,7 +29,10 @@ const Signed = z.object({
 })
 const Refusal = z.object({ errors: z.array(z.string()) })
 
-/** `origin`: whoever may call the API must not be able to send a file of the server to an address of their choice. */
+/**
+ * With `origin` 'api', the configuration may use no credential files and no environment variables. Otherwise a caller of the API could send
+ * a file of the server to an address of their choice.
+ */
 export function vaultSource(config: Record<string, unknown>, origin: 'agent' | 'api'): IssuerSource {
   const env = origin === 'agent' ? process.env : {}
   const address = text(config['Address']) || (env['VAULT_ADDR'] ?? '')

@@ -1,6 +1,7 @@
 /**
- * The cluster key, which opens the secrets in the store. It lies in a file of its own beside the store, readable by the agent's user alone.
- * The file has one key a line: the first seals, all of them open, so that a key can be replaced and archives of other clusters be read.
+ * The cluster key, which decrypts (opens) the secrets in the store. It has its own file beside the store, readable only by the agent's
+ * user. The file has one key per line. The first key encrypts (seals) and all of them decrypt, so that a key can be rotated and the
+ * archives of other clusters can be read.
  */
 import { createHash, randomBytes } from 'node:crypto'
 import { chmodSync, chownSync, readFileSync, renameSync, statSync } from 'node:fs'
@@ -10,7 +11,7 @@ import { replaceFile } from '../../lib/host/replace-file.ts'
 import { lockFile } from './data-dir-lock.ts'
 
 export interface ClusterKey {
-  /** Names the key in sealed values and messages; tells nothing of its secret. */
+  /** Identifies the key in sealed values and messages, without revealing its secret. */
   id: string
   secret: Buffer
 }
@@ -25,14 +26,17 @@ export function keyFileOf(dataDir: string): string {
 }
 
 /**
- * Exists after a change of the key: unused pages of the store may still hold what the former one has sealed, and the next start copies the
- * store without them.
+ * Path of the marker file that exists after a key rotation. Unused pages of the store may still hold values sealed with the former key, so
+ * the next start copies the store without those pages.
  */
 export function rotationMarkOf(keyFile: string): string {
   return `${keyFile}-changed`
 }
 
-/** The mark of builds before format 6. They copy the store before they refuse its format, so they must not find theirs beside checksums. */
+/**
+ * Path of the rotation marker of builds before format 6. If such a build finds its marker, it copies the store before it refuses the
+ * format, so this marker must not exist beside a store with checksums.
+ */
 export function formerRotationMarkOf(keyFile: string): string {
   return `${keyFile}-rotated`
 }
@@ -55,7 +59,7 @@ export function formatKeys(keys: readonly ClusterKey[]): string {
   return head + keys.map(({ id, secret }) => `${prefix}${secret.toString('base64url')}\n# ^ ${id}\n`).join('')
 }
 
-/** Reads the text of a key file. `source` names it in errors, which never quote it. */
+/** Parses the text of a key file. `source` names the file in errors, which never quote its contents. */
 export function parseKeys(text: string, source: string): ClusterKey[] {
   const lines = text
     .split('\n')
@@ -93,12 +97,12 @@ export function writeKeyFile(path: string, keys: readonly ClusterKey[]): void {
   const isNew = statSync(path, { throwIfNoEntry: false }) === undefined
   replaceFile(path, formatKeys(keys), 0o600)
   chmodSync(path, 0o600)
-  // Written by root for an agent of another user, whose directory this is.
+  // If root creates the file, give it to the owner of the directory: the agent may run as that user.
   const { uid, gid } = statSync(dirname(path))
   if (isNew && process.getuid?.() === 0) chownSync(path, uid, gid)
 }
 
-/** Adds keys that only open to the file; the key that seals stays. The first one seals if there was no file. */
+/** Appends keys to the file, for opening only; the sealing key stays the same. If there was no file, the first added key seals. */
 export function addToKeyFile(path: string, added: readonly ClusterKey[]): void {
   change(path, present => {
     const missing = added.filter(({ id }, i) => [...present, ...added.slice(0, i)].every(each => each.id !== id))
@@ -118,7 +122,7 @@ export function putKeysFirst(path: string, keys: readonly ClusterKey[]): void {
   change(path, present => [...keys, ...present.filter(({ id }) => keys.every(each => each.id !== id))])
 }
 
-/** Writes the keys of a running agent into the file again, unless it has the one that seals. Returns whether it had to. */
+/** Writes the keys of a running agent back to the file if the file lacks the sealing key. Returns true if it wrote. */
 export function repairKeyFile(path: string, keys: readonly ClusterKey[]): boolean {
   try {
     if (readKeyFile(path)?.some(({ id }) => id === keys[0]!.id)) return false
@@ -131,12 +135,12 @@ export function repairKeyFile(path: string, keys: readonly ClusterKey[]): boolea
   return true
 }
 
-/** The key with this id seals. */
+/** Moves the key with this id to the front, which makes it the sealing key. */
 export function withFirst(keys: readonly ClusterKey[], id: string): ClusterKey[] {
   return [...keys.filter(each => each.id === id), ...keys.filter(each => each.id !== id)]
 }
 
-/** The key that an operator gives up, in a file beside that of the cluster key; empty for none. */
+/** Reads the reset file beside the key file, in which an operator declares a key as lost. Returns an empty string without one. */
 export function readGivenUp(keyFile: string): string {
   try {
     return readFileSync(givenUpFileOf(keyFile), 'utf8').trim()
@@ -149,7 +153,7 @@ export function givenUpFileOf(keyFile: string): string {
   return `${keyFile}-reset`
 }
 
-/** One change at a time: a key that got lost between reading and writing would close for good what it has sealed. */
+/** Changes the key file under a lock. If a concurrent write dropped a key, the values sealed with it would be unreadable forever. */
 function change(path: string, next: (present: readonly ClusterKey[]) => readonly ClusterKey[]): void {
   const lock = lockFile(`${path}.lock`, (file, who) => `${path} is being changed by ${who}; try again (if nothing does, remove ${file})`)
   try {

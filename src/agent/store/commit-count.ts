@@ -1,6 +1,7 @@
 /**
- * The file `store-commits` beside the store says how many commits the store has at least. It reveals what the store cannot: that it was deleted,
- * emptied, or replaced by an earlier state of itself. It is written after each commit and not synced, so a power failure can only leave it too low.
+ * The file `store-commits` beside the store holds a lower bound of the store's number of commits. It reveals that the store was deleted,
+ * emptied, or replaced by an older copy, which the store itself cannot show. The file is written after each commit without a sync, so a
+ * power failure can only leave the count too low.
  */
 import { closeSync, fstatSync, openSync, readFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
@@ -19,7 +20,10 @@ export class CommitCount {
     this.path = commitCountFileOf(dataDir)
   }
 
-  /** Undefined without the file, and 0 while the store is being created. A damaged file still shows that there was a store. */
+  /**
+   * Returns undefined without the file, and 0 while the store is being created. A damaged file counts as 1: it still shows that there was a
+   * store.
+   */
   read(): number | undefined {
     try {
       const text = readFileSync(this.path, 'latin1')
@@ -41,7 +45,7 @@ export class CommitCount {
     writeSync((this.#file ??= openSync(this.path, 'r+')), textOf(commits), 0, 'latin1')
   }
 
-  /** Creates the file again if it is gone or has another count. Throws if the disk refuses. */
+  /** Recreates the file if it is missing or has a different count. Throws if the write fails. */
   repair(commits: number): void {
     if (this.#file !== undefined && fstatSync(this.#file).nlink === 0) this.close()
     if (this.read() !== commits) this.create(commits)

@@ -1,6 +1,9 @@
-/** The error for stored data that differ from what was written. The message is the finding alone; `StoreGuard` adds the store and the next step. */
+/**
+ * The error for stored data that differ from what was written. Its message has only the finding; `StoreGuard` adds the path and the next
+ * step.
+ */
 
-/** `Damage` is no `MeshError`, so that it rolls back the whole group in which it is thrown. */
+/** `Damage` does not extend `MeshError`, so that it rolls back the whole group commit in which it is thrown. */
 export class Damage extends Error {
   override readonly name = 'Damage'
 }

@@ -1,8 +1,10 @@
 /**
  * Locks a data directory, so that only one process uses it. The lock is a file that names its holder. It needs no clean exit: a holder that
- * is dead, or whose pid now belongs to a newer process, is ignored. Pids of another container cannot be checked; there the holder's life
- * socket decides, and on another machine its heartbeat (the file's modification time). Where the start time of a process is unknown (not
- * Linux), a living pid counts as the holder: an operator can resolve a wrong refusal, but not a corrupted store.
+ * is dead, or whose pid now belongs to a newer process, is ignored.
+ *
+ * The pid of a holder in another container cannot be checked, so its liveness socket (life-socket.ts) is probed. For a holder on another
+ * machine, the heartbeat decides (the file's modification time). Where the start time of a process is unknown (not Linux), a live pid
+ * counts as the holder: an operator can resolve a wrong refusal, but not a corrupted store.
  */
 import { randomBytes } from 'node:crypto'
 import { linkSync, readFileSync, renameSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs'
@@ -24,19 +26,19 @@ interface Holder {
   realm: string
   /** Start tick of the process, to detect reused pids; '' without /proc. */
   start: string
-  /** Wall-clock ms. Locks from before the last boot are ignored. */
+  /** When the lock was taken, in wall-clock ms. Locks from before the last boot are ignored. */
   takenAtMs: number
   /** Distinguishes two locks of one process. */
   nonce: string
-  /** Identifies the file of the holder's life socket. Undefined if it has none, as in locks of earlier releases. */
+  /** Identifies the file of the holder's liveness socket. Undefined if it has none, as in locks of earlier releases. */
   lifeSocket?: string
 }
 
 const attempts = 5
 const heartbeatMs = 2000
-/** A holder in another realm counts as dead when its heartbeat is older than this. */
+/** A holder from another boot or pid namespace counts as dead when its heartbeat is older than this. */
 const silenceMs = 10_000
-/** How long a start waits for a holder in its own realm to end. */
+/** How long a starting agent waits for a holder in its own pid namespace to exit. */
 const endingMs = 1000
 
 /** Locks `dir`, which must exist. Throws `conflict` while a process (including this one) holds it. */
@@ -69,7 +71,7 @@ export async function lockDataDir(dir: string, logger: Logger): Promise<DataDirL
 
 type Describe = (path: string, who: string) => string
 
-/** For a moment's work. `describe` makes the message of the error that is thrown while a process holds the lock. */
+/** Takes a short-lived lock, without waiting. `describe` builds the message of the error that is thrown if a process holds the lock. */
 export function lockFile(path: string, describe: Describe): DataDirLock {
   const text = JSON.stringify(newHolder())
   for (let attempt = 0; attempt < attempts; attempt++) {
@@ -93,7 +95,7 @@ function newHolder(): Holder {
   }
 }
 
-/** Returns the lock, or the text of the one that is there. */
+/** Returns the new lock, or the contents of the existing lock file. */
 function tryLock(path: string, text: string): { lock: DataDirLock; found?: undefined } | { lock?: undefined; found: string | undefined } {
   try {
     writeFileSync(path, text, { flag: 'wx', mode: 0o600 })
@@ -117,7 +119,7 @@ function keep(path: string, text: string): DataDirLock {
       const now = new Date()
       if (read(path) === text) utimesSync(path, now, now)
     } catch {
-      // The write failed for now. Only holders in another realm check the date.
+      // Ignore a failed heartbeat: only processes of another boot or pid namespace check the modification time.
     }
   }, heartbeatMs)
   heartbeat.unref()
@@ -180,13 +182,15 @@ function isAlive(holder: Holder): boolean {
 
 async function isAliveAnywhere(holder: Holder, { dir, path, logger }: { dir: string; path: string; logger: Logger }): Promise<boolean> {
   if (isOfThisRealm(holder)) return staysAlive(holder, dir)
-  // Only within one boot do both processes have the same kernel, which knows whether the socket is open.
+  // The probe needs a shared kernel, which knows whether the socket is open, so both processes must be of the same boot.
   const isOfThisBoot = holder.realm.split('/')[0] === pidRealm().split('/')[0]
   const answer = isOfThisBoot && holder.lifeSocket !== undefined ? await probeLifeSocket(dir, holder.nonce, holder.lifeSocket) : undefined
   return answer ?? hasHeartbeat(path, logger)
 }
 
-/** A process that was killed a moment ago still exists: it is ending, or has ended and its parent has not collected it yet. */
+/**
+ * Waits up to `endingMs` for the holder to exit. A process that was just killed still exists while it exits, and until its parent reaps it.
+ */
 async function staysAlive(holder: Holder, dir: string): Promise<boolean> {
   const { pid, nonce, lifeSocket } = holder
   const end = performance.now() + endingMs
@@ -198,7 +202,7 @@ async function staysAlive(holder: Holder, dir: string): Promise<boolean> {
   return false
 }
 
-/** Waits until the next heartbeat or the end of `silenceMs`. */
+/** Returns true at the holder's next heartbeat, or false after `silenceMs` without one. */
 async function hasHeartbeat(path: string, logger: Logger): Promise<boolean> {
   const first = modifiedMs(path)
   if (silenceOf(path) >= silenceMs) return false

@@ -1,6 +1,6 @@
 /**
- * Early writes: already seen by watches, not yet on disk. Reads must prefer them to stored data. They reach the disk in revision order, so
- * a snapshot of revision n contains all of them up to n, and only later ones are applied on top.
+ * Early writes are writes that watches have seen but that are not on disk yet. Reads must prefer them to stored data. They reach the disk
+ * in revision order, so a snapshot of revision n contains all of them up to n, and only later ones are applied on top.
  */
 import type { StoredRecord } from './record.ts'
 import { Floors } from './floors.ts'

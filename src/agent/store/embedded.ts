@@ -53,12 +53,12 @@ export interface EmbeddedStoreOptions {
   clock?: Clock
   /** How much history watches may request. */
   history?: HistoryLimits
-  /** Steps from earlier formats of the data to the present one. */
+  /** Migrations from earlier data formats to the current one. */
   migrations?: readonly Migration[]
   /** Called once the directory is locked, before its store is opened. */
   beforeOpen?: (dir: string) => Promise<void>
   floors?: FloorRule
-  /** The next step in messages about damage. Default: that for a server. */
+  /** The recovery advice in error messages about damage. Default: the advice for a server. */
   recovery?: string | undefined
   /** How often the whole file is verified while the store is open. Default: every hour. */
   scrubEveryMs?: number
@@ -95,7 +95,10 @@ export async function openEmbeddedStore(options: EmbeddedStoreOptions): Promise<
   }
 }
 
-/** Runs within a group's transaction. It must refuse before it changes anything. A long one returns a generator, which yields where it may be paused. */
+/**
+ * A write that runs within a group's transaction. If it throws, it must do so before it changes anything. A long job returns a generator,
+ * which yields where it may be paused.
+ */
 interface Job {
   run(group: Group): unknown
   early?: { shown: boolean }
@@ -105,10 +108,10 @@ interface Job {
   reject(error: unknown): void
 }
 
-/** An LMDB transaction in progress. */
+/** A group commit: the LMDB transaction in progress, which several jobs share. */
 export interface Group {
   revision: number
-  /** Sent to watches once durable. */
+  /** Events to publish to watches once the group is durable. */
   batches: WatchBatch[]
   changed: boolean
 }
@@ -119,17 +122,17 @@ interface Written {
   group: Group
   outcomes: Outcome[]
   mayShow: number
-  /** Undefined if the group has changed nothing. */
+  /** The store's number of commits, including this one. Undefined if the group has changed nothing. */
   commits: number | undefined
 }
 
-/** Transactions in one group. Limits the memory of a commit, not the write rate. */
+/** Maximum number of transactions in one group. This limits the memory of a commit, not the write rate. */
 const maxGroup = 1024
-/** Keys of a prefix that are deleted without a pause. */
+/** Number of keys that the deletion of a prefix removes before it yields. */
 const keysPerStep = 256
-/** Early revisions reserved by one commit. After a crash the store continues after them. */
+/** Number of revisions that one commit reserves for early writes. After a crash, the store continues above the reserved ones. */
 const allowance = 65_536
-/** How often an idle store looks at its files. */
+/** How often the store checks its files, even while it is idle. */
 const inspectEveryMs = 5000
 const hourMs = 3_600_000
 
@@ -146,12 +149,12 @@ class EmbeddedStore implements Store {
   readonly #leases: LeaseTable
   readonly #early: EarlyWrites
   readonly #floorRule: FloorRule | undefined
-  /** The floor of early writes that were undone. Readers see it; the next commit writes it. */
+  /** The pending floor for early writes that were undone. Readers already see it; the next commit stores it. */
   #owedFloor: WatchEvent | undefined
-  /** LMDB must not be closed under their cursors. */
+  /** Range scans in progress. LMDB must not be closed while their cursors are open. */
   readonly #scans = new Set<Promise<void>>()
   #revision: number
-  /** The reserved limit as it is on disk. */
+  /** The highest revision that is reserved for early writes, as stored on disk. */
   #mayShow: number
   /** Number of queued or running jobs that are not early writes. */
   #ordinary = 0
@@ -160,7 +163,10 @@ class EmbeddedStore implements Store {
   #committing: Promise<void> | undefined
   /** Set while a transaction runs in slices. Reads wait for it: lmdb-js would answer them from its uncommitted state. */
   #sliced: Promise<unknown> | undefined
-  /** LMDB failed to write. Its environment may then refuse every write, or abort the process when closed later, so it is reopened. */
+  /**
+   * True after LMDB has failed to write. Its environment may then refuse every write, or abort the process when closed later, so it is
+   * reopened.
+   */
   #failed = false
   #reopening: Promise<void> | undefined
   /** The problem that was logged last. */
@@ -204,7 +210,7 @@ class EmbeddedStore implements Store {
     return this.#closed ? undefined : this.#files?.problem()
   }
 
-  /** Undefined for a temporary store, which no restart has to find. */
+  /** The guard of the store's files. Undefined for a temporary store, whose data need not survive a restart. */
   get #files(): StoreGuard | undefined {
     return this.#temporary ? undefined : this.#guard
   }
@@ -220,7 +226,7 @@ class EmbeddedStore implements Store {
     if (bytes.length === 0 || bytes.length > storeLimits.maxKeyBytes) return undefined
     const record = this.#reading(() => this.#early.record(key, this.#snapshot()))
     const entry = record && entryOf(key, record)
-    // LMDB shows a commit to readers before it tells the writer.
+    // LMDB shows a commit to readers before it notifies the writer. Wait, so that no entry is newer than `revision`.
     if (entry && entry.modRevision > this.#revision) await this.#committing
     return entry
   }
@@ -271,7 +277,7 @@ class EmbeddedStore implements Store {
     return this.#leases.grant(ttlMs)
   }
 
-  /** Every write is made by this process. */
+  /** There is nothing to wait for, because this process makes every write. */
   catchUp(): undefined {
     return undefined
   }
@@ -295,7 +301,7 @@ class EmbeddedStore implements Store {
     this.#lock.release()
   }
 
-  /** Everything shown is on disk. Clear the reservation, so that the next process need not skip revisions. */
+  /** Clears the reservation of early revisions if all published writes are on disk, so that the next process need not skip revisions. */
   #settleShown(): void {
     const { rows } = this.#environment
     try {
@@ -326,7 +332,7 @@ class EmbeddedStore implements Store {
     const revision = this.#revision + 1
     const events = this.#reading(() => this.#early.make(txn, revision, this.#snapshot()))
     if (!events) return { ok: false, revision: this.#revision }
-    // An earlier early write already had this effect. Answer when that one is durable.
+    // A previous early write already had this effect. Resolve when that write is durable.
     if (events.length === 0) return this.#submit(() => ({ ok: true, revision: revision - 1 }), { early: { shown: true } })
     this.#revision = revision
     const written = this.#submit(
@@ -368,7 +374,7 @@ class EmbeddedStore implements Store {
       return
     }
     const { group, outcomes, mayShow, commits } = written
-    // The open file has the commit, so watches see it, even if it cannot be acknowledged.
+    // The commit is in the open file, so watches must see it, even if it cannot be acknowledged.
     const lost = this.#files?.afterWrite(commits)
     this.#mayShow = mayShow
     if (owed) {
@@ -472,7 +478,10 @@ class EmbeddedStore implements Store {
     }
   }
 
-  /** Early writes up to the current revision may have been undone: the index of what they were about must not fall. */
+  /**
+   * Raises the early floor: early writes up to the current revision may have been undone, and the indexes of their topics must not
+   * decrease.
+   */
   #oweFloor(): void {
     if (!this.#floorRule) return
     const [key, modRevision] = [`${floorPrefix}${earlyFloor}`, this.#revision]
@@ -523,7 +532,7 @@ class EmbeddedStore implements Store {
     return (this.#record(Buffer.from(key))?.modRevision ?? 0) === modRevision
   }
 
-  /** Looks at the keys that were written since, or, without enough history, at all keys of the range. */
+  /** Evaluates a range condition. Checks the keys written after `notAfter`, or all keys of the range if the history is too short. */
   #isUntouched({ from, to, notAfter }: CompareRange, group: Group): boolean {
     if (group.revision <= notAfter) return true
     const [first, last] = [Buffer.from(from), Buffer.from(to)]

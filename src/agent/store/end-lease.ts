@@ -1,15 +1,15 @@
-/** Ends a lease when its process ends, so that others need not wait for its time to run out. The store may be away: then it ends by itself. */
+/** Revokes a lease at shutdown, so that other servers need not wait for its TTL. If the store is unreachable, the lease expires by itself. */
 import type { Lease } from './store.ts'
 
 const patienceMs = 1000
 
-/** `running`: work under way that may still get a lease. */
+/** Waits for `running`, work in progress that may still acquire the lease, and then revokes the lease. Gives up after `patienceMs`. */
 export async function endLease(running: Promise<unknown> | undefined, lease: () => Lease | undefined): Promise<void> {
   const end = async () => {
     await running
     await lease()?.revoke()
   }
-  // Not a timer of the clock: while this process ends, nothing else may keep it alive.
+  // Use a real timer, not the `Clock`: during shutdown, nothing else may keep the process alive.
   let timer: NodeJS.Timeout | undefined
   const late = new Promise<void>(resolve => (timer = setTimeout(resolve, patienceMs)))
   await Promise.race([end().catch(() => {}), late])

@@ -1,11 +1,14 @@
-/** Collects the floors that one transaction raises. Every engine uses it, so that all ask the rule in the same way. */
+/**
+ * Collects the floors that one transaction raises (see `FloorRule` in store.ts). Every engine uses it, so that all apply the rule in the
+ * same way.
+ */
 import { floorPrefix, type FloorRule, type Op } from './store.ts'
 
 export class Floors {
   readonly #rule: FloorRule | undefined
   readonly #read: (key: string) => Uint8Array | undefined
   #raised: Set<string> | undefined
-  /** Set while a prefix is deleted whose floors are the same for all its keys. */
+  /** The floors of the prefix that is being deleted, if they are the same for all its keys. */
   #ofPrefix: readonly string[] | undefined
 
   constructor(rule: FloorRule | undefined, read: (key: string) => Uint8Array | undefined) {
@@ -13,7 +16,7 @@ export class Floors {
     this.#read = read
   }
 
-  /** Call before the change is made. */
+  /** Records the floors that a change raises. Call it before the change is made. */
   note(key: string, before: Uint8Array | undefined, after: Uint8Array | undefined): void {
     if (!this.#rule) return
     for (const name of this.#ofPrefix ?? this.#rule.raisedBy({ key, before, after }, this.#read)) {
@@ -22,14 +25,14 @@ export class Floors {
     }
   }
 
-  /** Runs the deletion of a prefix. */
+  /** Calls `run`, which deletes the keys under `prefix`. Meanwhile `note` uses the floors of the whole prefix, if the rule has any. */
   within(prefix: string, run: () => void): void {
     this.#ofPrefix = this.#rule?.raisedByPrefix(prefix)
     run()
     this.#ofPrefix = undefined
   }
 
-  /** The keys to put, without those that the transaction puts itself. */
+  /** Returns the keys of the floors to put, except those that the transaction puts itself. */
   raised(ops: readonly Op[]): Iterable<string> {
     if (!this.#raised) return []
     for (const op of ops) if (op.op === 'put') this.#raised.delete(op.key)

@@ -1,9 +1,9 @@
-/** Watches that outlast a gap in the history of the store, for parts that need not know what they have missed. */
+/** Watches that resume after a gap in the store's history, for callers that do not need the missed events. */
 import type { Store, Watch, WatchHandler } from './store.ts'
 
 type Watched = Pick<Store, 'revision' | 'watch'>
 
-/** Watches from the present revision on. After a gap it begins anew from there, and then calls `onGap`. */
+/** Watches from the current revision. After a gap in the history, it restarts from the then current revision and calls `onGap`. */
 export function keepWatching(store: Watched, prefix: string, onBatch: WatchHandler['onBatch'], onGap?: () => void): Watch {
   const follow = (): Watch =>
     store.watch(prefix, store.revision, {
@@ -17,10 +17,13 @@ export function keepWatching(store: Watched, prefix: string, onBatch: WatchHandl
   return { close: () => watch.close() }
 }
 
-/** No record has this key. */
+/** A prefix that matches no record. */
 const nothing = '\0'
 
-/** Tells a part that the store has read everything again: it may have missed writes, and after a restore of etcd its own may be gone. */
+/**
+ * Calls `listener` after a full resync of the store. The caller may have missed writes, and after a restore of etcd its own writes may be
+ * gone.
+ */
 export function whenReadAgain(store: Watched, listener: () => void): Watch {
   return keepWatching(store, nothing, () => {}, listener)
 }

@@ -1,8 +1,10 @@
 /**
- * LeaderElection of the cluster's data is done by one server at a time: the imports of peers and their peerings, the ends of sessions, tokens and lost nodes,
- * and new roots of the CA. A key with a lease names that server, and each transaction of `store` compares it. So a server that was replaced
- * without noticing writes nothing any more. It counts its own lease from before it asked for it, so it also knows without asking when
- * another server may have been elected.
+ * Elects the leader, the one server that maintains the cluster's data: peerings and their imports, the expiry of sessions, tokens and lost
+ * nodes, and new roots of the CA.
+ *
+ * A key with a lease names the leader, and each transaction of `store` compares that key. So a leader that was replaced without noticing
+ * can no longer write. The leader measures its lease from before it requested it, so it also knows, without asking the store, when another
+ * server may have been elected.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -20,37 +22,40 @@ export interface LeaderElectionOptions {
   /** The id of this server. */
   server: string
   /**
-   * No other process can have the store open: the election of one that ended counts no longer, and the lease is renewed seldom. Otherwise a server
-   * waits until the lease of the former one has ended.
+   * True if no other process can have the store open. The election of a previous process is then ignored, and the lease is rarely renewed.
+   * Otherwise a server waits until the lease of the former leader has expired.
    */
   isAlone: boolean
   clock: Clock
   logger: Logger
 }
 
-/** The time from one election to the next. Work that was begun in a term writes nothing once it is over, even if this server is elected again. */
+/**
+ * The time from one election to the next. Work that began in a term can no longer write once the term is over, even if this server is
+ * re-elected.
+ */
 export interface Term {
-  /** False once another server may have been elected, even if this process has not heard of it. */
+  /** False once another server may have been elected, even if this process has not seen that yet. */
   readonly holds: boolean
-  /** The revision of the election, so higher for later terms; 0 for the only server of a store. */
+  /** The revision of the election, which is higher for later terms; 0 for the only server of a store. */
   readonly number: number
   readonly store: Store
 }
 
-/** How long a server that ended without a word counts as alive. A pause of its process may last as long. */
+/** How long a server that crashed still counts as alive. This is also the longest process pause that a server survives. */
 export const sharedLeaseMs = 6000
 const leaseMs = { alone: 24 * 3_600_000, shared: sharedLeaseMs } as const
 const retryMs = 1000
 
 export class LeaderElection {
-  /** For the leader's writes. They fail with `unavailable` while another server is elected. */
+  /** The store for the leader's writes. They fail with `unavailable` while this server is not the leader. */
   readonly store: Store
   readonly #options: LeaderElectionOptions
   readonly #leaseMs: number
   readonly #clock: Clock
   #lease: Lease | undefined
   #renewedAtMs = 0
-  /** The election as this server won it. */
+  /** The comparison that holds as long as the election key has the revision that this server wrote. */
   #fence: Compare | undefined
   #term: Term | undefined
   #watch: Watch | undefined
@@ -71,7 +76,7 @@ export class LeaderElection {
     const { store, key, isAlone } = this.#options
     if (!isAlone) {
       const onBatch = ({ events }: WatchBatch) => {
-        // The elected server has ended: do not wait for the next attempt.
+        // The leader's key is gone: campaign now instead of at the next attempt.
         if (events.some(event => event.key === key && event.value === null)) void this.#elect()
       }
       this.#watch ??= keepWatching(store, key, onBatch, () => void this.#elect())
@@ -79,17 +84,22 @@ export class LeaderElection {
     return this.#elect()
   }
 
-  /** The condition that this server is the elected one; undefined while it is not. */
+  /** The transaction condition that this server is the leader; undefined while it is not. */
   get fence(): Compare | undefined {
     return this.#isCurrent() ? this.#fence : undefined
   }
 
-  /** Undefined while this server is not the elected one. The only server of a store has one term, which a restore does not end. */
+  /**
+   * The current term; undefined while this server is not the leader. The only server of a store has one term, which a restore does not end.
+   */
   get term(): Term | undefined {
     return this.#term
   }
 
-  /** Ends the present term, whichever server has it, and begins one of this server: after a restore, all work begins anew with the restored data. */
+  /**
+   * Ends the current term, whichever server leads, and makes this server the leader. A restore uses this to restart all the leader's work
+   * on the restored data.
+   */
   async seize(): Promise<void> {
     await this.#electing
     const { store, key } = this.#options
@@ -98,12 +108,12 @@ export class LeaderElection {
     }
   }
 
-  /** Called when this server was elected, or is it no longer. */
+  /** Calls `listener` when this server gains or loses the leadership. */
   onChange(listener: () => void): void {
     this.#listeners.add(listener)
   }
 
-  /** Called after a refused transaction. True if the election was the reason, and was won again since. */
+  /** Call this after a failed transaction. Returns true if `fence` no longer holds, after a new attempt to be elected. */
   async wasLost(fence: Compare): Promise<boolean> {
     const entry = await this.#options.store.get(fence.key)
     if (entry?.modRevision === fence.modRevision) return false
@@ -112,7 +122,7 @@ export class LeaderElection {
     return true
   }
 
-  /** Another server may take over at once, while this one is still closing the rest. */
+  /** Gives up the leadership early in a shutdown, so that another server can take over at once. */
   async resign(): Promise<void> {
     if (!this.#options.isAlone) await this.close()
   }
@@ -141,12 +151,12 @@ export class LeaderElection {
     if (this.#fence || this.#closed) return
     const { store, key, server, isAlone } = this.#options
     const entry = await store.get(key)
-    // The data directory of this server is locked, so a former process of it has ended.
+    // A key that names this server is from a previous process. That process has exited, because this one has locked the data directory.
     if (entry && !isAlone && serverIn(entry.value) !== server) return
     await this.#campaign(entry?.modRevision ?? 0)
   }
 
-  /** Wins if the key of the election still has this revision. */
+  /** Tries to become the leader. Succeeds if the election key still has this revision. */
   async #campaign(modRevision: number): Promise<boolean> {
     const { store, key, server } = this.#options
     this.#renewedAtMs = this.#clock.monotonicMs()
@@ -181,7 +191,7 @@ export class LeaderElection {
     }
   }
 
-  /** False once the lease may have ended. */
+  /** False once the lease may have expired. */
   #isCurrent(): boolean {
     return this.#options.isAlone || this.#clock.monotonicMs() - this.#renewedAtMs < this.#leaseMs
   }
@@ -196,7 +206,7 @@ export class LeaderElection {
     const askedAtMs = this.#clock.monotonicMs()
     try {
       const fence = this.#fence
-      // After a restore, another server leads although this lease has not ended.
+      // After a restore, another server may lead although this lease has not expired, so check the election key, too.
       if (fence && !(await this.#lease!.renew())) this.#won(undefined)
       else if (fence) await this.wasLost(fence)
       this.#renewedAtMs = askedAtMs
@@ -247,7 +257,7 @@ class FencedStore extends StoreLayer {
     const { fence } = this.#leadership
     if (!fence) throw notElected()
     const result = await this.engine.txn({ ...txn, compare: [...(txn.compare ?? []), fence] })
-    // The callers know only of their own conditions.
+    // Callers handle only failures of their own conditions, so retry if the condition of the election failed.
     return result.ok || !(await this.#leadership.wasLost(fence)) ? result : this.txn(txn)
   }
 }

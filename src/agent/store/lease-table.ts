@@ -13,13 +13,13 @@ import type { Lease } from './store.ts'
 
 interface LeaseRecord {
   ttlMs: number
-  /** Wall-clock ms. Used only after a restart, when the monotonic clock starts anew. */
+  /** When the lease expires, in wall-clock ms. Used only after a restart, which resets the monotonic clock. */
   endsAtMs: number
 }
 
 interface LiveLease {
   ttlMs: number
-  /** Monotonic ms. */
+  /** When the lease expires, in monotonic ms. */
   endsAt: number
   /** Number of renewals in progress. */
   renewals: number
@@ -70,7 +70,7 @@ export class LeaseTable {
     for (const lease of this.#live.values()) lease.timer?.cancel()
   }
 
-  // Call within a group.
+  // The caller must be within a group commit.
 
   has(id: string): boolean {
     return id !== '' && this.#environment.leases.get(Buffer.from(id)) !== undefined
@@ -105,7 +105,7 @@ export class LeaseTable {
     )
   }
 
-  /** Called by the timer. A renewal in progress restarts the timer when it ends. */
+  /** Ends the lease if it is due. A renewal in progress prevents that, and restarts the timer when it completes. */
   async #expire(id: string): Promise<void> {
     const lease = this.#live.get(id)
     if (!lease || this.#closed) return

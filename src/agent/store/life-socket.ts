@@ -1,13 +1,14 @@
 /**
- * Tells processes of other containers whether the holder of a data directory lives: it listens on a unix socket in the directory, and the
- * kernel refuses connections as soon as the process has ended. This works across pid and network namespaces, but only within one kernel.
+ * A liveness socket shows processes in other containers whether the holder of a data directory is alive. The holder listens on a unix
+ * socket in the directory, and the kernel refuses connections as soon as the holder has exited. This works across pid and network
+ * namespaces, but only within one kernel.
  */
 import { closeSync, openSync, readdirSync, rmSync, statSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import { join } from 'node:path'
 
 export interface LifeSocket {
-  /** Device and inode. A process that sees another file at the path must not conclude anything from it. */
+  /** Device and inode of the socket file. A process that finds a different file at the path must not conclude anything from it. */
   file: string
   close(): void
 }
@@ -18,7 +19,7 @@ function nameOf(nonce: string): string {
   return `isthmus.life.${nonce}`
 }
 
-/** Undefined where the file system has no sockets, or without /proc. */
+/** Listens on a new liveness socket. Returns undefined if the file system does not support sockets, or without /proc. */
 export function openLifeSocket(dir: string, nonce: string): LifeSocket | undefined {
   let fd: number | undefined
   const server = createServer(socket => socket.destroy())
@@ -28,7 +29,7 @@ export function openLifeSocket(dir: string, nonce: string): LifeSocket | undefin
     if (fd !== undefined) closeSync(fd)
     fd = undefined
   }
-  // A failed bind is reported here, after `listen` has returned; the missing file tells it at once.
+  // A failed bind is reported here only after `listen` has returned. The check for the file below detects it synchronously.
   server.on('error', () => {})
   try {
     fd = openSync(dir, 'r')
@@ -37,13 +38,13 @@ export function openLifeSocket(dir: string, nonce: string): LifeSocket | undefin
     const file = fileAt(join(dir, nameOf(nonce)))
     if (file !== undefined) return { file, close }
   } catch {
-    // The heartbeat of the lock decides then.
+    // Without a socket, other processes rely on the heartbeat of the lock.
   }
   close()
   return undefined
 }
 
-/** Whether the holder lives; undefined if that cannot be told. */
+/** Returns whether the holder is alive, or undefined if the probe is inconclusive. */
 export async function probeLifeSocket(dir: string, nonce: string, file: string): Promise<boolean | undefined> {
   if (fileAt(join(dir, nameOf(nonce))) !== file) return undefined
   const fd = openSync(dir, 'r')
@@ -62,12 +63,12 @@ export async function probeLifeSocket(dir: string, nonce: string, file: string):
   }
 }
 
-/** Removes the sockets of killed processes. Only for the process that holds the directory. */
+/** Removes the sockets of killed processes. The caller must hold the lock of the directory. */
 export function removeDeadLifeSockets(dir: string, own: string): void {
   for (const name of readdirSync(dir)) if (namePattern.test(name) && name !== nameOf(own)) rmSync(join(dir, name), { force: true })
 }
 
-/** The path of a unix socket has at most 107 bytes. */
+/** Reaches the socket through the directory's descriptor, because the path of a unix socket has at most 107 bytes. */
 function shortPath(fd: number, nonce: string): string {
   return `/proc/self/fd/${fd}/${nameOf(nonce)}`
 }

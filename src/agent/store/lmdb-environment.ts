@@ -26,7 +26,7 @@ function refuseNativeModule(cause: unknown): never {
   )
 }
 
-/** The file must be new or verified (`StoreGuard`): LMDB trusts it. */
+/** Opens the LMDB environment. The file must be new or verified by `StoreGuard`, because LMDB does not check it. */
 export async function openEnvironment(path: string, temporary: boolean): Promise<Environment> {
   const { open } = await import('lmdb').catch(refuseNativeModule)
   mkdirSync(path, { recursive: true, mode: 0o700 })
@@ -51,7 +51,7 @@ export function commitSync({ root, rows }: Environment, work: () => void): numbe
   })
 }
 
-/** Collect the keys before deleting any: a cursor must not read pages that change. */
+/** Returns copies of the keys under a prefix. Collect keys this way before deleting any: a cursor must not read pages that change. */
 export function keysUnder(table: Table, prefix: Buffer, limit?: number): Buffer[] {
   return [...table.getKeys({ ...rangeOf(prefix), limit })].map(key => Buffer.from(key))
 }
@@ -76,7 +76,7 @@ export async function failureOf(error: unknown): Promise<string> {
     await (error as { commitError?: Promise<never> }).commitError
     return messageOf(error)
   } catch (reason) {
-    // Cut the positions and page sizes that follow.
+    // Remove the positions and page sizes from the message.
     return messageOf(reason).replace(/: Attempting to write page.*$/s, '')
   }
 }

@@ -4,7 +4,7 @@ import { Counter, Histogram, latencyBuckets, type Registry } from '../../lib/met
 
 interface WriteObserver {
   succeeded(): void
-  /** Only for failures of the store itself. */
+  /** Called only for failures of the store itself, not for invalid requests. */
   failed(error: unknown): void
 }
 

@@ -1,6 +1,7 @@
 /**
- * Brings the data of the embedded engine to the present format, at the first start that finds earlier ones. All of it is one transaction of LMDB: after
- * a crash the data have the old format or the new one, never a mixture. Revisions are kept, so that no index changes.
+ * Migrates the data of the embedded engine to the current format, at the first start that finds an earlier one. The migration is a single
+ * LMDB transaction: after a crash the data have the old format or the new one, never a mixture. Revisions are preserved, so that no index
+ * changes.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -15,7 +16,7 @@ interface MigrationOptions {
   logger: Logger
 }
 
-/** Refuses data of a newer format, and changes nothing then. */
+/** Migrates the store if needed. Throws, without any change, if the data have a newer format. */
 export function migrate(environment: Environment, revision: number, { migrations = [], dir, logger }: MigrationOptions): void {
   const { meta, rows } = environment
   const latest = latestFormat(migrations)
@@ -46,7 +47,7 @@ export function migrate(environment: Environment, revision: number, { migrations
   logger.info({ ...facts, changes: steps.map(step => step.about) }, 'stored data migrated to a new format')
 }
 
-/** Returns how many entries there are. */
+/** Applies the steps to every entry. Returns the number of entries. */
 function migrateEntries({ entries, rows }: Environment, steps: readonly Migration[]): number {
   // Collect the keys first: a cursor must not read pages that change, and new keys must not be migrated again.
   const keys = [...entries.getKeys({})].map(key => Buffer.from(key))
@@ -65,7 +66,7 @@ function migrateEntries({ entries, rows }: Environment, steps: readonly Migratio
     rows.set('leased', leasedKey(record.lease, key), undefined)
     if (next) rows.set('leased', leasedKey(record.lease, Buffer.from(next.key)), Buffer.from([0]))
   }
-  // An entry may take the place that another one leaves.
+  // Write moved entries last, because one may take the former key of another.
   for (const { key, record } of moved) rows.putRecord(key, record, rows.record(key))
   return keys.length
 }

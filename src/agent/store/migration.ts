@@ -1,4 +1,4 @@
-/** The steps that bring stored data and backups of earlier formats to the present one. */
+/** The steps that migrate stored data and backups from earlier formats to the current one. */
 
 export interface StoredValue {
   key: string
@@ -9,25 +9,30 @@ export interface StoredValue {
 export interface Migration {
   /** The format that this step leads to. */
   format: number
-  /** For the log: what changes. */
+  /** Describes the change, for the log. */
   about: string
   /**
-   * The new form of an entry, under the same key or another; undefined removes it. Must not depend on other entries. Several servers write both forms for
-   * a while: so an entry that has the new form stays as it is, and a step for them changes no key.
+   * Returns the new form of an entry, under the same key or another; undefined removes it. The result must not depend on other entries.
+   * During a rolling upgrade, servers write both forms. So an entry that already has the new form must stay as it is, and a step for a
+   * shared store must not change keys.
    */
   entry(old: StoredValue): StoredValue | undefined
-  /** The former value for a new one, written while several servers share the data and some of them do not read the new format. Absent: it is the same. */
+  /**
+   * Converts a new value back to the former format, for as long as some servers of a shared store cannot read the new one. Omit it if the
+   * value is the same.
+   */
   back?(next: StoredValue): Uint8Array
   /**
-   * From this format on, servers that share a store write each value with a checksum; the embedded engine has its own. Returns true for the keys
-   * that get one at once, with a new revision. They must have no lease. Others get it with their next write.
+   * If this is present, servers that share a store write each value with a checksum from this format on (the embedded engine has its own
+   * checksums). Returns true for the keys that get a checksum at once, with a new revision; they must have no lease. Other keys get one
+   * with their next write.
    */
   checksumsAtOnce?(key: string): boolean
   /** Entries to add, with the newest revision. */
   adds?: readonly StoredValue[]
 }
 
-/** The format of data without a number. Formats 1 and 2 differ only in records that the agent writes itself. */
+/** The format of data that have no format number. Formats 1 and 2 differ only in records that the agent writes itself. */
 export const firstFormat = 2
 
 export function latestFormat(migrations: readonly Migration[]): number {
@@ -39,7 +44,7 @@ export function stepsFrom(format: number, migrations: readonly Migration[]): Mig
   return migrations.filter(each => each.format > format).sort((a, b) => a.format - b.format)
 }
 
-/** Takes an entry through several steps. */
+/** Applies several steps to an entry. Returns undefined if one of them removes it. */
 export function migrated(old: StoredValue, steps: readonly Migration[]): StoredValue | undefined {
   return steps.reduce<StoredValue | undefined>((entry, step) => entry && step.entry(entry), old)
 }

@@ -1,6 +1,7 @@
 /**
- * Opens a data directory's store with its cluster key. Creates the key for new data and for data of releases that had none, and seals what
- * those stored. Data that are sealed with a key that is not there are not opened, unless the operator gives up what it sealed.
+ * Opens the store of a data directory with its cluster key. For new data, and for data of releases without a key, it creates the key and
+ * seals (encrypts) the stored secrets. If data are sealed with a missing key, the store does not open unless the operator agrees to delete
+ * them.
  */
 import { chmodSync, existsSync, rmSync, statSync } from 'node:fs'
 import { MeshError } from '../../lib/errors.ts'
@@ -23,7 +24,7 @@ import type { Store } from './store.ts'
 
 export interface SealedStoreOptions extends Pick<EmbeddedStoreOptions, 'dir' | 'logger' | 'recovery'> {
   secretsOf: SecretsOf
-  /** Spares each start the other keys. Default: any key can have secrets. */
+  /** Prefixes of the keys that can have secrets, so that the scan at startup skips the rest. Default: all keys are scanned. */
   secretPrefixes?: readonly string[]
   openEngine: (options: EmbeddedStoreOptions) => Promise<Store>
 }
@@ -61,12 +62,12 @@ async function openSeal(dir: string, { secretsOf, secretPrefixes = [''], logger 
   return seal
 }
 
-/** A copy that was put back may be readable by others. */
+/** Restricts the key file to its owner, because a restored copy may be readable by others. */
 function hideFromOthers(path: string): void {
   try {
     if ((statSync(path).mode & 0o077) !== 0) chmodSync(path, 0o600)
   } catch {
-    // It belongs to another user, who has decided who may read it.
+    // The file belongs to another user, who has decided who may read it.
   }
 }
 

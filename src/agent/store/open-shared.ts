@@ -1,6 +1,6 @@
 /**
- * Opens a store that several servers share. Its secrets are sealed with one cluster key, which all of them have; see `shared-key.ts`. A server whose
- * cluster is not in the store does not start: it would become a new one.
+ * Opens a store that several servers share. Its secrets are sealed with one cluster key, which all of them have; see `shared-key.ts`. A
+ * server refuses to start if its cluster is missing from the store, because it would create a new cluster.
  */
 import { randomUUID } from 'node:crypto'
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
@@ -25,7 +25,7 @@ import type { Store } from './store.ts'
 export interface SharedStoreOptions {
   /** The data directory of this server; undefined for a temporary one. */
   dir: string | undefined
-  /** The key of `encrypt`. */
+  /** The key from the `encrypt` setting. */
   encryptKey?: Uint8Array | undefined
   secretsOf: SecretsOf
   /** The record that says which cluster key seals the store. */
@@ -33,7 +33,7 @@ export interface SharedStoreOptions {
   migrations: readonly Migration[]
   /** The record with the format of the data. */
   formatRecord: string
-  /** Called when the other servers have gone on to a format that this build cannot read. */
+  /** Called when the other servers have moved to a format that this build cannot read. */
   onOutdated?: (() => void) | undefined
   openEngine: () => Promise<Store>
   logger: Logger
@@ -62,7 +62,7 @@ export async function openSharedStore(options: SharedStoreOptions): Promise<Shar
     const giveUp = (keyId: string) => giveUpSecrets(engine!, keyFile, keyId, secretsOf)
     const key = await SharedKey.open({ ...options, engine, keyFile, giveUp })
     const id = known ?? newServerId(idFile)
-    // The cluster has moved out of this directory, and may move back in.
+    // The cluster may have moved from this directory's embedded store, and may move back. The old commit count must not apply then.
     rmSync(commitCountFileOf(dir), { force: true })
     const sealed = { engine: new OwnRecords(engine, id), seal: key.seal, secretsOf, keyFile, logger }
     const store = new SharedStore(sealed, { format, key, release, server: { id, file: idFile } })
@@ -82,7 +82,7 @@ interface SharedParts {
   server: { id: string; file: string }
 }
 
-/** Shares its cluster key and the format of the data with other servers, and gives up the data directory when it is closed. */
+/** A store whose cluster key and data format are shared with other servers. Closing it unlocks the data directory. */
 export class SharedStore extends SealedStore {
   readonly format: SharedFormat
   readonly #key: SharedKey
@@ -98,7 +98,7 @@ export class SharedStore extends SealedStore {
     this.#server = parts.server
     const failed = (error: unknown) =>
       options.logger.warn({ error: messageOf(error) }, 'the local state of this server is still sealed with the previous cluster key')
-    // The server that replaced the key seals everything else.
+    // Reseal only this server's own records: the server that rotated the key reseals the rest.
     key.onChange(() => void this.sealRecords('local').catch(failed))
   }
 
@@ -121,7 +121,7 @@ export class SharedStore extends SealedStore {
   }
 }
 
-/** The id names the records that this data directory has in the store. */
+/** Reads the server id, under which the store holds this server's own records. Returns undefined if the file does not exist. */
 function readServerId(path: string): string | undefined {
   try {
     const id = readFileSync(path, 'utf8').trim()
@@ -149,7 +149,7 @@ function lostCluster(dir: string, idFile: string): MeshError {
   )
 }
 
-/** If the operator gives up this key: deletes everything that it sealed. */
+/** Deletes everything that this key sealed, if the operator has declared it lost in the reset file. Returns false otherwise. */
 async function giveUpSecrets(engine: Store, keyFile: string, keyId: string, secretsOf: SecretsOf): Promise<boolean> {
   if (readGivenUp(keyFile) !== keyId) return false
   const own = readKeyFile(keyFile)

@@ -1,6 +1,6 @@
 /**
- * Several servers share a store, and each has records of its own there: what its agent runs. This layer lets each server see its own ones under their
- * usual keys, which begin with `local`, and hides those of the others.
+ * In a shared store, each server has its own records: the services and checks that its agent runs. They are stored under `own/SERVER/`.
+ * This layer shows a server its own records under their usual keys, which begin with `local`, and hides those of the other servers.
  */
 import { filterInSlices } from '../../lib/time/slices.ts'
 import { StoreLayer } from './store-layer.ts'
@@ -18,7 +18,7 @@ export function ownerKeyOf(key: string): string {
 export class OwnRecords extends StoreLayer {
   readonly #prefix: string
 
-  /** `server` is the id of a data directory. */
+  /** `server` is the id in the server's data directory. */
   constructor(engine: Store, server: string) {
     super(engine)
     this.#prefix = `${everyServer}${server}/`
@@ -57,14 +57,14 @@ export class OwnRecords extends StoreLayer {
     return this.engine.watch(this.#stored(prefix), afterRevision, {
       onBatch: ({ revision, events, deletedPrefixes }) => {
         const shared = deletedPrefixes?.filter(each => ![everyServer, ownKeys].some(own => each.startsWith(own) || own.startsWith(each)))
-        // Without events, too: a reader may wait for this revision.
+        // Deliver the batch even if it has no events left: a reader may wait for this revision.
         handler.onBatch({ revision, events: this.#seenEvents(events), ...(shared && { deletedPrefixes: shared }) })
       },
       onCompacted: revision => handler.onCompacted(revision),
     })
   }
 
-  /** Keeps the key order. */
+  /** Renames this server's events and drops those of other servers, preserving the key order. */
   #seenEvents(events: WatchEvent[]): WatchEvent[] {
     const [start, end] = spanOf(events, everyServer)
     if (start === end) return events

@@ -1,6 +1,6 @@
 /**
- * The store as one admin partition sees it: the usual keys, kept under a prefix. Code that has this store cannot name a record of another partition.
- * Each write has the condition that the partition still exists, so that none is left behind by its deletion.
+ * The store as one admin partition sees it: the usual keys, stored under a prefix. Code that has this store cannot name a record of another
+ * partition. Each write is conditional on the partition's existence, so that no record outlives its deletion.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { StoreLayer } from './store-layer.ts'
@@ -10,10 +10,10 @@ import type { Compare, CompareRange, Entry, Op, Store, Txn, TxnResult, Watch, Wa
 export const everyPartition = 'partition/'
 const everyFloor = `${floorPrefix}${everyPartition}`
 
-/** The record that exists as long as the partition takes writes. */
+/** The record that exists as long as the partition accepts writes. */
 export const existenceKey = 'exists'
 
-/** Where a key of a partition is stored. Engines keep all floors under one prefix. */
+/** Returns the stored key for a key of a partition. Floors are a special case, because engines store all of them under one prefix. */
 export function storedKey(partition: string, key: string): string {
   return key.startsWith(floorPrefix) ? `${everyFloor}${partition}/${key.slice(floorPrefix.length)}` : `${everyPartition}${partition}/${key}`
 }
@@ -82,7 +82,7 @@ export class PartitionStore extends StoreLayer {
     })
   }
 
-  /** The engine belongs to the cluster. */
+  /** Does nothing, because the cluster owns the engine. */
   override close(): Promise<void> {
     return Promise.resolve()
   }

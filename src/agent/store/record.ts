@@ -6,7 +6,7 @@ import type { Entry } from './store.ts'
 export interface StoredRecord {
   createRevision: number
   modRevision: number
-  /** Empty for none. */
+  /** Id of the lease; empty for none. */
   lease: string
   value: Uint8Array
 }
@@ -16,15 +16,16 @@ export interface CheckedRecord extends StoredRecord {
 }
 
 /**
- * Bytes before the lease id: the checksum, two revisions of 48 bits, and the length of the id. Formats before 6 have two float64 in place of the
- * first three. The value has the same position in both, because earlier builds read secrets before they refuse the format.
+ * Number of bytes before the lease id: the checksum, two revisions of 48 bits, and the length of the id. Formats before 6 have two float64
+ * revisions in place of the first three fields. The value has the same offset in both layouts, because earlier builds read secrets before
+ * they refuse the format.
  */
 const head = 17
 export const checksumBytes = 4
-/** Leaves half of the 48 bits to the writes after a restore. */
+/** The highest revision that a restore may set. It leaves half of the 48-bit range for later writes. */
 export const maxRestoredRevision = 2 ** 47
 
-/** The checksum covers the key, too: a record under an altered key is another record. */
+/** Encodes a record. The checksum also covers the key, so that damage to the key is detected. */
 export function encodeRecord(key: Buffer, record: StoredRecord): Buffer {
   const bytes = withLeaseAndValue(record)
   bytes.writeUIntBE(record.createRevision, 4, 6)
@@ -100,7 +101,7 @@ function withLeaseAndValue({ lease, value }: StoredRecord): Buffer {
   return bytes
 }
 
-/** Attaches a key to a lease. */
+/** Returns the key of the row in the table `leased` that attaches `key` to a lease. */
 export function leasedKey(lease: string, key: Buffer): Buffer {
   return Buffer.concat([Buffer.from(`${lease}\0`), key])
 }

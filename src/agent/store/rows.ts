@@ -1,6 +1,7 @@
 /**
- * Writes the rows of LMDB's tables, and keeps the sum of their checksums in the same transaction. The checksum of a record reveals that it was
- * altered; the sum reveals a row that vanished, returned or has an earlier value. Every write must go through this class, between `begin` and `finish`.
+ * Writes the rows of LMDB's tables, and updates the sum of their checksums in the same transaction. The checksum of a record reveals that
+ * it was altered; the sum reveals a row that vanished, reappeared or has an earlier value. Every write must go through this class, between
+ * `begin` and `finish`.
  */
 import type { Database } from 'lmdb'
 import { Damage } from './damage.ts'
@@ -31,9 +32,9 @@ export interface Tables {
 export const plainTables = ['meta', 'leases', 'leased'] as const
 type PlainTable = (typeof plainTables)[number]
 
-/** All but `summary` have decimal text. */
+/** Keys of the table `meta`. All values except `summary` are decimal text. */
 export const metaKeys = {
-  /** Only in formats before 6. */
+  /** The revision of the last commit, only in formats before 6. */
   revision: Buffer.from('revision'),
   /** The highest revision that readers may have seen without it being on disk. */
   shown: Buffer.from('shown'),
@@ -42,7 +43,7 @@ export const metaKeys = {
   summary: Buffer.from('summary'),
 } as const
 
-/** One row has all that each commit changes, because a call into LMDB costs more than a checksum. */
+/** Everything that each commit updates. It is packed into one row, because a call into LMDB costs more than a checksum. */
 export interface Summary {
   revision: number
   /** The number of commits. Unlike the transaction id of LMDB, it continues in a copy of the store. */
@@ -52,7 +53,7 @@ export interface Summary {
 }
 
 const summaryBytes = 16
-/** The revision is added to the stored sum modulo this prime, so that each of its bits counts. */
+/** The revision, modulo this prime, is added to the stored sum, so that a change of any of its bits is detected. */
 const prime = 4_294_967_291
 
 export function decodeSummary(bytes: Buffer): Summary {
@@ -66,7 +67,7 @@ export class Rows {
   #hasChecksums: boolean
   /** The change of the sum in the open transaction; undefined while it has written nothing. */
   #change: number | undefined
-  /** As the open transaction found it. */
+  /** The summary at the start of the open transaction. */
   #before: Summary | undefined
 
   constructor(tables: Tables) {
@@ -94,7 +95,7 @@ export class Rows {
     return bytes && this.decode(key, bytes)
   }
 
-  /** Returns the revision of the last commit. */
+  /** Call this at the start of a transaction. Returns the revision of the last commit. */
   begin(): number {
     this.#change = undefined
     this.#before = this.summary()
@@ -123,7 +124,10 @@ export class Rows {
     this.#add((value ? checksumOf(key, value) : 0) - (before ? checksumOf(key, before) : 0))
   }
 
-  /** Returns the number of this commit; undefined if it has written nothing. Without `revision`, the store keeps its own. */
+  /**
+   * Writes the summary, and returns the number of this commit; undefined if nothing was written. Without `revision`, the revision stays the
+   * same.
+   */
   finish(revision?: number): number | undefined {
     const before = this.#before
     if (!before || (this.#change === undefined && revision === undefined)) return undefined
@@ -136,7 +140,10 @@ export class Rows {
     return commits
   }
 
-  /** Converts data without checksums, which may be empty. Call it first in a transaction. A copy continues the numbers of its `original`. */
+  /**
+   * Adds checksums to data that have none, or to an empty store. Call it first in a transaction. For a copy of a store, pass the summary of
+   * the `original`, so that its revision and commit count continue.
+   */
   addChecksums(original?: Summary): void {
     const { entries, meta } = this.#tables
     this.#before = { revision: original?.revision ?? this.revision(), commits: original?.commits ?? 0, sum: 0 }

@@ -1,7 +1,7 @@
 /**
- * Seals what a data directory holds in plain text or sealed with a former key, before its store is opened. LMDB leaves old values in unused pages, so all records are
- * copied to a new file, which then replaces the former one; that one is overwritten. A crash at any point leaves a complete store, and
- * the next start finishes the work.
+ * Seals the secrets that a data directory holds in plain text or under a former key, before its store is opened. LMDB leaves old values in
+ * unused pages, so all records are copied to a new file. That file replaces the old one, which is then overwritten with zeros. A crash at
+ * any point leaves a complete store, and the next start finishes the work.
  */
 import { closeSync, existsSync, fsyncSync, linkSync, openSync, renameSync, rmSync, statSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
@@ -14,9 +14,9 @@ const maxBatch = { entries: 4096, bytes: 16 * 1024 * 1024 } as const
 
 export interface StoredSecrets {
   plain: number
-  /** Sealed with another key than the one that seals now. */
+  /** Number of records that are sealed with a key other than the current one. */
   former: number
-  /** Ids of unknown keys that something is sealed with. */
+  /** Ids of the missing keys with which records are sealed. */
   closedWith: Set<string>
 }
 
@@ -24,14 +24,14 @@ const fileOf = (dataDir: string) => join(dataDir, 'store', 'data.mdb')
 const workOf = (dataDir: string) => join(dataDir, 'store-sealing')
 const formerOf = (dataDir: string) => join(workOf(dataDir), 'former.mdb')
 
-/** Looks for secrets under these prefixes. */
+/** Counts the secrets under these prefixes that are in plain text, or sealed with a former or missing key. */
 export async function findSecrets(dataDir: string, seal: Seal, secretsOf: SecretsOf, prefixes: readonly string[]): Promise<StoredSecrets> {
   finishErasing(dataDir)
   const found: StoredSecrets = { plain: 0, former: 0, closedWith: new Set() }
   if (!existsSync(fileOf(dataDir))) return found
   const { root, entries, rows } = await openEnvironment(join(dataDir, 'store'), false)
   try {
-    // Keys first: most values are no secrets and need not be read.
+    // Filter by key first: most values have no secrets and need not be read.
     for (const key of prefixes.flatMap(prefix => keysUnder(entries, Buffer.from(prefix)))) {
       const name = key.toString()
       const secrets = secretsOf(name)
@@ -47,7 +47,7 @@ export async function findSecrets(dataDir: string, seal: Seal, secretsOf: Secret
   return found
 }
 
-/** Rewrites the store with all secrets sealed. What is sealed with a lost key is left out. */
+/** Rewrites the store with all secrets sealed. Secrets that are sealed with a lost key are dropped. */
 export async function sealStored(dataDir: string, seal: Seal, secretsOf: SecretsOf): Promise<void> {
   const from = await openEnvironment(join(dataDir, 'store'), false)
   const to = await openEnvironment(workOf(dataDir), false)
@@ -85,7 +85,7 @@ function copyTable(from: Table, to: Environment, put: (key: Buffer, value: Buffe
     bytes = 0
   }
   for (const { key, value } of from.getRange({})) {
-    // Both are views of memory that LMDB reuses.
+    // Copy the key and the value, which are views of memory that LMDB reuses.
     batch.push([Buffer.from(key), Buffer.from(value)])
     bytes += value.length
     if (batch.length >= maxBatch.entries || bytes >= maxBatch.bytes) write()
@@ -106,7 +106,7 @@ function replaceStore(dataDir: string): void {
   finishErasing(dataDir)
 }
 
-/** Overwrites the former store if it was replaced, and removes what the work left behind. */
+/** Overwrites the former store file if it was replaced, and removes the working directory. */
 function finishErasing(dataDir: string): void {
   const former = statSync(formerOf(dataDir), { throwIfNoEntry: false })
   if (former && former.ino !== statSync(fileOf(dataDir), { throwIfNoEntry: false })?.ino) erase(formerOf(dataDir), former.size)

@@ -1,6 +1,6 @@
 /**
- * Seals values with the cluster key: AES-256-GCM, bound to the record's key in the store, so that a value under another key does not open.
- * A sealed value is base64 of: version, id of the key, nonce, ciphertext, tag.
+ * Seals (encrypts) values with the cluster key, using AES-256-GCM. The ciphertext is bound to the record's key in the store, so a value
+ * that is moved to another record does not decrypt. A sealed value is base64 of: version, id of the key, nonce, ciphertext, tag.
  */
 import { createCipheriv, createDecipheriv, createHmac, hkdfSync, randomBytes, timingSafeEqual } from 'node:crypto'
 import type { ClusterKey } from './cluster-key.ts'
@@ -18,7 +18,7 @@ interface Derived {
 }
 
 export class Seal {
-  /** The first one seals. */
+  /** Keys derived from the cluster keys. The first one seals, and all of them open. */
   #keys: readonly Derived[]
   #clusterKeys: readonly ClusterKey[]
 
@@ -27,7 +27,7 @@ export class Seal {
     this.#clusterKeys = keys
   }
 
-  /** For writing the key file again. */
+  /** The cluster keys themselves, for rewriting the key file. */
   get clusterKeys(): readonly ClusterKey[] {
     return this.#clusterKeys
   }
@@ -37,7 +37,7 @@ export class Seal {
     return this.#keys[0]!.id
   }
 
-  /** Takes over what the key file holds now. */
+  /** Replaces all keys, after the key file has changed. */
   replaceKeys(keys: readonly ClusterKey[]): void {
     this.#keys = keys.map(derived)
     this.#clusterKeys = keys
@@ -51,7 +51,7 @@ export class Seal {
     return Buffer.concat([head, cipher.update(value), cipher.final(), cipher.getAuthTag()]).toString('base64')
   }
 
-  /** Undefined if the key is unknown, or the value was changed or belongs to another record. */
+  /** Decrypts a value. Returns undefined if the key is unknown, or the value was altered or belongs to another record. */
   open(sealed: string, boundTo: string): Buffer | undefined {
     const key = this.#keys.find(({ id }) => id === keyIdOf(sealed))
     if (!key) return undefined
@@ -72,7 +72,7 @@ export class Seal {
     return this.#keys.some(({ id }) => id === keyId)
   }
 
-  /** Shows that the caller has the key, for this message only. */
+  /** Returns an HMAC of the message, which proves that the caller has the cluster key. */
   prove(message: Uint8Array): string {
     return createHmac('sha256', this.#keys[0]!.proves).update(message).digest('hex')
   }
@@ -84,7 +84,7 @@ export class Seal {
   }
 }
 
-/** The key that a value was sealed with; undefined if it is not a sealed value of a known version. */
+/** Returns the id of the key that sealed a value; undefined if it is not a sealed value of a known version. */
 export function keyIdOf(sealed: string): string | undefined {
   const head = Buffer.from(sealed.slice(0, 4 * headBytes), 'base64')
   const isSealed = head[0] === version && sealed.length >= (4 * (headBytes + tagBytes)) / 3

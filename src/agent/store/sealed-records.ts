@@ -1,10 +1,10 @@
 /**
- * Records with their secrets sealed. A sealed value is stored as `{"sealed":"..."}`, in place of a whole record or of a member of one, so that
- * the rest of the record can be read without the key.
+ * Seals (encrypts) and opens the secrets in records. A sealed value is stored as `{"sealed":"..."}`, in place of a whole record or of one
+ * field, so that the rest of the record can be read without the key.
  */
 import { keyIdOf, type Seal } from './seal.ts'
 
-/** Says what is secret in the record of a key: everything, the members at these paths, or nothing. */
+/** Returns the secret parts of the record at a key: all of it, the fields at these paths, or none. */
 export type SecretsOf = (key: string) => 'all' | readonly string[] | undefined
 
 const mark = Buffer.from('{"sealed":"')
@@ -28,9 +28,9 @@ export function sealRecord(seal: Seal, key: string, value: Uint8Array, secrets: 
 }
 
 export interface OpenedRecord {
-  /** Undefined if the whole record is sealed and does not open. Members that do not open are left out. */
+  /** The decrypted record, without the fields that cannot be decrypted. Undefined if the whole record is sealed and cannot be decrypted. */
   value: Uint8Array | undefined
-  /** Ids of the keys of what did not open; empty for a damaged value. */
+  /** The key id of each value that could not be decrypted; an empty string if the value is too damaged to name its key. */
   closed: string[]
 }
 
@@ -89,7 +89,7 @@ function parsed(bytes: Buffer): unknown {
   }
 }
 
-/** A quick look that saves parsing most records. */
+/** A cheap test for the names of secret fields, which avoids parsing most records. */
 function mayHave(record: Buffer, secrets: readonly string[]): boolean {
   return secrets.some(path => record.includes(`"${lastOf(path)}":`))
 }
@@ -107,7 +107,7 @@ function lastOf(path: string): string {
   return path.slice(path.lastIndexOf('.') + 1)
 }
 
-/** The object that has the last member of a path. */
+/** Returns the object that contains the last field of a dotted path. */
 function holderOf(record: Json, path: string): Json | undefined {
   let holder: unknown = record
   for (const name of path.split('.').slice(0, -1)) holder = (holder as Json | null | undefined)?.[name]

@@ -11,11 +11,11 @@ import { keyIdsOf, openRecord, sealRecord, type SecretsOf } from './sealed-recor
 import { StoreLayer } from './store-layer.ts'
 import type { Entry, Op, Store, Txn, TxnResult, Watch, WatchBatch, WatchEvent, WatchHandler } from './store.ts'
 
-/** Records that are sealed again in one transaction, which has a condition for each. */
+/** Number of records that are resealed in one transaction, which has a condition for each. */
 const maxCompared = 64
 const repairEveryMs = 5000
 
-/** `engine` has the same records as they are stored, for backups. */
+/** Backups read `engine`, which has the same records in their sealed form. */
 export class SealedStore extends StoreLayer {
   readonly seal: Seal
   readonly secretsOf: SecretsOf
@@ -23,7 +23,7 @@ export class SealedStore extends StoreLayer {
   readonly keyFile: string
   /** Called with each write as it begins, for metrics. */
   onWrite: ((write: Promise<unknown>) => void) | undefined
-  /** Sees each transaction before it is sealed, and may add to it: for the audit log. */
+  /** Hook of the audit log: it receives each transaction before sealing, and may add operations. */
   aroundWrite: ((txn: Txn, write: (txn: Txn) => Promise<TxnResult>) => Promise<TxnResult>) | undefined
   readonly #logger: Logger
   readonly #timer = setInterval(() => this.#repair(), repairEveryMs).unref()
@@ -63,7 +63,7 @@ export class SealedStore extends StoreLayer {
 
   #write(txn: Txn): Promise<TxnResult> {
     const ops = txn.ops.map(op => this.#sealed(op))
-    // A restart needs the key for what is sealed now.
+    // A restart needs the key to open this record, so make sure that the key file exists.
     if (ops.some((op, i) => op.op === 'put' && op !== txn.ops[i] && this.secretsOf(op.key) === 'all')) this.#repair()
     const write = this.engine.txn({ ...txn, ops })
     this.onWrite?.(write)
@@ -77,7 +77,7 @@ export class SealedStore extends StoreLayer {
     })
   }
 
-  /** After the key file was changed. A file that cannot be read changes nothing. */
+  /** Reloads the key file after it has changed. If the file cannot be read, the current keys stay in use. */
   readKeysAgain(): void {
     try {
       const keys = readKeyFile(this.keyFile)
@@ -89,8 +89,8 @@ export class SealedStore extends StoreLayer {
   }
 
   /**
-   * Takes over a new key from the file, and seals with it what others have sealed. A crash leaves records of both, which open; the next start
-   * finishes the work. Returns the number of records.
+   * Adopts a new key from the key file, and reseals the records of former keys with it. After a crash, records of both keys remain
+   * readable, and the next start finishes the work. Returns the number of resealed records.
    */
   async sealAgain(): Promise<number> {
     const keys = this.presentKeys()
@@ -99,7 +99,7 @@ export class SealedStore extends StoreLayer {
     return this.sealRecords('')
   }
 
-  /** Writes the files again that a restart needs beside the store, if they were deleted or damaged. Throws if that fails. */
+  /** Rewrites the files that a restart needs beside the store, if they were deleted or damaged. Throws if that fails. */
   protected repairFiles(): void {
     if (repairKeyFile(this.keyFile, this.seal.clusterKeys))
       this.#logger.warn({ keyFile: this.keyFile }, 'the file of the cluster key was missing or damaged, and was written again')
@@ -115,7 +115,7 @@ export class SealedStore extends StoreLayer {
     }
   }
 
-  /** The keys of the file, which must have the one that seals now. */
+  /** Reads the key file. Throws unless it contains the current sealing key. */
   protected presentKeys(): readonly ClusterKey[] {
     const keys = readKeyFile(this.keyFile)
     if (keys?.some(({ id }) => id === this.seal.keyId)) return keys
@@ -123,7 +123,7 @@ export class SealedStore extends StoreLayer {
     throw new MeshError('conflict', text)
   }
 
-  /** Seals with the present key what a former one has sealed under this prefix. Returns the number of records. */
+  /** Reseals the records under this prefix that a former key has sealed. Returns their number. */
   protected async sealRecords(prefix: string): Promise<number> {
     let count = 0
     for (let due = await this.#sealedBefore(prefix); due.length > 0; due = await this.#sealedBefore(prefix)) {
@@ -133,14 +133,14 @@ export class SealedStore extends StoreLayer {
         maxCompared,
       )) {
         const compare = ops.flatMap(op => ('key' in op ? { key: op.key, modRevision: revisions.get(op.key)! } : []))
-        // Records that were changed meanwhile are sealed anew already, or in the next round.
+        // A record that changed meanwhile fails the batch. Its write has resealed it, and the next round retries the rest.
         if ((await this.txn({ compare, ops })).ok) count += ops.length
       }
     }
     return count
   }
 
-  /** Opened records that a former key has sealed. Those with anything that does not open stay as they are. */
+  /** Returns the decrypted records that a former key has sealed. Skips records with any part that cannot be decrypted. */
   async #sealedBefore(prefix: string): Promise<Entry[]> {
     const { entries } = await this.engine.list(prefix)
     return mapInSlices(entries, entry => {

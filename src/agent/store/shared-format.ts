@@ -1,7 +1,7 @@
 /**
- * The format of data that several servers share. A newer build reads the former format, and writes it until every living server can read its own; then the
- * leading server converts what is stored (`servers/format-change.ts`). A build that cannot read the format of the store ends.
- * This layer also adds and verifies the checksums of values, which etcd does not have.
+ * Handles the data format of a store that several servers share. A newer build reads the former format, and also writes it until every live
+ * server can read the new one. The leader then converts the stored data (`servers/format-change.ts`). A build that cannot read the format
+ * of the store exits. This layer also adds and verifies the checksums of values, which etcd does not have.
  */
 import { verified, withChecksum } from '../../lib/text/checked-json.ts'
 import { MeshError } from '../../lib/errors.ts'
@@ -19,18 +19,18 @@ export interface SharedFormatOptions {
   /** The record with the number of the format. */
   record: string
   migrations: readonly Migration[]
-  /** Called when the other servers have gone on to a format that this build cannot read. */
+  /** Called when the other servers have moved to a format that this build cannot read. */
   onOutdated: () => void
   logger: Logger
 }
 
 interface Stored {
   format: number
-  /** Some entries may still have this earlier format. */
+  /** The oldest format that entries may still have. */
   from: number
 }
 
-/** Entries that are converted in one transaction, which has a condition for each. */
+/** Number of entries that are converted in one transaction, which has a condition for each. */
 const maxCompared = 64
 
 export class SharedFormat extends StoreLayer {
@@ -38,9 +38,9 @@ export class SharedFormat extends StoreLayer {
   /** The newest format that this build reads. */
   readonly latest: number
   #stored!: Stored
-  /** From the oldest format in the store to the latest one. */
+  /** Steps applied on reads: from the oldest format in the store to the latest one. */
   #forward: readonly Migration[] = []
-  /** From the latest format to that of the store. */
+  /** Steps undone on writes: from the latest format back to the format of the store. */
   #back: readonly Migration[] = []
   #writesChecksums = false
   /** Keys whose newest value does not match its checksum. */
@@ -67,7 +67,7 @@ export class SharedFormat extends StoreLayer {
     return layer
   }
 
-  /** Some entries have an earlier format than the latest one. */
+  /** True while some entries may have an earlier format than the latest one. */
   get isBehind(): boolean {
     return this.#stored.from < this.latest
   }
@@ -108,7 +108,7 @@ export class SharedFormat extends StoreLayer {
     return super.close()
   }
 
-  /** Lets every server write the latest format from now on. Call only when all of them read it, and then `convert`. */
+  /** Makes every server write the latest format from now on. Call it only when all of them can read that format, and then call `convert`. */
   async raise(): Promise<void> {
     const { migrations, logger } = this.#options
     const { format } = this.#stored
@@ -119,7 +119,9 @@ export class SharedFormat extends StoreLayer {
     logger.info({ from: format, to: this.latest, changes: steps.map(step => step.about) }, 'all servers read the new format of stored data')
   }
 
-  /** Converts the entries of earlier formats. Returns how many there were. Servers that have not heard of `raise` may still write some. */
+  /**
+   * Converts the entries of earlier formats, and returns their number. Servers that have not seen `raise` yet may still write more of them.
+   */
   async convert(): Promise<number> {
     const { entries } = await this.engine.list('')
     const changed = entries.flatMap((entry): (Entry & { next: Uint8Array | undefined })[] => {
@@ -132,13 +134,13 @@ export class SharedFormat extends StoreLayer {
     const ops = changed.map(({ key, next }): Op => (next ? { op: 'put', key, value: next } : { op: 'delete', key }))
     for (const batch of batches(ops, maxCompared)) {
       const compare = batch.flatMap(op => ('key' in op ? { key: op.key, modRevision: revisions.get(op.key)! } : []))
-      // What was written meanwhile has the latest format, or is found by the next call.
+      // An entry that was written meanwhile either has the latest format, or is found by the next call.
       await this.txn({ compare, ops: batch })
     }
     return changed.length
   }
 
-  /** Everything has the latest format. */
+  /** Records that all entries have the latest format. */
   finish(): Promise<void> {
     return this.#write({ format: this.latest, from: this.latest })
   }

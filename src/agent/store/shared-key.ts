@@ -1,6 +1,7 @@
 /**
- * The cluster key of a store that several servers share. Each server has it in the key file of its data directory. The store says which key seals, and hands
- * it on: to new servers sealed with `encrypt`, and after a change to the other servers, sealed with the former key.
+ * The cluster key of a store that several servers share. Each server has it in the key file of its data directory. The store records which
+ * key is current, and distributes it: sealed with `encrypt` for new servers, and after a rotation sealed with the former key for the other
+ * servers.
  */
 import { createHash } from 'node:crypto'
 import { rmSync } from 'node:fs'
@@ -13,25 +14,31 @@ import type { Entry, Op, Store, Watch } from './store.ts'
 export interface SharedKeyOptions {
   engine: Store
   keyFile: string
-  /** The key of `encrypt`. */
+  /** The key from the `encrypt` setting. */
   encryptKey?: Uint8Array | undefined
-  /** The record that names the cluster key. Its name followed by `-handover` is used, too. */
+  /** The record that names the cluster key. A rotation also writes a record with this name plus `-handover`. */
   keyRecord: string
-  /** Called for a key that no server has any more, before a new one is made. False: it is not given up. */
+  /**
+   * Called for a key that this server cannot obtain, before a new one is created. Returns false unless the operator has declared the key
+   * lost.
+   */
   giveUp: (keyId: string) => Promise<boolean>
   logger: Logger
 }
 
 interface KeyRecord {
-  /** The cluster key that seals now. */
+  /** Id of the current cluster key. */
   id: string
-  /** This one and earlier ones, by their ids. */
+  /** Ids of the current key and of former ones. */
   ids?: string[]
   /** The keys themselves, sealed with `encrypt`. */
   keys?: string
 }
 
-/** For servers that live while the key is changed. Those that start later have the former one, too. */
+/**
+ * Lifetime of the handover record, from which running servers get a rotated key. A server that starts within this time can open it with the
+ * former key, too.
+ */
 const handoverMs = 3_600_000
 const writeRetryMs = 1000
 
@@ -63,7 +70,7 @@ export class SharedKey {
     return (await this.#newKeys()) !== undefined
   }
 
-  /** Makes a new key of the key file that of the cluster. All living servers have it when this resolves, or get it before anything that it seals. */
+  /** Makes a new key in the key file the cluster's key. Every live server receives it before any record that it seals. */
   async publish(): Promise<void> {
     const { engine, keyRecord } = this.#options
     const found = await this.#newKeys()
@@ -120,17 +127,17 @@ export class SharedKey {
         continue
       }
       const keys = own ?? [newClusterKey()]
-      // On disk before anything is sealed with it.
+      // The key must be on disk before anything is sealed with it.
       if (!own) writeKeyFile(keyFile, keys)
       const ops: Op[] = [{ op: 'put', key: keyRecord, value: this.#recordOf(keys) }]
       const { ok } = await engine.txn({ compare: [{ key: keyRecord, modRevision: 0 }], ops })
       if (ok) logger.info({ keyFile }, 'there was no cluster in the store that this server shares with others; creating a new one')
-      // Another server was first: its key counts, and the one made here has sealed nothing.
+      // Another server was first, so its key applies. The key created here has sealed nothing, and can be deleted.
       if (!ok && !own) rmSync(keyFile, { force: true })
     }
   }
 
-  /** Seals the keys for new servers with the present `encrypt`, if that was added or changed. */
+  /** Reseals the keys for new servers if the `encrypt` setting was added or changed. */
   async #handOn(own: readonly ClusterKey[], { modRevision }: Entry, record: KeyRecord): Promise<void> {
     const { engine, keyRecord, logger } = this.#options
     if (!this.#wrapping || this.#unwrapped(record)) return
@@ -147,7 +154,7 @@ export class SharedKey {
     }
     const failed = (error: unknown) => logger.error({ error: messageOf(error) }, 'cannot sync the cluster key with the other servers')
     const { revision } = engine
-    // Nothing that a new key has sealed is read before this: such records have a later revision.
+    // The watch delivers a new key before any record that it seals, because such records have a later revision.
     this.#watch = engine.watch(keyRecord, revision, {
       onBatch: ({ events }) => {
         const valueOf = (key: string) => events.find(each => each.key === key && each.value !== null) as Entry | undefined
@@ -169,7 +176,7 @@ export class SharedKey {
       const own = readKeyFile(keyFile)
       const keys = own?.some(({ id }) => id === record.id) ? withFirst(own, record.id) : this.#keysIn(record, own, handover)
       if (!keys) throw this.#missing(record)
-      // In memory first: the file may be on a full disk.
+      // Apply the keys in memory first: the file may be on a full disk.
       this.seal.replaceKeys(keys)
       this.#write(keys)
     } catch (error) {
@@ -178,7 +185,7 @@ export class SharedKey {
     if (record.id === this.seal.keyId) this.#onChange()
   }
 
-  /** Retries until the file has the keys: operators keep a copy of it to open their backups. */
+  /** Writes the keys to the key file, and retries until that succeeds: operators copy the file to decrypt their backups. */
   #write(keys: readonly ClusterKey[], isRetry = false): void {
     const { keyFile, logger } = this.#options
     clearTimeout(this.#writeRetry)
@@ -201,7 +208,7 @@ export class SharedKey {
     return keys === undefined ? undefined : this.#wrapping?.open(keys, this.#options.keyRecord)
   }
 
-  /** The keys of the other servers, if `encrypt` or a key of this one opens them. */
+  /** Returns the cluster's keys from the store, if `encrypt` or one of this server's keys decrypts them. */
   #keysIn(record: KeyRecord, own: readonly ClusterKey[] | undefined, handover: Entry | undefined): ClusterKey[] | undefined {
     const handed = handover && own && new Seal(own).open(recordIn(handover).keys ?? '', handover.key)
     return [handed, this.#unwrapped(record)]

@@ -47,7 +47,7 @@ interface Walk {
   nodeFlag?: number
   /** The keys are native integers, whose order is not that of their bytes. */
   hasIntegerKeys?: boolean
-  /** Sees each row; the buffers are valid only during the call. Without it, no value is read beyond its checksum. */
+  /** Called with each row; the buffers are valid only during the call. Without it, no value is read beyond its checksum. */
   visit?: ((key: Buffer, value: Buffer) => unknown) | undefined
 }
 
@@ -128,7 +128,7 @@ class Pages {
     this.#lastPage = numberAt(newer, meta.lastPage)
     this.main = treeAt(newer, meta.mainTree, 0)
     this.#free = treeAt(newer, meta.freeTree, layoutFlags.integerKeys)
-    // After the meta pages, because a commit extends the file before it writes one.
+    // Read the size after the meta pages, because a commit extends the file before it writes a meta page.
     this.#fileBytes = fstatSync(file).size
     const memory = new ArrayBuffer(this.#pageSize)
     this.#page = { bytes: Buffer.from(memory), words: new Uint16Array(memory) }
@@ -173,7 +173,8 @@ class Pages {
       }
       yield
     }
-    // LMDB does not write pages that one transaction allocates and frees, so the file may end before the last page. It also loses a few.
+    // LMDB does not write pages that one transaction allocates and frees, so the file may end before the last page. It also leaks a few
+    // pages.
     if (this.#lastPage > 2 * (this.#used.length + free) + 1024) throw notAStore()
   }
 
@@ -262,7 +263,7 @@ function nodeAt(words: Uint16Array, index: number): number {
   return header.end + words[(header.end >> 1) + index]!
 }
 
-/** Returns 0 if a node or its key is not where nodes may be. */
+/** Returns the number of nodes in a page, or 0 if a node or its key is out of bounds. */
 function countNodes({ bytes, words }: Page): number {
   const lower = words[header.lower >> 1]!
   const upper = header.end + words[header.upper >> 1]!
@@ -276,7 +277,7 @@ function countNodes({ bytes, words }: Page): number {
   return lowest === upper ? lower >> 1 : 0
 }
 
-/** The first node of a branch has no key, so `first` is 1 there. */
+/** Whether the keys of a page ascend and lie within `from` and `to`. The first node of a branch has no key, so `first` is 1 there. */
 function isInOrder(page: Page, first: number, count: number, { from, to }: Place): boolean {
   if (first === count) return true
   const { bytes, words } = page
@@ -299,7 +300,7 @@ function compare(a: Buffer, startOfA: number, lengthOfA: number, b: Buffer, star
   return lengthOfA - lengthOfB
 }
 
-/** Returns them in reverse order, for a stack. */
+/** Returns the child pages of a branch in reverse order, for a stack. */
 function childrenOf({ bytes, words }: Page, count: number, { level, from, to }: Place): Place[] {
   const copy = { bytes: Buffer.from(bytes), words }
   const children: Place[] = []
@@ -319,7 +320,7 @@ function keyAt({ bytes, words }: Page, at: number): Buffer {
   return bytes.subarray(at + node.key, at + node.key + words[(at + node.keySize) >> 1]!)
 }
 
-/** Reads 64 bits. Only damaged numbers are too large to be exact. */
+/** Reads a 64-bit integer. Only damaged values are too large to be exact. */
 function numberAt(bytes: Buffer, at: number): number {
   return bytes.readUInt32LE(at) + bytes.readUInt32LE(at + 4) * 2 ** 32
 }

@@ -1,6 +1,7 @@
 /**
- * Stands between the embedded engine and its files. LMDB may touch its memory map only while the file is as this process left it, and a write may
- * be acknowledged only if a restart would find it. The guard notices other writers by the size and date of the file, and verifies it again then.
+ * Checks the files of the embedded engine around each access. LMDB may use its memory map only while the file is as this process left it,
+ * and a write may be acknowledged only if a restart would find it. The guard detects other writers by the size and modification time of the
+ * file, and then verifies the file again.
  */
 import { accessSync, closeSync, constants, existsSync, fstatSync, openSync, statSync, type Stats } from 'node:fs'
 import { join } from 'node:path'
@@ -13,7 +14,7 @@ import { verifyStoreFile } from './store-file.ts'
 const serverRecovery =
   'put back a copy of the data directory, or stop the server and run it once with --restore-snapshot FILE (docs/backup.md#recover-a-damaged-store)'
 
-/** The lock file has no data, so it is not worth a system call for each write. */
+/** Minimum interval between checks of LMDB's lock file. It holds no data, so it is not worth a system call for each write. */
 const lockEveryMs = 50
 
 export class StoreGuard {
@@ -27,16 +28,16 @@ export class StoreGuard {
   /** The file as this process left it, or as it was last verified. */
   #known!: Stats
   #knownLock!: Stats
-  /** The finding of the last verification. It stands until the file changes again. */
+  /** The damage that the last verification found. It is reported until the file changes again. */
   #damage: MeshError | undefined
   #isSuspect = false
   #isDisplaced = false
   /** Monotonic ms at which the lock file was last found intact. */
   #lockSeenMs = -Infinity
-  /** A commit is in progress, so the date of the file means nothing. */
+  /** True during a commit, when this process itself changes the modification time of the file. */
   #isWriting = false
 
-  /** `recovery` is the next step in messages about damage. */
+  /** `recovery` is the advice in error messages about damage. */
   constructor(dir: string, recovery = serverRecovery) {
     this.#dir = dir
     this.#path = join(dir, 'store', 'data.mdb')
@@ -50,7 +51,7 @@ export class StoreGuard {
     const expected = this.#count.read()
     const found = statSync(this.#path, { throwIfNoEntry: false })
     if (!found?.size) {
-      // Earlier releases have no count.
+      // Earlier releases wrote no commit count, so any existing file shows that there was a store.
       const hasExisted = expected === undefined ? found !== undefined || existsSync(this.#lockPath) : expected > 0
       if (hasExisted) throw new Damage(`data.mdb is ${found ? 'empty' : 'missing'}, although this directory had a store`)
       if (expected === undefined) this.#count.create(0)
@@ -82,10 +83,10 @@ export class StoreGuard {
     this.#explained(() => this.#checkContents(fstatSync(this.#file!)))
   }
 
-  /** Throws unless a commit would last. Otherwise `afterWrite` must follow. */
+  /** Throws unless a commit would survive a restart. If it returns, the caller must call `afterWrite` later. */
   beforeWrite(): void {
     this.#explained(() => {
-      // Looking up the path costs three times as much. `afterWrite` does, and notices a directory that was moved.
+      // Use the descriptor: a lookup by path costs three times as much. `afterWrite` does that lookup, and detects a moved directory.
       const now = fstatSync(this.#file!)
       this.#checkContents(this.#isDisplaced || now.nlink === 0 ? this.#inPlace() : now)
     })
@@ -114,17 +115,19 @@ export class StoreGuard {
     return undefined
   }
 
-  /** Throws if opening the file again would fail, or would create a new store. Reads continue only while it stays open. */
+  /**
+   * Throws if reopening the file would fail, or would create a new store. The caller must then leave the file open, so that reads continue.
+   */
   beforeReopen(): void {
     this.#explained(() => {
       this.#checkContents(this.#inPlace())
       accessSync(this.#path, constants.W_OK)
-      // A file system that has shut down after an error shows that only to a write.
+      // Only a write reveals a file system that has shut down after an error.
       if (this.#keepCount()) this.#count.write(this.#commits)
     })
   }
 
-  /** Why a write would fail now. */
+  /** Returns why a write would fail now, or undefined. */
   problem(): string | undefined {
     try {
       this.beforeReopen()
@@ -135,17 +138,17 @@ export class StoreGuard {
     return undefined
   }
 
-  /** Reads the whole file, to find damage that no date reveals. A read transaction must be open meanwhile. */
+  /** Verifies the whole file, to find damage that leaves the modification time unchanged. The caller must hold a read transaction open. */
   *scrub(): Generator<void, void> {
     try {
       yield* verifyStoreFile(this.#file!, { withValues: true })
     } catch {
-      // A commit may have written a meta page while it was read, so the finding is confirmed between two commits.
+      // A commit may have written a meta page while it was read, so verify again between two commits before reporting damage.
       this.#isSuspect = true
     }
   }
 
-  /** Whether LMDB can be closed: it writes to the memory map of its lock file then. */
+  /** Whether LMDB can be closed safely. Closing writes to the memory map of its lock file, which must not be truncated. */
   get mayClose(): boolean {
     try {
       return !this.#isLockTruncated()
@@ -225,7 +228,7 @@ export class StoreGuard {
       if (commits !== this.#commits) throw new Damage('data.mdb was overwritten with other data while the agent runs')
     } catch (error) {
       if (error instanceof Damage) throw error
-      // The disk may answer next time.
+      // The read error may be transient, so verify again at the next access.
       this.#isSuspect = true
       throw new MeshError('unavailable', `the store in ${this.#dir} cannot be read: ${messageOf(error)}; check its disk`, { cause: error })
     }

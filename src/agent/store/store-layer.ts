@@ -1,4 +1,4 @@
-/** Passes every call on to another store. Layers that change some of them extend it. */
+/** Forwards every call to another store. A layer extends this class and overrides the calls that it changes. */
 import type { Entry, Lease, Store, StoreMember, Txn, TxnResult, Watch, WatchHandler } from './store.ts'
 
 export class StoreLayer implements Store {

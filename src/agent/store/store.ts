@@ -34,18 +34,18 @@ export type Op =
   | { op: 'delete-prefix'; prefix: string }
 
 export interface Txn {
-  /** All must hold; otherwise nothing is written. An early write compares no ranges. */
+  /** Conditions that must all hold; otherwise nothing is written. An early write cannot have range conditions. */
   compare?: readonly (Compare | CompareRange)[]
   /** A key must not be put twice, or put and deleted (`bad-request`). A put with an expired lease fails with `not-found`. */
   ops: Op[]
   /**
-   * For data that can be fetched again: watches may see the write before it is durable, and a crash may undo it. The promise still resolves
-   * only once it is durable. If writing fails, watches get `onCompacted` and list again. Indexes never decrease.
+   * Makes this an early write, for data that can be fetched again: watches may see it before it is durable, and a crash may undo it. The
+   * promise still resolves only once the write is durable. If it fails, watches get `onCompacted` and list again. Indexes never decrease.
    */
   early?: boolean
-  /** The write gets a revision greater than this one, and so do all later ones. For data of a store whose revisions were higher. */
+  /** The write, and all later ones, get a revision greater than this one. Use it for data from a store whose revisions were higher. */
   after?: number
-  /** Part of a restore, which the audit log records as a whole. */
+  /** True if the write is part of a restore, which the audit log records as a whole. */
   isRestore?: boolean
 }
 
@@ -57,29 +57,33 @@ export interface ValueChange {
 }
 
 /**
- * Floors keep the revision of what is gone, so that the index of an answer can be computed from the entries that exist. A floor is an entry
- * `floor/NAME` with the value `{}`. The engine puts it in the transaction that made the change; only its revision counts.
+ * A floor stores the revision of a deletion, so that the index of a response can be computed from the existing entries and never decreases.
+ * It is an entry `floor/NAME` with the value `{}`; only its revision matters. The engine raises a floor by putting it in the transaction
+ * that made the change.
  */
 export interface FloorRule {
   /**
-   * The floors that a change raises. `read` returns other values as the transaction has left them so far. (An engine that cannot read inside
-   * of a transaction reads before it, and compares what it read.)
+   * Returns the floors that a change raises. `read` returns other values as the transaction has left them so far. (An engine that cannot
+   * read inside a transaction reads beforehand, and makes the transaction conditional on what it read.)
    */
   raisedBy(change: ValueChange, read: (key: string) => Uint8Array | undefined): readonly string[]
-  /** The floors that the deletion of a prefix raises if it deletes anything; undefined to be asked for each of its keys. */
+  /** Returns the floors that the deletion of a non-empty prefix raises. If it returns undefined, `raisedBy` is called for each key. */
   raisedByPrefix(prefix: string): readonly string[] | undefined
 }
 
 export const floorPrefix = 'floor/'
-/** The engine raises it when a crash or a failure may have undone early writes that readers have seen. */
+/** The floor that the engine raises when a crash or a failure may have undone early writes that readers have seen. */
 export const earlyFloor = 'early'
-/** The floor of every topic. Raised when indexes continue from higher ones: data without floors, or a restored backup of another store or of etcd. */
+/**
+ * The floor of every topic. It is raised when indexes must continue above earlier ones: for data without floors, and after a restore from
+ * another store's backup or of etcd itself.
+ */
 export const baseFloor = 'all'
 export const floorValue: Uint8Array = new TextEncoder().encode('{}')
 
 /**
- * `revision` is that of the write, or the current one if a comparison failed. A transaction that changes nothing creates no revision; a put
- * always counts as a change.
+ * `revision` is the revision of the write, or the current one if a comparison failed. A transaction that changes nothing creates no
+ * revision; a put always counts as a change.
  */
 export interface TxnResult {
   ok: boolean
@@ -121,26 +125,29 @@ export interface Lease {
 }
 
 /**
- * Limits of every engine; a larger write fails with `too-large`. Each of the 128 operations that a client may send in one transaction writes
- * several records. Writers of many independent records should put `batchOps` of them into a transaction, so that other writes do not wait long.
- * etcd takes 128 comparisons or operations in a transaction and those nested in it: with `maxCompares` in the outer one, `maxOps` fit into others.
+ * Limits of every engine; a larger write fails with `too-large`. `maxOps` allows for the 128 operations that a client may send in one
+ * transaction, each of which writes several records. Writers of many independent records should put `batchOps` of them into a transaction,
+ * so that other writes do not wait long.
+ *
+ * etcd accepts 128 comparisons or operations along each path of nested transactions. With `maxCompares` in the outer transaction, `maxOps`
+ * operations still fit into nested ones.
  */
 export const storeLimits = { maxOps: 2048, maxCompares: 104, batchOps: 128, maxTxnBytes: 1024 * 1024, maxKeyBytes: 1900 } as const
 
-/** One of the programs that hold the data of a distributed engine. Most of them have to be healthy. */
+/** A member of a distributed engine, such as etcd. A majority of the members must be healthy. */
 export interface StoreMember {
   name: string
-  /** Where clients reach it, `host:port`. */
+  /** The member's client address, `host:port`. */
   address: string
-  /** It answers, takes part in decisions, and has no `problem`. */
+  /** True if the member responds, votes, and has no `problem`. */
   isHealthy: boolean
-  /** Why it stops all writes, in a few words. */
+  /** Why the member blocks all writes, in a few words. */
   problem?: string
-  /** Why it does not answer, if that is known. */
+  /** Why the member does not respond, if that is known. */
   reason?: string
-  /** Another cluster answers at its address. `unlisted`: it is only a configured endpoint, and counts for no majority. */
+  /** Set if another cluster responds at this address. `unlisted`: it is only a configured endpoint, and does not count toward the quorum. */
   stray?: 'member' | 'unlisted'
-  /** Its history grows, and this server may not compact it. */
+  /** True if the engine's history keeps growing, and this server is not allowed to compact it. */
   needsCompaction?: boolean
 }
 
@@ -157,16 +164,17 @@ export interface Store {
   watch(prefix: string, afterRevision: number, handler: WatchHandler): Watch
   lease(ttlMs: number): Promise<Lease>
   /**
-   * Several servers may share an engine. Resolves once this process has seen every write that any of them acknowledged before the call, and fails
-   * with `unavailable` while the engine does not answer. Undefined if there is nothing to wait for.
+   * Resolves once this process has seen every write that any server of a shared engine acknowledged before the call. Fails with
+   * `unavailable` while the engine does not respond. Returns undefined if there is nothing to wait for.
    */
   catchUp(): Promise<void> | undefined
   /** Milliseconds since the engine last confirmed that this process sees all writes; 0 for an engine within this process. */
   readonly lagMs: number
-  /** Why the store cannot write or confirm although it answers, and what an operator has to do. */
+  /** Why the store cannot write or confirm reads although it responds, and what the operator must do. */
   readonly problem?: string | undefined
   /**
-   * For operators; may take a second. Fails with `unavailable` if no member answers. Undefined, or not there, for an engine within this process.
+   * Lists the members of a distributed engine, for operators; this may take a second. Fails with `unavailable` if no member responds. For
+   * an embedded engine, the method is absent or returns undefined.
    */
   members?(): Promise<StoreMember[]> | undefined
   close(): Promise<void>

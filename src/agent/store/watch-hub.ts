@@ -38,7 +38,7 @@ export class WatchHub {
     this.#limits = limits
   }
 
-  /** The newest one that watches have been told. */
+  /** The newest revision that was published to watches. */
   get revision(): number {
     return this.#batches.at(-1)?.batch.revision ?? this.#compacted
   }
@@ -68,7 +68,7 @@ export class WatchHub {
     return { close: () => void this.#watchers.delete(watcher) }
   }
 
-  /** Published data was rolled back: every watch must list again, from `revision`. */
+  /** Call this after published data was rolled back. Every watch must then list again, from `revision`. */
   reset(revision: number): void {
     this.#batches = []
     this.#bytes = 0
@@ -136,7 +136,7 @@ export function inKeyOrder<T extends { key: string }>(all: T[]): T[] {
   return all.toSorted((a, b) => compareUtf8(a.key, b.key))
 }
 
-/** Where the keys with a prefix are in a list that is in key order. */
+/** Returns the index range of the keys with a prefix, in a list that is in key order. */
 export function spanOf(all: readonly { key: string }[], prefix: string): [start: number, end: number] {
   const isBefore = ({ key }: { key: string }) => compareUtf8(key, prefix) < 0
   return [partitionPoint(all, isBefore), partitionPoint(all, each => isBefore(each) || each.key.startsWith(prefix))]

@@ -1,18 +1,18 @@
 /**
- * How long to wait for etcd, as TCP decides it for its retransmissions. On a machine with too much to do, a fixed time would end calls that are about to be
- * answered, and what follows would cost it even more.
+ * Adapts the timeouts of etcd calls to the observed latency, as TCP does for retransmissions. On an overloaded machine, a fixed timeout
+ * would cancel calls that are about to succeed, and the recovery would add more load.
  */
 
-/** More than usual, but less than what a caller would rather see fail. */
+/** A timeout is `margin` times the usual latency, but at most `most` times its base value: beyond that, a caller would rather fail. */
 const margin = 4
 const most = 5
 
 export class AnswerTimes {
-  /** Rises with each slow answer at once, and falls slowly. */
+  /** The estimated latency. It rises at once with each slow response, and falls slowly. */
   #usualMs = 0
   #missed = 0
 
-  /** For an answer that should come within `ms`. */
+  /** Returns the timeout for a call whose base timeout is `ms`. */
   limit(ms: number): number {
     return Math.min(ms * most, Math.max(ms, this.#usualMs * margin) * 2 ** this.#missed)
   }

@@ -1,6 +1,6 @@
 /**
- * Chooses the cluster of etcd that has the store. The endpoints should all be members of one, but a member that was installed anew may have begun a
- * cluster of its own. That one is not used, and no store is created while the endpoints disagree.
+ * Chooses the etcd cluster that has the store. All endpoints should belong to one cluster, but a reinstalled member may have started a
+ * cluster of its own. Such a stray member is not used, and no store is created while the endpoints disagree.
  */
 import { MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
@@ -27,7 +27,10 @@ const answerMs = 3000
 const advice =
   'correct store.etcd.endpoints, or add the stray member to the cluster again (docs/high-availability.md#recover-from-failures)'
 
-/** Returns the id of the cluster, and keeps the connection away from others. `former` is the one that this server has used so far. */
+/**
+ * Returns the id of the chosen cluster, and makes the connection avoid the others. `former` is the cluster that this server has used so
+ * far.
+ */
 export async function chooseCluster(options: ChoiceOptions, former: bigint | undefined): Promise<bigint> {
   const { connection, endpoints, logger } = options
   const { answers, all } = await askAll(options)
@@ -52,7 +55,10 @@ export async function chooseCluster(options: ChoiceOptions, former: bigint | und
   return cluster
 }
 
-/** Resolves when all have answered or failed, or most of them are one cluster with the store. `answers` grows until `all` resolves. */
+/**
+ * Queries all endpoints. Resolves when all have responded or failed, or when a majority belong to one cluster with the store. `answers`
+ * grows until `all` resolves.
+ */
 function askAll({ connection, endpoints, keys }: ChoiceOptions): Promise<{ answers: Answer[]; all: Promise<unknown> }> {
   const answers: Answer[] = []
   return new Promise(resolve => {
@@ -67,7 +73,7 @@ function askAll({ connection, endpoints, keys }: ChoiceOptions): Promise<{ answe
   })
 }
 
-/** Throws if the cluster that answers has too few members for the silent endpoints to be among them: those may have the store. */
+/** Throws if the responding cluster has too few members to include the silent endpoints. Those may be another cluster, which has the store. */
 async function refuseStray({ connection, endpoints }: ChoiceOptions, answers: readonly Answer[]): Promise<void> {
   const silent = endpoints.filter(url => !answers.some(each => each.url === url))
   if (silent.length === 0) return

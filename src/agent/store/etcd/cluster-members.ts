@@ -15,9 +15,9 @@ const problems: Readonly<Record<number, string>> = {
 }
 
 /**
- * A member is healthy if it answers a read for which it has to reach a majority. It is asked at the configured endpoints first: members often advertise
- * addresses that only they themselves can use, such as localhost. `cluster` is the one that has the store. A member that has begun another one
- * may have its former id.
+ * Lists the members of etcd. A member is healthy if it serves a linearizable read, which needs a quorum. The configured endpoints are tried
+ * first, because members often advertise addresses that only they can use, such as localhost. `cluster` is the id of the cluster that has
+ * the store. Cluster ids are compared, too, because a member that has started another cluster may keep its member id.
  */
 export async function membersOf(
   connection: Connection,
@@ -38,7 +38,7 @@ export async function membersOf(
       return answer && { id: answer.header!.memberId, cluster: answer.header!.clusterId, url }
     }),
   )
-  // With users, it may be that only the administrator may ask.
+  // With authentication, etcd may allow only the administrator to list alarms.
   const alarmed = connection.call(etcdApi.alarms, {}, answerMs).then(
     ({ alarms }) => alarms,
     () => [],
@@ -47,7 +47,7 @@ export async function membersOf(
     const { header, members } = await connection.call(etcdApi.memberList, {}, answerMs)
     const [found, alarms] = [await asked, await alarmed]
     const heard = (await askedAnonymously).map((each, at) => found[at] ?? each)
-    // If the list itself is that of a stray member, the others must not be taken for strays.
+    // If the member list itself came from a stray member, the others must not be reported as strays.
     const strays = header!.clusterId === cluster ? heard.flatMap(each => (each && each.cluster !== cluster ? each : [])) : []
     const named = new Set<string>()
     const listed = await Promise.all(

@@ -1,7 +1,7 @@
 /**
- * Keeps etcd small. It stores every revision until it is told to drop the old ones: each server that runs does so, unless another has just done it. The last
- * minutes stay, so that a server which lost its connection finds what it missed. With authentication, current versions let only root compact: then etcd
- * must compact by itself, and the server checks that it does.
+ * Compacts the history of etcd, which stores every revision until it is told to drop the old ones. Each server compacts, unless another has
+ * just done so. The last minutes are retained, so that a server that lost its connection can catch up. With authentication, current etcd
+ * versions let only root compact: etcd must then compact by itself, and the server checks that it does.
  */
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import type { Logger } from '../../../lib/log.ts'
@@ -18,23 +18,23 @@ export interface CompactionOptions {
   feed: Pick<Feed, 'seen' | 'bytes'>
   clock: Clock
   logger: Logger
-  /** False if etcd is told by others what to drop. */
+  /** False if something else compacts etcd. */
   compact: boolean
 }
 
 const everyMs = 60_000
-/** History that stays: at least so many rounds, but not more than so many bytes. */
+/** The history to retain: `keptRounds` rounds, unless that exceeds `keptBytes`. */
 const keptRounds = 5
 const keptBytes = 256 * 1024 * 1024
-/** So much history shows that etcd does not compact by itself. */
+/** A history older or larger than this shows that etcd does not compact by itself. */
 const overdue = { ms: 3 * 3_600_000, bytes: keptBytes } as const
 const answerMs = 10_000
-/** A write is long forgotten when its fence is deleted. */
+/** Age at which a fence (fence.ts) is deleted. The write that it blocks can no longer be in flight by then. */
 const fenceMs = 24 * 3_600_000
 
 export class Compaction {
   readonly #options: CompactionOptions
-  /** Where etcd was at the start of each round, the newest last. */
+  /** The etcd revision and the bytes written at the start of each round, oldest first. */
   #notes: { etcd: number; bytes: number }[] = []
   /** The oldest revision that this server was not allowed to compact, and that etcd still has. */
   #refused: { etcd: number; bytes: number; atMs: number } | undefined
@@ -43,7 +43,7 @@ export class Compaction {
 
   constructor(options: CompactionOptions) {
     this.#options = options
-    // Servers that start together do not work together.
+    // Add jitter, so that servers that start together do not compact together.
     this.#plan(everyMs * (0.5 + Math.random() / 2))
   }
 

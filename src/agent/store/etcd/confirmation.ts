@@ -1,6 +1,6 @@
 /**
- * Confirms that this process has seen every write. Each transaction writes `head`, so a linearizable read of that one key, which costs no disk write,
- * tells the newest revision; then the watch has to reach it.
+ * Confirms that this process has seen every write. Each transaction writes the key `head`, so a linearizable read of that key, which costs
+ * no disk write, returns the newest revision. The confirmation is complete when the watch has reached that revision.
  */
 import { inTime, pause } from '../../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
@@ -23,10 +23,10 @@ export interface ConfirmationOptions {
 /** `catchUp` fails after this time. */
 const patienceMs = 5000
 const answerMs = 1000
-/** A watch that is further behind what etcd says is opened again. */
+/** A watch that takes longer than this to reach the newest revision is reopened. */
 const watchMs = 2000
 const retryMs = 100
-/** How often it is confirmed without being asked. */
+/** Interval of background confirmations, while no caller asks for one. */
 const idleMs = 1000
 
 export class Confirmation {
@@ -49,7 +49,7 @@ export class Confirmation {
     return this.#options.clock.monotonicMs() - this.#confirmedAt
   }
 
-  /** A read that began before the call says nothing about writes since, so the call waits for the next one. */
+  /** Waits for the next confirming read. A read that began before this call could miss writes that were acknowledged since. */
   catchUp(): Promise<void> {
     if (this.#next) return this.#next
     const until = this.#options.clock.monotonicMs() + patienceMs
@@ -77,7 +77,7 @@ export class Confirmation {
         const [stored] = (await connection.call(etcdApi.range, readValue(keys.head), answerMs)).kvs
         const head = headIn(stored ?? { modRevision: 0, value: Buffer.alloc(0) })
         if (head.revision <= known.revision && !isSameHead(head, known)) {
-          // The next watch finds out what has happened.
+          // Reopen the watch, which then compares the histories and resyncs if they differ.
           if (feed.isFollowing && feed.head === known) feed.reopen()
           throw new Error('it has other data than this server has seen')
         }

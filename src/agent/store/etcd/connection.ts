@@ -1,6 +1,7 @@
 /**
- * The connection to etcd, at one member at a time. After a call without an answer, all members are asked whether they can answer, the one in use first,
- * and the first that can is used from then on. A call is never repeated here, unless it was refused before it had any effect.
+ * The connection to etcd, which uses one member at a time. After a call without a response, all members are probed, starting with the
+ * current one, and the first that responds is used from then on. A call is never retried here, unless it was refused before it had any
+ * effect.
  */
 import { Metadata, status, type ClientDuplexStream, type ServiceError } from '@grpc/grpc-js'
 import { pause } from '../../../lib/time/abort.ts'
@@ -13,7 +14,7 @@ import { reasonOf, Refusal, Unreachable } from './errors.ts'
 import { Member, parseEndpoint, type Endpoint, type TlsMaterial } from './member.ts'
 
 export interface ConnectionOptions extends TlsMaterial {
-  /** Instead of `ca`, `cert` and `key`: read again for each new connection, so that renewed files are used. */
+  /** Replaces `ca`, `cert` and `key`. It is called for each new connection, so that renewed files are used. */
   tls?: (() => TlsMaterial) | undefined
   /** `http://HOST:PORT` or `https://HOST:PORT`. */
   endpoints: readonly string[]
@@ -22,12 +23,12 @@ export interface ConnectionOptions extends TlsMaterial {
   logger: Logger
 }
 
-/** A member that has not answered for this time is asked beside the next one. */
+/** Delay between the first probes of successive members. */
 const headStartMs = 150
-/** A question is lost if its member has no leader yet. So it is repeated, and an answer to any of them counts. */
+/** Timeout of one probe. A probe is lost if its member has no leader yet, so it is repeated after `againMs`, and any response counts. */
 const probeMs = 2000
 const againMs = 150
-/** Without an answer of any member, the choice fails after this time, and the next call begins it anew. */
+/** If no member responds within this time, the selection fails, and the next call starts a new one. */
 const choiceMs = 3000
 const loginMs = 2000
 
@@ -36,7 +37,7 @@ export class Connection {
   #endpoints: readonly Endpoint[]
   #member: Member | undefined
   #choosing: Promise<Member> | undefined
-  /** Undefined as its value: etcd does not ask for users. */
+  /** The authentication token. The promise resolves to undefined if etcd has authentication disabled. */
   #token: Promise<string | undefined> | undefined
   readonly #times = new AnswerTimes()
   /** Endpoints that are not used as long as another one answers. */
@@ -50,7 +51,7 @@ export class Connection {
     if (this.#endpoints.length === 0) throw new MeshError('bad-request', 'no endpoint of etcd is given; name at least one')
   }
 
-  /** Stands for the member that the next call goes to; undefined while one is chosen. */
+  /** An opaque handle of the member that the next call goes to; undefined while one is being selected. */
   get member(): object | undefined {
     return this.#choosing ? undefined : this.#member
   }
@@ -62,7 +63,10 @@ export class Connection {
     this.#member = undefined
   }
 
-  /** Fails with a `Refusal` if etcd refused the call. After any other error, the call may have had its effect. Waits longer if etcd is slow. */
+  /**
+   * Fails with a `Refusal` if etcd refused the call. After any other error, the call may have taken effect. The timeout grows if etcd is
+   * slow.
+   */
   async call<Req, Res>(method: Method<Req, Res>, request: Req, timeoutMs: number): Promise<Res> {
     const member = await this.#used()
     try {
@@ -81,21 +85,21 @@ export class Connection {
     }
   }
 
-  /** A stream of calls. It ends when its member is left, or after `timeoutMs`. */
+  /** Opens a bidirectional stream. It ends when the connection switches to another member, or after `timeoutMs`. */
   async open<Req, Res>(method: Method<Req, Res>, timeoutMs = Infinity): Promise<ClientDuplexStream<Req, Res>> {
     const member = await this.#used()
     const stream = member.open(method, await this.#metadata(member), timeoutMs)
-    // Only this process cancels streams.
+    // Only this process cancels streams, so a cancellation says nothing about the member.
     stream.once('error', (error: ServiceError) => error.code !== status.CANCELLED && this.#doubt(member, error))
     return stream
   }
 
-  /** One call to this address, whichever member is in use. */
+  /** Makes one call to this address, regardless of the member in use. */
   async callAt<Req, Res>(url: string, method: Method<Req, Res>, request: Req, timeoutMs: number): Promise<Res> {
     return this.#withMemberAt(url, member => this.#withToken(member, metadata => member.call(method, request, metadata, timeoutMs)))
   }
 
-  /** The same with a login of its own, for an address that may be of another cluster. */
+  /** Like `callAt`, but logs in separately, because the address may belong to another cluster. */
   async callStranger<Req, Res>(url: string, method: Method<Req, Res>, request: Req, timeoutMs: number): Promise<Res> {
     const { username: name, password = '' } = this.#options
     return this.#withMemberAt(url, async member => {
@@ -106,13 +110,16 @@ export class Connection {
     })
   }
 
-  /** The same without a login; undefined if no user is set. An etcd without users does not answer a call with the token of another cluster. */
+  /**
+   * Like `callAt`, but without a login: an etcd without authentication does not answer a call with the token of another cluster. Returns
+   * undefined if no user is configured.
+   */
   async callAnonymously<Req, Res>(url: string, method: Method<Req, Res>, request: Req, timeoutMs: number): Promise<Res | undefined> {
     if (this.#options.username === undefined) return undefined
     return this.#withMemberAt(url, member => member.call(method, request, new Metadata(), timeoutMs))
   }
 
-  /** On a connection of its own, which ends with `work`. */
+  /** Runs `work` on a new connection to this address, and closes the connection afterwards. */
   async #withMemberAt<T>(url: string, work: (member: Member) => Promise<T>): Promise<T> {
     const member = new Member(parseEndpoint(url, this.#options.tls?.() ?? this.#options))
     try {
@@ -139,7 +146,7 @@ export class Connection {
     try {
       this.#endpoints = this.#parsed()
     } catch (error) {
-      // Someone may be writing them. The next choice reads them again.
+      // The files may be in the middle of an update. The next selection of a member reads them again.
       this.#options.logger.warn({ error: messageOf(error) }, 'the certificate files for etcd cannot be used; using the previous ones')
     }
   }
@@ -163,7 +170,8 @@ export class Connection {
   async #firstToAnswer(): Promise<Member> {
     const { clock } = this.#options
     const current = this.#member
-    // The one in use comes first, then new connections, beginning with the next member. Its own may be broken although the member is well.
+    // Probe the current connection first, then new connections, starting with the next member. The current member gets a new connection,
+    // too, because only its old one may be broken.
     this.#readAgain()
     const next = this.#endpoints.findIndex(each => each.url === current?.endpoint.url) + 1
     const others = [...this.#endpoints.slice(next), ...this.#endpoints.slice(0, next)].filter(each => !this.#avoided.includes(each.url))
@@ -207,7 +215,10 @@ export class Connection {
     }
   }
 
-  /** Logs in again if the member does not take the token. Nothing was done then. Tokens end after minutes without use, and a member that restarts forgets them. */
+  /**
+   * Makes a call with the authentication token. If the member rejects the token, the call had no effect, so it is retried after a new
+   * login. Tokens expire after minutes without use, and a member that restarts forgets them.
+   */
   async #withToken<Res>(member: Member, call: (metadata: Metadata) => Promise<Res>): Promise<Res> {
     const metadata = await this.#metadata(member)
     const token = this.#token
@@ -215,7 +226,8 @@ export class Connection {
       return await call(metadata)
     } catch (error) {
       if (!(error instanceof Refusal) || this.#options.username === undefined) throw error
-      // Without a token, etcd takes the name in the certificate for that of the user. It asks for users since a moment ago then.
+      // Without a token, etcd uses the name in the client certificate as the user. A denial then means that authentication was just
+      // enabled.
       const isUnnamed = error.isDenied && metadata.get('token').length === 0
       if (!error.isTokenInvalid && !isUnnamed) throw error
       if (this.#token === token) this.#token = undefined
@@ -238,7 +250,10 @@ export class Connection {
     return metadata
   }
 
-  /** The user may be set here before etcd asks for users, so that they can be introduced without an outage. */
+  /**
+   * Returns a token, or undefined if etcd has authentication disabled. A user can thus be configured first, and authentication enabled
+   * without an outage.
+   */
   async #logIn(member: Member, name: string, password: string): Promise<string | undefined> {
     try {
       return (await member.call(etcdApi.authenticate, { name, password }, new Metadata(), loginMs)).token

@@ -10,7 +10,7 @@ import { Revisions } from './revisions.ts'
 
 export interface Contents extends Position {
   revisions: Revisions
-  /** Of the store. */
+  /** The revision of the store; `seen` is the revision of etcd. */
   revision: number
 }
 
@@ -18,9 +18,9 @@ const pageBytes = 2 * 1024 * 1024
 const pageMs = 10_000
 const answerMs = 2000
 
-/** Records that `known` has, too, are shared with it. */
+/** Reads all records. Unchanged records reuse the entries of `known`. */
 export async function readContents(connection: Connection, keys: KeySpace, known: Mirror): Promise<Contents> {
-  // First, so that a restore during the pages is noticed as any other.
+  // Read `head` first, so that a restore of etcd during the paged reads is detected like any other.
   const { header, kvs } = await connection.call(etcdApi.range, readValue(keys.head), answerMs)
   const seen = header!.revision
   const [stored] = (await connection.call(etcdApi.range, { ...readValue(keys.revisions), revision: seen }, answerMs)).kvs
@@ -48,7 +48,7 @@ export async function readContents(connection: Connection, keys: KeySpace, known
   return { seen, head: headIn(kvs[0]), mirror, revisions, revision: revisions.toStore(newest) }
 }
 
-/** True if the contents have every record of `known`, and those that differ are newer than `revision`: then the index of no answer falls. */
+/** True if the contents have every record of `known`, and those that differ are newer than `revision`. No index can decrease then. */
 export function onlyAdds({ mirror }: Contents, known: Mirror, revision: number): boolean {
   for (const { key } of known.under('')) if (!mirror.get(key)) return false
   for (const entry of mirror.under('')) if (entry.modRevision <= revision && known.get(entry.key) !== entry) return false

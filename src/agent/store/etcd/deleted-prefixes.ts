@@ -4,7 +4,7 @@ import { spanOf } from '../watch-hub.ts'
 import type { Mirror } from './mirror.ts'
 import { sharedLength } from './requests.ts'
 
-/** Fewer keys are deleted one by one. */
+/** With fewer keys than this, deletions are applied one by one. */
 const minKeys = 256
 
 /** Disjoint prefixes under which a revision deletes every record and puts none. `events` are in key order, and not yet in the mirror. */

@@ -1,9 +1,12 @@
-/** What errors of etcd mean: whether the call may have had an effect, whether another member could answer it, and what the operator can do. */
+/**
+ * Classifies the errors of etcd: whether the call may have had an effect, whether another member could serve it, and what the operator can
+ * do.
+ */
 import { status, type ServiceError } from '@grpc/grpc-js'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import { grpcReason } from '../../lib/grpc-reason.ts'
 
-/** etcd answered, and did not do it. Another member would say the same. */
+/** A definite rejection by etcd: the call had no effect, and another member would reject it, too. */
 export class Refusal extends Error {
   readonly code: status
 
@@ -28,7 +31,10 @@ export class Refusal extends Error {
     return this.code === status.PERMISSION_DENIED
   }
 
-  /** Also if etcd asks for users since a moment ago, or if a user or role has changed since it issued a JSON Web Token. */
+  /**
+   * True if a new login is needed. That includes authentication that was just enabled, and a user or role that changed after a JWT was
+   * issued.
+   */
   get isTokenInvalid(): boolean {
     return this.code === status.UNAUTHENTICATED || /user name is empty|revision of auth store is old/.test(this.message)
   }
@@ -46,17 +52,20 @@ const refusals: ReadonlySet<number> = new Set([
   status.DATA_LOSS,
 ])
 
-/** Refusals of one member, before it did anything: it has too much to do, or only follows the others until it is promoted. */
+/** Errors of a single member, before the call had any effect: the member is overloaded, or is a learner. */
 const ofOneMember = /^etcdserver: (?:too many requests|rpc not supported for learner)/
 
-/** A `Refusal`, or the error as it is: then nobody knows whether the call had an effect, and another member may answer. */
+/**
+ * Converts a definite rejection to a `Refusal`. Any other error is returned as it is: the call may have had an effect, and another member
+ * may respond.
+ */
 export function understood(error: ServiceError): Error {
   return refusals.has(error.code) && !ofOneMember.test(error.details) ? new Refusal(error.code, textOf(error)) : error
 }
 
 /** No member of etcd could be reached, so the call was not sent. */
 export class Unreachable extends Error {
-  /** By endpoint. */
+  /** Why each endpoint failed, by its URL. */
   readonly reasons: ReadonlyMap<string, string>
 
   constructor(reasons: ReadonlyMap<string, string>) {
@@ -64,15 +73,15 @@ export class Unreachable extends Error {
     this.reasons = reasons
   }
 
-  /** True if only another configuration can help. */
+  /** True if every endpoint failed because of the configuration, so that a retry cannot help. */
   get isHopeless(): boolean {
     return [...this.reasons.values()].every(reason => steps.find(step => step.of.test(reason))?.isHopeless === true)
   }
 }
 
-/** True if another try cannot help, because the operator has to mend something. */
+/** True if a retry cannot help, because the operator has to fix something. */
 export function isFinal(error: unknown): boolean {
-  // A revision that was dropped while everything was read: the next try reads a newer one. A full etcd is mended without this server.
+  // Two refusals are worth a retry: after a compaction the next read uses a newer revision, and a full etcd is fixed without this server.
   return (error instanceof Refusal && !error.isCompacted && !error.isFull) || (error instanceof Unreachable && error.isHopeless)
 }
 
@@ -82,7 +91,7 @@ export function mayBeDone(error: unknown): boolean {
   return !(error instanceof Unreachable) && !/^(?:No connection established|Name resolution failed)/.test(text) && !ofOneMember.test(text)
 }
 
-/** The reason in an error, without what gRPC and OpenSSL put around it. */
+/** Extracts the reason from an error, without the text that gRPC and OpenSSL add. */
 export function reasonOf(error: unknown): string {
   const text = grpcReason(
     textOf(error)
@@ -97,7 +106,7 @@ function textOf(error: unknown): string {
   return details ?? messageOf(error)
 }
 
-/** The error that callers of the store get. */
+/** Converts an error of etcd to the `MeshError` that callers of the store get, with advice for the operator. */
 export function failure(error: unknown, prefix: string): MeshError {
   if (error instanceof MeshError) return error
   const reason = reasonOf(error)
@@ -108,7 +117,7 @@ export function failure(error: unknown, prefix: string): MeshError {
   return new MeshError('unavailable', `the store in etcd (prefix ${prefix}): ${reason}; ${step}`, { cause: error })
 }
 
-/** What to do about a reason. */
+/** Advice for the operator, by a pattern of the error's reason. */
 const steps: readonly { of: RegExp; next: string; isHopeless?: boolean }[] = [
   {
     of: /space exceeded/,

@@ -21,7 +21,7 @@ import { Leases } from './leases.ts'
 import { Writer } from './writer.ts'
 
 export interface EtcdStoreOptions extends ConnectionOptions {
-  /** All keys of the store begin with it. Two clusters in one etcd need two, neither of which begins with the other. */
+  /** The prefix of all keys of the store. Clusters that share an etcd need different prefixes, and none may begin with another. */
   prefix: string
   logger: Logger
   clock?: Clock
@@ -29,8 +29,8 @@ export interface EtcdStoreOptions extends ConnectionOptions {
   /** How much history watches of this process may request. */
   history?: HistoryLimits
   /**
-   * False if etcd is told by others which old revisions to drop. Default: true; the revisions of the last minutes stay, which counts for all users of this
-   * etcd.
+   * Whether this server compacts etcd; false if something else does. Default: true. Compaction retains the revisions of the last minutes,
+   * and affects all users of this etcd.
    */
   compact?: boolean
   /** How long to wait for etcd, which may start at the same time. Default: 10 s. */
@@ -46,7 +46,7 @@ export async function openEtcdStore(options: EtcdStoreOptions): Promise<Store> {
   const connection = new Connection({ ...options, clock })
   const store = new EtcdStore({ ...options, clock, keys, connection })
   const start = clock.monotonicMs()
-  // Without a connection, nothing else may keep the process alive.
+  // Hold the event loop open: without a connection, the process might otherwise exit while it waits.
   const alive = setInterval(() => {}, startMs)
   try {
     for (;;) {

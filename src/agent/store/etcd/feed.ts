@@ -1,7 +1,7 @@
 /**
- * Feeds the mirror and the watches of this process from one watch of etcd over the whole prefix. A revision is applied whole, then published. When the
- * watch breaks, it goes on where it was, once `history.ts` has shown that etcd has the same history. Otherwise everything is read again, and the revisions
- * of the store continue above those that readers have seen. Until then nothing is confirmed or written.
+ * Feeds the mirror and the watches of this process from one etcd watch over the whole prefix. Each revision is applied atomically, then
+ * published. A broken watch resumes where it was, once `history.ts` has shown that etcd still has the same history. Otherwise everything is
+ * read again, and the revisions of the store continue above those that readers have seen. Until then nothing is confirmed or written.
  */
 import { randomUUID } from 'node:crypto'
 import type { ClientDuplexStream } from '@grpc/grpc-js'
@@ -33,9 +33,9 @@ export interface FeedOptions extends ChoiceOptions {
 }
 
 export interface SeenRevision {
-  /** The value of `head`; undefined if no transaction of the store made the revision, but etcd ended a lease. */
+  /** The write id in the key `head`. Undefined if the revision came from the expiry of a lease, not from a transaction of the store. */
   head: string | undefined
-  /** Records that etcd deleted with their lease, as they were. */
+  /** The last values of the records that etcd deleted with their lease. */
   expired: Entry[]
   batch: WatchBatch | undefined
   /** The newest revision that has been published. */
@@ -44,7 +44,7 @@ export interface SeenRevision {
 }
 
 const answerMs = 2000
-/** etcd may leave deletions out of a watch that is behind, so the history is also compared while the watch lasts. */
+/** Interval at which a running watch also compares the history, because etcd may omit deletions from a watch that is behind. */
 const auditMs = 60_000
 const baseFloorKey = `${floorPrefix}${baseFloor}`
 
@@ -58,9 +58,9 @@ export class Feed {
   /** Every revision of etcd up to this one has been applied, as far as it concerns the store. */
   seen = 0
   head: Head = { revision: 0, id: '' }
-  /** How much has been written since this process started. */
+  /** Bytes of keys and values that the watch has delivered since this process started. */
   bytes = 0
-  /** How often everything was read. The writes in between were not told. */
+  /** Number of full reads of the store. Writes that a full read skips over are never reported as events. */
   readings = 0
   /** Why there is no watch. A `MeshError` if etcd answers, and an operator has to act. */
   failure: unknown
@@ -69,9 +69,9 @@ export class Feed {
   #stream: ClientDuplexStream<WatchRequest, Buffer> | undefined
   /** Resolves when the current response of the watch has been applied. */
   #applying = Promise.resolve()
-  /** The member at which the watch runs, once its history is known to be that of the mirror. */
+  /** The member that serves the watch. Set only once its history is known to match the mirror. */
   #followed: object | undefined
-  /** Not `same` until everything was read again. */
+  /** The result of the last history comparison. Any value but `same` requires a full resync. */
   #verdict: Verdict = 'same'
   #audit: Timer | undefined
   readonly #began: ChangeSignal
@@ -97,11 +97,11 @@ export class Feed {
     void this.#follow()
   }
 
-  /** A typing error in the name of the datacenter begins a new cluster, which nobody has protected yet. */
+  /** Warns if etcd holds other clusters, because a typo in the name of the datacenter would silently create a new, unprotected cluster. */
   async #warnOfOthers(): Promise<void> {
     const { connection, keys, logger } = this.#options
     const ask = (range: KeyRange) => connection.call(etcdApi.range, { ...range, limit: 1, revision: 0, keysOnly: true }, answerMs)
-    // A user for this prefix alone may not look.
+    // Ignore errors: an etcd user that is limited to this prefix may not read the others.
     const found = await Promise.all(keys.beside.map(ask)).catch(() => [])
     const others = found.flatMap(({ kvs }) => kvs.map(({ key }) => keys.prefixOf(key)))
     if (others.length === 0) return
@@ -110,17 +110,20 @@ export class Feed {
     logger.warn({ prefix: keys.prefix, others }, text)
   }
 
-  /** The id of the cluster of etcd that has the store. Undefined with a single endpoint. */
+  /** The id of the etcd cluster that has the store. Undefined with a single endpoint. */
   get cluster(): bigint | undefined {
     return this.#cluster
   }
 
-  /** True while calls go to the member whose history is that of the mirror. Only then may a write be sent: its conditions are revisions. */
+  /**
+   * True while calls go to the member whose history matches the mirror. Only then may a write be sent, because its conditions compare
+   * revisions.
+   */
   get isFollowing(): boolean {
     return this.#followed !== undefined && this.#followed === this.#options.connection.member
   }
 
-  /** Resolves when a watch begins, or after that time. Fails if etcd still does not have the store. */
+  /** Resolves when a watch starts, or after `ms`. Fails if etcd still does not have the store. */
   async awaitWatch(ms: number): Promise<void> {
     if (this.failure instanceof MeshError || this.#closed) await this.#findStore()
     await this.#began.within(ms)
@@ -132,7 +135,7 @@ export class Feed {
     return new Promise(resolve => this.#awaited.push({ etcd, resolve }))
   }
 
-  /** For a watch that says nothing although there is something to say, or whose history is in doubt. */
+  /** Restarts the watch. Call this if it has stalled although there are new revisions, or if its history is in doubt. */
   reopen(): void {
     this.#stream?.cancel()
   }
@@ -145,7 +148,7 @@ export class Feed {
     for (const { resolve } of this.#awaited.splice(0)) resolve()
   }
 
-  /** Reads the key `revisions`, in the right cluster of etcd. */
+  /** Reads the key `revisions`, from the etcd cluster that has the store. */
   async #storedRevisions(): Promise<KeyValue | undefined> {
     const { connection, keys, endpoints } = this.#options
     const read = () => connection.call(etcdApi.range, readValue(keys.revisions), answerMs)
@@ -157,7 +160,10 @@ export class Feed {
     return kvs[0]
   }
 
-  /** An empty store, or a new one, is not taken for that of the cluster: its proxies would lose all that they know. */
+  /**
+   * Throws unless etcd still has this cluster's store. An empty or new store must not be adopted, or the proxies would lose their
+   * configuration.
+   */
   async #findStore(): Promise<void> {
     const stored = await this.#storedRevisions()
     if (stored && Revisions.decode(stored.value, stored.modRevision).store === this.revisions.store) return
@@ -173,12 +179,15 @@ export class Feed {
 
   #take({ mirror, revisions, revision, head, seen }: Contents): void {
     Object.assign(this, { mirror, revisions, head, seen })
-    // The newest revision may be the end of a lease, which leaves nothing to read.
+    // The newest revision may be the expiry of a lease, which leaves no record to read.
     this.revision = Math.max(revision, this.revision)
     this.readings += 1
   }
 
-  /** Begins the revisions of the store, or lets them continue above one. Another server may be faster. */
+  /**
+   * Writes the key `revisions`, so that the store's revisions start, or continue, above `revision`. Has no effect if another server was
+   * faster.
+   */
   async #continueAfter(revisions: Revisions, revision: number): Promise<void> {
     const { connection, keys } = this.#options
     const success = [put(keys.revisions, revisions.encodeNext(revision)), put(keys.head, Buffer.from(randomUUID()))]
@@ -187,7 +196,10 @@ export class Feed {
     await connection.call(etcdApi.txn, { compare, success, failure: [] }, answerMs)
   }
 
-  /** If the history may be another one, any record may have changed, so every index has to rise above those that readers have seen. */
+  /**
+   * Resyncs the mirror. If the history may differ, any record may have changed, so every index must rise above those that readers have
+   * seen.
+   */
   async #readAgain(): Promise<void> {
     const { connection, keys, logger } = this.#options
     let contents = await readContents(connection, keys, this.mirror)
@@ -226,7 +238,7 @@ export class Feed {
     }
   }
 
-  /** Resolves with the reason when the watch has ended. */
+  /** Runs one watch, and resolves with the reason when it has ended. */
   async #watch(): Promise<string> {
     const { connection, keys } = this.#options
     const { member } = connection
@@ -236,14 +248,15 @@ export class Feed {
     stream.once('status', () => (hasEnded = true))
     const created = new Promise<undefined>(resolve => stream.once('readable', () => resolve(undefined)))
     stream.on('error', () => undefined)
-    // Not at the next revision: if etcd was compacted at exactly that one, it would leave out its deletions, and not say so.
-    // No fragments: the time that etcd takes to cut a response grows with the square of its events, to minutes for a large deletion.
+    // Start at the last seen revision, not the next: if etcd was compacted at exactly the next one, it would silently omit its deletions.
+    // Do not request fragments: etcd's time to split a response grows with the square of its events, to minutes for a large deletion.
     const value = { ...keys.everything, startRevision: this.seen }
     stream.write({ requestUnion: { $case: 'createRequest', value } })
     try {
       const reason = await Promise.race([created, ended])
       if (reason !== undefined) return reason
-      // Only now: a restore after this ends the stream. The comparison has its own time limit, and is not cut short.
+      // Compare the history only now, because a later restore ends the stream. The comparison has its own timeout, so `reopen` must not cut
+      // it short.
       this.#stream = undefined
       this.#verdict = await judgeHistory(connection, keys, this)
       if (this.#verdict !== 'same' || hasEnded || this.#closed || !member || member !== connection.member) return this.#verdict
@@ -258,13 +271,13 @@ export class Feed {
       this.#followed = undefined
       this.#audit?.cancel()
       stream.removeAllListeners('data').resume().cancel()
-      // The next watch compares its history with the mirror, which must be at rest by then. Dropping the response instead could starve a busy
-      // server: a watch that is behind is reopened.
+      // Finish the current response, because the next watch compares its history with the mirror, which must not change meanwhile. Dropping
+      // the response instead could starve a busy server, since a watch that is behind is reopened.
       await this.#applying
     }
   }
 
-  /** One response at a time. */
+  /** Handles the responses of the watch one at a time. */
   #receive(stream: ClientDuplexStream<WatchRequest, Buffer>): void {
     stream.on('data', (bytes: Buffer) => {
       if (this.#verdict !== 'same') return
@@ -280,7 +293,7 @@ export class Feed {
       response = yield* decodeWatchResponse(bytes)
     } catch (error) {
       this.#options.logger.warn({ error: reasonOf(error) }, 'cannot decode a watch response of etcd; reopening the watch')
-      // Buffered responses would skip its revisions.
+      // Discard buffered responses, or the revisions of the failed one would be skipped.
       this.#stream?.removeAllListeners('data')
       return this.reopen()
     }
@@ -310,7 +323,7 @@ export class Feed {
     })
   }
 
-  /** Applies each revision. False if the revisions of the store do not grow. */
+  /** Applies each revision. Returns false if the store's revision does not increase, which means that etcd has another history. */
   *#apply(events: Event[]): Generator<void, boolean> {
     let start = 0
     while (start < events.length && !this.#closed) {
@@ -338,7 +351,7 @@ export class Feed {
       if (name !== undefined) records.push({ name, event })
       else if (kv.key.equals(keys.head)) head = headIn(kv)
       else if (kv.key.equals(keys.revisions)) {
-        // Only an operator deletes it.
+        // Only an operator deletes the key `revisions`.
         if (event.type === Event_EventType.DELETE) return false
         revisions = Revisions.decode(kv.value, kv.modRevision)
       }

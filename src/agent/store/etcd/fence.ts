@@ -1,7 +1,7 @@
 /**
- * Finds out whether a write without an answer was made. Each write puts its id into `head`, so that the watch tells which were made, and demands that a
- * certain key, its fence, does not exist. Once the fence is written, a write that is still on its way can no longer be made: when the watch has reached
- * that revision, it has told everything.
+ * Determines whether a write without a response was applied. Each write puts its id into the key `head`, so the watch shows which writes
+ * were applied. Each write also requires that a certain key, its fence, does not exist. Once the fence is written, a write that is still in
+ * flight can no longer succeed. So when the watch has reached the fence's revision, the outcome is known.
  */
 import { randomBytes } from 'node:crypto'
 import { inTime, pause } from '../../../lib/time/abort.ts'
@@ -15,7 +15,7 @@ import type { KeySpace } from './key-space.ts'
 import { put, readRevision } from './requests.ts'
 
 export interface Ticket {
-  /** What the write puts into `head`. */
+  /** The id that the write puts into the key `head`. */
   readonly id: string
   /** The key that must not exist. */
   readonly fence: Buffer
@@ -25,7 +25,7 @@ export interface Ticket {
 
 interface OpenTicket extends Ticket {
   found: SeenRevision | undefined
-  /** Those of the feed when the write was sent. */
+  /** `Feed.readings` when the write was sent. If it has changed, a full resync may have hidden the write. */
   readings: number
   resolve(seen: SeenRevision): void
 }
@@ -78,13 +78,13 @@ export class Fence {
   }
 
   /**
-   * The revision of the write; undefined if it was not made and never will be. Fails if that cannot be known in time. `isOver`: etcd has answered it, so it
-   * needs no fence.
+   * Returns the revision of the write, or undefined if it was not applied and never will be. Throws if the outcome is still unknown at
+   * `until`. `isOver` means that etcd has responded to the write, so it needs no fence.
    */
   async findOut(ticket: Ticket, until: number, isOver = false): Promise<SeenRevision | undefined> {
     const { feed, clock } = this.#options
     const open = this.#open.get(ticket.id)!
-    // The fence may be written whatever the answer is, so later writes need another one.
+    // The fence may be written even if this call fails, so later writes must use a new one.
     if (!isOver && open.fence.equals(this.#options.keys.fence(this.#process))) this.#process = newId()
     let reason = 'the deadline has passed'
     while (clock.monotonicMs() < until) {
@@ -94,7 +94,7 @@ export class Fence {
         break
       }
       try {
-        // A fence in another history would stop nothing.
+        // Wait for a verified watch: a fence written into another history would block nothing.
         if (!feed.isFollowing) {
           if (feed.failure !== undefined) reason = reasonOf(feed.failure)
           await feed.awaitWatch(retryMs)

@@ -1,4 +1,4 @@
-/** Which keys transactions read and write, so that those which do not touch each other can share one transaction of etcd. */
+/** Tracks the keys that transactions read and write, so that those without conflicts can share one etcd transaction. */
 import { compareUtf8 } from '../../../lib/collections/order.ts'
 
 /** All keys from `from` to `to`, both included; without `to`, all that start with `from`. */
@@ -34,14 +34,14 @@ export class Footprint {
     this.#spans.push({ span, use: 'written' })
   }
 
-  /** True if one of the two changes what the other uses. */
+  /** True if either footprint changes a key that the other uses. */
   conflictsWith(other: Footprint): boolean {
     const [few, many] = this.#keys.size < other.#keys.size ? [this, other] : [other, this]
     for (const [key, use] of few.#keys) {
       const wanted = many.#keys.get(key)
       if (wanted !== undefined && clash(use, wanted)) return true
     }
-    // Spans are rare, so it need not be known whether two of them overlap.
+    // Spans are rare, so assume that any two of them overlap.
     if (this.#spans.some(mine => other.#spans.some(each => clash(mine.use, each.use)))) return true
     return this.#spansClash(other) || other.#spansClash(this)
   }

@@ -1,6 +1,7 @@
 /**
- * Tells whether etcd has the history that this server has followed. Revisions alone cannot: a restored etcd uses the same numbers again, for other writes.
- * But each write puts an id into `head` that no other write has, and between two writes records only end with their leases.
+ * Checks whether etcd still has the history that this server has followed. Revisions alone cannot show that, because a restored etcd reuses
+ * the same numbers for other writes. But each write puts a unique id into the key `head`, and between two writes, records change only when
+ * their leases expire.
  */
 import { etcdApi } from '../../../wire/etcd-api.ts'
 import type { RangeRequest } from '../../../wire/gen/etcd.ts'
@@ -12,19 +13,19 @@ import { readRevision, readValue } from './requests.ts'
 
 /** The newest write of the store. */
 export interface Head {
-  /** Of etcd. */
+  /** The etcd revision of the write. */
   revision: number
   id: string
 }
 
-/** What a server has, as of the revision `seen` of etcd. */
+/** The state of a server's mirror as of the etcd revision `seen`. */
 export interface Position {
   seen: number
   head: Head
   mirror: Mirror
 }
 
-/** `compacted`: etcd has dropped that revision, so it cannot be told. */
+/** The result of a history comparison. `compacted` means that etcd has dropped the revision, so it cannot be compared. */
 export type Verdict = 'same' | 'replaced' | 'compacted'
 
 const answerMs = 5000

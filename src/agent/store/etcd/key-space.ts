@@ -1,24 +1,24 @@
 /**
- * Where the store's keys are in etcd: all under one prefix, which belongs to it alone. `data/` has the records; the others are the store's own.
- * One range covers them all, so that one watch and one list tell everything.
+ * The layout of the store's keys in etcd. All are under one prefix, which nothing else may use. `data/` has the records; the other keys are
+ * internal. One range covers them all, so one watch and one list see everything.
  */
 import { rangeOf } from '../record.ts'
 
 export interface KeyRange {
   key: Buffer
-  /** Not included. */
+  /** The exclusive end of the range. */
   rangeEnd: Buffer
 }
 
 export class KeySpace {
   readonly prefix: string
   readonly everything: KeyRange
-  /** Written by each transaction, with an id of its own, so that its revision is that of the newest write. */
+  /** The key that each transaction writes with a unique id, so that its revision is that of the newest write. */
   readonly head: Buffer
-  /** How revisions of etcd and of the store relate. */
+  /** The key that maps the revisions of etcd to those of the store (revisions.ts). */
   readonly revisions: Buffer
   readonly #data: string
-  /** How the keys of records begin. */
+  /** The prefix of all record keys. */
   readonly #records: Buffer
 
   constructor(prefix: string) {
@@ -39,7 +39,7 @@ export class KeySpace {
     return this.#under(`${this.prefix}fence/`)
   }
 
-  /** What else is under the same parent: with the prefix `isthmus/west/`, other keys that begin with `isthmus/`. */
+  /** The ranges of the other keys under the same parent: for the prefix `isthmus/west/`, the other keys that begin with `isthmus/`. */
   get beside(): KeyRange[] {
     const parent = this.prefix.slice(0, this.prefix.lastIndexOf('/', this.prefix.length - 2) + 1)
     if (parent === '') return []
@@ -50,7 +50,7 @@ export class KeySpace {
     ]
   }
 
-  /** The prefix of the store beside this one that has a key. */
+  /** Returns the prefix of the sibling store that a key belongs to. */
   prefixOf(key: Buffer): string {
     const parts = this.prefix.split('/').length - 1
     return key.toString().split('/').slice(0, parts).join('/') + '/'

@@ -1,6 +1,6 @@
 /**
- * Leases of etcd. The process that took a lease ends it on time: it deletes the keys with their floors in one transaction, then revokes the lease. etcd
- * itself, whose leases last at least two seconds, deletes what a process leaves behind that ended without doing so.
+ * Leases in etcd. The process that holds a lease expires it on time: it deletes the keys and raises their floors in one transaction, then
+ * revokes the lease. If the process exits first, etcd deletes the keys itself; its own leases last at least two seconds.
  */
 import { pause } from '../../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
@@ -29,13 +29,13 @@ interface LiveLease {
   id: bigint
   ttlMs: number
   timer: Timer | undefined
-  /** Number of renewals in progress. It does not end during one. */
+  /** Number of renewals in progress. The lease does not expire during a renewal. */
   renewals: number
   isEnding: boolean
 }
 
 const minTtlMs = 2000
-/** etcd ends a lease that much later than its process, which can raise floors. */
+/** Extra TTL in etcd, so that this process expires a lease first: unlike etcd, it also raises the floors. */
 const graceMs = 1000
 const answerMs = 2000
 const attempts = 4
@@ -43,9 +43,9 @@ const retryMs = 250
 
 export class Leases {
   readonly #options: LeasesOptions
-  /** By the id that callers use. */
+  /** Live leases, by the id that callers use. */
   readonly #live = new Map<string, LiveLease>()
-  /** Until etcd refuses them itself. */
+  /** Leases that are being revoked. Puts with them are refused here until etcd refuses them itself. */
   readonly #ending = new Set<string>()
   #closed = false
 
@@ -63,14 +63,14 @@ export class Leases {
     return { id: name, renew: () => this.#renew(name), revoke: () => this.#revoke(name) }
   }
 
-  /** Throws `not-found` for a lease that this process is ending. */
+  /** Throws `not-found` if the transaction uses a lease that this process is revoking. */
   check(txn: Txn): void {
     for (const op of txn.ops) if (op.op === 'put' && op.lease !== undefined && this.#ending.has(op.lease)) throw leaseEnded(op.lease)
   }
 
   /**
-   * Raises the floors of records that etcd deleted, because the process with their lease had ended. Every server tries, and the first one succeeds. Until
-   * then, only the servers that saw the deletion know the index of an answer that the record was part of.
+   * Raises the floors of records that etcd deleted because the holder of their lease had exited. Every server tries, and the first one
+   * succeeds. Until then, only the servers that saw the deletion know the correct index of the responses that included such a record.
    */
   expired({ expired, revision }: SeenRevision): void {
     const { floors: rule, feed, logger } = this.#options
@@ -101,7 +101,7 @@ export class Leases {
     } finally {
       lease.renewals -= 1
       if (isAlive) this.#arm(name, lease)
-      // The time may have run out meanwhile.
+      // The TTL may have run out during the failed renewal.
       else if (lease.timer === undefined && lease.renewals === 0) this.#end(name)
     }
     if (!isAlive) this.#forget(name)
@@ -137,7 +137,10 @@ export class Leases {
     this.#forget(name)
   }
 
-  /** In one transaction, unless there are too many. Records that another server has written meanwhile do not belong to the lease any more. */
+  /**
+   * Deletes the keys of a lease in one transaction, unless there are too many. A record that another server has rewritten meanwhile no
+   * longer belongs to the lease.
+   */
   async #deleteAll(lease: bigint): Promise<void> {
     const { feed, write } = this.#options
     for (let held = feed.mirror.leasedBy(lease); held.length > 0; held = feed.mirror.leasedBy(lease)) {
@@ -171,7 +174,7 @@ export class Leases {
     this.#ending.delete(name)
   }
 
-  /** Repeats a call whose repetition does no harm. */
+  /** Makes an idempotent call, with retries. */
   async #ask<T>(call: () => Promise<T>): Promise<T> {
     for (let tried = 1; ; tried += 1) {
       try {

@@ -18,16 +18,16 @@ import { Refusal, understood } from './errors.ts'
 import { readRevision } from './requests.ts'
 
 export interface Endpoint {
-  /** As configured, for messages. */
+  /** The URL as configured, for messages. */
   url: string
   address: string
-  /** False for an IP address. */
+  /** True for a host name, false for an IP address. */
   isNamed: boolean
   credentials: ChannelCredentials
 }
 
 export interface TlsMaterial {
-  /** PEM text. */
+  /** The CA certificate. Like `cert` and `key`, it is PEM text, not a path. */
   ca?: string | undefined
   cert?: string | undefined
   key?: string | undefined
@@ -37,12 +37,12 @@ export function parseEndpoint(text: string, { ca, cert, key }: TlsMaterial): End
   const refuse = (why: string) => new MeshError('bad-request', `the endpoint of etcd ${JSON.stringify(text)} ${why}`)
   if (!URL.canParse(text)) throw refuse('is not a URL; write it as https://HOST:2379')
   const url = new URL(text)
-  // Only now, so that the message cannot contain the password.
+  // Check this before the scheme, whose error message would quote the password.
   if (url.username !== '' || url.password !== '') {
     throw new MeshError('bad-request', `an endpoint of etcd contains a user; give its name and password as separate settings`)
   }
   if (url.protocol !== 'http:' && url.protocol !== 'https:') throw refuse('is neither http:// nor https://')
-  // A name of the server is sent only if there is one; Node warns of addresses.
+  // Node warns of an IP address in SNI, so an address is not sent there, and is checked against the certificate explicitly.
   const host = hostOfUrl(url)
   const verify =
     isIP(host) === 0 ? {} : { checkServerIdentity: (_: string, certificate: PeerCertificate) => checkServerIdentity(host, certificate) }
@@ -81,7 +81,7 @@ export class Member {
     })
   }
 
-  /** Fails with a `Refusal`, or with another error, after which nobody knows whether the call had its effect. */
+  /** Makes a unary call. Fails with a `Refusal`, or with another error, after which it is unknown whether the call took effect. */
   call<Req, Res>(method: Method<Req, Res>, request: Req, metadata: Metadata, timeoutMs: number): Promise<Res> {
     return new Promise((resolve, reject) => {
       const call: ClientUnaryCall = this.#client.makeUnaryRequest(
@@ -109,17 +109,17 @@ export class Member {
     return stream
   }
 
-  /** Resolves if the member can answer: it reaches the leader, and that one a majority. */
+  /** Resolves if the member can serve reads: it reaches the etcd leader, and the leader has a quorum. */
   async probe(timeoutMs: number): Promise<void> {
     try {
       await this.call(etcdApi.range, readRevision(Buffer.from([0])), new Metadata(), timeoutMs)
     } catch (error) {
-      // Who may ask is decided after the leader was reached.
+      // A refusal counts as success, because etcd checks permissions only after it has reached the leader.
       if (!(error instanceof Refusal)) throw error
     }
   }
 
-  /** Ends all calls. */
+  /** Cancels all calls and closes the connection. */
   close(): void {
     for (const call of this.#calls) call.cancel()
     this.#client.close()

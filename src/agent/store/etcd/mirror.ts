@@ -1,13 +1,13 @@
 /**
- * The records of the store in this process, as of the newest revision that etcd has told. All reads are answered from here. Values are kept once: watches
- * and lists share them.
+ * The in-memory copy of the store's records, as of the newest revision from etcd. All reads are served from here. Values are stored once:
+ * watches and lists share them.
  */
 import { compareUtf8 } from '../../../lib/collections/order.ts'
 import type { Entry } from '../store.ts'
 import { SortedKeys } from '../../lib/sorted-keys.ts'
 
 export interface MirroredEntry extends Entry {
-  /** 0 for none. */
+  /** Id of the etcd lease; 0 for none. */
   lease: bigint
 }
 
@@ -39,7 +39,7 @@ export class Mirror {
     this.#leased.delete(key)
   }
 
-  /** Takes effect at once. Nothing under the prefix may be put or deleted until `sweep` has finished. */
+  /** Deletes all records under a prefix, with immediate effect on reads. Nothing under it may be put or deleted until `sweep` has finished. */
   deletePrefix(prefix: string): void {
     this.#unswept.push({ prefix, keys: this.#keys.removeUnder(prefix) })
     for (const key of this.#leased.keys()) if (key.startsWith(prefix)) this.#leased.delete(key)
@@ -71,7 +71,7 @@ export class Mirror {
     }
   }
 
-  /** With both ends. */
+  /** Yields the entries from `from` to `to`, both included. */
   *between(from: string, to: string): Generator<MirroredEntry, void> {
     for (const key of this.#keys.from(from)) {
       if (compareUtf8(key, to) > 0) return

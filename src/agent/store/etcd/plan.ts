@@ -1,6 +1,6 @@
 /**
- * Computes a transaction on the mirror: what it changes, and which floors that raises. The mirror may be behind, so everything that the result depends on
- * becomes a condition, beside those of the caller. If etcd finds one of them false, the transaction is computed again.
+ * Plans a transaction on the mirror: its changes, and the floors that they raise. The mirror may be stale, so everything that the result
+ * depends on becomes a condition, in addition to the caller's. If one of them fails in etcd, the transaction is planned again.
  */
 import { Floors } from '../floors.ts'
 import type { Compare, CompareRange, FloorRule, Op, Txn } from '../store.ts'
@@ -10,7 +10,7 @@ import type { Mirror } from './mirror.ts'
 
 /** A record that must be absent (0) or have this revision. */
 export type Guard = Compare
-/** No record under this prefix was written after the revision, which is that of the mirror; with 0, there is none. */
+/** The condition that no record under `prefix` was written after `notAfter`, the revision of the mirror. With 0, no record may exist. */
 export interface PrefixGuard {
   prefix: string
   notAfter: number
@@ -96,7 +96,8 @@ export function planTxn(txn: Txn, { mirror, revision, floors: rule }: Planner): 
       } else if (rule) {
         const before = [...mirror.under(op.prefix)]
         prefixGuards.push({ prefix: op.prefix, notAfter: revision })
-        // Comparing a range does not see deletions. With many keys, a floor may be raised for one that has just gone, which does no harm.
+        // A range condition does not detect deletions, so guard the first keys, too. Beyond those, a floor may be raised for a key that was
+        // just deleted, which is harmless.
         for (const { key } of before.slice(0, maxKeyGuards)) guard(key)
         for (const { key, value } of before) remove(key, value)
       }
@@ -110,7 +111,7 @@ export function planTxn(txn: Txn, { mirror, revision, floors: rule }: Planner): 
     if ('from' in each) footprint.readSpan({ from: each.from, to: each.to })
     else {
       footprint.read(each.key)
-      // The caller demands the same.
+      // Omit a guard that duplicates the caller's condition.
       if (guards.get(each.key) === each.modRevision) guards.delete(each.key)
     }
   }
@@ -121,14 +122,17 @@ export function planTxn(txn: Txn, { mirror, revision, floors: rule }: Planner): 
     compare: txn.compare ?? [],
     guards: [...guards].map(([key, modRevision]) => ({ key, modRevision })),
     prefixGuards,
-    // etcd refuses a key that is put and deleted in one transaction. Only floors can be both here: the put counts.
+    // etcd refuses a key that is both put and deleted in one transaction. Only floors can be both here, and the put wins.
     changes: raised.size === 0 ? changes : changes.filter(each => each.kind !== 'delete' || !raised.has(each.key)),
     floors: [...raised],
     footprint,
   }
 }
 
-/** True if a condition is false and stays so: revisions only grow. A record that is there may be gone in etcd already. */
+/**
+ * True if a condition is false and will stay false, because revisions only grow. A condition that a key is absent does not count: the
+ * record may already be gone in etcd.
+ */
 export function neverHolds({ compare = [] }: Txn, { mirror, revision }: Planner): boolean {
   return compare.some(
     each =>

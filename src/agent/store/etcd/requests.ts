@@ -1,6 +1,6 @@
 /**
- * Turns planned transactions into one of etcd, which takes 128 comparisons or operations along each path of nested transactions. A transaction that is
- * alone has its conditions in the outer one; those that share one are nested, each with its own.
+ * Compiles planned transactions into one etcd transaction. etcd accepts 128 comparisons or operations along each path of nested
+ * transactions. A single transaction has its conditions in the outer one; batched transactions are nested, each with its own conditions.
  */
 import {
   Compare_Result,
@@ -18,11 +18,11 @@ import type { Revisions } from './revisions.ts'
 
 /** etcd's default for `--max-txn-ops`. */
 const maxPath = 128
-/** The most conditions of one transaction: what is left nests 2,048 operations and their floors. */
+/** Maximum number of conditions in one transaction. The rest of `maxPath` is enough to nest 2,048 operations and their floors. */
 const maxConditions = 116
-/** The most transactions that share one. */
+/** Maximum number of transactions that are batched into one etcd transaction. */
 export const maxShared = 64
-/** A transaction with more than this is alone. */
+/** A transaction with more conditions or operations than this is not batched. */
 const maxNested = maxPath - maxShared - 3
 
 const nothing = Buffer.alloc(0)
@@ -61,13 +61,16 @@ export function canShare({ compare, ops, floors }: Compiled): boolean {
   return compare.length <= maxNested && ops.length + floors.length <= maxNested
 }
 
-/** One transaction, whose conditions are those of the whole request. `last` are further operations. */
+/** Builds the request for a single transaction, whose conditions become those of the whole request. `last` is appended to its operations. */
 export function alone({ compare, ops, floors }: Compiled, keys: KeySpace, last: RequestOp[], failure: RequestOp[]): TxnRequest {
   const all = [...ops, ...floors.map(key => raise(key, keys))]
   return { compare, success: [...nest(all, compare.length, last.length), ...last], failure }
 }
 
-/** Several that do not touch each other. etcd takes a key only once, so a floor that more than one of them raises is raised for all, whatever they do. */
+/**
+ * Builds the request for a batch of transactions without conflicts. etcd accepts only one put per key, so a floor that several of them
+ * raise is raised once, whether or not their conditions hold.
+ */
 export function together(all: readonly Compiled[], keys: KeySpace, compare: EtcdCompare[], last: RequestOp[]): TxnRequest {
   const counts = new Map<string, number>()
   for (const { floors } of all) for (const key of floors) counts.set(key, (counts.get(key) ?? 0) + 1)
@@ -128,7 +131,7 @@ export function read(value: RangeRequest): RequestOp {
   return { request: { $case: 'range', value } }
 }
 
-/** `modRevision` is that of etcd; 0 for a key that must not exist. */
+/** The condition that a key has this etcd revision; 0 means that the key must not exist. */
 export function hasRevision(key: Buffer, modRevision: number): EtcdCompare {
   return {
     result: Compare_Result.EQUAL,
@@ -141,7 +144,7 @@ export function hasRevision(key: Buffer, modRevision: number): EtcdCompare {
 
 function unchanged({ key, modRevision }: Guard, { keys, revisions }: RequestContext): EtcdCompare {
   const { revision, isExact } = revisions.toEtcd(modRevision)
-  // No key ever has the revision -1.
+  // A store revision without an etcd equivalent must fail the comparison, and no key ever has the revision -1.
   return hasRevision(keys.record(key), isExact ? revision : -1)
 }
 
@@ -178,12 +181,12 @@ function operations(change: Change, floors: readonly string[], keys: KeySpace): 
   }
 }
 
-/** Of one key, or of a range. */
+/** The operation that deletes one key, or the range up to `rangeEnd`. */
 export function deletion(key: Buffer, rangeEnd: Buffer = nothing): RequestOp {
   return { request: { $case: 'deleteRange', value: { key, rangeEnd } } }
 }
 
-/** Covers keys with at most `count` ranges. Neighbours with the longest common beginning share one. */
+/** Covers the keys with at most `count` ranges. Neighbours with the longest common prefix share a range. */
 function inRanges(guards: readonly Guard[], count: number): [from: string, to: string][] {
   const keys = guards.map(each => each.key).sort(compareUtf8)
   const gaps = keys

@@ -1,7 +1,7 @@
 /**
- * Converts between revisions of etcd and those of the store. Other users of etcd raise its revisions, and a store that continues another one starts higher:
- * the difference grows at known points. They are in one stored key, which is written in the transaction that makes the newest point. Its own revision is
- * therefore part of what it says.
+ * Converts between the revisions of etcd and those of the store. They differ because other users of etcd raise its revisions, and because a
+ * store that continues another one starts higher. The offset between them grows at known points, which are stored in the key `revisions`.
+ * The newest point is the write of that key itself, so decoding needs the key's own revision.
  */
 import { randomUUID } from 'node:crypto'
 
@@ -14,7 +14,7 @@ interface Point {
 interface StoredPoints {
   store?: string | undefined
   points: readonly Point[]
-  /** The revision that holds this gets one above `after`, or more. */
+  /** The write of this value gets a store revision greater than `after`. */
   after: number
 }
 
@@ -22,7 +22,7 @@ export class Revisions {
   readonly #points: readonly Point[]
   /** The revision of etcd at which the stored key was written; 0 if there is none. */
   readonly modRevision: number
-  /** Tells this store from one that was created later under the same prefix. */
+  /** An id that distinguishes this store from one that was created later under the same prefix. */
   readonly store: string | undefined
 
   private constructor(points: readonly Point[], modRevision: number, store?: string) {
@@ -52,7 +52,7 @@ export class Revisions {
     return etcd + (this.#points.findLast(point => point.etcd <= etcd)?.offset ?? 0)
   }
 
-  /** The revision of etcd that has this number in the store, or else the newest one below it. */
+  /** Converts a store revision to the etcd revision. If there is no exact match, returns the newest one below it. */
   toEtcd(store: number): { revision: number; isExact: boolean } {
     const points = this.#points
     const at = points.findLastIndex(point => point.etcd + point.offset <= store)

@@ -1,7 +1,8 @@
 /**
- * Writes transactions. Those that arrive while others are under way share the next transaction of etcd, and its revision, unless one of them writes what
- * another reads or writes. A write is answered once the watches of this process have its revision. If an answer of etcd was lost, the writer finds out
- * whether the write was made (`fence.ts`), so that none is made twice, or reported as failed although it was made.
+ * Writes transactions to etcd. Transactions that arrive while others are in flight are batched into the next etcd transaction and share its
+ * revision, unless one of them writes what another reads or writes. A write is acknowledged once the watches of this process have its
+ * revision. If etcd's response is lost, the writer determines whether the write was applied (`fence.ts`), so that no write is applied
+ * twice, or reported as failed although it was applied.
  */
 import { inTime, pause } from '../../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
@@ -32,9 +33,9 @@ export interface WriterOptions {
 
 interface Waiting {
   txn: Txn
-  /** It was refused with others, or is too large to share. */
+  /** True if the transaction must not be batched: etcd refused a batch that contained it, or it is too large. */
   isAlone: boolean
-  /** Monotonic ms. */
+  /** The deadline of the write, in monotonic ms. */
   givesUpAt: number
   resolve(result: TxnResult): void
   reject(error: unknown): void
@@ -45,14 +46,17 @@ interface Member extends Compiled {
   plan: Plan
 }
 
-/** What etcd did with a batch: for each member true if its conditions held. */
+/**
+ * The result of a batch. `written` says for each transaction whether its conditions held; `reach` is the etcd revision that the watch must
+ * reach.
+ */
 type Outcome = { written: boolean[]; seen: SeenRevision | undefined; reach: number }
 
-/** A write that etcd has not taken after this time fails. */
+/** A write that etcd has not accepted within this time fails. */
 const patienceMs = 10_000
-/** etcd answers in a few ms. After this time, the writer finds out what became of the write. */
+/** Timeout of one call; etcd usually responds in a few ms. After it, the writer determines the outcome of the write. */
 const answerMs = 1000
-/** How many transactions may wait for others while later ones go first. */
+/** How many deferred transactions later ones may overtake when a batch is formed. */
 const maxPassed = 32
 const maxBatchBytes = 1024 * 1024
 const retryMs = 100
@@ -65,10 +69,10 @@ export class Writer {
   readonly #fence: Fence
   #queue: Waiting[] = []
   #isRunning = false
-  /** Ends the wait for more writes, when there are as many. */
+  /** The queue length that ends the wait in `#gather`. */
   #expected = Infinity
   #gathered: (() => void) | undefined
-  /** Why the last call failed; empty once etcd has answered. */
+  /** Why the last call failed; empty once etcd has responded. */
   #reason = ''
 
   constructor(options: WriterOptions) {
@@ -82,7 +86,7 @@ export class Writer {
       if (this.#queue.length >= this.#expected) this.#gathered?.()
       if (this.#isRunning) return
       this.#isRunning = true
-      // Writes of one turn go together.
+      // Start in a microtask, so that the writes of one turn are batched together.
       queueMicrotask(() => void this.#run())
     })
   }
@@ -93,7 +97,7 @@ export class Writer {
     this.#fence.saw(seen)
   }
 
-  /** Resolves when the writes under way have ended. While etcd does not answer, it does not wait for their end. */
+  /** Waits for the writes in flight, but at most `closeMs`, in case etcd does not respond. */
   async close(): Promise<void> {
     const { clock } = this.#options
     const end = clock.monotonicMs() + closeMs
@@ -114,8 +118,8 @@ export class Writer {
   }
 
   /**
-   * Writers that were answered together write again at about the same time. Waiting a moment for all of them saves transactions, and the time of the second
-   * half of them.
+   * Waits briefly for more writes. Callers that were acknowledged together tend to write again at about the same time. Batching all of them
+   * saves transactions, and the later ones need not wait for a second round.
    */
   async #gather(writers: number, tookMs: number): Promise<void> {
     if (writers < 2 || this.#queue.length >= writers) return
@@ -131,7 +135,7 @@ export class Writer {
     this.#gathered = undefined
   }
 
-  /** Ends writes that have waited too long for those before them. */
+  /** Periodically rejects the queued writes whose deadline has passed. */
   #sweep(): Timer {
     const { clock } = this.#options
     const sweep = () => {
@@ -156,7 +160,7 @@ export class Writer {
     }
   }
 
-  /** The next transactions that can share one. What can be answered without etcd is answered. */
+  /** Takes the next batch from the queue. Transactions whose result is known without etcd are resolved here. */
   #take(): Member[] {
     const { feed, floors } = this.#options
     const planner: Planner = { mirror: feed.mirror, revision: feed.revision, floors }
@@ -222,7 +226,7 @@ export class Writer {
     }
   }
 
-  /** Computes transactions again, before those that came later. */
+  /** Requeues transactions at the front, to be planned again. */
   #again(batch: readonly Member[]): void {
     const now = this.#options.clock.monotonicMs()
     const due = batch.filter(({ waiting }) => {
@@ -233,7 +237,7 @@ export class Writer {
     this.#queue.unshift(...due.map(each => each.waiting))
   }
 
-  /** Undefined if nothing was written and the batch can be sent again. */
+  /** Sends a batch and returns its outcome. Returns undefined if nothing was written and the batch can be sent again. */
   async #outcomeOf(batch: readonly Member[]): Promise<Outcome | undefined> {
     const { connection, keys, feed, clock, logger } = this.#options
     if (!feed.isFollowing) {
@@ -251,7 +255,7 @@ export class Writer {
       writes ? put(keys.head, Buffer.from(ticket.id)) : read(readRevision(keys.head)),
       ...(raises ? [put(keys.revisions, feed.revisions.encodeNext(after))] : []),
     ]
-    // An etcd that has lost the store takes nothing.
+    // The condition on the key `revisions` rejects the write if etcd has lost the store.
     const compare = [hasRevision(ticket.fence, 0), hasRevision(keys.revisions, feed.revisions.modRevision)]
     const [first] = batch
     const request =
@@ -264,14 +268,14 @@ export class Writer {
       const written = batch.length === 1 ? [response.succeeded] : batch.map((_, at) => isWritten(response, at))
       if (!writes || !response.succeeded) {
         const reach = headOf(response)
-        // Other revisions than this server knows, or none: the watch will tell.
+        // etcd has no `head`: it has another history than this server knows, or none. Give the watch time to detect that.
         if (!response.succeeded && reach === 0) await pause(clock, retryMs)
         return { written, seen: undefined, reach }
       }
       const seen = await this.#within(batch, ticket.seen, 'the write was made')
       return { written, seen, reach: seen.etcd }
     } catch (error) {
-      // The write with which etcd becomes full is made, and refused all the same.
+      // etcd applies the write that exhausts its quota, but still reports an error.
       const isFull = writes && error instanceof Refusal && error.isFull
       if (!isFull && (error instanceof Refusal || error instanceof MeshError)) throw error
       this.#reason = reasonOf(error)
@@ -302,7 +306,10 @@ export class Writer {
     return new MeshError('unavailable', `the etcd write timed out${reason}; nothing was written; check its members, and try again`)
   }
 
-  /** What etcd said must still come over the watch. */
+  /**
+   * Waits, until the batch's deadline, for the watch to deliver what etcd has confirmed. `known` describes the outcome in the timeout
+   * error.
+   */
   #within<T>(batch: readonly Member[], promise: Promise<T>, known: string): Promise<T> {
     const { clock } = this.#options
     const until = Math.min(...batch.map(each => each.waiting.givesUpAt))
@@ -322,7 +329,7 @@ function headOf({ responses }: TxnResponse): number {
   return last?.$case === 'range' ? (last.value.kvs[0]?.modRevision ?? 0) : 0
 }
 
-/** True if a revision has a change of this transaction. Nothing else in that revision touched its keys. */
+/** True if a revision contains a change of this transaction. That is conclusive, because nothing else in the batch touched its keys. */
 function isIn({ changes }: Plan, { batch }: SeenRevision): boolean {
   const events = batch?.events ?? []
   return changes.some(each => {

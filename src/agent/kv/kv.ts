@@ -1,6 +1,6 @@
 /**
- * Writes of the key-value store: values, compare-and-set and locks. An identical put writes nothing, so its ModifyIndex stays. Taking a
- * lock compares its session in the same transaction, so the session must exist.
+ * Writes of the key-value store: values, compare-and-set and locks. An identical put writes nothing, so its ModifyIndex stays. The
+ * transaction that acquires a lock also compares the session's record, so the session must exist.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { Op, Store } from '../store/store.ts'
@@ -13,27 +13,29 @@ import type { KvRecord, Tables } from '../catalog/tables.ts'
 export type KvDraft = Pick<KvRecord, 'value' | 'flags' | 'lockIndex' | 'session'>
 type Current = KvDraft | undefined
 
-/** Input of a client: base64, null when empty. */
+/** The value and flags that a client sends. The value is base64, or null when empty. */
 export type KvInput = Pick<KvDraft, 'value' | 'flags'>
 
-/** A plain write does not change the lock. */
+/** Returns the record after a plain write, which does not change the lock. */
 export function written(current: Current, input: KvInput): KvDraft {
   return { value: input.value, flags: input.flags, lockIndex: current?.lockIndex ?? 0, session: current?.session }
 }
 
-/** Undefined if another session holds the key. `lockIndex` grows with every new acquisition. */
+/**
+ * Returns the record after `session` acquires the key; undefined if another session holds it. `lockIndex` grows with every new acquisition.
+ */
 export function locked(current: Current, input: KvInput, session: string): KvDraft | undefined {
   if (current?.session && current.session !== session) return undefined
   const held = current?.session === session
   return { ...input, lockIndex: (current?.lockIndex ?? 0) + (held ? 0 : 1), session }
 }
 
-/** Undefined if the session does not hold the key. */
+/** Returns the record after `session` releases the key; undefined if the session does not hold it. */
 export function unlocked(current: Current, input: KvInput, session: string): KvDraft | undefined {
   return current?.session === session ? { ...input, lockIndex: current.lockIndex, session: undefined } : undefined
 }
 
-/** Belongs into each transaction in which a session takes a lock: see `SessionLocks`. */
+/** Every transaction in which a session acquires a lock must include this operation: see `SessionLocks`. */
 export function noteLock(session: string): Op {
   return putRecord(keys.sessionLocks(session), {})
 }
@@ -75,7 +77,7 @@ export class KvStore {
         draft = locked(current, input, session.id)
         compare.push(unchanged(keys.session(session.id), session), notDelayed(key))
       } else if (release !== undefined) {
-        // The session may have ended: then it holds nothing.
+        // The session need not exist: one that has ended simply holds no lock.
         draft = unlocked(current, input, release)
       }
       if (!draft) return { result: false }

@@ -11,7 +11,7 @@ interface Indexed {
 }
 
 export class Overlay<T extends Indexed> {
-  /** Stands for the revision of the write until that is known. */
+  /** Placeholder for the revision of the write until that is known. */
   readonly #next: number
   readonly #base = new Map<string, T | undefined>()
   readonly #changes = new Map<string, T | undefined>()
@@ -23,7 +23,7 @@ export class Overlay<T extends Indexed> {
   }
 
   read(key: string, stored: () => T | undefined): T | undefined {
-    // Also for records deleted without being read: a later put then counts as a change of the stored record.
+    // Remember the stored record even if it was deleted without being read, so that a later put counts as a change of that record.
     if (!this.#base.has(key)) this.#base.set(key, stored())
     return this.touched(key) ? this.#changes.get(key) : this.#base.get(key)
   }
@@ -66,7 +66,7 @@ export class Overlay<T extends Indexed> {
     return [...this.#changes].filter(([, value]) => value !== undefined).map(([key]) => key)
   }
 
-  /** The record with its indexes: the stored ones if nothing changes. */
+  /** Returns a function that adds the record's indexes, given the revision of the write. An unchanged record keeps its stored indexes. */
   stamp(key: string, record: T): (revision: number) => T {
     const base = this.#base.get(key)
     if (!this.#changes.has(key)) return () => record
@@ -78,7 +78,7 @@ export class Overlay<T extends Indexed> {
     })
   }
 
-  /** Leaves out deletions that are `covered` by another operation. */
+  /** Returns the operations and conditions to commit. Omits deletions that are `covered` by another operation. */
   writes(covered: (key: string) => boolean = () => false): { ops: Op[]; compare: Compare[] } {
     const ops: Op[] = []
     for (const [key, value] of this.#changes) {

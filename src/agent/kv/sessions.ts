@@ -19,7 +19,7 @@ import { everyOf, type Changed } from '../catalog/topics.ts'
 
 export interface SessionsOptions {
   store: Store
-  /** For ends that no client asked for. Default: `store`. */
+  /** The leader's view of the store, for invalidations that no client asked for. Default: `store`. */
   leaderStore?: Store
   tables: Tables
   clock: Clock
@@ -32,10 +32,10 @@ export type NewSession = Omit<Session, 'id' | 'createIndex' | 'modifyIndex'>
 
 type Ending = NonNullable<SessionLocks['ended']>
 
-/** Keys released in one transaction; the rest follows in others. */
+/** Maximum number of keys that one transaction releases; the rest follow in further transactions. */
 const maxKeysAtOnce = 96
 const maxBytesAtOnce = 700 * 1024
-/** Keys of a session that another server has ended are released by that server, unless it ended meanwhile. */
+/** The server that ends a session also releases its keys. The leader takes over after this time, in case that server has crashed. */
 const abandonedMs = 10_000
 /** Delay after the store refused a write. */
 const retryMs = 1000
@@ -45,7 +45,7 @@ const watched = [everyOf('checks-node'), everyOf('session')]
 export class Sessions {
   readonly #options: SessionsOptions
   readonly #timers = new Map<string, Timer>()
-  /** This server is the one that ends sessions. */
+  /** True while this server, as the leader, invalidates sessions. */
   #isEnding = false
   #subscription: { close(): void } | undefined
   #abandoned: Timer | undefined
@@ -55,8 +55,8 @@ export class Sessions {
   }
 
   /**
-   * From now on this server ends the sessions, those that others create, too. Restarts the TTL of every stored one, and ends those whose node or checks
-   * have failed in the meantime. Call again after a restore.
+   * Makes this server responsible for invalidating all sessions, including those created at other servers. Restarts the TTL of every stored
+   * session, and ends those whose node or checks have failed in the meantime. Call it again after a restore.
    */
   async start(): Promise<void> {
     const { tables } = this.#options
@@ -129,7 +129,9 @@ export class Sessions {
     this.#timers.clear()
   }
 
-  /** Throws if the session cannot exist; otherwise returns the conditions under which it can. */
+  /**
+   * Throws unless the session's node exists and none of its checks is missing or critical. Returns the conditions that they stay unchanged.
+   */
   #mustLive(session: Session): Compare[] {
     const { tables } = this.#options
     const refuse = (text: string) => new MeshError('invalid', `apply failed: ${text}`)
@@ -145,7 +147,7 @@ export class Sessions {
     return compare
   }
 
-  /** A session lives between one and two TTLs without renewal. Use two, as Consul does. */
+  /** Starts the session's timer. Without renewal a session may live between one and two TTLs; like Consul, this uses two. */
   #arm(session: Session): void {
     const ttlMs = parseDuration(session.ttl) ?? 0
     if (ttlMs <= 0 || !this.#isEnding) return
@@ -189,7 +191,7 @@ export class Sessions {
     })
   }
 
-  /** Ended sessions that have left keys, prepared queries or the record of their locks. */
+  /** Returns the ids of ended sessions that still have keys, prepared queries or a record of their locks. */
   #withoutSession(): string[] {
     const { tables } = this.#options
     const ofQueries = tables.preparedQueries().value.flatMap(({ session }) => session || [])

@@ -77,7 +77,7 @@ export class Transactions {
         const errors: OperationError[] = []
         for (const [opIndex, operation] of operations.entries()) {
           try {
-            // A tree may have more keys than a call takes arguments.
+            // Push one by one: a tree may have more keys than a spread call accepts as arguments.
             for (const each of attempt.apply(operation)) pending.push(each)
           } catch (error) {
             if (!(error instanceof MeshError)) throw error
@@ -101,9 +101,9 @@ class Attempt {
   readonly #nodes: Overlay<Node>
   readonly #services: Overlay<NodeService>
   readonly #checks: Overlay<HealthCheck>
-  /** Of the locks that are taken and released: sessions, and that no delay runs. */
+  /** Conditions for the locks that are acquired or checked: the sessions are unchanged, and no lock delay is active. */
   readonly #conditions = new Map<string, Compare>()
-  /** Sessions that take a lock. */
+  /** Sessions that acquire a lock. */
   readonly #lockers = new Set<string>()
   /** Store prefixes to delete completely. */
   readonly #trees: string[] = []
@@ -158,7 +158,10 @@ class Attempt {
     }
   }
 
-  /** For a tree that the transaction also writes to: the store refuses a put under a deleted prefix. */
+  /**
+   * Deletes a tree key by key. This is needed if the transaction also writes into the tree, because the store refuses a put under a deleted
+   * prefix.
+   */
   #deleteEach(prefix: string, isHandled: (key: string) => boolean): void {
     let count = 0
     for (const record of this.#tables.kvList(prefix).value) {
@@ -229,7 +232,9 @@ class Attempt {
     }
   }
 
-  /** Many keys of an ended session are released in several steps. It holds none of them meanwhile. */
+  /**
+   * Implements `check-session`. The keys of an ended session may be released in several steps; meanwhile it counts as holding none of them.
+   */
   #checkHolder({ key, session: id }: KvRecord, expected: string): void {
     const holder = id ? this.#tables.session(id).value : undefined
     if ((holder?.id ?? '') !== expected) {
@@ -246,7 +251,7 @@ class Attempt {
     }
     if (id === '') throw fail('missing session')
     if (verb === 'unlock') {
-      // The session may have ended: then it holds nothing.
+      // The session need not exist: one that has ended simply holds no lock.
       const draft = unlocked(current, operation, id)
       if (draft) return draft
       throw fail(`failed to unlock key ${quote(key)}, lock isn't held, or is held by another session`)

@@ -1,4 +1,4 @@
-/** Reads from a backup what the saved agent ran. Checked like a request, because an archive may come from anywhere. */
+/** Reads the saved agent's services and checks from a backup. They are validated like a request, because an archive may come from anywhere. */
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import { CheckDefinition, HealthCheck } from '../../mesh/catalog/check.ts'
 import { NodeService } from '../../mesh/catalog/service.ts'
@@ -10,10 +10,10 @@ import { readTokens } from './registration-tokens.ts'
 export interface AgentBackup {
   /** Id of the saved data directory; absent in backups of releases before this record existed. */
   data: string | undefined
-  /** Id of the saved node; absent likewise. */
+  /** Id of the saved node; absent in the same backups as `data`. */
   node: string | undefined
   local: StoredLocal | undefined
-  /** The tokens that registered its proxies, by their ids. */
+  /** The tokens that registered the agent's proxies, by service id. */
   tokens: ReadonlyMap<string, string>
 }
 

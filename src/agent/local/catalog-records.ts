@@ -1,6 +1,6 @@
 /**
- * Reconstructs an agent's services and checks from the catalog, for backups and data without local records. The catalog does not store how
- * a check is made, so the closest check is used instead, and a log line says so.
+ * Reconstructs an agent's services and checks from the catalog, for backups and data without local records. The catalog does not store the
+ * definition of a check, so the closest equivalent is used instead, with a warning in the log.
  */
 import { parseDuration } from '../../lib/duration.ts'
 import { hostPort } from '../../lib/net/address.ts'
@@ -13,18 +13,18 @@ import { virtualAddressTag } from '../catalog/virtual-ips.ts'
 import type { StoredCheck, StoredLocal } from './local-records.ts'
 import { dialAddress } from '../../mesh/catalog/sidecar-service.ts'
 
-/** Longer than usual TTLs, so that a running app has reported by then. */
+/** TTL of a reconstructed TTL check. It is longer than usual TTLs, so that a running app has reported by then. */
 const unknownTtlMs = 5 * 60_000
 const defaultIntervalMs = 10_000
 
-/** What an agent already has in memory. */
+/** The services and checks that an agent already has in memory. */
 export interface Known {
   services: { has(id: string): boolean }
   checks: { get(id: string): unknown }
 }
 
 interface CatalogRecordsOptions {
-  /** All names of the node. */
+  /** The node's current name and its former names. */
   names: readonly string[]
   known: Known
   nodeAddress: string

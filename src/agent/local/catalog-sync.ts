@@ -18,7 +18,7 @@ export interface CatalogSyncOptions {
   /** The services of the agent, by id. */
   services: ReadonlyMap<string, NodeService>
   checks: Pick<LocalChecks, 'get' | 'ofService'>
-  /** Runs `work` while the service cannot be changed. */
+  /** Runs `work` under the lock of the service, so that it cannot change meanwhile. */
   locked: (id: string, work: () => Promise<void>) => Promise<void>
 }
 
@@ -43,7 +43,7 @@ export class CatalogSync {
     try {
       await this.#registerNode()
     } catch (error) {
-      // Otherwise the next reload would find nothing to change.
+      // Roll back, or the next reload would find nothing to change.
       this.#node = node
       throw error
     }
@@ -78,7 +78,7 @@ export class CatalogSync {
   async #repairServices(): Promise<void> {
     const { services, checks, tables, locked } = this.#options
     await this.#register(undefined, checks.ofService(''))
-    // Services may be added or removed meanwhile.
+    // Copy the ids, because services may be added or removed meanwhile.
     const ids = [...services.keys()]
     for (const id of ids) {
       // Yield, so that many unchanged services do not block the event loop.
@@ -93,7 +93,7 @@ export class CatalogSync {
     }
   }
 
-  /** Removes services and checks of this node from the catalog that this agent does not have. For use after a restart. */
+  /** Removes the catalog's services and checks of this node that the agent does not have. Call it after a restart. */
   async removeForeign(): Promise<void> {
     const { catalog, tables, services, checks } = this.#options
     const node = this.#node.node

@@ -79,7 +79,7 @@ export class ConfiguredServices {
   }
 }
 
-/** Includes the sidecars and checks that the services define. */
+/** Returns the ids of all configured services and checks, including the sidecars and checks that the services define. */
 function namesOf(services: readonly ServiceDefinition[], checks: readonly CheckDefinition[]): Named {
   const named: Named = { services: [], checks: checks.map(each => each.id || (each.name ?? '')) }
   const add = (id: string, own: readonly CheckDefinition[]) => {

@@ -17,12 +17,12 @@ interface ConsulCheck {
 
 export interface MaintenanceOptions {
   dataDir: string
-  /** Gets a file that says that this was done. */
+  /** The directory of the marker file which records that the import is done. */
   ownDir: string
   logger: Logger
 }
 
-/** Call it after the services of the configuration are registered. */
+/** Imports Consul's maintenance modes. Call it after the services of the configuration are registered. */
 export async function continueMaintenance(agent: LocalAgent, { dataDir, ownDir, logger }: MaintenanceOptions): Promise<void> {
   const [directory, done] = [join(dataDir, 'checks'), join(ownDir, 'consul-maintenance-read')]
   if (!existsSync(directory) || existsSync(done)) return
@@ -41,7 +41,7 @@ export async function continueMaintenance(agent: LocalAgent, { dataDir, ownDir, 
   replaceFile(done, Buffer.alloc(0), 0o600)
 }
 
-/** What cannot be read is logged, and does not keep the agent from starting. */
+/** Reads Consul's check files. An unreadable file is logged, and does not prevent the agent from starting. */
 function readChecks(directory: string, logger: Logger): ConsulCheck[] {
   const orNothing = <T>(path: string, read: () => T[]): T[] => {
     try {

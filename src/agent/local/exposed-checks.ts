@@ -1,6 +1,7 @@
 /**
- * `Expose.Checks`: HTTP and gRPC checks reach their app through its sidecar. Each gets a port, which the catalog passes on to the sidecar's snapshot
- * together with the check's target. The setting may come from a config entry, so it is learned from the snapshot that the sidecar follows.
+ * `Expose.Checks`: HTTP and gRPC checks reach their app through its sidecar. Each check gets a port, which the catalog passes to the
+ * sidecar's snapshot together with the check's target. The setting may come from a config entry, so the agent reads it from the snapshot
+ * that it streams to the sidecar.
  */
 import { hostPort } from '../../lib/net/address.ts'
 import type { Clock } from '../../lib/clock.ts'
@@ -19,13 +20,13 @@ export interface ExposedChecksOptions {
   clock: Clock
 }
 
-/** A passing check keeps its direct way for this long, so that it does not fail before the sidecar has opened its port. */
+/** A passing check still probes the app directly for this long, so that it does not fail before the sidecar has opened its port. */
 const openingMs = 2000
 
 export class ExposedChecks {
-  /** By proxy id. Until a sidecar has connected, checks stay as they were stored. */
+  /** Whether each proxy has `Expose.Checks`, by proxy id. Until a sidecar has connected, its checks stay as they were stored. */
   readonly wanted = new Map<string, boolean>()
-  /** By port: when the sidecar should listen there, in monotonic ms. */
+  /** When the sidecar is expected to listen on each port, in monotonic ms. */
   readonly #openAtMs = new Map<number, number>()
   readonly #options: ExposedChecksOptions
 
@@ -35,12 +36,12 @@ export class ExposedChecks {
 
   isWanted({ checkId, serviceId }: HealthCheck, definition: CheckDefinition | undefined): boolean {
     const sidecar = definition && exposableUrl(definition) && this.#sidecarOf(serviceId)
-    // A confined check must neither open a port on this host nor dial one.
+    // A confined check, which another host registered without authority over this node, must neither open a port on this host nor dial one.
     if (sidecar && definition.confinedTo !== undefined && !sidecar.runsElsewhere) return false
     return sidecar ? (this.wanted.get(sidecar.id) ?? Boolean(this.#options.checks.get(checkId)?.exposedPort)) : false
   }
 
-  /** The check with or without a port. The catalog gets no query and no credentials of its URL. */
+  /** Returns the check with its exposed port assigned or removed. The query and credentials of its URL are kept out of the catalog. */
   assign(check: HealthCheck, definition: CheckDefinition | undefined): HealthCheck {
     if (!this.isWanted(check, definition)) return check.exposedPort ? { ...check, exposedPort: 0, definition: {} } : check
     const { origin, pathname } = exposableUrl(definition!)!
@@ -48,7 +49,7 @@ export class ExposedChecks {
     return { ...check, exposedPort, definition: definition!.http ? { http: origin + pathname } : { grpc: definition!.grpc } }
   }
 
-  /** The definition that a probe uses. */
+  /** Returns the definition that a probe uses: for an exposed check, it targets the sidecar's port. */
   reroute({ exposedPort, serviceId, status }: HealthCheck, definition: CheckDefinition): CheckDefinition {
     const service = exposedPort ? this.#sidecarOf(serviceId) : undefined
     const url = service && exposableUrl(definition)
@@ -58,7 +59,7 @@ export class ExposedChecks {
     return definition.http ? { ...definition, http: url.href } : { ...definition, grpc: definition.grpc!.replace(/^[^/]*/, address) }
   }
 
-  /** The name must match, too: it is what the proxy's token was allowed to write. */
+  /** Finds the sidecar of a service. The destination name must match, too, because the proxy's token was authorized for that name. */
   #sidecarOf(serviceId: string): NodeService | undefined {
     const { services } = this.#options
     const app = services.get(serviceId)

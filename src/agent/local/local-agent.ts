@@ -52,9 +52,9 @@ export interface LocalAgentOptions {
   node: Node
   /** Id of the data directory. */
   data?: string
-  /** Set for data of a release without local records: what the catalog has for this node must then be taken over, not removed. */
+  /** True for data of a release without local records. The catalog's records of this node must then be adopted, not removed. */
   trustsCatalog?: boolean
-  /** Other servers with nodes in the same catalog, by the ids of these. */
+  /** The other servers that have nodes in the same catalog. Absent for a single server. */
   others?: { isAlive(nodeId: string): boolean }
   clock: Clock
   logger: Logger
@@ -63,9 +63,9 @@ export interface LocalAgentOptions {
   portHistory?: PortHistory
   /** Port and meta of this server's `consul` service instance. */
   serverService?: { port: number; meta: Record<string, string> }
-  /** How long changes of only a check's output are held back. Default: 5 minutes. */
+  /** How long a change of only a check's output is deferred. Default: 5 minutes. */
   checkUpdateIntervalMs?: number
-  /** Absent: no check that runs a program is taken over the API. */
+  /** Support for script checks from the API. If it is absent, the API refuses them. */
   apiPrograms?: ApiPrograms
   tokens?: RegistrationTokens
 }
@@ -73,14 +73,17 @@ export interface LocalAgentOptions {
 export interface RegisterOptions {
   /** Removes checks of the service that the definition does not name. */
   replaceExistingChecks?: boolean
-  /** Gets the ids of earlier checks that stay, although the definition does not have them. */
+  /** Called with the ids of the service's earlier checks that remain although the definition omits them. */
   onLeftChecks?: (ids: string[]) => void
   scripts?: ScriptSource
-  /** Of the request. That of the definition wins over it. */
+  /** The token of the request. A token in the definition overrides it. */
   token?: string
-  /** Throws to refuse. Called right before the change: other requests may have taken its ids while this one waited. */
+  /**
+   * Authorizes the change, and throws to refuse it. Called right before the change, because other requests may have taken its ids
+   * meanwhile.
+   */
   authorize?: () => void
-  /** Gets the service and its sidecar with their defaults, and returns what is to be stored of each. Throws to refuse. */
+  /** Called for the service and for its sidecar, with defaults applied. Returns the version to store, or throws to refuse. */
   confine?: (instance: Sidecar) => Sidecar
 }
 
@@ -91,7 +94,7 @@ interface Added {
 }
 
 interface LocalChange {
-  /** A service comes before its sidecar, whose checks follow those of the service. */
+  /** Services and checks to add. A service must come before its sidecar, whose checks depend on those of the service. */
   added?: readonly Added[]
   removed?: { services?: readonly string[]; checks?: readonly string[] }
   scripts?: ScriptSource
@@ -109,7 +112,7 @@ export class LocalAgent {
   readonly #records: LocalRecords
   readonly #services = new Map<string, NodeService>()
   readonly #checks: LocalChecks
-  /** By service, so that registering and deregistering one never overlap. */
+  /** One lock per service, so that its registration and deregistration never overlap. */
   readonly #locks = new KeyedMutex()
   readonly #ports: SidecarPorts
   readonly #exposed: ExposedChecks
@@ -141,7 +144,7 @@ export class LocalAgent {
     })
   }
 
-  /** Registers the own node and everything that was registered before a restart, and starts the checks. */
+  /** Registers this agent's node and everything that was registered before a restart, and starts the checks. */
   async start(): Promise<void> {
     const { tables, node, trustsCatalog = false } = this.#options
     const former = formerNodes(tables, node, trustsCatalog)
@@ -154,8 +157,8 @@ export class LocalAgent {
   }
 
   /**
-   * Reads from a backup what its agent ran and refuses malformed records. Call the returned function after the restore. If the backup is of
-   * this agent's own data directory, the present services stay; otherwise those of the backup are added.
+   * Reads the saved agent's services and checks from a backup, and refuses malformed records. Call the returned function after the restore.
+   * If the backup is of this agent's own data directory, the current services stay; otherwise those of the backup are added.
    */
   prepareRestore(saved: Iterable<{ key: string; value: Uint8Array }>): () => Promise<void> {
     const backup = readBackup(saved, this.#node)
@@ -164,7 +167,7 @@ export class LocalAgent {
 
   async #restored({ data, node: saved = '', local, tokens }: AgentBackup): Promise<void> {
     const { tables, node, others } = this.#options
-    // Another server still runs its services by itself.
+    // If the backup is of another live server, that server still runs its services, so they are not adopted.
     const isOfOther = saved !== node.id && others?.isAlive(saved) === true
     const former = [
       ...formerNodes(tables, node, !others),
@@ -179,7 +182,7 @@ export class LocalAgent {
     this.#checks.warnOfIdlePrograms()
   }
 
-  /** Updates the catalog, then removes former names of this node once its services are registered under the present one. */
+  /** Updates the catalog, then removes the former names of this node once its services are registered under the current one. */
   async #settle(former: readonly string[]): Promise<void> {
     await this.repair()
     await this.#catalogSync.removeForeign()
@@ -267,7 +270,10 @@ export class LocalAgent {
     this.#checks.runChecksNow(id)
   }
 
-  /** For one snapshot stream of a proxy. Call the result whenever the stream sends something, with whether the proxy serves `Expose.Checks`. */
+  /**
+   * Tracks `Expose.Checks` for one snapshot stream of a proxy. Call the result with the setting's value whenever the stream sends an
+   * update.
+   */
   followExposure(proxyId: string): (isWanted: boolean) => void {
     let applied: boolean | undefined
     let hasWarned = false
@@ -342,7 +348,7 @@ export class LocalAgent {
     return this.#services.get(id)
   }
 
-  /** True for a port of the range from which sidecars get theirs. */
+  /** True if the port is in the range from which sidecar ports are assigned. */
   isSidecarPort(port: number): boolean {
     return port >= this.#options.sidecarPorts.min && port <= this.#options.sidecarPorts.max
   }
@@ -363,7 +369,7 @@ export class LocalAgent {
     await this.#checks.close()
   }
 
-  /** Returns the ids of the other checks of these services, unless they were replaced. */
+  /** Adds services with their checks. Returns the ids of their earlier checks that remain; with `replace`, those are removed instead. */
   async #addServices(given: readonly Sidecar[], replace: boolean, change: LocalChange & { scripts: ScriptSource }): Promise<string[]> {
     const added: Added[] = []
     const others: string[] = []
@@ -382,7 +388,10 @@ export class LocalAgent {
     return replace ? [] : others
   }
 
-  /** A service that serves must not become critical only because a new check of it has not run yet. */
+  /**
+   * Runs the new checks of a healthy service once before they are added, so that it does not turn critical only because they have not run
+   * yet.
+   */
   async #withFirstResults(checks: readonly StoredCheck[], scripts: ScriptSource): Promise<StoredCheck[]> {
     return Promise.all(
       checks.map(async ({ check, definition }) => {
@@ -395,8 +404,8 @@ export class LocalAgent {
   }
 
   /**
-   * Changes services and checks in memory, then their records and the catalog in one transaction. If the store refuses that, memory is as it
-   * was before, so that the three agree and the call can be repeated.
+   * Changes services and checks in memory, then writes their records and the catalog in one transaction. If the store refuses that, the
+   * change in memory is rolled back, so that all three agree and the call can be repeated.
    */
   async #write({ added = [], removed: { services = [], checks = [] } = {}, scripts, authorize }: LocalChange): Promise<void> {
     authorize?.()
@@ -471,7 +480,7 @@ export class LocalAgent {
     }
   }
 
-  /** What the catalog has for this node, under any of its names, that this agent does not know. */
+  /** Returns the services and checks that the catalog has for this node, under any of its names, and that this agent does not know. */
   #fromCatalog(former: readonly string[]): StoredLocal {
     const { tables, node, logger } = this.#options
     return catalogRecords(tables, { names: [this.#node, ...former], known: this.#known, nodeAddress: node.address, logger })
@@ -510,7 +519,7 @@ export class LocalAgent {
 
   /** Applies new addresses of the host to the node, and to the default checks of its sidecars. */
   async moveNode(moved: Node): Promise<void> {
-    // Exposed checks read the same object.
+    // Change the node in place, because `ExposedChecks` reads the same object.
     Object.assign(this.#options.node, { address: moved.address, taggedAddresses: moved.taggedAddresses })
     await this.#catalogSync.moveNode(moved)
     for (const id of this.services().keys()) {
@@ -530,7 +539,7 @@ export class LocalAgent {
     return this.#catalogSync.repair()
   }
 
-  /** The store may have gone back to a backup: makes its records and the catalog equal to what this agent runs now. */
+  /** Rewrites the local records and the catalog from this agent's memory. Call it when the store may have been reverted to a backup. */
   storeAgain(): void {
     this.#timers.get('store')?.cancel()
     if (this.#closed) return
@@ -592,7 +601,7 @@ export class LocalAgent {
   }
 }
 
-/** The sources whose checks have passed validation with a program in them. */
+/** Returns the source if it may register script checks, and otherwise undefined. */
 function programSource(scripts: ScriptSource | undefined): ProgramSource | undefined {
   return scripts === 'files' || scripts === 'api' ? scripts : undefined
 }

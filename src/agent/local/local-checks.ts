@@ -17,14 +17,14 @@ import type { Tables } from '../catalog/tables.ts'
 import { compareText } from '../../lib/collections/order.ts'
 
 const retryMs = 5000
-/** With `keepsReports`, a report is answered when the catalog has it, or after this time. */
+/** With `keepsReports`, a TTL update is acknowledged when the catalog has it, or after this time. */
 const reportWaitMs = 2000
 
 interface LocalCheck extends CheckEntry {
   retry?: Timer
   dirty: boolean
   syncing?: Promise<void>
-  /** Why this check may run a program: a configuration file names it, or this agent took it over the API. */
+  /** Why this check may run a program: a configuration file defines it, or this agent accepted it through the API. */
   program: ProgramSource | undefined
 }
 
@@ -35,9 +35,9 @@ export interface LocalChecksOptions extends CheckSetOptions {
   tables: Tables
   catalog: Pick<Catalog, 'change'>
   node: string
-  /** The store may be away for a while: a report of a TTL check counts at once, and is written when it is back. */
+  /** Tolerate outages of the store: a TTL update takes effect at once, and is written when the store is available again. */
   keepsReports?: boolean
-  /** Without them the API brings no programs. */
+  /** Signs the script checks from the API. Without it, the API cannot register any. */
   proofs?: ScriptProofs | undefined
 }
 
@@ -51,7 +51,7 @@ export class LocalChecks extends CheckSet<LocalCheck> {
     this.#options = options
   }
 
-  /** `enable_script_checks`: programs of checks that were registered over the API start or end. */
+  /** Applies `enable_script_checks`: starts or stops the script checks that were registered through the API. */
   set runsApiPrograms(enabled: boolean) {
     this.#runsApiPrograms = enabled
     for (const [id, local] of this.entries) {
@@ -69,7 +69,7 @@ export class LocalChecks extends CheckSet<LocalCheck> {
     return this.#runsApiPrograms
   }
 
-  /** Nothing tells whether these services work: their checks keep the status that they had. */
+  /** Warns of script checks that may not run here. They keep their last status, whether or not their services work. */
   warnOfIdlePrograms(): void {
     const idle = [...this.entries].filter(([, local]) => isScriptCheck(local.definition ?? {}) && !this.#mayRun(local)).map(([id]) => id)
     if (idle.length === 0) return
@@ -79,7 +79,7 @@ export class LocalChecks extends CheckSet<LocalCheck> {
     )
   }
 
-  /** By id. */
+  /** Returns all checks, sorted by id. */
   all(): Map<string, HealthCheck> {
     return new Map([...this.entries].map(([id, { check }]): [string, HealthCheck] => [id, check]).sort((a, b) => compareText(a[0], b[0])))
   }
@@ -109,7 +109,7 @@ export class LocalChecks extends CheckSet<LocalCheck> {
     if (local && !this.#closed && (!isScriptCheck(local.definition ?? {}) || this.#mayRun(local))) super.run(id)
   }
 
-  /** Stops all of them first, so that an alias among them does not report the removal of the others. */
+  /** Removes checks. Stops all of them first, so that an alias among them does not report the removal of the others. */
   async remove(ids: readonly string[]): Promise<void> {
     const gone = ids.flatMap(id => this.entries.get(id) ?? [])
     for (const local of gone) this.delete(local)
@@ -118,7 +118,7 @@ export class LocalChecks extends CheckSet<LocalCheck> {
     for (const serviceId of new Set(gone.map(({ check }) => check.serviceId))) this.notifyAliases(serviceId)
   }
 
-  /** Remembers checks as they are now. The returned function puts them back after a write was refused, and runs them again. */
+  /** Saves the current state of these checks. After a refused write, call the returned function to restore and restart them. */
   remember(ids: Iterable<string>): () => void {
     const before = [...new Set(ids)].map(id => [id, this.entries.get(id)] as const)
     return () => {
@@ -135,13 +135,16 @@ export class LocalChecks extends CheckSet<LocalCheck> {
         if (!local) continue
         this.notifyAliases(local.check.serviceId)
         this.run(id)
-        // A change that was waiting to be written when the check was halted.
+        // Publish any change that was still waiting to be written when the check was stopped.
         this.publish(this.entries.get(id)!)
       }
     }
   }
 
-  /** Takes a report of a TTL check. Resolves when the catalog has it; without `keepsReports`, one that cannot be written changes nothing but the expiry. */
+  /**
+   * Applies an update of a TTL check, and resolves when the catalog has it. Without `keepsReports`, an update that cannot be written
+   * changes nothing but the expiry.
+   */
   async updateTtl(id: string, status: CheckStatus, output: string): Promise<void> {
     const local = this.entries.get(id)
     if (!local) throw unknownCheck(id)
@@ -167,7 +170,7 @@ export class LocalChecks extends CheckSet<LocalCheck> {
     if (!isTurn && changed) this.defer(local)
   }
 
-  /** The record that keeps a check in the store. */
+  /** Returns the stored record of a check, with its key. */
   record(id: string): { key: string; record: StoredCheck } {
     const { definition, check, expiresAtMs, program } = this.entries.get(id)!
     const record: StoredCheck = { definition, check, expiresAtMs }
@@ -190,7 +193,7 @@ export class LocalChecks extends CheckSet<LocalCheck> {
     this.notifyAliases(before.serviceId)
   }
 
-  /** Stored data may come from anywhere, so a record alone never runs a program. */
+  /** Whether a script check may run. Stored data may come from anywhere, so a stored record alone is not enough. */
   #mayRun({ program }: LocalCheck): boolean {
     return program === 'files' || (program === 'api' && this.#runsApiPrograms)
   }
@@ -222,13 +225,13 @@ export class LocalChecks extends CheckSet<LocalCheck> {
       while (local.dirty && !local.removed) {
         local.dirty = false
         const { catalog, node, records } = this.#options
-        // The record of a TTL check has its last report, which counts after a restart.
+        // Also write the record of a TTL check: its last update still applies after a restart.
         const { ops, written } = records.change(local.definition?.ttlMs ? [this.record(local.check.checkId)] : [])
         await catalog.change({ register: [{ node, skipNodeUpdate: true, check: local.check }], ops })
         written()
       }
     } finally {
-      // In the same turn as the last look at `dirty`: a change in between would never be written.
+      // Reset in the same turn as the last read of `dirty`, or a change in between would never be written.
       local.syncing = undefined
     }
   }
@@ -251,7 +254,7 @@ export class LocalChecks extends CheckSet<LocalCheck> {
 
 interface Added {
   expiresAtMs?: number
-  /** Counts only for a check that runs a program. */
+  /** Where the check was registered. Used only for script checks. */
   source?: ProgramSource | undefined
 }
 

@@ -1,6 +1,7 @@
 /**
- * The identity of this agent's node. The id is stored with the data, so under a new name it is the same node, and former names are removed.
- * A server that is alone in its cluster is the only agent with a node there, so any other one is this node before a rename or restore.
+ * The identity of this agent's node. The id is stored with the data, so a renamed agent is still the same node, and its former names are
+ * removed. A single server is the only agent with a node in its cluster, so any other agent's node there is this node before a rename or
+ * restore.
  */
 import { randomUUID } from 'node:crypto'
 import { isSameName } from '../../mesh/names/service-name.ts'
@@ -40,8 +41,9 @@ export function readLocalNode(value: Uint8Array): LocalNode | undefined {
 }
 
 /**
- * Other names under which the catalog has this node. With `anyAgent`, for restored data and those of releases that gave a renamed node a new
- * id, every node of an agent counts. Otherwise such a node was registered on purpose, as a mirror of another cluster.
+ * Returns the other names under which the catalog has this node. With `anyAgent`, every node of an agent counts: that is for restored data,
+ * and for data of releases that gave a renamed node a new id. Otherwise an agent's node with another id was registered on purpose, as a
+ * mirror of another cluster.
  */
 export function formerNodes(tables: Tables, own: { id: string; node: string }, anyAgent: boolean): string[] {
   return tables

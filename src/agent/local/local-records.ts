@@ -1,6 +1,6 @@
 /**
- * Stores what this agent runs, so that it survives restarts. Unchanged records are not written again. They belong to the agent of this data
- * directory: records under a former node name are moved to the present one when loaded.
+ * Stores the services and checks of this agent, so that they survive restarts. Unchanged records are not written again. The records belong
+ * to the agent of this data directory: those under a former node name are moved to the current name when loaded.
  */
 import type { CheckDefinition, HealthCheck } from '../../mesh/catalog/check.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
@@ -15,7 +15,7 @@ export interface StoredCheck {
   check: HealthCheck
   /** TTL checks: when the last report expires, in wall-clock ms. */
   expiresAtMs?: number
-  /** Of a check that runs a program and was registered over the API: shows that this agent stored it (script-proofs.ts). */
+  /** For a script check from the API: the proof that this agent stored it (script-proofs.ts). */
   proof?: string
 }
 
@@ -76,7 +76,7 @@ export class LocalRecords {
     written()
   }
 
-  /** What a transaction must contain to store and remove records. Call `written` once it is committed. */
+  /** Returns the operations that store and remove records. The caller commits them, and then calls `written`. */
   change(records: readonly LocalRecord[], gone: readonly string[] = []): { ops: Op[]; written: () => void } {
     const all = records.map(({ key, record }) => ({ key, json: JSON.stringify(record) }))
     const changed = all.filter(({ key, json }) => this.#stored.get(key) !== json)
@@ -102,7 +102,7 @@ export class LocalRecords {
   }
 }
 
-/** Reads records from a store or backup as those of `node`. Aliases of their former node are adapted. */
+/** Reads records from a store or backup and assigns them to `node`. Alias checks that name the former node are updated. */
 export function readLocal(saved: Iterable<Saved>, node: string): StoredLocal {
   const local: StoredLocal = { services: [], checks: [] }
   for (const { key, value } of saved) {

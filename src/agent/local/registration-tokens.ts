@@ -1,6 +1,6 @@
 /**
- * Stores, sealed, the token that registered each service of this host. A server accepts the service of a client agent only with it, and a proxy is
- * configured with its permissions in addition to those of the proxy's own token.
+ * Stores the token that registered each service of this host, sealed with the cluster key. A server needs that token to accept the service
+ * of a client agent. A proxy's configuration is built with that token's permissions, in addition to those of the proxy's own token.
  */
 import type { NodeService } from '../../mesh/catalog/service.ts'
 import { keys } from '../catalog/keys.ts'
@@ -26,7 +26,7 @@ export class RegistrationTokens {
     return tokens
   }
 
-  /** An empty text for a service without a token of its own. */
+  /** Returns the token that registered a service, or an empty string if it has none. */
   of(serviceId: string): string {
     return this.#secrets.get(serviceId) ?? ''
   }
@@ -48,12 +48,12 @@ export class RegistrationTokens {
     for (const [{ id }] of registered) for (const each of this.#listeners) if (each.serviceId === id) each.check()
   }
 
-  /** Tells no listener: the stream of a deregistered proxy stays open while it drains. */
+  /** Deletes the tokens of these services. Listeners are not called, because the stream of a deregistered proxy stays open while it drains. */
   remove(services: readonly NodeService[]): Promise<void> {
     return this.#write(services.map(each => [each, '']))
   }
 
-  /** For a store that may have gone back to a backup. */
+  /** Rewrites the token of a service if the stored one differs. Call it when the store may have been reverted to a backup. */
   async storeAgain(service: string): Promise<void> {
     const stored = await this.#store.get(this.#keyOf(service))
     const token = this.of(service)

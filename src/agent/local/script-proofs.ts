@@ -11,14 +11,14 @@ import type { StoredCheck } from './local-records.ts'
 
 const keyBytes = 32
 
-/** For checks that run a program and are registered over the API. */
+/** The dependencies of script checks that are registered through the API. */
 export interface ApiPrograms {
   proofs: ScriptProofs
-  /** Only tokens with the right can register them now. */
+  /** True while ACLs deny by default, so that only authorized tokens can register script checks. */
   enforcesAcls: () => boolean
 }
 
-/** The key is beside that of the cluster, in the data directory. */
+/** Sets up script checks from the API. Their key is stored beside the cluster key, in the data directory. */
 export function apiPrograms({ keyFile }: { keyFile: string }, resolver: { readonly deniesByDefault: boolean }): ApiPrograms {
   return { proofs: new ScriptProofs(join(dirname(keyFile), 'script-check-key')), enforcesAcls: () => resolver.deniesByDefault }
 }
@@ -31,7 +31,7 @@ export class ScriptProofs {
     this.#file = file
   }
 
-  /** Creates the key if there is none. */
+  /** Returns the proof for a check, and creates the key if there is none. */
   prove(stored: StoredCheck): string {
     this.#key ??= this.#read() ?? this.#create()
     return macOf(this.#key, stored)
@@ -46,7 +46,7 @@ export class ScriptProofs {
     return given.length === expected.length && timingSafeEqual(given, expected)
   }
 
-  /** Undefined without a usable key: then nothing is proven, and the next registration creates one. */
+  /** Returns undefined without a usable key. No check is proven then, and the next registration creates a new key. */
   #read(): Buffer | undefined {
     try {
       const key = Buffer.from(readFileSync(this.#file, 'utf8').trim(), 'base64url')
@@ -69,7 +69,7 @@ export class ScriptProofs {
   }
 }
 
-/** Covers all that decides what runs, and for which service. */
+/** The MAC covers everything that determines which program runs, and for which service. */
 function macOf(key: Buffer, { check, definition }: StoredCheck): string {
   const text = JSON.stringify([check.checkId, check.serviceId, definition])
   return createHmac('sha256', key).update(text).digest('base64url')

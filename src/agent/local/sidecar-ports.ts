@@ -1,12 +1,12 @@
 /**
  * Chooses ports for sidecars registered without one: the port that the sidecar already has, else the lowest that no service of this host
- * uses. With a history, a sidecar gets its former port, and that of another one only if there is no other.
+ * uses. With a history, a sidecar gets its former port back, and gets the former port of another sidecar only as a last resort.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
 
 export interface PortHistory {
-  /** By the id of the sidecar; the one chosen longest ago is first. */
+  /** Former ports by sidecar id, least recently chosen first. */
   readonly ports: ReadonlyMap<string, number>
   note(id: string, port: number): void
 }

@@ -1,7 +1,7 @@
 /**
- * Writes the agent's services and checks to the catalog, if their tokens allow it. Those of configuration files have the token of their definition
- * or one of the agent's. Those of the API were registered with permission. What the catalog has already stays up to date in any case: a service
- * whose token is gone must not keep an old health.
+ * Writes the agent's services and checks to the catalog, if their tokens allow it. Definitions from configuration files use their own token
+ * or one of the agent's. Registrations through the API have been authorized already. Records that are already in the catalog are always
+ * updated: a service whose token is gone must not keep a stale health status.
  */
 import type { Logger } from '../../lib/log.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
@@ -32,7 +32,7 @@ export class TokenCatalog implements Pick<Catalog, 'register' | 'change' | 'dere
     this.#options = options
   }
 
-  /** Names what comes from configuration files, before it is registered. */
+  /** Declares the services and checks that come from configuration files. Call it before they are registered. */
   define({ services, checks }: { services: readonly ServiceDefinition[]; checks: readonly CheckDefinition[] }): void {
     this.#services = new Map(
       services.flatMap(({ id, name, token = '', connect }) => [
@@ -43,7 +43,7 @@ export class TokenCatalog implements Pick<Catalog, 'register' | 'change' | 'dere
     this.#checks = new Map(checks.map(({ id, name = '', token = '' }) => [id || name, token]))
   }
 
-  /** The present definitions that are not registered, with the reason. */
+  /** The current definitions that were refused, each with the reason. */
   get refused(): Record<string, string> {
     const defined = [...[...this.#services.keys()].map(serviceText), ...[...this.#checks.keys()].map(checkText)]
     return Object.fromEntries(
@@ -67,10 +67,10 @@ export class TokenCatalog implements Pick<Catalog, 'register' | 'change' | 'dere
     return this.#options.catalog.deregister(...given)
   }
 
-  /** Without what may not be registered; nothing if nothing is left. */
+  /** Removes the unauthorized parts of a request. Returns an empty list if nothing is left. */
   #allowed(request: RegisterRequest): RegisterRequest[] {
     const { node, service, check, checks = [] } = request
-    // The server's own node and service are always there.
+    // A request with an address registers the server's own node and service, which is always allowed.
     if (request.address !== undefined) return [request]
     const id = service?.id ?? ''
     if (service && !this.#mayService(node, service as NodeService)) return []
@@ -87,7 +87,7 @@ export class TokenCatalog implements Pick<Catalog, 'register' | 'change' | 'dere
     return this.#judge(serviceText(service.id), token, servicePermissions(service))
   }
 
-  /** `service` is the name of its service; undefined if that is not registered. */
+  /** `service` is the name of the check's service; undefined if that service is not registered. */
   #mayCheck(node: string, id: string, serviceId: string, service: string | undefined): boolean {
     if (serviceId !== '' && service === undefined) return false
     const token = this.#checks.get(id)
@@ -105,7 +105,7 @@ export class TokenCatalog implements Pick<Catalog, 'register' | 'change' | 'dere
     const needs = permissions.map(
       each => `${each.resource}:${each.access}${each.name === undefined ? '' : ` ${JSON.stringify(each.name)}`}`,
     )
-    // It is tried again at each sync.
+    // Warn only once, because each sync retries the registration.
     if (!this.#refused.has(what)) {
       logger.warn(
         { definition: what, needs },
@@ -117,7 +117,7 @@ export class TokenCatalog implements Pick<Catalog, 'register' | 'change' | 'dere
   }
 }
 
-/** A check of a service that has no token of its own is registered with the permission of that service. */
+/** True for a service check without its own token. Such a check is registered with the permission of its service. */
 export function isCoveredByService({ serviceId, token }: Pick<CheckDefinition, 'serviceId' | 'token'>): boolean {
   return Boolean(serviceId) && !token
 }

@@ -1,6 +1,6 @@
 /**
- * Decides which agents of other hosts become nodes of this cluster, and signs their certificates. A node's id belongs to the key with which it
- * was admitted, for as long as its record exists. So a lost answer can be asked for again, and no other key ever gets the id.
+ * Decides which client agents become nodes of this cluster, and signs their certificates. A node's id is bound to the key with which it was
+ * admitted, for as long as its record exists. So an agent can safely retry after a lost response, and no other key ever gets the id.
  */
 import { hash } from 'node:crypto'
 import { isIP } from 'node:net'
@@ -27,18 +27,18 @@ import { Member, putMember } from './members.ts'
 import { checkName, nameProblem } from './node-names.ts'
 import { keyDigestOf, Proofs, type JoinChannel, type PartitionProofs, type ProofsOptions } from './proofs.ts'
 
-/** Where the nodes of one partition are recorded. Names and ids of nodes are unique within it. */
+/** The store and tables that record the nodes of one partition. Names and ids of nodes are unique within a partition. */
 export interface PartitionMembers extends PartitionProofs {
   store: Store
   tables: Tables
 }
 
-/** With the members of the default partition. */
+/** The inherited `PartitionMembers` fields belong to the default partition. */
 export interface AdmissionOptions extends ProofsOptions, PartitionMembers {
-  /** Those of another partition; undefined if it does not exist. */
+  /** Returns the members of another partition; undefined if it does not exist. */
   partition?: (name: string) => PartitionMembers | undefined
   ca: Pick<CertificateAuthority, 'signNode' | 'nextValidity' | 'roots'>
-  /** Where agents reach the servers that live; undefined if this one is alone. */
+  /** The addresses at which agents reach the live servers; undefined for a single server. */
   serverAddresses?: (() => readonly string[] | undefined) | undefined
   metrics: Registry
   clock: Clock
@@ -46,9 +46,9 @@ export interface AdmissionOptions extends ProofsOptions, PartitionMembers {
 }
 
 export const admissionLimits = {
-  /** Failed attempts of an address. */
+  /** Rate limit of failed join attempts per address. */
   failures: { burst: 10, everyMs: 6000 },
-  /** Certificates of a node. */
+  /** Rate limit of certificates per node. */
   certificates: { burst: 10, everyMs: 30_000 },
 } as const
 
@@ -61,7 +61,10 @@ export class Admission {
   readonly #failures: AttemptLimiter
   readonly #certificates: AttemptLimiter
   readonly #attempts: Counter<'proof' | 'result'>
-  /** By name of the node, so that of two new nodes with one name the second is refused, and by token, because each use changes its record. */
+  /**
+   * Locks by node name, so that the second of two new nodes with one name is refused, and by join token, because each use changes its
+   * record.
+   */
   readonly #locks = new KeyedMutex()
 
   constructor(options: AdmissionOptions) {
@@ -97,7 +100,7 @@ export class Admission {
     }
   }
 
-  /** A new certificate for the key of the present one. */
+  /** Issues a new certificate for the key with which the node joined. */
   async renew({ csr }: RenewRequest, from: JoinedNode): Promise<JoinReply> {
     const member = this.#membersOf(from.partition)?.members.get(from.id)
     if (!member) throw new MeshError('permission-denied', 'this node was removed from the cluster; its agent has to join again')
@@ -118,7 +121,7 @@ export class Admission {
     }
     checkName(request.node)
     const { partition = defaultPartition } = request
-    // Another server may have created it a moment ago.
+    // Another server may have just created the partition.
     if (partition !== defaultPartition) await this.#options.tables.catchUp()
     const place = this.#membersOf(partition)
     const token = await this.#proofs.check(request, channel, place)
@@ -145,11 +148,11 @@ export class Admission {
     return partition === defaultPartition ? this.#options : this.#options.partition?.(partition)
   }
 
-  /** Makes the node a member, unless it is one. Returns its id. */
+  /** Makes the node a member, unless it already is one. Returns its id. */
   async #admit(place: PartitionMembers, request: JoinRequest, keyDigest: string): Promise<string> {
     const { store, tables, members, tokens } = place
     const { proof, node, version } = request
-    // It may have been admitted a moment ago by another server, whose answer was lost.
+    // Another server may have just admitted the node, and its response was lost.
     await tables.catchUp()
     for (let tried = 0; tried < maxConflicts; tried += 1) {
       const known = members.withKey(keyDigest)
@@ -170,22 +173,22 @@ export class Admission {
       })
       await tables.reached(revision)
       if (ok) return id
-      // This agent has asked twice, or another one has used the token through another server.
+      // Retry after a conflict: this agent has asked twice, or another agent has used the token through another server.
     }
     throw new MeshError('unavailable', 'too many agents join at the same time; try again')
   }
 
-  /** The id that the agent brings, if no other node has it. Otherwise one that depends on the key: an agent that asks twice gets it twice. */
+  /** Returns the id that the agent asks for, if no other node has it. Otherwise derives one from the key, so that a retry gets the same id. */
   #newId({ tables, members }: PartitionMembers, wanted: string, keyDigest: string): string {
     const isOfOtherKey = (members.absent(wanted)?.keyDigest ?? keyDigest) !== keyDigest
     const isTaken = () => isOfOtherKey || members.get(wanted) !== undefined || tables.nodes().value.some(({ id }) => id === wanted)
     if (uuid.test(wanted) && !isTaken()) return wanted
     const hex = hash('sha256', `node ${keyDigest}`, 'hex')
-    // Version 8 is for ids of one's own making (RFC 9562, 5.8).
+    // UUID version 8 is for custom ids (RFC 9562, 5.8).
     return [hex.slice(0, 8), hex.slice(8, 12), `8${hex.slice(13, 16)}`, `8${hex.slice(17, 20)}`, hex.slice(20, 32)].join('-')
   }
 
-  /** A living node keeps its name. */
+  /** Throws if the name is taken. A live node keeps its name. */
   #checkFree({ tables, members }: PartitionMembers, name: string, id: string | undefined): void {
     // A node that has not reported yet is not in the catalog.
     const isExpected = members.named(name).some(each => each.id !== id && each.state === 'alive')
@@ -194,7 +197,7 @@ export class Admission {
     if (reserved !== undefined) throw new MeshError('conflict', reserved)
   }
 
-  /** The certificate would not be valid by the clock of the host. */
+  /** Throws if the new certificate would not be valid by the clock of the joining host. */
   #checkClock({ node, nowMs }: JoinRequest): void {
     const { notBeforeMs, notAfterMs } = this.#options.ca.nextValidity
     const isBehind = nowMs < notBeforeMs
@@ -207,7 +210,7 @@ export class Admission {
     )
   }
 
-  /** `hosts`: the name of the node and its address, by which clients reach its HTTPS listener. */
+  /** Signs the node's certificate. `hosts` has the node's name and address, by which clients reach its HTTPS listener. */
   async #certify(id: string, csr: string, hosts: string[], partition = defaultPartition): Promise<JoinReply> {
     const { ca, datacenter, serverAddresses } = this.#options
     this.#certificates.check(`${partition}/${id}`, 'this node has asked for too many certificates')
@@ -229,7 +232,7 @@ export class Admission {
   }
 }
 
-/** Throws unless a node that is no member may return with its key alone. */
+/** Throws unless a former member may rejoin with its key alone. */
 function checkReturn(absent: Member | undefined, name: string, nowMs: number): void {
   const refused = (why: string) => new MeshError('permission-denied', `${why}; give it a new join token: isthmus join-token create`)
   if (!absent) throw refused(`the node ${name} was removed from the cluster`)
@@ -242,7 +245,10 @@ function placeInLog({ partition = defaultPartition }: JoinRequest): { partition?
   return partition === defaultPartition ? {} : { partition }
 }
 
-/** Addresses, and names without a dot: an agent may call its node `server.dc1.consul`, and must not get a certificate for that name. */
+/**
+ * Accepts IP addresses and names without a dot. An agent may call its node `server.dc1.consul`, and must not get a certificate for that
+ * name.
+ */
 const isHost = (text: string) => isIP(text) !== 0 || /^[A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?$/.test(text)
 
 export function joinMetrics(registry: Registry): Counter<'proof' | 'result'> {

@@ -1,4 +1,4 @@
-/** Limits attempts by the address or node that makes them: a few at once, then one after each interval. */
+/** Rate limits attempts per address or node: a burst of a few, then one after each interval. */
 import { isIPv6 } from 'node:net'
 import { addressBytes } from '../../lib/net/address-bytes.ts'
 import type { Clock } from '../../lib/clock.ts'
@@ -11,7 +11,7 @@ export interface AttemptRules {
   everyMs: number
 }
 
-/** The most keys that are remembered. The one that was noted longest ago is forgotten first. */
+/** Maximum number of tracked keys. The least recently used one is evicted first. */
 const maxKeys = 10_000
 
 export class AttemptLimiter {
@@ -24,7 +24,7 @@ export class AttemptLimiter {
     this.#rules = rules
   }
 
-  /** Throws `unavailable` if the key has too many attempts. `what` names them in the error. */
+  /** Throws `unavailable` if the key has too many attempts. `what` starts the error message. */
   check(key: string, what: string): void {
     const waitMs = this.#buckets.get(key)?.waitMs(this.#clock.monotonicMs()) ?? 0
     if (waitMs > 0) throw new MeshError('unavailable', `${what}; try again in ${Math.ceil(waitMs / 1000)} s`)
@@ -39,7 +39,7 @@ export class AttemptLimiter {
   }
 }
 
-/** IPv6 hosts have whole networks of addresses, so those count by the first 64 bits. */
+/** Returns the rate limit key of an address. An IPv6 host may own a whole network, so only its first 64 bits count. */
 export function sourceOf(address: string): string {
   const plain = plainAddress(address)
   return isIPv6(plain) ? addressBytes(plain).subarray(0, 8).toString('hex') : plain

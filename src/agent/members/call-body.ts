@@ -1,11 +1,11 @@
-/** Reads the body of a call of an agent: JSON of one schema. */
+/** Parses the body of a client agent's call, which is JSON of a given schema. */
 import * as z from 'zod'
 import { MeshError } from '../../lib/errors.ts'
 import { JoinRequest, partitionLinkVersion } from '../../wire/node-link.ts'
 
 const Version = z.object({ linkVersion: z.number() })
 
-/** Of a newer agent only the version can be read. */
+/** Parses a join request. The version is checked first, because the rest of a newer agent's request may be unreadable. */
 export function joinRequestOf(body: Buffer): JoinRequest {
   const { linkVersion } = parsed(Version, body)
   if (linkVersion <= partitionLinkVersion) return parsed(JoinRequest, body)

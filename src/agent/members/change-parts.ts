@@ -3,12 +3,12 @@ import type { RegisterRequest } from '../catalog/catalog.ts'
 import { storeLimits } from '../store/store.ts'
 import type { NodeChange } from './set-difference.ts'
 
-/** A usual node fits into one transaction, so that readers see all of its change at once. */
+/** Limits of one part. A typical node fits into one transaction, so that readers see its whole change at once. */
 const limits = { records: storeLimits.maxOps / 4, length: storeLimits.maxTxnBytes / 2, checks: 100 } as const
 
 /**
- * At least one part. A former name of the node is removed first, so that no interruption can leave it; services and checks are removed last, because
- * a check may have moved to another service.
+ * Returns at least one part. A former name of the node is removed first, so that no interruption can leave it behind. Services and checks
+ * are removed last, because a check may have moved to another service.
  */
 export function partsOf({ register, deregister }: NodeChange): NodeChange[] {
   const parts: NodeChange[] = [{ register: [], deregister: [] }]

@@ -1,6 +1,7 @@
 /**
- * Sends the nodes of a server elsewhere while that server is cut off from the shared store, or from the leading server: it would tell them what is out of
- * date and take no reports, or renew no session. If the other servers are cut off as well, or do not answer, the nodes stay: old data are better than none.
+ * Sends a server's client agents to other servers while it is cut off from the shared store or from the leader. Without the store it would
+ * serve stale data and accept no reports; without the leader it could not renew sessions. If the other servers are cut off as well, or do
+ * not respond, the agents stay, because stale data are better than none.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -8,11 +9,11 @@ import type { ServerView } from './server-view.ts'
 
 export interface CutOffWatchOptions {
   view: Pick<ServerView, 'isCutOff'>
-  /** Why this server does not reach the leading one; undefined if it does. */
+  /** Why this server cannot reach the leader; undefined if it can. */
   leaderProblem?: () => string | undefined
-  /** True if another server answers that is not cut off. */
+  /** True if another server responds and is not cut off. */
   isOtherBetter: () => Promise<boolean>
-  /** Ends the connections of all nodes and takes no new ones; without a reason, takes them again. */
+  /** Closes the connections of all nodes and refuses new ones. Called without a reason, it accepts them again. */
   refuse: (reason: string | undefined) => void
   clock: Clock
   logger: Logger
@@ -52,7 +53,7 @@ export class CutOffWatch {
     const { isOtherBetter, refuse, logger } = this.#options
     const problem = this.#problem()
     const isCutOff = problem !== undefined
-    // After a pause of the process, the store has had no time to answer at the first beat.
+    // Require two beats in a row: at the first beat after a process pause, the store has had no time to respond.
     const isSure = isCutOff && this.#wasCutOff
     this.#wasCutOff = isCutOff
     if (isCutOff ? !isSure || this.#isRefusing : !this.#isRefusing) return

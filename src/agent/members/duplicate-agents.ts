@@ -1,6 +1,7 @@
 /**
- * Finds two agents that use the certificate of one node: the data_dir of one was copied, with a machine image for instance, or stolen. Each would
- * replace what the other reports. The one that came first stays. Of two that are connected to different servers, `Liveness` finds the second.
+ * Detects two agents that use the certificate of one node, because a data_dir was stolen or copied, for instance with a machine image. Each
+ * would overwrite the other's reports, so only the first to connect is accepted. If the two are connected to different servers, `Liveness`
+ * detects the second.
  */
 import type { ServerHttp2Session } from 'node:http2'
 import type { Clock } from '../../lib/clock.ts'
@@ -12,12 +13,12 @@ import type { ConnectedNode } from './node-callers.ts'
 
 interface Connected {
   session: ServerHttp2Session
-  /** Differs between processes. Empty for agents that do not tell it. */
+  /** An id of the agent's process. Empty for agents that do not send one. */
   process: string
   address: string
 }
 
-/** The former connection of an agent whose network broke does not answer. */
+/** Timeout of the ping that tests an existing connection. If an agent's network broke, its old connection does not respond. */
 const answerTimeoutMs = 2000
 
 export interface DuplicateAgentsOptions {
@@ -27,17 +28,17 @@ export interface DuplicateAgentsOptions {
 
 export class DuplicateAgents {
   readonly #options: DuplicateAgentsOptions
-  /** The agent that counts, by partition and id of its node. */
+  /** The accepted agent of each node, by partition and node id. */
   readonly #agents = new Map<string, Connected>()
 
-  /** Connections whose refusal is in the log. */
+  /** Connections whose refusal has been logged. */
   readonly #reported = new WeakSet<ServerHttp2Session>()
 
   constructor(options: DuplicateAgentsOptions) {
     this.#options = options
   }
 
-  /** Why the calls of this connection are refused; undefined, mostly at once, if they are not. */
+  /** Returns why the calls of this connection are refused, or undefined. The usual case, without a duplicate, is synchronous. */
   problemOf(session: ServerHttp2Session, node: ConnectedNode): undefined | Promise<MeshError | undefined> {
     const { address, process = '' } = node
     const id = keyOf(node)
@@ -77,7 +78,7 @@ function keyOf({ partition, id }: ConnectedNode): string {
   return `${partition}/${id}`
 }
 
-/** False if the other end of a connection does not answer. */
+/** Pings a connection. Resolves with false if the other end does not respond. */
 export function answers(session: ServerHttp2Session, clock: Clock): Promise<boolean> {
   return new Promise(resolve => {
     const done = (answered: boolean) => {

@@ -1,14 +1,14 @@
 /**
- * Ends connections on which nothing is heard: a host that vanishes closes none. One timer counts for all of them in steps, so that a pause of this
- * process is not taken for a silence of the other ends. While many connect at once, as after a restart of this server, they have more time: those that
- * were ended would only begin anew, and keep the others waiting.
+ * Closes silent connections, because a host that vanishes does not close its own. One timer counts the silence of all connections in steps,
+ * so that a pause of this process is not mistaken for silence of the other ends. During a burst of new connections, as after a restart of
+ * this server, the timeout is longer: closed connections would only reconnect and delay the others.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 
 const stepMs = 1000
-/** More new connections than this in `steps` are a rush, in which the allowed silence is `patience` times as long. */
+/** More than `connections` new connections within `steps` steps are a burst, which multiplies the timeout by `patience`. */
 const rush = { connections: 20, steps: 10, patience: 6 } as const
-/** So many steps of patience are given when a rush is foreseen. */
+/** Number of steps for which `expectRush` extends the timeout. */
 const foreseenSteps = 30
 
 export class IdleTimeout<Connection> {
@@ -17,9 +17,9 @@ export class IdleTimeout<Connection> {
   readonly #onSilent: (connection: Connection) => void
   readonly #silentMs = new Map<Connection, number>()
   readonly #probes = new Map<Connection, () => boolean>()
-  /** New connections by step, the present one first. */
+  /** Number of new connections in each recent step, the current step first. */
   #opened: number[] = [0]
-  /** Left of a rush that was foreseen. */
+  /** Remaining steps of the extension that `expectRush` started. */
   #patientSteps = 0
   #timer: Timer | undefined
 
@@ -30,14 +30,14 @@ export class IdleTimeout<Connection> {
     this.#stepLater()
   }
 
-  /** Also starts to watch a connection. `hasProgress` is asked at each step from then on. */
+  /** Resets the silence of a connection, and starts to watch it if it is new. From then on, `hasProgress` is polled at each step. */
   heard(connection: Connection, hasProgress?: () => boolean): void {
     if (hasProgress) this.#probes.set(connection, hasProgress)
     if (!this.#silentMs.has(connection)) this.#opened[0]! += 1
     this.#silentMs.set(connection, 0)
   }
 
-  /** Returns for how long nothing was heard on it. */
+  /** Stops watching a connection. Returns how long it has been silent, in ms. */
   forget(connection: Connection): number {
     const ms = this.#silentMs.get(connection) ?? 0
     this.#silentMs.delete(connection)
@@ -45,7 +45,7 @@ export class IdleTimeout<Connection> {
     return ms
   }
 
-  /** Many will connect, because another server has ended: those that are connected have more time from now on. */
+  /** Extends the timeout from now on. Call it when many agents are about to connect, because another server has stopped. */
   expectRush(): void {
     this.#patientSteps = foreseenSteps
   }

@@ -1,6 +1,6 @@
 /**
- * Join tokens: each lets agents of other hosts join, or workloads enrol, a few times and for a limited time. The store has only a digest of the secret. A use is
- * counted in the transaction that makes the node a member, so that two agents cannot share the last one.
+ * Join tokens let client agents join, or workloads enrol, a limited number of times and until they expire. The store has only a digest of
+ * the secret. A use is counted in the transaction that makes the node a member, so that two agents cannot both get the last use.
  */
 import { hash, randomBytes, timingSafeEqual } from 'node:crypto'
 import * as z from 'zod'
@@ -22,23 +22,23 @@ export const JoinToken = z.object({
   digest: z.string(),
   /** The only node that may join with it; empty for any. */
   node: z.string().default(''),
-  /** Set if it enrols workloads, with these identities. */
+  /** The service identities that the token enrols. Set only on a token for workloads. */
   services: z.array(z.string()).optional(),
   uses: z.number().int(),
   used: z.number().int().default(0),
-  /** Wall-clock ms. */
+  /** Creation and expiry time, in wall-clock ms. */
   createdAt: z.number(),
   expiresAt: z.number(),
-  /** See lib/time/expiry.ts. */
+  /** True once the expiry is recorded, which no clock change undoes; see lib/time/expiry.ts. */
   hasExpired: z.boolean().optional(),
 })
 export type JoinToken = z.infer<typeof JoinToken>
 
 export const joinTokenRules = { defaultTtlMs: 3_600_000, maxTtlMs: 365 * 86_400_000, maxUses: 1_000_000, maxTokens: 10_000 } as const
 
-/** For so long an expired token is listed, and its users learn why it is refused. */
+/** How long an expired token is still listed, and its users are told why it is refused. */
 const rememberedMs = 86_400_000
-/** After that, so many with uses left are still stored, because the clock may be wrong. */
+/** Number of older expired tokens with uses left that are still stored, because the clock may be wrong. */
 const maxForgotten = 100
 const retryMs = 15_000
 /** The `node` of a token for workloads. No agent can have this name, so a server of an earlier release admits none with it. */
@@ -48,7 +48,7 @@ const makeAnother = 'create another on a server with "isthmus join-token create"
 export interface JoinTokensOptions {
   store: Store
   clock: Clock
-  /** What a new token says of the cluster. `addresses` are those of the servers' node ports; empty if none listens. */
+  /** The facts about the cluster that a new token contains. `addresses` are the servers' node ports; empty if none listens. */
   cluster: () => { addresses: string[]; datacenter: string; trustDomain: string; roots: string[]; partition?: string }
 }
 
@@ -56,11 +56,11 @@ export interface JoinTokenRequest {
   ttlMs?: number
   uses?: number
   node?: string
-  /** For workloads: their identities, and where they reach the HTTPS API. */
+  /** For a workload token: the service identities, and the address of the HTTPS API. */
   workload?: { services: string[]; address: string } | undefined
 }
 
-/** What a transaction needs to count a use. */
+/** The condition and the write with which a transaction counts one use of a token. */
 export interface TokenUse {
   compare: Compare
   op: Op
@@ -72,7 +72,7 @@ export interface FoundToken {
   /** The only node that may join with it; empty for any. */
   node: string
   services: string[]
-  /** Throws if the token is used up. */
+  /** Returns the write that counts one use. Throws if the token is used up. */
   use(): TokenUse
 }
 
@@ -86,7 +86,7 @@ export class JoinTokens {
     this.#options = options
   }
 
-  /** Returns the text of the new token, which is not kept. */
+  /** Creates a token and returns its text, which is not stored. */
   async create({
     ttlMs = joinTokenRules.defaultTtlMs,
     uses = 1,
@@ -136,12 +136,12 @@ export class JoinTokens {
     return { text: encodeJoinToken({ secret: `${id}.${secret}`, addresses, ...facts }), token }
   }
 
-  /** The newest first, with those that expired or were used up lately. */
+  /** Lists the tokens newest first, including those that recently expired or were used up. */
   async list(): Promise<JoinToken[]> {
     return (await this.#stored()).filter(each => !isForgotten(each, this.#options.clock.nowMs()))
   }
 
-  /** Records the expiries that are due, and from now on those of the other stored tokens. Never fails: it retries. */
+  /** Records the expiries that are due, and schedules those of the other stored tokens. Never rejects: it retries after a failure. */
   async recordExpiries(): Promise<void> {
     const { store, clock } = this.#options
     try {
@@ -165,7 +165,7 @@ export class JoinTokens {
     this.#timer?.cancel()
   }
 
-  /** Makes a token that expired early valid again, until its own end. `authorize` may throw. */
+  /** Makes a token that expired early valid again, until its original expiry time. `authorize` may throw to refuse. */
   async reinstate(id: string, authorize: (token: JoinToken) => void): Promise<JoinToken> {
     const entry = await this.#options.store.get(keys.joinToken(id))
     const stored = entry && read(entry)
@@ -184,7 +184,7 @@ export class JoinTokens {
     return (await this.#options.store.txn({ compare: [{ key, modRevision }], ops: [putRecord(key, token)] })).ok
   }
 
-  /** The earliest end counts, also of a list that another request read at the same time. */
+  /** Schedules the next expiry. An earlier time that is already scheduled is kept, because a concurrent request may have read another list. */
   #watch(tokens: readonly JoinToken[]): void {
     const { clock } = this.#options
     this.#nextMs = tokens.reduce((first, each) => (each.hasExpired ? first : Math.min(first, each.expiresAt)), this.#nextMs)
@@ -202,7 +202,7 @@ export class JoinTokens {
     return entries.flatMap(entry => read(entry) ?? []).sort((a, b) => b.createdAt - a.createdAt || (a.id < b.id ? -1 : 1))
   }
 
-  /** Nodes that have joined with it stay. */
+  /** Deletes a token. Nodes that have joined with it remain members. */
   async revoke(id: string): Promise<void> {
     const key = keys.joinToken(id)
     const entry = await this.#options.store.get(key)
@@ -210,7 +210,7 @@ export class JoinTokens {
     await this.#options.store.txn({ ops: [{ op: 'delete', key }] })
   }
 
-  /** Finds the token of a secret. Throws if it does not let this node join now; without one, a workload enrol. */
+  /** Finds the token of a secret. Throws unless it lets `node` join now, or, if `node` is undefined, lets a workload enrol. */
   async find(secret: string, node: string | undefined): Promise<FoundToken> {
     const [id = '', own = ''] = secret.split('.')
     const entry = id === '' ? undefined : await this.#options.store.get(keys.joinToken(id))

@@ -2,13 +2,13 @@
 export interface JoinedNode {
   /** The node's id, from the certificate. */
   readonly id: string
-  /** From the certificate, too. Absent means the default one. */
+  /** The node's partition, also from the certificate. Absent for the default partition. */
   readonly partition?: string
   /** The name under which the node is registered; empty until its first report. */
   readonly name: string
-  /** Where the connection comes from. */
+  /** The remote address of the connection. */
   readonly address: string
-  /** Tells the processes of its agent apart; absent before the first call, and for agents that do not tell it. */
+  /** An id of the agent's process. Absent before the first call, and for agents that do not send one. */
   readonly process?: string | undefined
 }
 

@@ -1,61 +1,67 @@
 /**
- * Decides which nodes count as lost, and which are forgotten. Pure: the caller says how much time has passed. Only time counts in which this process
- * was able to hear of nodes, so that a host that slept or an event loop that stood still declares no node lost.
+ * Decides which nodes count as lost, and which are removed. The rules are pure: the caller says how much time has passed. They count only
+ * the time in which this process could hear from nodes, so that a sleeping host or a blocked event loop does not declare nodes lost.
  */
 import { isPause, isStall, reconnectGraceMs } from '../../lib/time/process-pause.ts'
 import type { Member } from './members.ts'
 import { aloneView, type ServerView } from './server-view.ts'
 
-/** What the rules need of a member. */
+/** The fields of a member that the rules use. */
 export type MemberFacts = Pick<Member, 'id' | 'state' | 'changedAt' | 'server' | 'isServer'>
 
 export const livenessTimes = {
-  /** The caller reports at this interval. */
+  /** The interval at which the caller must call `beat`. */
   beatMs: 1000,
-  /** After a connection broke. */
+  /** A node is lost when it has not been heard for this long after its connection broke. */
   lostAfterMs: 10_000,
-  /** The time for a restart of an agent. */
+  /** How long a stopped agent has to restart before its node leaves. */
   restartMs: 15_000,
-  /** After a start or a pause, until all but this share are back: the share of them that may count as lost in one `limitMs`. At least one. */
+  /**
+   * After a server start or pause, at most this fraction of the nodes (at least one) is declared lost per `limitMs`. The limit applies
+   * until no more than this fraction is still missing.
+   */
   limitShare: 0.1,
   limitMs: 60_000,
-  /** No node is forgotten before this server was without it for this time, whatever the wall clock says. */
+  /** A node is removed only after this server has been without it for this long, whatever the wall clock says. */
   rememberMs: 3_600_000,
 } as const
 
 interface Missing {
-  /** When it was last heard, or could have connected for the first time. */
+  /** When the node was last heard, or could first have connected. */
   sinceMs: number
   lostAtMs: number
-  /** It counts for `limitShare`. */
+  /** True if declaring the node lost is subject to `limitShare`. */
   isLimited: boolean
   isDeclared: boolean
 }
 
-/** What a beat asks for. The same is asked again until the members say that it was done. */
+/** The state changes that a beat requests, as node ids. Each is repeated in later beats until the member records show it. */
 export interface Verdicts {
   alive: string[]
   lost: string[]
   forgotten: string[]
-  /** They are connected, and no members any more. */
+  /** Nodes that are still connected but are no longer members. */
   removed: string[]
 }
 
 export class LivenessRules {
   readonly #reconnectTimeoutMs: number
-  /** Time in which this process could hear of nodes. */
+  /** The clock of the rules. It advances only while this process can hear from nodes. */
   #nowMs = 0
   readonly #connections = new Map<string, Set<object>>()
   readonly #missing = new Map<string, Missing>()
-  /** Nodes that are known to be lost or to have left: since when (wall clock), and until when they are remembered. */
+  /** Nodes that are lost or have left: since when (wall clock), and until when their records are retained. */
   readonly #remembered = new Map<string, { changedAt: number; untilMs: number }>()
-  /** Connected nodes that were no members at the last beat. */
+  /** Connected nodes that were not members at the last beat. */
   #strangers = new Set<string>()
-  /** Until then, connections may break and nodes may be late because of a pause. */
+  /** End of the grace period after a pause or the loss of a server, in which connections may break and nodes may be late. */
   #graceUntilMs = 0
-  /** Most nodes are back after the last start or pause. Until then, a server on which many of them press may lose some of them again. */
+  /**
+   * True once most nodes are back after the last start or pause. Until then, the load of reconnecting nodes may break some connections
+   * again.
+   */
   #isSettled = false
-  /** When nodes were declared lost that count for the limit. */
+  /** Times of the recent declarations that count toward `limitShare`. */
   #declaredAtMs: number[] = []
 
   constructor({ reconnectTimeoutMs }: { reconnectTimeoutMs: number }) {
@@ -66,7 +72,7 @@ export class LivenessRules {
     return this.#connections.has(id)
   }
 
-  /** Nothing was heard of the node for `lostAfterMs`, though it may not be declared lost yet. */
+  /** True if nothing was heard from the node for `lostAfterMs`, even if it has not been declared lost yet. */
   isSilent(id: string): boolean {
     const missing = this.#missing.get(id)
     return missing !== undefined && this.#nowMs - missing.sinceMs >= livenessTimes.lostAfterMs
@@ -79,7 +85,7 @@ export class LivenessRules {
     this.#missing.delete(id)
   }
 
-  /** A node may have connected again before its former connection ends. `silentMs`: for so long nothing was heard on it. */
+  /** Records the end of a connection; the node may already have a newer one. `silentMs` is how long the connection had been silent. */
   disconnected(id: string, connection: object, silentMs = 0): void {
     const known = this.#connections.get(id)
     if (!known?.delete(connection) || known.size > 0) return
@@ -87,13 +93,16 @@ export class LivenessRules {
     this.#miss(id, this.#graceUntilMs, silentMs)
   }
 
-  /** Its present connections say nothing any more. */
+  /** Records that a node has left. Its current connections no longer show that it is alive. */
   left(id: string): void {
     this.#connections.delete(id)
     this.#missing.delete(id)
   }
 
-  /** A server has ended. Its nodes come to the others, where some that are connected may have to connect again. */
+  /**
+   * Starts a grace period after another server has stopped. Its nodes move to the remaining servers, which may make connected nodes
+   * reconnect, too.
+   */
   serverEnded(): void {
     this.#startGracePeriod(this.#nowMs + reconnectGraceMs)
   }
@@ -109,7 +118,7 @@ export class LivenessRules {
     const lastMs = this.#nowMs
     this.#nowMs += Math.min(elapsedMs, beatMs * 2)
     if (isPause(elapsedMs - beatMs)) this.#startGracePeriod(this.#nowMs + reconnectGraceMs)
-    // Connections that were made meanwhile are not known yet.
+    // Decide nothing right after a stall, because the connections made during it have not been seen yet.
     if (isStall(elapsedMs - beatMs)) return verdicts
     let [nodes, away] = [0, 0]
     const due: { id: string; missing: Missing }[] = []
@@ -128,13 +137,13 @@ export class LivenessRules {
       } else if (server === 'other') this.#missing.delete(id)
       else {
         away += 1
-        // It has not connected since this server started or its own server ended, or since it was restored from an archive.
+        // A node without an entry has not connected since this server started, its own server stopped, or it was restored from an archive.
         const missing = this.#missing.get(id) ?? this.#miss(id, lastMs + reconnectGraceMs)
         if (missing.lostAtMs <= this.#nowMs && (server === 'own' || view.isLeading)) due.push({ id, missing })
       }
     }
     const strangers = [...this.#connections.keys()].filter(id => !seen.has(id))
-    // Not at once: a node may be about to become a member again.
+    // Wait for a second beat, because the node may be about to become a member again.
     verdicts.removed = strangers.filter(id => this.#strangers.has(id))
     this.#strangers = new Set(strangers)
     for (const known of [this.#missing, this.#remembered]) for (const id of known.keys()) if (!seen.has(id)) known.delete(id)
@@ -152,7 +161,7 @@ export class LivenessRules {
     return missing
   }
 
-  /** All nodes may have to connect again. */
+  /** Gives all nodes until `untilMs` to reconnect. */
   #startGracePeriod(untilMs: number): void {
     this.#isSettled = false
     this.#graceUntilMs = untilMs
@@ -163,7 +172,7 @@ export class LivenessRules {
     }
   }
 
-  /** At most `share` of those that are limited in one `limitMs`. */
+  /** Returns the due nodes to declare lost. At most `share` of the rate-limited ones are declared per `limitMs`. */
   #declare(due: { id: string; missing: Missing }[], share: number): string[] {
     const { limitMs } = livenessTimes
     this.#declaredAtMs = this.#declaredAtMs.filter(at => at > this.#nowMs - limitMs)

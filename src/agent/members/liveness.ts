@@ -1,7 +1,7 @@
 /**
- * Keeps what the cluster says of its nodes equal to what the server hears of them: alive, lost, left, or forgotten after `reconnect_timeout`. What is
- * due is decided by the rules in liveness-rules.ts, and written one by one; what the store refuses is tried again with the next beat. Of several servers,
- * each judges the nodes that are connected to it, and the leading one also those of servers that have ended.
+ * Keeps the recorded state of each node in line with its connection: alive, lost, left, or removed after `reconnect_timeout`. The rules in
+ * liveness-rules.ts decide the changes, which are written one by one; a write that the store refuses is retried at the next beat. With
+ * several servers, each one tracks the nodes that are connected to it, and the leader also tracks the nodes of stopped servers.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
@@ -19,36 +19,39 @@ import { aloneView, type ServerView } from './server-view.ts'
 export interface LivenessOptions {
   members: MemberTable
   records: Pick<NodeRecords, 'setState' | 'claim' | 'leave' | 'forget'>
-  /** Default: this server is alone. */
+  /** The other servers of the cluster. Default: this is a single server. */
   view?: ServerView
-  /** Ends the connections of a node that another server has removed. */
+  /** Closes the connections of a node that another server has removed. */
   disconnect?: (id: string) => void
-  /** Another server has ended, whose nodes connect to the others. */
+  /** Called when another server has stopped, so that its nodes will connect to the remaining ones. */
   serverEnded?: () => void
   /** `reconnect_timeout`. */
   reconnectTimeoutMs?: number
   /** Called after each beat. */
   onBeat?: () => void
-  /** The caller calls `beat`, so that many partitions need one timer. */
+  /** True if the caller calls `beat` itself, so that many partitions can share one timer. */
   isDriven?: boolean
   clock: Clock
   logger: Logger
 }
 
 const defaultReconnectTimeoutMs = 72 * 3_600_000
-/** After so many beats, a server doubts that a node has gone to another one: its connection to this one is still open. */
+/**
+ * Number of beats for which a record may name another server while the node's connection to this one is open, before this server reclaims
+ * it.
+ */
 const doubtAfterBeats = 3
 
-/** The agent uses a copy of the certificate of a node that is connected to some server. */
+/** True if this agent process was refused for using a copy of the certificate of a live node. */
 function isRefused({ state, refusedProcess }: Member, { process }: JoinedNode): boolean {
   return state === 'alive' && refusedProcess !== undefined && refusedProcess === process
 }
 
 interface Connected {
   node: JoinedNode
-  /** False if the agent does not answer any more. */
+  /** Pings the agent. Resolves with false if it no longer responds. */
   answers: () => Promise<boolean>
-  /** For so many beats, the member's record names another server. */
+  /** Number of consecutive beats in which the member's record has named another server. */
   elsewhere: number
 }
 
@@ -58,15 +61,15 @@ export class Liveness {
   readonly #rules: LivenessRules
   readonly #clock: Clock
   readonly #view: ServerView
-  /** From where each node connected last. */
+  /** The address from which each node last connected. */
   readonly #addresses = new Map<string, string>()
   /** The newest connection of each node. */
   readonly #connected = new Map<string, Connected>()
   /** Nodes whose state is being written. */
   readonly #busy = new Set<string>()
-  /** Nodes that leave unless they connect. */
+  /** Timers of stopped nodes, which leave unless they reconnect in time. */
   readonly #leaving = new Map<string, Timer>()
-  /** The servers that lived at the last beat. */
+  /** The servers that were alive at the last beat. */
   #living: ReadonlySet<string> = new Set()
   #beatAtMs: number
   #timer: Timer | undefined
@@ -82,7 +85,7 @@ export class Liveness {
     if (!options.isDriven) this.#beatLater()
   }
 
-  /** Close what it returns when the connection ends, and say for how long nothing was heard on it. */
+  /** Records a new connection of a node. When it ends, call `close` on the result with how long it had been silent. */
   connected(node: JoinedNode, answers = () => Promise.resolve(true)): { close(silentMs?: number): void } {
     const { id, address } = node
     const connection = { node, answers, elsewhere: 0 }
@@ -95,7 +98,7 @@ export class Liveness {
     this.#addresses.set(id, address)
     this.#rules.connected(id, connection)
     this.#connected.set(id, connection)
-    // Written before the reports of this connection: a node that has left is not taken back by a report.
+    // Write the state before any report of this connection, because a report is refused while the node's state is `left`.
     void this.#try(id, () => this.#options.records.setState(id, 'alive', { from: node }))
     return {
       close: silentMs => {
@@ -105,7 +108,7 @@ export class Liveness {
     }
   }
 
-  /** The node is connected to this server, or to another one; or it is a server that lives. */
+  /** True if the node is connected to this server or another one, or is itself a live server. */
   isConnected(id: string): boolean {
     if (this.#rules.isConnected(id)) return true
     const member = this.#options.members.get(id)
@@ -113,29 +116,32 @@ export class Liveness {
     return member?.state === 'alive' && this.#view.serverOf(member) === 'other'
   }
 
-  /** Nothing was heard of the node for ten seconds. After a start of the server, its services may count as healthy for longer. */
+  /** True if nothing was heard from the node for ten seconds. After a server start, its services may count as healthy for longer. */
   isSilent(id: string): boolean {
     const member = this.#options.members.get(id)
     // The rules notice with their next beat that a node has gone to another server.
     return this.#rules.isSilent(id) && (member === undefined || this.#view.serverOf(member) !== 'other')
   }
 
-  /** The address of another agent that uses the certificate of the same node, and came first; undefined if there is none. */
+  /** Returns the address of another agent that connected first with the same node's certificate; undefined if there is none. */
   otherAgentOf(node: JoinedNode): string | undefined {
     const member = this.#options.members.get(node.id)
     return member && isRefused(member, node) ? member.address : undefined
   }
 
-  /** The node leaves, and its services with it. */
+  /** Marks the node as left, and removes its services from the catalog. */
   async left({ id }: Pick<JoinedNode, 'id'>): Promise<void> {
     this.#rules.left(id)
     await this.#options.records.leave(id)
     this.#options.logger.info({ node: this.#nameOf(id) }, 'a node has left')
   }
 
-  /** Its agent was stopped. It leaves if it is not back in time: its apps may run on while the agent is replaced by another version. */
+  /**
+   * Handles the shutdown of a node's agent. The node leaves only if the agent is not back in time, because its apps may keep running during
+   * an upgrade.
+   */
   stopped(node: Pick<JoinedNode, 'id'>): void {
-    // DNS and the health endpoints leave its services out at once. Sidecars go on calling those that answer.
+    // Mark the node as failed, so that DNS and the health endpoints omit its services at once. Sidecars keep calling those that respond.
     this.#rules.left(node.id)
     void this.#try(node.id, () =>
       this.#options.records.setState(node.id, 'failed', { isDue: each => this.#view.serverOf(each) !== 'other' }),
@@ -168,10 +174,10 @@ export class Liveness {
     })
   }
 
-  /** Judges the nodes; due every `livenessTimes.beatMs`. */
+  /** Evaluates the liveness of all nodes. It must run every `livenessTimes.beatMs`. */
   beat(): void {
     const { members, records, disconnect, logger, clock } = this.#options
-    // The next beat takes the time for a pause: nodes may have gone to other servers.
+    // Skip the beat while cut off. The next one treats the gap as a pause, because nodes may have moved to other servers.
     if (this.#view.isCutOff) return
     const nowMs = this.#clock.monotonicMs()
     const elapsedMs = nowMs - this.#beatAtMs
@@ -195,7 +201,7 @@ export class Liveness {
     for (const id of alive) void this.#once(id, () => records.setState(id, 'alive', { from: this.#connected.get(id)?.node }))
     for (const id of lost) {
       void this.#once(id, async () => {
-        // Meanwhile it may have connected, perhaps to another server.
+        // The node may have reconnected meanwhile, perhaps to another server.
         const isDue = (member: Member) => !this.#rules.isConnected(id) && this.#view.serverOf(member) !== 'other'
         await records.setState(id, 'failed', { isDue })
         if (members.get(id)?.state !== 'failed') return
@@ -214,7 +220,10 @@ export class Liveness {
     }
   }
 
-  /** The record of a connected node may name another server: after a late call on a former connection, or because two agents use its certificate. */
+  /**
+   * Reclaims a connected node whose record names another server. That happens after a late call on an old connection, or if two agents use
+   * its certificate.
+   */
   #compare(connection: Connected): void {
     const { members, records, logger } = this.#options
     const { node, answers } = connection
@@ -235,7 +244,7 @@ export class Liveness {
     })
   }
 
-  /** Nothing while an earlier write of the node is under way: the next beat asks for it again. */
+  /** Runs `work`, unless an earlier write for the node is in flight. The next beat then requests it again. */
   async #once(id: string, work: () => Promise<void>): Promise<void> {
     if (this.#busy.has(id)) return
     this.#busy.add(id)

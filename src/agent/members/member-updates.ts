@@ -1,6 +1,6 @@
 /**
- * Writes changes that concern only the records of members. Those of many nodes share a transaction: when a server ends, all of its nodes connect to
- * the others within seconds, and each has to be written once.
+ * Writes changes that concern only the records of members. The changes of many nodes are batched into one transaction: when a server stops,
+ * all its nodes connect to the others within seconds, and each needs one write.
  */
 import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
@@ -16,7 +16,7 @@ export interface MemberUpdatesOptions {
   tables: Pick<Tables, 'reached'>
   members: Pick<MemberTable, 'get'>
   clock: Clock
-  /** How long a change waits for others. */
+  /** How long a change waits for others to batch with. */
   gatherMs: number
 }
 
@@ -36,7 +36,10 @@ export class MemberUpdates {
     this.#options = options
   }
 
-  /** Resolves once it is durable; with false if the record is no longer `current`. Call it for one change of a member at a time. */
+  /**
+   * Resolves with true once the change is durable, or with false if the record is no longer `current`. Submit one change per member at a
+   * time.
+   */
   put(next: Member, current: Member): Promise<boolean> {
     if (isSameRecord(current, next)) return Promise.resolve(true)
     return new Promise((resolve, reject) => {
@@ -70,7 +73,7 @@ export class MemberUpdates {
       })
       await tables.reached(revision)
       if (ok) return left.forEach(each => each.resolve(true))
-      // The others are written without those that another server has changed.
+      // Retry the batch without the members that another server has changed.
       const present = left.filter(({ current }) => members.get(current.id)?.modifyIndex === current.modifyIndex)
       for (const each of left) if (!present.includes(each) || present.length === left.length) each.resolve(false)
       left = present.length === left.length ? [] : present

@@ -1,6 +1,6 @@
 /**
- * The nodes whose agents joined this cluster. A member is known by the id in its certificate; its name may change. The catalog has what runs on
- * it, and this record what the cluster needs beyond that: the key that it joined with, its last report, and whether it is connected.
+ * The nodes whose agents joined this cluster. A member is identified by the id in its certificate; its name may change. The catalog has the
+ * node's services and checks. The member record has the rest: the key that it joined with, its last report, and whether it is connected.
  */
 import * as z from 'zod'
 import { nameKey } from '../../mesh/names/service-name.ts'
@@ -19,37 +19,37 @@ export const Member = z.object({
   id: z.string(),
   /** Empty until the node has a name. */
   name: z.string().default(''),
-  /** The only name that it may have, if what admitted it was for that name; empty for any. */
+  /** The only name that the node may have, if the credential that admitted it was limited to that name; empty for any. */
   onlyName: z.string().default(''),
   /** SHA-256 of the public key in its certificate, in hex. */
   keyDigest: z.string().default(''),
   /** The id of the join token that admitted it. */
   joinToken: z.string().optional(),
-  /** Wall-clock ms. */
+  /** When the node joined, in wall-clock ms. */
   joinedAt: z.number().default(0),
-  /** Of the last set that was written to the catalog; 0 before the first. */
+  /** Epoch and sequence number of the last report (`NodeSet`) that was written to the catalog; 0 before the first. */
   epoch: z.number().default(0),
   sequence: z.number().default(0),
   /** A node is alive from its admission on. It fails if it does not connect. */
   state: z.enum(memberStates).default('alive'),
-  /** Wall-clock ms since when it has this state. */
+  /** When the node entered this state, in wall-clock ms. */
   changedAt: z.number().default(0),
-  /** Where it said that it can be reached, and its version. Kept here, because the catalog forgets a node that leaves. */
+  /** The node's advertised address and its version. They are stored here because the catalog drops a node that leaves. */
   address: z.string().default(''),
   version: z.string().default(''),
-  /** Only if several servers share the store: the id of the server that its agent is connected to, or was last. */
+  /** The id of the server that the agent is, or was last, connected to. Set only if several servers share the store. */
   server: z.string().optional(),
-  /** Tells the processes of its agent apart, also if several servers share the store. */
+  /** An id of the agent's process, with which the servers of a shared store detect duplicate agents. */
   process: z.string().optional(),
-  /** Another process, which uses a copy of the certificate. It is refused while the node is alive. */
+  /** The id of another process that uses a copy of the certificate. That process is refused while the node is alive. */
   refusedProcess: z.string().optional(),
-  /** The node of a server itself, which has no certificate of a node. */
+  /** True for the node of a server, which has no node certificate. */
   isServer: z.boolean().optional(),
-  /** Only of a node that has left: the services whose sidecars ran when it was last heard. They may still run, with their last rules. */
+  /** For a node that has left: the services whose sidecars ran when it was last heard. They may still run, with their last rules. */
   leftSidecars: z.array(z.string()).optional(),
-  /** The digest of the CA's roots that its agent has confirmed last. Agents of earlier releases confirm none. */
+  /** The digest of the CA roots that the agent last confirmed. Agents of earlier releases confirm none. */
   roots: z.string().optional(),
-  /** The operator has made it leave, so its key admits it no longer once `reconnect_timeout` is over. */
+  /** True after `force-leave`. The node can then no longer rejoin with its key once `reconnect_timeout` is over. */
   isForcedOut: z.boolean().optional(),
   /** The node was removed after `reconnect_timeout`. It can rejoin with its key for `absenceLimitMs` after `changedAt`. */
   isAbsent: z.boolean().optional(),
@@ -66,7 +66,7 @@ export class MemberTable implements PrivateTable {
   readonly #records: RecordTable<Member>
   /** Ids by lower-case name. A node that joined again after a loss has another id, so a name may have several. */
   readonly #byName = new Map<string, Set<string>>()
-  /** By id. Only `absent` and `absentNodes` return them. */
+  /** Absent members by id. Only `absent` and `absentNodes` return them. */
   readonly #absent = new Map<string, Member>()
 
   constructor(topics: Topics) {
@@ -104,29 +104,29 @@ export class MemberTable implements PrivateTable {
     return this.#absent.get(id)
   }
 
-  /** Former members that may return with their key, including those whose time for that is over. */
+  /** Returns the former members that may rejoin with their key, including those whose time for that is over. */
   absentNodes(): Member[] {
     return [...this.#absent.values()]
   }
 
-  /** By id. */
+  /** Returns all members, sorted by id. */
   list(): Reading<Member[]> {
     return this.#records.list()
   }
 
-  /** Unsorted, for those that look at all again and again. */
+  /** Returns all members unsorted, for callers that iterate often. */
   values(): Iterable<Member> {
     return this.#records.values()
   }
 
-  /** Members with this name in any spelling: those that are alive first, then the newest. */
+  /** Returns the members with this name, ignoring case: live ones first, then the newest. */
   named(name: string): Member[] {
     const ids = this.#byName.get(nameKey(name)) ?? []
     const isAlive = ({ state }: Member) => Number(state === 'alive')
     return [...ids].map(id => this.get(id)!).sort((a, b) => isAlive(b) - isAlive(a) || b.joinedAt - a.joinedAt)
   }
 
-  /** The member that joined with this key. Looks at each, so use it for admissions only. */
+  /** Returns the member that joined with this key. This scans all members, so use it only for admissions. */
   withKey(keyDigest: string): Member | undefined {
     return keyDigest === '' ? undefined : this.#records.find(each => each.keyDigest === keyDigest)
   }
@@ -138,12 +138,12 @@ export class MemberTable implements PrivateTable {
   }
 }
 
-/** Stores a member; nothing if it is unchanged. */
+/** Returns the write that stores a member, or none if it is unchanged. */
 export function putMember(next: Member, current?: Member): Op[] {
   return isSameRecord(current, next) ? [] : [putRecord(keys.member(next.id), next)]
 }
 
-/** A record that cannot be read becomes that of a failed node, so that the others can be loaded. Without a key it admits nobody. */
+/** Replaces an unreadable record by that of a failed node, so that the others can be loaded. It has no key, so no agent can rejoin with it. */
 function repaired(id: string, value: unknown): Member {
   const parsed = Member.safeParse(value)
   return { ...(parsed.success ? parsed.data : Member.parse({ id, state: 'failed' })), id }

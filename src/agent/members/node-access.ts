@@ -1,4 +1,7 @@
-/** Serves the agents of other hosts in one partition, and in the default one other servers of the cluster, too. All partitions share one port. */
+/**
+ * Serves the client agents of one partition; the default partition also serves the other servers of the cluster. All partitions share one
+ * port.
+ */
 import type { Duplex } from 'node:stream'
 import { hostPort } from '../../lib/net/address.ts'
 import type { Clock } from '../../lib/clock.ts'
@@ -17,7 +20,7 @@ import type { NodePortOptions } from './node-port.ts'
 import type { ProofsOptions } from './proofs.ts'
 import { ReturningNodes } from './returning-nodes.ts'
 
-/** What each partition has of its own. */
+/** The options that differ between partitions. */
 export interface PartitionAccessOptions extends Pick<NodeHandlers, 'calls' | 'connected' | 'otherAgentOf' | 'noteClock'> {
   store: Store
   tables: Tables
@@ -28,13 +31,13 @@ export interface PartitionAccessOptions extends Pick<NodeHandlers, 'calls' | 'co
 
 export interface NodeAccessOptions extends PartitionAccessOptions, Pick<NodePortOptions, 'serverAddresses' | 'shouldMove' | 'serverCalls'> {
   datacenter: string
-  /** Undefined: this server takes no such agents. `isExplicit`: the configuration names the port, which must be free. */
+  /** Undefined if this server accepts no client agents. `isExplicit` means that the configuration sets the port, so it must be free. */
   nodePort: { host: string; port: number; isExplicit: boolean; encryptKey?: Uint8Array } | undefined
   /** Where other hosts reach this server. */
   advertiseAddr: string
-  /** This server does not learn what the others write. */
+  /** True while this server does not see the writes of the others. */
   isCutOff?: () => boolean
-  /** Other servers share the store of this one. */
+  /** True if other servers share the store. */
   hasOtherServers?: boolean
   /** Called with the port once it is open. */
   opened?: (port: number) => Promise<void>
@@ -54,7 +57,7 @@ export class NodeAccess {
   readonly #listener: NodeListener
   readonly joinTokens: JoinTokens
 
-  /** For the default partition. The others come from `ofPartition`. */
+  /** Creates the access of the default partition. Use `ofPartition` for the others. */
   constructor(cluster: NodeAccessOptions, other?: { options: PartitionAccessOptions; listener: NodeListener }) {
     const { datacenter, advertiseAddr, serverAddresses, ca, clock } = cluster
     const { store, tables, members, resolver, calls, connected, otherAgentOf, noteClock, logger } = other?.options ?? cluster
@@ -104,7 +107,7 @@ export class NodeAccess {
     return this.#listener.start(serve)
   }
 
-  /** Opens the port if something needs it now: a restored archive may have nodes, too. The default partition asks for all. */
+  /** Opens the port if it is needed now; a restored archive may have added nodes. The default partition checks all partitions. */
   openIfNeeded(): Promise<void> {
     void this.joinTokens.recordExpiries()
     return this.#listener.openIfNeeded(this.#partition === defaultPartition ? undefined : [this.#served])
@@ -115,22 +118,22 @@ export class NodeAccess {
     return this.#listener.open()
   }
 
-  /** Ends the connections of a node that was removed. */
+  /** Closes the connections of a node that was removed. */
   disconnect(id: string): void {
     this.#listener.port?.disconnect(id, this.#partition)
   }
 
-  /** Ends the connections of all nodes of all partitions, and takes no new ones until it is called without a reason. */
+  /** Closes the connections of all nodes of all partitions, and refuses new ones until it is called without a reason. */
   refuse(reason: string | undefined): void {
     this.#listener.port?.refuse(reason)
   }
 
-  /** Another server has ended, whose nodes come to this one. */
+  /** Prepares for a burst of connections from the nodes of a server that has stopped. */
   expectRush(): void {
     this.#listener.port?.expectRush()
   }
 
-  /** The port closes with the default partition. */
+  /** Stops serving this partition. Closing the default partition also closes the port. */
   async close(): Promise<void> {
     this.joinTokens.close()
     if (this.#partition === defaultPartition) await this.#listener.close()

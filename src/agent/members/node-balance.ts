@@ -1,6 +1,6 @@
 /**
- * Spreads nodes over the servers again: one that was restarted has none, because they stay where they went. Each agent asks its server once a minute, and
- * some of those at a server with more than its share are told to go to another one.
+ * Rebalances client agents across the servers. A restarted server has none, because agents stay at the server they failed over to. Each
+ * agent asks its server once a minute, and a server with more than its fair part tells some of them to move.
  */
 import type { Clock } from '../../lib/clock.ts'
 import type { Servers } from '../servers/servers.ts'
@@ -13,9 +13,9 @@ export interface NodeBalanceOptions {
   random?: () => number
 }
 
-/** Less than this is left to chance: a tenth of the share of a server, and a few nodes. */
+/** The surplus that is tolerated: a tenth of a server's fair part, plus a few nodes. */
 const tolerance = { share: 0.1, nodes: 5 } as const
-/** Of the nodes that are too many, this share is told so in a minute. Where they go is up to them. */
+/** The fraction of the surplus nodes that is told to move each minute. They choose their next server themselves. */
 const pace = 0.5
 const countedMs = 5000
 
@@ -28,7 +28,7 @@ export class NodeBalance {
     this.#options = options
   }
 
-  /** Decides for an agent that asks whether it should go to another server. */
+  /** Decides whether the asking agent should move to another server. */
   shouldMove(): boolean {
     const { clock, random = Math.random } = this.#options
     const nowMs = clock.monotonicMs()

@@ -1,4 +1,4 @@
-/** Finds the node or the server that a connection to the node port belongs to. Only its certificate counts, also for the partition of a node. */
+/** Identifies the node or the server behind a connection to the node port. Only the certificate is used, also to find a node's partition. */
 import type { X509Certificate } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -8,39 +8,41 @@ import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import { parseSpiffeId } from '../../mesh/names/spiffe.ts'
 import type { JoinedNode, NodeCall } from './joined-node.ts'
 
-/** What serves the nodes of one partition. */
+/** The handlers that serve the nodes of one partition. */
 export interface NodeHandlers {
-  /** By path. */
+  /** The handlers of calls, by path. */
   calls: Readonly<Record<string, NodeCall>>
-  /** Why a node may not connect, although its certificate is valid: it was removed, for instance. Its calls wait for the answer. */
+  /**
+   * Returns why a node with a valid certificate may not connect, for instance because it was removed. The node's calls wait for the result.
+   */
   problemOf: (id: string, certificate: X509Certificate) => string | undefined | Promise<string | undefined>
-  /** The present name of a node; empty before its first report. */
+  /** Returns the current name of a node; empty before its first report. */
   nameOf: (id: string) => string
   /** Called with the wall clock of a node's agent, about once a minute. */
   noteClock?: ((node: string, nowMs: number) => void) | undefined
-  /** Where another agent is, connected to whatever server, that uses the certificate of the same node and came first. */
+  /** Returns the address of another agent, at any server, that connected first with the same node's certificate. */
   otherAgentOf?: ((node: JoinedNode) => string | undefined) | undefined
   /**
-   * Called when a node is connected. What it returns is closed with the connection; `silentMs`: for so long the node had said nothing. `answers` tells
-   * whether the agent still does.
+   * Called when a node connects; `answers` pings its agent. The result is closed when the connection ends, with the time for which the node
+   * had been silent.
    */
   connected: (node: JoinedNode, answers: () => Promise<boolean>) => { close(silentMs?: number): void }
 }
 
-/** The handlers are those of the default partition. */
+/** The inherited handlers belong to the default partition. */
 export interface NodeCallerOptions extends NodeHandlers {
   datacenter: string
   ca: { readonly trustDomain: string }
   /** The handlers of another partition, or why its nodes are not served. */
   partition?: (name: string) => NodeHandlers | MeshError
-  /** Other servers of this cluster may open tunnels, too. */
+  /** True if other servers of this cluster may open tunnels, too. */
   takesServers?: boolean
 }
 
 export interface ConnectedNode extends JoinedNode {
   readonly partition: string
   readonly handlers: NodeHandlers
-  /** Told with each call. */
+  /** The id of the agent's process, which it sends with each call. */
   process: string | undefined
 }
 
@@ -54,8 +56,8 @@ export class OtherServer {
 }
 
 /**
- * The node or the server that a connection belongs to; undefined without a certificate. If it has one that does not count: an error with the code
- * `unauthorized`, after which its agent joins again, or `unavailable`, if it should try another server.
+ * Returns the node or the server behind a connection; undefined if it has no certificate. For a certificate that is not accepted, returns
+ * an error: `unauthorized` makes the agent join again, and `unavailable` makes it try another server.
  */
 export function callerOf(socket: TLSSocket, options: NodeCallerOptions): ConnectedNode | OtherServer | MeshError | undefined {
   const { ca, datacenter, takesServers } = options

@@ -1,6 +1,6 @@
 /**
- * Opens the one node port that all partitions share, and leads each agent to its partition. The port is opened when it is needed: if `ports.server` or
- * `encrypt` is set, if nodes have joined, with the first join token, and always if there may be other servers.
+ * Opens the one node port that all partitions share, and routes each agent to its partition. The port is opened on demand: if
+ * `ports.server` or `encrypt` is set, if nodes have joined, with the first join token, and always if there may be other servers.
  */
 import type { Duplex } from 'node:stream'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -18,7 +18,7 @@ export class NodeListener {
   readonly #options: NodeAccessOptions
   readonly #own: ServedPartition
   readonly #admission: Admission
-  /** All but the default one. */
+  /** The served partitions by name, except the default one. */
   readonly #partitions = new Map<string, ServedPartition>()
   /** Serves the HTTP API; set once it runs. */
   #serve: ((tunnel: Duplex, origin: Origin) => void) | undefined
@@ -26,7 +26,7 @@ export class NodeListener {
   #port: NodePort | undefined
   #generation = 0
 
-  /** `own`: the default partition. */
+  /** `own` is the default partition. */
   constructor(options: NodeAccessOptions, own: ServedPartition) {
     this.#options = options
     this.#own = own
@@ -39,7 +39,7 @@ export class NodeListener {
     })
   }
 
-  /** Undefined until it is open. */
+  /** The node port; undefined until it is open. */
   get port(): NodePort | undefined {
     return this.#port
   }
@@ -48,7 +48,7 @@ export class NodeListener {
     this.#partitions.set(name, partition)
   }
 
-  /** Ends the connections of its agents. */
+  /** Stops serving a partition, and closes the connections of its agents. */
   remove(name: string, partition: ServedPartition): void {
     if (this.#partitions.get(name) === partition) this.#partitions.delete(name)
     this.#port?.dismiss(partition, this.#absence(name).message)
@@ -59,7 +59,10 @@ export class NodeListener {
     return this.openIfNeeded()
   }
 
-  /** Opens the port if one of these partitions needs it now. Only a port that the configuration names must be free. */
+  /**
+   * Opens the port if one of these partitions needs it now. For a single server, a failure is fatal only if the configuration sets the
+   * port.
+   */
   async openIfNeeded(partitions = [this.#own, ...this.#partitions.values()]): Promise<void> {
     const { nodePort, hasOtherServers, logger } = this.#options
     if (!this.#serve || this.#port) return
@@ -124,7 +127,7 @@ export class NodeListener {
     return opened
   }
 
-  /** Why the nodes of a partition are not served. Only agents with a certificate of that partition read it. */
+  /** The error for the nodes of a partition that is not served. Only agents with a certificate of that partition see it. */
   #absence(name: string): MeshError {
     const record = this.#options.tables.partitionRecord(name).value
     return record && !record.deletedAt
@@ -132,7 +135,7 @@ export class NodeListener {
       : new MeshError('unauthorized', `the partition ${name} of this node was deleted; stop this agent, or let it join another partition`)
   }
 
-  /** While the store does not answer, the last one counts. */
+  /** Reads the cluster's generation. While the store is unavailable, returns the last known value. */
   async #readGeneration(): Promise<number> {
     const { store, isCutOff } = this.#options
     if (isCutOff?.() !== true) this.#generation = await readGeneration(store).catch(() => this.#generation)

@@ -1,4 +1,7 @@
-/** Decides whether a node may have a name. Its certificate gives it its own records, and a name leads to the records of the node that has it. */
+/**
+ * Decides whether a node may use a name. A certificate authorizes only the node's own records, but the catalog is keyed by name, so taking
+ * a name would give access to the records of its holder.
+ */
 import { MeshError } from '../../lib/errors.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
@@ -15,13 +18,13 @@ export function nameProblem(tables: Pick<Tables, 'node' | 'checkOf'>, name: stri
   return `Node name ${name} is reserved by node ${holder.id} with name ${holder.node} (${holder.address}); set another node_name, or stop that node`
 }
 
-/** A name that cannot be looked up by DNS is accepted, as for servers. */
+/** Rejects empty and unprintable names. As for servers, a name that is not valid in DNS is accepted. */
 export function checkName(name: string): void {
   if (name.trim() === '') throw new MeshError('bad-request', 'the agent has no name; set node_name there')
   if (!isText(name)) throw new MeshError('bad-request', 'the name of the agent has unprintable characters; set another node_name there')
 }
 
-/** False for control characters, and for halves of a character: no record is found by those. */
+/** False if the name has control characters or lone surrogates, because a record with such a name could not be looked up. */
 export function isText(name: string): boolean {
   return !/[\p{Cc}\p{Surrogate}]/u.test(name)
 }

@@ -1,17 +1,17 @@
 /** The timeouts and size limits of the node port. */
 export const nodePortLimits = {
   handshakeTimeoutMs: 30_000,
-  /** For an agent without a certificate: the time for everything it has to say. */
+  /** The total time that an agent without a certificate has to join. */
   joinTimeoutMs: 15_000,
-  /** Connections of nodes. Another one is refused with the reason. */
+  /** Maximum number of node connections. A further one is refused with the reason. */
   agents: 10_000,
-  /** Connections without the certificate of a node. */
+  /** Maximum number of connections without a node certificate. */
   unauthenticated: 2000,
-  /** Agents ping every two seconds. A host that vanishes closes nothing, so its connection is ended after this silence. */
+  /** A connection that is silent for this long is closed, because a vanished host does not close it. Agents ping every two seconds. */
   silentMs: 5000,
   /** Connections from before a root was dropped are closed after this time. */
   droppedRootGraceMs: 15_000,
-  /** Requests and tunnels of one agent at a time. */
+  /** Maximum number of concurrent requests and tunnels of one agent. */
   streams: 1024,
   joinBytes: 64 * 1024,
   callBytes: 8 * 1024 * 1024,

@@ -1,7 +1,7 @@
 /**
- * The port for agents of other hosts (wire/node-link): TLS 1.3 with a client certificate, and HTTP/2. Whoever has no certificate of this
- * cluster can ask to join, and nothing else. What a node may do depends only on its certificate. Other servers of the cluster open tunnels to the HTTP API.
- * This file has the listener and its certificate; node-sessions.ts has the connections, and node-streams.ts the requests.
+ * The port for client agents (wire/node-link): TLS 1.3 with a client certificate, and HTTP/2. A caller without a certificate of this
+ * cluster can only ask to join. What a node may do depends only on its certificate. Other servers of the cluster open tunnels to the HTTP
+ * API. This file has the listener and its certificate; node-sessions.ts has the connections, and node-streams.ts the requests.
  */
 import { once } from 'node:events'
 import { createServer as createHttp2Server } from 'node:http2'
@@ -31,7 +31,7 @@ export interface NodePortOptions extends NodeSessionsOptions {
   port: number
   ca: Pick<CertificateAuthority, 'issueServerCertificate' | 'onRootsChanged' | 'roots' | 'trustDomain'> &
     Partial<Pick<CertificateAuthority, 'droppedRoots'>>
-  /** The certificate of the operator, for agents that join by `ca_file`. It is read again for each of them. */
+  /** The operator's certificate, for agents that join by `ca_file`. It is read again for each of them. */
   ownCertificate?: () => { cert: string; key: string } | undefined
   /** Default: `nodePortLimits.unauthenticated`. */
   maxUnauthenticated?: number
@@ -39,13 +39,13 @@ export interface NodePortOptions extends NodeSessionsOptions {
 
 export interface NodePort {
   port: number
-  /** Ends the connections of a node, whose agent then has to connect again. */
+  /** Closes the connections of a node, whose agent must then reconnect. */
   disconnect(id: string, partition?: string): void
-  /** Ends the connections of all nodes of a partition, and tells their agents why. */
+  /** Closes the connections of all nodes of a partition, and sends their agents the reason. */
   dismiss(partition: NodeHandlers, reason: string): void
-  /** Ends the connections of all nodes, and takes no new ones until it is called without a reason. Those of other servers stay. */
+  /** Closes the connections of all nodes, and refuses new ones until it is called without a reason. Connections of other servers stay open. */
   refuse(reason: string | undefined): void
-  /** Another server has ended, whose nodes come to this one. */
+  /** Prepares for a burst of connections from the nodes of a server that has stopped. */
   expectRush(): void
   close(): Promise<void>
 }
@@ -95,7 +95,8 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
       trustIntermediates(tls)
       if (ca.droppedRoots === droppedRoots) return
       droppedRoots = ca.droppedRoots
-      // The holder of a dropped root's key may have forged the certificate of any open connection. Agents first need theirs to renew.
+      // Whoever has a dropped root's key may have forged the certificate of any open connection, so close them all. Wait first, because
+      // agents need their connections to renew their certificates.
       sessions.closeCurrentAfter(nodePortLimits.droppedRootGraceMs)
     },
     server: 'node',

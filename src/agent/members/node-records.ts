@@ -1,7 +1,7 @@
 /**
- * Writes what the agents of other hosts report to the catalog. Only the difference to the catalog is written, by one writer at a time for each node.
- * Whether a node is alive is written here, too, so that a late report cannot bring back a node that has left. Another server may write the same node at
- * the same time: each write has the condition that the record of the member is as it was judged, and is judged again otherwise.
+ * Writes the reports of client agents to the catalog. Only the difference to the catalog is written, by one writer at a time for each node.
+ * The liveness of a node is written here, too, so that a late report cannot bring back a node that has left. Another server may write the
+ * same node concurrently, so each write is conditional on the member's record, and is recomputed if that has changed.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { Clock } from '../../lib/clock.ts'
@@ -36,13 +36,13 @@ export interface NodeRecordsOptions {
   clock: Clock
 }
 
-/** While a node moves to another server, its former one may write, too. */
+/** Attempts per write. Conflicts occur while a node moves to another server, because its former server may still write. */
 const maxConflicts = 10
 /** How long changes of members wait for those of other nodes if several servers share the store. */
 const gatherMs = 200
 const keptAbsent = 1000
 
-/** Another server has changed the member since it was judged. */
+/** Thrown when another server has changed the member since it was read. */
 class Outdated extends Error {}
 
 type Position = Pick<NodeSet, 'epoch' | 'sequence'>
@@ -50,9 +50,9 @@ type Position = Pick<NodeSet, 'epoch' | 'sequence'>
 export class NodeRecords {
   readonly #options: NodeRecordsOptions
   readonly #difference: SetDifference
-  /** By node. */
+  /** One lock per node. */
   readonly #locks = new KeyedMutex()
-  /** The newest set of each node. It is stored with a change only, so that nodes which repeat themselves cause no writes. */
+  /** The position of each node's newest report. It is stored only with a change, so that unchanged reports cause no writes. */
   readonly #newest = new Map<string, Position>()
   readonly #updates: MemberUpdates
 
@@ -62,7 +62,7 @@ export class NodeRecords {
     this.#updates = new MemberUpdates({ ...options, gatherMs: options.server === undefined ? 0 : gatherMs })
   }
 
-  /** Makes the catalog's records of a node equal to its set. Fails if the set as a whole cannot be taken. */
+  /** Makes the catalog's records of a node equal to its reported set. Throws if the set is refused as a whole. */
   apply(set: NodeSet, from: JoinedNode): Promise<NodeSetReply> {
     return this.#judge(from.id, async member => {
       if (!member) throw new MeshError('permission-denied', 'this node was removed from the cluster; its agent has to join again')
@@ -80,7 +80,8 @@ export class NodeRecords {
       const { refused, ...change } = this.#difference.of(set, node)
       change.deregister.push(...this.#formerNames(from.id, node.node))
       const isSame = change.register.length === 0 && change.deregister.length === 0 && member.name === node.node
-      // After a gap, an older set with other contents may still be under way through another server. It must find this one stored.
+      // After a gap in the sequence, an older set with other contents may still be in flight through another server. Store this position,
+      // so that the older set is refused.
       const isNext = set.epoch === newest.epoch && set.sequence <= newest.sequence + 1
       const { epoch, sequence } = set
       if (!isSame || !isNext || member.state !== 'alive' || !this.#isHere(member)) {
@@ -99,8 +100,8 @@ export class NodeRecords {
   }
 
   /**
-   * Shows that a node is connected, or that it was lost. Writes nothing if that is known, or if `isDue` rejects the present record. `from`: the
-   * connection to this server.
+   * Records that a node is connected, or lost. Writes nothing if the state is unchanged, or if `isDue` rejects the current record. `from`
+   * is the node's connection to this server.
    */
   setState(
     id: string,
@@ -122,7 +123,10 @@ export class NodeRecords {
     })
   }
 
-  /** Shows that a node is connected to this server and not to another one. `refused`: another process there that uses its certificate. */
+  /**
+   * Records that a node is connected to this server, not to another one. `refused` is a process at the other server that uses its
+   * certificate.
+   */
   claim(from: JoinedNode, refused?: string): Promise<void> {
     return this.#judge(from.id, async member => {
       if (!member || member.state !== 'alive' || this.#isHere(member)) return
@@ -142,7 +146,10 @@ export class NodeRecords {
     })
   }
 
-  /** By the checks of each sidecar itself: an alias check is about its app. */
+  /**
+   * Returns the services whose sidecars run on a node, by each sidecar's own checks. Alias checks are ignored, because they describe the
+   * app.
+   */
   #runningSidecars(node: string): string[] {
     const { tables } = this.#options
     const isDown = (id: string) => tables.checksOfInstance(node, id).some(({ type, status }) => type !== 'alias' && status === 'critical')
@@ -151,8 +158,8 @@ export class NodeRecords {
   }
 
   /**
-   * Removes the member, too. Its agent has to join again, also after this cluster was restored from a later backup. With `mayReturn`, its key suffices
-   * for that.
+   * Removes a node from the catalog and from the members. Its agent has to join again, even after this cluster is restored from a later
+   * backup. With `mayReturn`, its key is enough to rejoin.
    */
   forget(id: string, mayReturn = false): Promise<void> {
     return this.#judge(id, async member => {
@@ -173,7 +180,10 @@ export class NodeRecords {
     })
   }
 
-  /** The records stay while they are few, so that a clock which is ahead deletes none in an ordinary cluster. */
+  /**
+   * Deletes the records of long-absent members, but only beyond `keptAbsent`, so that a clock which is ahead deletes none in an ordinary
+   * cluster.
+   */
   async #dropLongAbsent(): Promise<void> {
     const { store, members, clock } = this.#options
     const absent = members.absentNodes()
@@ -199,7 +209,7 @@ export class NodeRecords {
     })
   }
 
-  /** One at a time for each member. It is called again after a conflict with another server. */
+  /** Runs `work` under the member's lock, and again after each conflict with another server. */
   #judge<T>(id: string, work: (member: Member | undefined) => Promise<T>): Promise<T> {
     return this.#locks.run(id, async () => {
       for (let tried = 0; tried < maxConflicts; tried += 1) {
@@ -215,7 +225,7 @@ export class NodeRecords {
 
   async #write(member: Member, next: Member, change: NodeChange): Promise<void> {
     const operation = auditedOperation(member, next)
-    // An audited change gets a transaction of its own: a shared one has a single actor.
+    // An audited change gets its own transaction, because a batched one has a single actor.
     if (operation) return actingAs(currentActor() ?? { operation, name: `node ${next.name}` }, () => this.#writeParts(member, next, change))
     if (change.register.length > 0 || change.deregister.length > 0) return this.#writeParts(member, next, change)
     if (!(await this.#updates.put(next, member))) throw new Outdated()
@@ -232,7 +242,7 @@ export class NodeRecords {
     }
   }
 
-  /** The member, and the node under its name, are as they are now. */
+  /** Returns the conditions that the member, and the catalog node with its name, are unchanged. */
   #conditions(member: Member): () => Compare[] {
     const { members, tables } = this.#options
     const node = tables.node(member.name).value
@@ -247,7 +257,7 @@ export class NodeRecords {
     return this.#options.server === undefined || server === this.#options.server
   }
 
-  /** What the record of a member says of its connection to this server. */
+  /** Returns the fields of a member's record that describe its connection to this server. */
   #connectionOf({ process, refusedProcess }: Member, from: JoinedNode): Pick<Member, 'server' | 'process' | 'refusedProcess'> {
     const { server } = this.#options
     if (server === undefined) return {}
@@ -270,7 +280,7 @@ export class NodeRecords {
     return this.#options.tables.node(name).value?.id === id ? [{ node: name }] : []
   }
 
-  /** Other names under which the catalog has the same node. They are looked for only if the present name is new there. */
+  /** Returns the other names under which the catalog has the same node. The search runs only if the current name is new in the catalog. */
   #formerNames(id: string, name: string): { node: string }[] {
     const { tables } = this.#options
     if (tables.node(name).value?.id === id) return []
@@ -309,7 +319,7 @@ function refuseOlder(set: Position, newest: Position): void {
   )
 }
 
-/** What a node has done, if the audit log records this change of its member. */
+/** Returns the name of the operation if the audit log records this change of a member. */
 function auditedOperation(before: Member, after: Member): string | undefined {
   if (after.isServer) return undefined
   if ((before.state === 'left') !== (after.state === 'left')) return after.state === 'left' ? 'leave' : 'rejoin'

@@ -31,7 +31,7 @@ export interface NodeSessionsOptions extends NodeCallerOptions, NodeStreamsOptio
   clock: Clock
 }
 
-/** An agent that is told to go elsewhere closes the connection itself. */
+/** Time after which the server closes a connection that it has sent away. The agent normally closes it first. */
 const refusedTimeoutMs = 500
 
 const { HTTP2_HEADER_PATH: path } = constants
@@ -200,7 +200,7 @@ export class NodeSessions {
     this.#silence.heard(session, () => {
       stepsWithoutPing += 1
       if (session.destroyed || !hasProgress()) return false
-      // The agent's PINGs wait behind its upload, so it receives no ACKs. This shows it that the upload arrives.
+      // The agent's PINGs queue behind its upload, so it receives no ACKs. A PING from the server shows the agent that its upload arrives.
       if (stepsWithoutPing > 2) session.ping(() => undefined)
       return true
     })
@@ -209,7 +209,7 @@ export class NodeSessions {
   #sendAway(session: ServerHttp2Session, reason: string): void {
     if (session.destroyed) return
     end(session, reason)
-    // Calls may wait for changes.
+    // Destroy the session later, because blocking calls would keep it open.
     this.#options.clock.after(refusedTimeoutMs, () => session.destroy())
   }
 }

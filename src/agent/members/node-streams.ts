@@ -32,15 +32,15 @@ export interface NodeStreamsOptions {
   join(request: JoinRequest, channel: JoinChannel): Promise<JoinReply>
   prove(channel: JoinChannel): ServerProof
   renew(request: RenewRequest, from: JoinedNode): Promise<JoinReply>
-  /** The generation of this server. */
+  /** The generation of this server, which rises when a restored server takes over the cluster. */
   generation?: () => Promise<number>
-  /** Where the agents reach the servers that live, `host:port`; undefined if this one is alone. */
+  /** The `host:port` addresses at which agents reach the live servers; undefined for a single server. */
   serverAddresses?: () => readonly string[] | undefined
   /** Decides whether an agent that asks should go to another server, which has fewer nodes. */
   shouldMove?: () => boolean
   /** Serves the HTTP API on a tunnel. */
   serve: (tunnel: Duplex, from: Origin) => void
-  /** What other servers may ask besides, by path; see `serverApi`. */
+  /** The handlers of calls from other servers, by path; see `serverApi`. */
   serverCalls?: Readonly<Record<string, (body: Buffer) => unknown>>
   logger: Logger
 }

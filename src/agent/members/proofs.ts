@@ -1,6 +1,6 @@
 /**
- * Judges how an agent proves that it may join. A wrong proof costs the server a digest or the check of a signature, never a signature of its
- * own. Every refusal says what the operator of the new host can do, and none tells a host without a proof whether a partition exists.
+ * Verifies an agent's proof that it may join. A wrong proof costs the server a digest or a signature verification, never a signature of its
+ * own. Every refusal says what the operator of the new host can do, and none reveals to a host without a proof whether a partition exists.
  */
 import { hash, type KeyObject } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
@@ -21,7 +21,7 @@ export interface JoinChannel {
   exported(label: string): Buffer
 }
 
-/** What the proofs for one partition are checked against. */
+/** The credentials of one partition, against which proofs are checked. */
 export interface PartitionProofs {
   tokens: JoinTokens
   members: MemberTable
@@ -30,7 +30,7 @@ export interface PartitionProofs {
 
 export interface ProofsOptions extends Pick<PartitionProofs, 'resolver'> {
   datacenter: string
-  /** The key of `encrypt`. */
+  /** The key from the `encrypt` setting. */
   encryptKey: () => Uint8Array | undefined
   /** `allow_unauthenticated_clients`. */
   allowsAnyone: () => boolean
@@ -45,13 +45,16 @@ export class Proofs {
     this.#options = options
   }
 
-  /** Shows an agent that the server has the key of `encrypt`. */
+  /** Proves to an agent that the server has the `encrypt` key. */
   own(channel: JoinChannel): ServerProof {
     const { datacenter } = this.#options
     return { linkVersion: nodeLinkVersion, datacenter, mac: macOf(this.#encryptKey(), channel.exported(proofLabels.serverEncrypt)) }
   }
 
-  /** Throws unless the proof is right. Returns the join token, if it is one. `place` is undefined if the agent's partition does not exist. */
+  /**
+   * Throws unless the proof is valid. Returns the join token, if the proof is one. `place` is undefined if the agent's partition does not
+   * exist.
+   */
   async check(request: JoinRequest, channel: JoinChannel, place: PartitionProofs | undefined): Promise<FoundToken | undefined> {
     const { proof, node, nodeId, csr } = request
     switch (proof.kind) {
@@ -89,7 +92,10 @@ export class Proofs {
     return { name: `node ${request.node}${request.proof.kind === 'encrypt' ? ' (with the encrypt key)' : ''}` }
   }
 
-  /** The ACL token that must allow the node; undefined if none is needed. Hosts of all teams may have the key of `encrypt`, so it opens no partition. */
+  /**
+   * Returns the ACL token that must authorize the node; undefined if none is needed. Hosts of all teams may have the `encrypt` key, so with
+   * ACLs it is not enough for a non-default partition.
+   */
   #aclSecretOf({ proof, partition = defaultPartition }: JoinRequest): string | undefined {
     if (proof.kind === 'acl') return proof.secret
     if (proof.kind === 'token' || proof.kind === 'key') return undefined
@@ -102,7 +108,7 @@ export class Proofs {
     throw new MeshError('unsupported', `"encrypt" is not set on this server; set it there, or ${otherProofs}`)
   }
 
-  /** The rules count in the mode `report`, too. */
+  /** Throws unless the token has `node:write` for the node. This is enforced in the ACL mode `report`, too. */
   #checkAcl(secret: string, { node, partition = defaultPartition }: JoinRequest, place: PartitionProofs | undefined): undefined {
     if (this.#options.resolver.mode === 'off')
       throw refused(`ACLs are off in this cluster, so its tokens cannot authenticate an agent; ${otherProofs}`)
@@ -126,7 +132,7 @@ function checkKey(member: Member | undefined, nodeId: string, csr: string, signa
   }
 }
 
-/** SHA-256 of a public key, in hex: what a member's record says of its key. */
+/** Returns the SHA-256 of a public key in hex, as `Member.keyDigest` stores it. */
 export function keyDigestOf(key: KeyObject): string {
   return hash('sha256', key.export({ type: 'spki', format: 'der' }), 'hex')
 }

@@ -1,4 +1,4 @@
-/** What ACLs denied, or would deny, as servers tell it each other: each records the requests that reach it. */
+/** The format in which servers exchange their ACL denials, actual or reported. Each server records only the requests that reach it. */
 import type { RecordedDenials } from '../../wire/server-link.ts'
 import type { Denials } from '../acl/denials.ts'
 
@@ -16,7 +16,7 @@ export function recordedDenials(denials: Denials): RecordedDenials {
   }
 }
 
-/** One entry for each distinct denial, whichever servers recorded it. */
+/** Merges the reports of several servers into one entry for each distinct denial. */
 export function mergedDenials(all: readonly RecordedDenials[]): RecordedDenials {
   const denials = new Map<string, Denied>()
   for (const each of all.flatMap(found => found.denials)) {

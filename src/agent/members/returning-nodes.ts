@@ -1,6 +1,7 @@
 /**
- * Admits the nodes again that a restored server does not know, because they joined after the backup was made: their certificate is of its CA, and the
- * connection proves their key. Nodes that were removed are remembered as long as a certificate may be valid, and have to join again.
+ * Readmits the nodes that a restored server does not know because they joined after the backup. Their certificate is from the server's CA,
+ * and the connection proves that they have its key. Removed nodes are remembered for as long as their certificate may be valid, and have to
+ * join again.
  */
 import type { X509Certificate } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
@@ -23,7 +24,7 @@ export interface ReturningNodesOptions {
   logger: Logger
 }
 
-/** The latest removals are remembered whatever the clock says, because it may be ahead. */
+/** Number of recent removals that are remembered regardless of the clock, which may be ahead. */
 const maxSpared = 100
 const removed = 'the node was removed from the cluster; its agent has to join again'
 
@@ -41,13 +42,13 @@ export class ReturningNodes {
 
   async #admit(id: string, certificate: X509Certificate): Promise<string | undefined> {
     const { store, tables, members, clock, logger } = this.#options
-    // It may have joined a moment ago through another server.
+    // The node may have just joined through another server.
     await tables.catchUp()
     if (members.get(id)) return undefined
     if ((await readGeneration(store)) === 0) return removed
     const keyDigest = keyDigestOf(certificate.publicKey)
     if (members.withKey(keyDigest)) return removed
-    // What the node was admitted with is lost, and may have been for this name only.
+    // The credential that admitted the node is lost, and may have been limited to this name.
     const onlyName = nameIn(certificate)
     const nowMs = clock.nowMs()
     const member = Member.parse({ id, onlyName, keyDigest, joinedAt: nowMs, changedAt: nowMs })
@@ -67,7 +68,7 @@ export class ReturningNodes {
   }
 }
 
-/** The changes that make a server remember that it removed a node, and forget old ones whose certificates have expired. */
+/** Returns the writes that record the removal of a node, and delete old records of removals whose certificates have expired. */
 export async function removalOps(store: Store, id: string, nowMs: number): Promise<Op[]> {
   const [{ ledger }, { entries }] = await Promise.all([readLedger(store), store.list(keys.removedNode(''))])
   const untilMs = Math.max(nowMs, ...Object.values(ledger.neededUntilMs))
@@ -77,7 +78,7 @@ export async function removalOps(store: Store, id: string, nowMs: number): Promi
   return [putRecord(keys.removedNode(id), { untilMs }), ...over.map(({ key }): Op => ({ op: 'delete', key }))]
 }
 
-/** The certificate of a node has its name, if that has no dot. */
+/** Returns the node name in a certificate. It is empty if the name has a dot, because certificates omit such names. */
 function nameIn({ subjectAltName = '' }: X509Certificate): string {
   const names = subjectAltName.split(', ').flatMap(each => (each.startsWith('DNS:') ? each.slice(4) : []))
   return names.find(each => each !== 'localhost') ?? ''

@@ -1,4 +1,4 @@
-/** The nodes as people see them, and what an operator can do about those that do not come back. */
+/** The list of members that operators see, and `force-leave` for nodes that do not come back. */
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
@@ -10,12 +10,12 @@ import type { NodeRecords } from './node-records.ts'
 import { aloneView, type ServerView } from './server-view.ts'
 
 export interface RosterOptions {
-  /** Default: this server is alone. */
+  /** The other servers of the cluster. Default: this is a single server. */
   view?: Pick<ServerView, 'ownId'>
   members: MemberTable
   liveness: Pick<Liveness, 'isConnected' | 'isSilent' | 'left' | 'forget'>
   records: Pick<NodeRecords, 'amend'>
-  /** Ends the connections of a node. */
+  /** Closes the connections of a node. */
   disconnect: (id: string) => void
   logger: Logger
 }
@@ -28,8 +28,8 @@ export class Roster {
   }
 
   /**
-   * By name, with other servers that share the store. Of several with one name, only the present holder: the others were replaced. Nodes from which no
-   * server hears are shown as failed even if their services are still in use.
+   * Lists the members by name, including the other servers that share the store. If several have one name, only the current holder is
+   * listed, because it replaced the others. A node that no server hears from is shown as failed, even if its services are still in use.
    */
   list(): Member[] {
     const { view = aloneView, members, liveness } = this.#options
@@ -40,7 +40,7 @@ export class Roster {
     return holders.filter(({ id }) => id !== view.ownId).map(shown)
   }
 
-  /** Nodes that were removed for their absence, and that their key admits again. */
+  /** Returns the nodes that were removed after `reconnect_timeout`, and can rejoin with their key. */
   absent(): Member[] {
     return this.#options.members.absentNodes()
   }
@@ -52,8 +52,9 @@ export class Roster {
   }
 
   /**
-   * Lets the lost nodes with this name leave; with `prune` they are no members any more. A connected node stays, as in Consul. `prune` with its id
-   * instead of its name removes it, too: its agent has to join again. Of the name of this server, it removes the former nodes. False if there is no such node.
+   * Makes the lost nodes with this name leave; `prune` also removes them from the members. A connected node stays, as in Consul, unless
+   * `prune` is used with its id: its agent then has to join again. For the name of this server, only former nodes are affected. Returns
+   * false if there is no such node.
    */
   async forceLeave(nameOrId: string, prune: boolean): Promise<boolean> {
     const { view = aloneView, members, liveness, records, disconnect, logger } = this.#options
@@ -87,7 +88,7 @@ export class Roster {
 
 type Counted = Iterable<Pick<Member, 'state' | 'isServer'>>
 
-/** `others`: the members of other partitions than the default one, by partition. One without members has no series. */
+/** `others` returns the members of each non-default partition. A partition without members has no series. */
 export function memberMetrics(
   registry: Registry,
   members: () => Counted,

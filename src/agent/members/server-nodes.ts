@@ -1,6 +1,6 @@
 /**
- * The nodes of the servers that share a store. Each server keeps its own one a member that is alive; the leading one marks the node of a server that has
- * ended as lost, so that nobody looks for the service `consul` there. A server that is alone has no record of a member.
+ * The member records of the servers that share a store. Each server keeps its own record alive. The leader marks the node of a stopped
+ * server as lost, so that clients do not look for the service `consul` there. A single server has no member record.
  */
 import { inTime } from '../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -22,20 +22,26 @@ export interface ServerNodesOptions {
   records: Pick<NodeRecords, 'setState' | 'leave'>
   store: Store
   tables: Pick<Tables, 'reached'>
-  /** Whether a lost server leaves once another one took its place. */
+  /** The settings that decide whether a lost server leaves once another one has replaced it. */
   autopilot: { read(): Pick<AutopilotSettings, 'cleanupDeadServers' | 'serverStabilizationTimeMs'> }
   clock: Clock
   logger: Logger
 }
 
 const beatMs = 1000
-/** A server that was only restarted is back within these beats, and keeps the sessions of programs on its host. Agents of other hosts have as long. */
+/**
+ * Beats until a missing server counts as lost. A restart fits into this time, so the sessions of its host survive. Client agents get as
+ * long.
+ */
 const lostAfterBeats = 15
 const leaveTimeoutMs = 5000
-/** The record of a server outlives a crash by its lease. The store ends that a little late, and beats take their time. */
+/** How long a crash can go unnoticed: the server's record lasts until its lease expires, plus delays of the store and of the beats. */
 const unnoticedMs = sharedLeaseMs + 2 * beatMs
 
-/** From when on a server that joins takes the place of this lost one. Those that were started together with it do not. */
+/**
+ * Returns the time after which a joining server counts as the replacement of this lost one. Servers that started together with it do not
+ * count.
+ */
 function replacedFrom({ joinedAt, changedAt }: Member): number {
   const graceMs = lostAfterBeats * beatMs
   const missedAt = changedAt - graceMs
@@ -44,7 +50,7 @@ function replacedFrom({ joinedAt, changedAt }: Member): number {
 
 export class ServerNodes {
   readonly #options: ServerNodesOptions
-  /** For so many beats, a server has had no record of its presence. */
+  /** For each server, the number of consecutive beats in which its presence record was missing. */
   readonly #absent = new Map<string, number>()
   #working: Promise<void> | undefined
   #timer: Timer | undefined
@@ -54,7 +60,7 @@ export class ServerNodes {
     this.#options = options
   }
 
-  /** Resolves after the first attempt to show the own node. */
+  /** Starts the beats. Resolves after the first attempt to write this server's own member record. */
   start(): Promise<void> {
     this.#working ??= this.#beat()
       .catch((error: unknown) => {
@@ -67,7 +73,10 @@ export class ServerNodes {
     return this.#working
   }
 
-  /** This server is stopped for good: takes its node out of the catalog with all that runs on it. `agent` registers that, and is closed first. */
+  /**
+   * Removes this server's node, with its services and checks, from the catalog when the server stops for good. Closes `agent` first, which
+   * would register them again.
+   */
   async leave(agent: { close(): Promise<void> }): Promise<void> {
     const { servers, records, clock, logger } = this.#options
     this.close()
@@ -103,7 +112,7 @@ export class ServerNodes {
     }
   }
 
-  /** Lost servers leave when one that came after them has been there for a while. */
+  /** Makes a lost server leave once a server that joined after it has been stable for `serverStabilizationTimeMs`. */
   async #replaceLost(): Promise<void> {
     const { servers, members, records, autopilot, clock, logger } = this.#options
     const { cleanupDeadServers, serverStabilizationTimeMs } = autopilot.read()
@@ -133,7 +142,7 @@ export class ServerNodes {
       })
       await tables.reached(revision)
     }
-    // Also after the others took it for lost, because it was cut off from the store.
+    // This also recovers from being marked as lost while this server was cut off from the store.
     await records.setState(id, 'alive')
   }
 }

@@ -1,6 +1,6 @@
 /**
- * How this server stands to the others that share the store: which of them judges whether a node is alive. A server judges the nodes that are connected
- * to it, or were last; the leading one also judges those of servers that have ended.
+ * This server's view of the others that share the store, and of which server tracks the liveness of a node. A server tracks the nodes that
+ * are, or were last, connected to it. The leader also tracks the nodes of stopped servers.
  */
 import { nameKey } from '../../mesh/names/service-name.ts'
 import type { Servers } from '../servers/servers.ts'
@@ -8,17 +8,17 @@ import type { Store } from '../store/store.ts'
 import type { Member } from './members.ts'
 
 export interface ServerView {
-  /** Of the node of this server, which is no member while the server is alone. */
+  /** The id of this server's node, which is not a member while the server is alone. */
   readonly ownId: string
-  /** The server that judges a node: this one, another one that lives, or `ended` for one that lives no more. */
+  /** Returns which server tracks a node: this one, another live one, or `ended` for one that has stopped. */
   serverOf(member: Pick<Member, 'server' | 'isServer'>): 'own' | 'other' | 'ended'
-  /** The ids of all servers that live. */
+  /** The ids of all live servers. */
   living(): readonly string[]
-  /** This server judges the nodes of ended servers, and forgets nodes. */
+  /** True on the leader, which tracks the nodes of stopped servers, and removes nodes after `reconnect_timeout`. */
   readonly isLeading: boolean
-  /** The record that this server had while it shared a store with others. It had another id then. */
+  /** True for the record that this server had, under another id, while it shared a store with others. */
   isFormerSelf(member: Pick<Member, 'id' | 'name' | 'isServer'>): boolean
-  /** This server does not learn what the others write. */
+  /** True while this server does not see the writes of the others. */
   readonly isCutOff: boolean
 }
 
@@ -48,10 +48,10 @@ export function serverView(
   }
   return {
     ownId,
-    // Of several servers, the leading one lets a lost one leave when another took its place.
+    // With several servers, the leader makes a lost server leave once it is replaced (server-nodes.ts).
     isFormerSelf: () => false,
     serverOf({ server = '', isServer }) {
-      // The node of a server is judged by server-nodes.ts.
+      // server-nodes.ts tracks the nodes of servers.
       if (isServer) return 'other'
       if (server === ownId) return 'own'
       return servers.isAlive(server) ? 'other' : 'ended'

@@ -1,6 +1,7 @@
 /**
- * Compares what a node runs with the catalog's records of it. A node's certificate gives it its own node and nothing else: to register a service or
- * to change it, the token that came with it needs the permission. An unchanged record costs a digest, and no look at its contents.
+ * Compares a node's reported services and checks with the catalog. A node's certificate authorizes only the node itself: to register or
+ * change a service, the token that came with that service needs the permission. An unchanged record costs only a digest, not a comparison
+ * of its contents.
  */
 import { hash } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
@@ -26,27 +27,27 @@ export interface NodeChange {
   deregister: { node: string; serviceId?: string; checkId?: string }[]
 }
 
-/** By id, why services and checks are not taken. */
+/** The reason for each refused service or check, by id. */
 type Refused = Record<string, string>
 
-/** What becomes of a service. `kept`: its change is refused, and the catalog has an earlier version of it. */
+/** The outcome for one service. `kept` means that its change is refused, and the catalog retains the earlier version. */
 type Outcome = 'same' | 'changed' | 'kept' | 'refused'
 
-/** The id of a server's own instance. Servers are told from other nodes by it. */
+/** The service id of a server's own instance, which distinguishes servers from other nodes. */
 const serverId = 'consul'
 const notText = 'its id has unprintable characters; give it another one'
 const maxServiceLength = 256 * 1024
 
 export class SetDifference {
   readonly #options: SetDifferenceOptions
-  /** By record of the catalog: a digest of what the node gave for it. */
+  /** For each catalog record, a digest of the node's report of it. */
   readonly #given = new WeakMap<object, string>()
 
   constructor(options: SetDifferenceOptions) {
     this.#options = options
   }
 
-  /** `node` is the registration of the node itself, with the id of its certificate. */
+  /** Returns the catalog changes for a set. `node` is the registration of the node itself, with the id of its certificate. */
   of(set: Pick<NodeSet, 'services' | 'checks' | 'checkTokens'>, node: RegisterRequest): NodeChange & { refused: Refused } {
     const { tables, catalog } = this.#options
     const name = node.node
@@ -54,7 +55,7 @@ export class SetDifference {
     const register: RegisterRequest[] = []
     const about = { ...node, check: livenessCheck(true) }
     if (!catalog.isRegistered(about)) register.push(about)
-    // What another node has left under this name gives no permission.
+    // Records that another node left under this name do not count as already authorized.
     const isOwn = tables.node(name).value?.id === node.id
 
     const outcomes = new Map<string, Outcome>([['', 'same']])
@@ -108,7 +109,7 @@ export class SetDifference {
     return { register, deregister: this.#gone(name, outcomes, taken), refused }
   }
 
-  /** Call it once a change is written: its records are compared quickly then. */
+  /** Call this once a change is written. It caches the digests, so that later reports are compared quickly. */
   written({ register }: NodeChange): void {
     const { tables } = this.#options
     for (const { node, service, checks = [] } of register) {
@@ -117,7 +118,10 @@ export class SetDifference {
     }
   }
 
-  /** What the catalog has of the node and the node does not run. Checks are named one by one, because a service may have very many. */
+  /**
+   * Returns the deregistrations for catalog records that the node no longer has. Checks are listed one by one, because a service may have
+   * very many.
+   */
   #gone(node: string, outcomes: ReadonlyMap<string, Outcome>, taken: ReadonlySet<string>): NodeChange['deregister'] {
     const { tables } = this.#options
     const isGone = (serviceId: string) => (outcomes.get(serviceId) ?? 'refused') === 'refused'
@@ -126,7 +130,7 @@ export class SetDifference {
     return [...checks.map(({ checkId }) => ({ node, checkId })), ...services.map(({ id }) => ({ node, serviceId: id }))]
   }
 
-  /** What the catalog has already needs no permission, so that a revoked token does not remove it. */
+  /** Validates and authorizes one service. An unchanged service needs no permission, so that revoking its token does not remove it. */
   #judge(
     service: NodeService,
     current: NodeService | undefined,
@@ -166,7 +170,7 @@ export class SetDifference {
   #isSame(current: object | undefined, given: object, request: () => RegisterRequest): boolean {
     const digest = current && digestOf(given)
     if (digest !== undefined && this.#given.get(current!) === digest) return true
-    // Called in any case: it refuses what cannot be registered.
+    // Call `isRegistered` even for a new record, because it throws for an invalid registration.
     if (!this.#options.catalog.isRegistered(request()) || digest === undefined) return false
     this.#given.set(current!, digest)
     return true

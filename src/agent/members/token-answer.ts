@@ -1,6 +1,6 @@
 /**
- * Tells the agents of other hosts what a token may do, so that they judge the requests of their own API as this server does. A question may wait for a
- * change, so a revoked token is refused there at once. What those agents deny gets into this server's report.
+ * Sends client agents the rules of tokens, so that they authorize requests to their own API as this server does. A query may block until a
+ * change, so a revoked token is refused there at once. The denials of those agents are added to this server's report.
  */
 import { createHash } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
@@ -18,7 +18,7 @@ export type Acl = Pick<AccessControl, 'mode' | 'defaultIntentionPolicy' | 'denia
   resolver: Pick<AccessControl['resolver'], 'defaultPolicy' | 'rulesOf' | 'learn'>
 }
 
-/** The calls of this file, by path. */
+/** Returns the handlers of the ACL calls, by path. */
 export function accessCalls(acl: Acl, tables: Pick<Tables, 'revision' | 'waitFor'>, clock: Clock): Record<string, NodeCall> {
   return { [nodeApi.token]: answerTokens(acl, tables, clock), [nodeApi.denied]: noteDenied(acl) }
 }

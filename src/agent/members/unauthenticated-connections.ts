@@ -1,6 +1,6 @@
 /**
- * Keeps connections without a node's certificate from taking the place of nodes. Agents that join need less than a second, so when there are too
- * many, the oldest is closed: a flood ends itself, and new hosts still get in.
+ * Prevents connections without a node certificate from crowding out nodes. A join takes less than a second, so the oldest connection is
+ * closed when there are too many. A flood thus evicts its own connections, and new hosts can still join.
  */
 import type { Socket } from 'node:net'
 
@@ -8,14 +8,14 @@ type Address = Pick<Socket, 'remoteAddress' | 'remotePort'>
 
 export class UnauthenticatedConnections {
   readonly #limit: number
-  /** The oldest first. */
+  /** The open connections by remote address and port, oldest first. */
   readonly #open = new Map<string, Socket>()
 
   constructor(limit: number) {
     this.#limit = limit
   }
 
-  /** Call it before the handshake. */
+  /** Tracks a new connection. Call it before the TLS handshake. */
   add(socket: Socket): void {
     const key = keyOf(socket)
     this.#open.set(key, socket)
@@ -28,7 +28,7 @@ export class UnauthenticatedConnections {
     first.destroy()
   }
 
-  /** The connection, or the TLS connection over it, is that of a node. */
+  /** Stops tracking a connection once it has authenticated. `socket` may be the TCP socket or the TLS socket over it. */
   isNode(socket: Address): void {
     this.#open.delete(keyOf(socket))
   }

@@ -1,6 +1,6 @@
 /**
- * Adds the cluster key to an archive, whose secrets are opened for that: every release can restore it, and an agent of another host learns the
- * key. For commands of a user who can read the key.
+ * Adds the cluster key to an archive and decrypts its secrets, so that every release can restore it, and an agent on another host learns
+ * the key. CLI commands use this when their user can read the key.
  */
 import { buffer } from 'node:stream/consumers'
 import { formatKeys, type ClusterKey } from '../store/cluster-key.ts'
@@ -15,7 +15,7 @@ export interface ReadArchive {
   saved: Saved[]
 }
 
-/** Throws for an archive that is not whole. */
+/** Reads an archive into memory. Throws if it is truncated or corrupt. */
 export async function readArchive(archive: Buffer): Promise<ReadArchive> {
   const state = new StateReader()
   const meta = await unpack([archive], chunk => state.push(chunk))

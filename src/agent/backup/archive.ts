@@ -1,6 +1,6 @@
 /**
- * The snapshot archive: a gzip'd tar of meta.json, state.bin and SHA256SUMS, which Consul's CLI verifies after saving one. Written and read
- * as a stream of any size. Its contents count only after the checksums were verified.
+ * The snapshot archive: a gzip'd tar of meta.json, state.bin and SHA256SUMS, which Consul's CLI verifies after saving one. It is written
+ * and read as a stream of any size. Callers must not use its contents before the checksums are verified.
  */
 import { createHash } from 'node:crypto'
 import { Readable } from 'node:stream'
@@ -18,7 +18,7 @@ export interface ArchiveContents {
   stateBytes: number
 }
 
-/** The archive, compressed while it is read. */
+/** Returns the archive as a stream, which is compressed as it is read. */
 export function pack(contents: ArchiveContents, atMs: number): Readable {
   const tar = Readable.from(pieces(contents, atMs), { objectMode: false, highWaterMark: 256 * 1024 })
   const packed = createGzip()
@@ -39,8 +39,8 @@ function* pieces({ meta, state, stateBytes }: ArchiveContents, atMs: number): Ge
 }
 
 /**
- * Reads an archive, passes its state on piece by piece, and returns its meta.json after verifying all checksums. A few bytes can unpack to any
- * size, so an agent limits it.
+ * Reads an archive, passes its state to `onState` in chunks, and returns its meta.json after verifying all checksums. A few bytes can
+ * unpack to any size, so an agent must set `maxUnpackedBytes`.
  */
 export async function unpack(
   packed: AsyncIterable<Buffer> | Iterable<Buffer>,
@@ -82,7 +82,7 @@ export async function unpack(
   return Buffer.concat(meta.kept)
 }
 
-/** Decompresses; throws in Consul's words if the input is not gzip. */
+/** Decompresses an archive. Throws with Consul's error text if the input is not gzip. */
 async function* unzipped(packed: AsyncIterable<Buffer> | Iterable<Buffer>): AsyncGenerator<Buffer> {
   const failed = (why: string) => new MeshError('invalid', `failed to decompress snapshot: ${why}`)
   let failure: unknown
@@ -104,7 +104,7 @@ async function* unzipped(packed: AsyncIterable<Buffer> | Iterable<Buffer>): Asyn
   }
 }
 
-/** Checks the header only once ten bytes are there, as Go does. */
+/** Checks the gzip header only once ten bytes have arrived, as Go does. */
 async function* checkedHead(packed: AsyncIterable<Buffer> | Iterable<Buffer>, failed: (why: string) => MeshError): AsyncGenerator<Buffer> {
   const headBytes = 10
   let head: Buffer | undefined = Buffer.alloc(0)

@@ -1,10 +1,10 @@
-/** Whether the latest backup and restore were complete. Kept in the store, because the leading server reports it, also after a restart. */
+/** Whether the latest backup and restore were complete. The status is in the store, so that the leader can report it, even after a restart. */
 import type { Store } from '../store/store.ts'
 import { keys } from '../catalog/keys.ts'
 
 export interface BackupStatus {
   unfinishedRestore: { startedMs: number } | undefined
-  /** `missing` has noun phrases, such as "the CA". */
+  /** Set if the latest restore was partial. `missing` names what it left out in noun phrases, such as "the CA". */
   partialRestore: { atMs: number; missing: string[] } | undefined
   isBackupPartial: boolean
   latestBackup?: { atMs: number } | undefined

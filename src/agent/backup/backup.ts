@@ -1,8 +1,9 @@
 /**
- * Saves and restores everything in the store. With the secrets in an archive, a restored cluster has the identity of
- * the saved one. Local services are saved, too; on a restore the agent decides which of them to take over. A restore takes many
- * transactions. A record marks it from before the first to after the last, and its archive is kept meanwhile, so that the next start
- * completes it after a crash.
+ * Saves and restores everything in the store. If an archive has the secrets, the restored cluster has the identity of the saved one. Local
+ * services are saved, too; on a restore the agent decides which of them to adopt.
+ *
+ * A restore takes many transactions. A marker record exists from before the first until after the last, and the archive stays on disk
+ * meanwhile, so that the next start can complete the restore after a crash.
  */
 import { createHash, type Hash } from 'node:crypto'
 import type { Readable } from 'node:stream'
@@ -41,29 +42,35 @@ export interface BackupOptions {
    * after the restore, to update everything in memory that depends on the store.
    */
   prepareRestore: (local: readonly Saved[]) => () => Promise<void>
-  /** Default: those of this build. */
+  /** The data migrations. Default: the migrations of this build. */
   migrations?: readonly Migration[] | undefined
-  /** Called when the cluster key was replaced, for what is sealed beside the store. */
+  /** Called after a rotation of the cluster key, to reseal the files beside the store. */
   onNewKey: () => void
 }
 
-/** What the caller of a restore may do. */
+/** The credentials of a restore's caller. */
 export interface RestoreAccess {
-  /** `Seal.prove` over the SHA-256 digest of the archive: the caller has the cluster key. Empty for none. */
+  /** Proof that the caller has the cluster key: `Seal.prove` over the SHA-256 digest of the archive. Empty for none. */
   keyProof: string
-  /** The caller has a management token. */
+  /** True if the caller has a management token. */
   isManagement: boolean
 }
 
 const noAccess: RestoreAccess = { keyProof: '', isManagement: false }
 
-/** `sealed`: as the caller has asked. `withheld`: sealed because the caller may not read them, which makes the backup partial. */
+/**
+ * The form of the secrets in a backup. `sealed` is at the caller's request. `withheld` is sealed because the caller may not read the
+ * secrets, which makes the backup partial.
+ */
 export type SavedSecrets = 'opened' | 'sealed' | 'withheld'
 
-/** A backup also works while the store accepts no writes. */
+/** Timeout for recording a backup's status, so that a backup also works while the store accepts no writes. */
 const statusWriteMs = 1000
 
-/** Other servers accept writes while one is down, and completing its restore much later would undo them. */
+/**
+ * With several servers, an interrupted restore is completed only within this time. The others accept writes meanwhile, which a late
+ * completion would undo.
+ */
 const completeWithinMs = 600_000
 
 const isLocal = (key: string) => key.startsWith('local/')
@@ -81,13 +88,13 @@ export class Backup {
     this.#migrations = options.migrations ?? migrations
   }
 
-  /** Where the cluster key is, and its id. */
+  /** The file and the id of the cluster key. */
   get key(): { file: string; id: string } {
     const { keyFile, seal } = this.#options.store
     return { file: keyFile, id: seal.keyId }
   }
 
-  /** Takes over a new cluster key from its file. Returns the number of records that were sealed with it. */
+  /** Adopts a new cluster key from its file. Returns the number of records that were resealed with it. */
   async sealAgain(): Promise<number> {
     const { store, tables, logger } = this.#options
     const records = await store.sealAgain()
@@ -116,7 +123,7 @@ export class Backup {
     if (secrets !== 'opened') all.push(sealedMark)
     const stateBytes = await stateLength(all)
     const meta = {
-      // Consul reads the state of version 1 as its own and panics on it, at every later start too. It refuses version 2 and runs on.
+      // Consul would read a version 1 state as its own and panic, also at every later start. It refuses version 2 and keeps running.
       Version: 2,
       ID: `2-${revision}-${clock.nowMs()}`,
       Index: revision,
@@ -141,16 +148,16 @@ export class Backup {
   }
 
   /**
-   * Replaces everything by the contents of an archive, as far as the caller may. Nothing is changed until all of it was read and checked.
-   * Returns what was not restored, and what to do about it.
+   * Replaces the store's contents by those of an archive, as far as the caller is authorized. Nothing is changed until the whole archive is
+   * read and validated. Returns notes on what was not restored, and what to do about it.
    */
   restore(archive: AsyncIterable<Buffer> | Iterable<Buffer>, { keyProof, isManagement }: RestoreAccess = noAccess): Promise<string[]> {
     return this.#restore(archive, digest => this.#options.store.seal.isProof(keyProof, digest), isManagement)
   }
 
   /**
-   * Completes the restore that a crash of this server interrupted; call it at the start. If that is impossible, the server starts all the same: the
-   * restore may be repeated over its API, or be under way at another server.
+   * Completes a restore that a crash of this server interrupted; call it at startup. If that is impossible, the server starts anyway,
+   * because the operator may repeat the restore through its API, or the restore may be running at another server.
    */
   async completeRestore({ isAlone }: { isAlone: boolean }): Promise<void> {
     const { clock, logger } = this.#options
@@ -176,7 +183,7 @@ export class Backup {
     )
   }
 
-  /** A restore that fails because the server stops is completed at the next start. */
+  /** Marks the shutdown, so that a restore that fails because of it keeps its archive, and is completed at the next start. */
   close(): void {
     this.#isClosed = true
   }
@@ -218,7 +225,7 @@ export class Backup {
             logger.warn({ error: messageOf(error) }, 'cannot store the archive of this restore; repeat the restore if the server crashes'),
           )
       }
-      // Its audit record follows those of the archive.
+      // Skip past the backup's index, so that the audit record of the restore follows those of the archive.
       await store.txn({ ops: [statusOp(keys.restore(), { startedMs, backupIndex })], after: backupIndex })
       await continueIndexes(this.#options, meta)
       if (hasKey) this.#addKeys(meta)
@@ -234,11 +241,11 @@ export class Backup {
         statusOp(keys.restore(), false),
         statusOp(keys.partialRestore(), missing.length > 0 && { atMs: clock.nowMs(), missing }),
       ])
-      // Not every client shows the answer.
+      // Also log the notes, because not every client shows the response.
       for (const note of notes) logger.warn(note)
       return notes
     } finally {
-      // After a failure the server accepts other writes, which a completion at its next start would undo.
+      // Drop the archive after a failure, too: the server goes on to accept other writes, which a completion at its next start would undo.
       if (!this.#isClosed) this.#dropPending()
       this.#restoring = false
     }
@@ -259,7 +266,7 @@ export class Backup {
     })
   }
 
-  /** The archive's key opens later archives of the same cluster, too. */
+  /** Adds the archive's cluster key to the key file, so that later archives of the same cluster can be decrypted, too. */
   #addKeys(meta: Buffer): void {
     const { store } = this.#options
     const text = clusterKeyIn(meta)
@@ -288,12 +295,12 @@ export class Backup {
     const former = [saved.find(({ key }) => key === keys.generation()), present.get(keys.generation())].map(generationIn)
     const generation = Buffer.from(String(nextGeneration(former, clock.nowMs())))
     const takeover: Op[] = isTakeover ? [{ op: 'put', key: keys.generation(), value: generation }] : []
-    // Change all records of the CA in one transaction, and with them what tells hosts that they are now those of this server.
+    // Write all records of the CA in one transaction, together with the generation that tells hosts that this server has taken over.
     await this.#write([...takeover, ...ofCa])
     await this.#write(others)
-    // A partition appears when all of it is there, and goes when nothing is left.
+    // Write the partition records after their contents, so that a partition appears only when complete, and disappears only when empty.
     await this.#write(ofPartitions)
-    // Once it counts, only the tokens of the archive can repeat a restore that was cut short.
+    // Write the ACL mode last: once it applies, only the tokens of the archive can repeat an interrupted restore.
     await this.#write(ofMode)
     if (isTakeover) logger.warn('this server has taken over the cluster of the backup; stop the former server if it still runs')
     return plan
@@ -320,7 +327,7 @@ async function* digested(archive: AsyncIterable<Buffer> | Iterable<Buffer>, dige
   }
 }
 
-/** Loads the entries into temporary tables: an entry that the tables cannot read would stop them now and at every start. */
+/** Validates the entries by loading them into temporary tables. An unreadable entry would break the real tables now and at every start. */
 async function tryOut(saved: readonly Saved[]): Promise<void> {
   let handler: WatchHandler
   const tables = await Tables.open({

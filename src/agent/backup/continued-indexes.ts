@@ -1,6 +1,6 @@
 /**
- * Indexes after a restore are higher than those of the cluster that was saved and those of this one: clients of either may wait for the next.
- * So every topic gets a new floor, and floors of an archive are not restored.
+ * After a restore, indexes must be higher than those of both the saved cluster and this one, because clients of either may be in a blocking
+ * query. So a restore raises the floor (the minimum index) of every topic, and does not restore the floors of the archive.
  */
 import { floorPrefix, floorValue, type Store } from '../store/store.ts'
 import { baseFloor } from '../catalog/floors.ts'
@@ -28,12 +28,12 @@ export function belongsToStore(stored: string): boolean {
   )
 }
 
-/** True for what the servers of one store agree on. No archive has it. */
+/** True for records on which the servers of one store agree, such as the cluster key and the data format. Archives omit them. */
 export function isOfEveryServer(key: string): boolean {
   return ofEveryServer.some(prefix => key.startsWith(prefix))
 }
 
-/** `meta` is the archive's meta.json. Call before anything is restored. */
+/** Raises all indexes above those of the archive, whose meta.json is `meta`. Call it before anything is restored. */
 export async function continueIndexes({ store, tables }: { store: Store; tables: Tables }, meta: Buffer): Promise<void> {
   const { revision } = await store.txn({
     ops: [{ op: 'put', key: `${floorPrefix}${baseFloor}`, value: floorValue }],
@@ -42,7 +42,7 @@ export async function continueIndexes({ store, tables }: { store: Store; tables:
   await tables.reached(revision)
 }
 
-/** 0 if the archive does not tell a possible one. */
+/** Returns the index in an archive's meta.json, or 0 if it is missing or out of range. */
 export function savedIndex(meta: Buffer): number {
   try {
     const { Index: index } = JSON.parse(meta.toString()) as { Index?: unknown }

@@ -1,6 +1,6 @@
 /**
- * The records that a restore leaves to the nodes which joined this cluster. Their certificates are of its CA, what was removed or used up since must
- * not come back, and they report themselves what they run.
+ * The records of joined nodes, which a restore leaves unchanged. These nodes have certificates of this cluster's CA and report their
+ * services themselves, and a node that was removed or a join token that was used up since the backup must not come back.
  */
 import type { Node } from '../../mesh/catalog/node.ts'
 import { keys } from '../catalog/keys.ts'
@@ -13,7 +13,10 @@ const catalogKinds: ReadonlySet<string> = new Set(['node', 'service', 'check'])
 
 type Stored = { key: string; value: Uint8Array }
 
-/** Tells them from the records of others. `entries` are those of the archive and those that are present; `nodes` are those of the catalog. */
+/**
+ * Returns a predicate for the keys of those records. `entries` are the archive's and the current entries; `nodes` are the catalog's node
+ * records.
+ */
 export function joinedRecords(entries: Iterable<Stored>, nodes: Iterable<Stored> = []): (key: string) => boolean {
   const isOfNodes = recordsOfNodes(entries, keys.member(''), 'name')
   // A proxy that enrolled after the backup keeps running, and revocations must still name it.
@@ -23,12 +26,15 @@ export function joinedRecords(entries: Iterable<Stored>, nodes: Iterable<Stored>
 
 const isOfProxyNode = ({ value }: Stored) => isProxyNode(JSON.parse(Buffer.from(value).toString()) as Node)
 
-/** Of the servers that live: each keeps the records of its node itself. `present` are the entries of their store. */
+/**
+ * Returns a predicate for the catalog records of live servers, which each maintain their own. `present` are the current entries of the
+ * store.
+ */
 export function recordsOfServers(present: Iterable<Stored>): (key: string) => boolean {
   return recordsOfNodes(present, keys.server(''), 'node')
 }
 
-/** The catalog's records of nodes that a member names in the entries under a prefix. */
+/** Returns a predicate for the catalog records of the nodes that the entries under `prefix` name in their field `member`. */
 function recordsOfNodes(entries: Iterable<Stored>, prefix: string, member: string): (key: string) => boolean {
   const nodes = new Set<string>()
   for (const { key, value } of entries) {

@@ -9,7 +9,7 @@ import { mapInSlices } from '../../lib/time/slices.ts'
 import type { SealedStore } from '../store/sealed-store.ts'
 
 export interface PendingRequest {
-  /** Equals that in the record of the restore, unless another restore has begun since. */
+  /** When the restore started. It equals the time in the store's restore record, unless another restore has begun since. */
   startedMs: number
   /** The credentials of the restore's caller: proof of the cluster key, and a management token. */
   hasKey: boolean
@@ -33,7 +33,7 @@ export class PendingRestore {
     await replaceSecretFile(this.#path, lines.join('\n'))
   }
 
-  /** Undefined without the file. Throws if it is damaged. */
+  /** Reads the pending restore. Returns undefined without the file, and throws if it is damaged. */
   load(): { request: PendingRequest; archive: Buffer[] } | undefined {
     if (!existsSync(this.#path)) return undefined
     const [first, ...archive] = readFileSync(this.#path, 'latin1')

@@ -1,6 +1,7 @@
 /**
- * Decides what a restore takes from an archive. The CA is replaced only by a caller with the cluster key or a management token, because any local user can send
- * an archive, and every certificate depends on the CA. Peerings that cannot go on without the CA or their secrets need new tokens.
+ * Decides which records a restore takes from an archive. Only a caller with the cluster key or a management token may replace the CA,
+ * because any local user can send an archive, and every certificate depends on the CA. Peerings that lose their CA or their secrets need
+ * new tokens.
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { filterInSlices } from '../../lib/time/slices.ts'
@@ -18,26 +19,26 @@ import { managementPolicyId } from '../../mesh/acl/builtin-policies.ts'
 import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
 
 export interface RestoreRequest {
-  /** Opened as far as possible. */
+  /** The archive's records, decrypted as far as possible. */
   saved: readonly Saved[]
-  /** Records that did not open, with the ids of the keys that sealed them. */
+  /** The records that could not be decrypted, with the ids of the keys that sealed them. */
   closed: ReadonlyMap<string, string>
   present: ReadonlyMap<string, Entry>
-  /** The caller has the key of this cluster, or a management token. */
+  /** True if the caller has the key of this cluster, or a management token. */
   isTrusted: boolean
   keyFile: string
 }
 
 export interface RestorePlan {
-  /** False for present records that stay, and for saved ones that are not restored. */
+  /** Whether the restore changes the record at a key. False for current records that stay, and for saved ones that are not restored. */
   replaces: (key: string) => boolean
-  /** False for saved records that are not restored, although a present one under their key is deleted. */
+  /** False for saved records that are not restored, although the current record at their key is deleted. */
   takes: (key: string) => boolean
-  /** This server takes the place of the one that was saved, which may still run. */
+  /** True if this server replaces the saved one, which may still be running. */
   isTakeover: boolean
-  /** What was not restored and what to do about it, for the caller. */
+  /** Notes for the caller on what was not restored, and what to do about it. */
   notes: string[]
-  /** What was not restored, as noun phrases. */
+  /** The parts that were not restored, as noun phrases. */
   missing: string[]
 }
 
@@ -64,16 +65,17 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
   const activeRoot = saved.find(({ key, value }) => key.startsWith(keys.caRoot('')) && (parse(value) as CaRoot).active)
   const rootKey = activeRoot && keys.caKey((parse(activeRoot.value) as CaRoot).id)
   const hasRootKey = saved.some(({ key }) => key === rootKey)
-  // The same cluster keeps its present CA: serial numbers must not repeat, and a newer root must not be lost.
+  // With a backup of the same cluster, the current CA stays: serial numbers must not repeat, and a newer root must not be lost.
   const takesCa = !sameCluster && isTrusted && hasRootKey
   const saves = saved.find(({ key }) => key === keys.generation())
-  // An older data_dir of the same cluster may be given the data of the server that replaced it.
+  // A server with an older data_dir of the same cluster may be given the backup of the server that replaced it. That is a takeover, too.
   const isTakeover = takesCa || (sameCluster && generationIn(saves) > generationIn(present.get(keys.generation())))
   const lostTokens = [...closed.keys()].filter(key => isToken(key) && !present.has(key))
   // Without their tokens, restored policies would lock out every operator.
   const keepsAcl = !isTrusted || lostTokens.length > 0
   const savedMode = modeOf(saved.find(({ key }) => key === keys.aclMode()))
-  // Later the mode is changed only by its command. A new cluster has none, and would be open with the data of one that enforced ACLs.
+  // Only a new cluster adopts the saved ACL mode: it has none, and would otherwise expose data that ACLs protected. Later, only `isthmus
+  // acl mode` changes the mode.
   const takesMode = !keepsAcl && !present.has(keys.aclMode()) && savedMode !== 'off'
   const takes = (key: string) => !isPeeringSecret(key) || sameCluster || takesCa
   const isOfNodes = takesCa ? () => false : joinedRecords([...saved, ...present.values()], await nodeRecords(whole))
@@ -81,11 +83,11 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
   const partitions = new Set(saved.map(({ key }) => key).filter(isPartition))
   const replaces = (key: string) => {
     const place = placeOf(key)
-    // Nothing stays of a partition that the archive does not have, and each that it has gets the policy for its operators.
+    // A partition that the archive lacks is deleted entirely. Each partition that it has gets its management policy.
     if (place && !partitions.has(keys.partition(place.partition))) return whole.present.has(key) && !key.startsWith(floorPrefix)
     if (place && place.key === keys.aclPolicy(managementPolicyId) && !present.has(key)) return true
     if (belongsToStore(key)) return false
-    // History is only added to, and only by a caller who may also replace the CA.
+    // Audit records are only added, and only by a caller who may also replace the CA.
     if (keyInPartition(key).startsWith(keys.audit(''))) return isTrusted && !whole.present.has(key)
     if (
       isLocal(key) ||
@@ -100,7 +102,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
       (isAcl(key) && keepsAcl)
     )
       return false
-    // A record that does not open may still be here.
+    // Keep the current record if the saved one cannot be decrypted.
     return !(closed.has(key) && whole.present.has(key))
   }
   const notes: string[] = []
@@ -149,7 +151,10 @@ function nodeRecords({ saved, present }: RestoreRequest): Promise<{ key: string;
   return filterInSlices([...saved, ...present.values()], ({ key }) => keyInPartition(key).startsWith(keys.node('')))
 }
 
-/** A new server does not know what was revoked or used up after the backup. */
+/**
+ * Lists the peerings, join tokens, members and service tokens to review, because a new server does not know what was revoked or used up
+ * after the backup.
+ */
 function takeoverNotes({ saved }: RestoreRequest): string[] {
   const of = (prefix: string) => saved.filter(({ key }) => keyInPartition(key).startsWith(prefix))
   const joinTokens = of(keys.joinToken('')).map(
@@ -182,7 +187,7 @@ function takeoverNotes({ saved }: RestoreRequest): string[] {
 
 const isWorkloadToken = ({ value }: { value: Uint8Array }) => Boolean((parse(value) as AclToken).serviceIdentities?.length)
 
-/** ACL records that were changed or deleted after the backup may allow more than they did. Tokens that return are named by `tokenNotes`. */
+/** Warns of ACL records that the restore reverts, which may then allow more. `tokenNotes` names the deleted tokens that return. */
 function revertedAclNotes({ saved, present }: RestoreRequest): string[] {
   const names = saved.flatMap(({ key, value }) => {
     const kind = /^acl\/(token|policy|role|auth-method|binding-rule)\//.exec(keyInPartition(key))?.[1]
@@ -198,7 +203,7 @@ function revertedAclNotes({ saved, present }: RestoreRequest): string[] {
       ]
 }
 
-/** Undefined for any other record, and for a peering that has ended. */
+/** Parses a peering record. Returns undefined for any other record, and for a peering that has ended. */
 function openPeering(
   record: { key: string; value: Uint8Array } | undefined,
 ): { id: string; shown: string; secretsKey: string; guest: StoredPeering['guest'] } | undefined {
@@ -210,7 +215,10 @@ function openPeering(
   return { id, guest, shown: `${name} (partition ${partition})`, secretsKey: storedKey(partition, keys.peeringSecrets(id)) }
 }
 
-/** Such a peer can call the exported services at once, even if it has ended its side. */
+/**
+ * Warns of deleted peerings that the restore brings back. Their peers can call the exported services at once, even if they have ended their
+ * side.
+ */
 function reopenedPeeringNotes({ saved, present }: RestoreRequest): string[] {
   const names = saved.flatMap(record => {
     const peering = openPeering(record)
@@ -222,7 +230,7 @@ function reopenedPeeringNotes({ saved, present }: RestoreRequest): string[] {
   ]
 }
 
-/** A certificate that was removed because its key leaked would otherwise work again unnoticed. */
+/** Warns of guests that the restore reverts. A certificate that was removed because its key leaked would otherwise work again unnoticed. */
 function restoredGuestNotes({ saved, present }: RestoreRequest): string[] {
   const names = saved.flatMap(record => {
     const peering = openPeering(record)
@@ -234,7 +242,10 @@ function restoredGuestNotes({ saved, present }: RestoreRequest): string[] {
   ]
 }
 
-/** `SERVICE on NODE` for the servers beside the one that was saved, unless they live: then they know it themselves. */
+/**
+ * Lists, as `SERVICE on NODE`, the services of the servers other than the saved one. Live servers are omitted, because they know their
+ * services.
+ */
 async function servicesOfOtherServers({ saved, present }: RestoreRequest, all: readonly Saved[]): Promise<string[]> {
   const own = saved.find(({ key }) => key === keys.localNode())
   const others = saved
@@ -250,7 +261,10 @@ async function servicesOfOtherServers({ saved, present }: RestoreRequest, all: r
   )
 }
 
-/** Callers whose tokens are gone are refused from now on, and tokens that were revoked after the backup count again. */
+/**
+ * Warns of changed tokens: callers whose tokens are gone are refused from now on, and tokens that were revoked after the backup are valid
+ * again.
+ */
 function tokenNotes({ saved, closed, present }: RestoreRequest, sameCluster: boolean): string[] {
   const restored = new Map(saved.filter(({ key }) => isToken(key)).map(each => [each.key, each]))
   const own = [...present.values()].filter(({ key }) => isToken(key))
@@ -289,7 +303,7 @@ function tokenNames(records: readonly { value: Uint8Array }[]): string {
   return `${names.join(', ')}${records.length > names.length ? ` and ${records.length - names.length} more` : ''}`
 }
 
-/** Says whether requests are judged as in the saved cluster. */
+/** Returns a note if the ACL mode was restored, or is less strict than in the saved cluster. */
 function modeNote(before: AclMode, present: AclMode, isTaken: boolean): string[] {
   if (isTaken) return [`The ACL mode is ${before}, as it was in the saved cluster: use the tokens of the archive.`]
   if (aclModes.indexOf(present) >= aclModes.indexOf(before)) return []
@@ -322,7 +336,10 @@ function isOfKubernetes(key: string): boolean {
   return /^(?:cluster-ip|service-route|pod|pod-ranges|external-name)\//.test(keyInPartition(key))
 }
 
-/** The resources are not in the archive. Without these records, they would share with a suspended peer again, or start a new period. */
+/**
+ * True for records that restrict Kubernetes resources. The resources are not in the archive; without these records, they would share with a
+ * suspended peer again, or start a new share period.
+ */
 function limitsResources(key: string): boolean {
   return /^(?:suspension|share-period)\//.test(keyInPartition(key))
 }

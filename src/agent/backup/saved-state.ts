@@ -64,7 +64,7 @@ export class StateReader {
   #begun = false
   #failure: unknown
 
-  /** Report malformed lines only at the end: for a damaged archive, the checksum error is more useful. */
+  /** Parses a chunk. A malformed line is reported only by `end`, because for a damaged archive the checksum error is more useful. */
   push(chunk: Buffer): void {
     if (this.#failure !== undefined) return
     try {
@@ -79,7 +79,7 @@ export class StateReader {
       const end = chunk.indexOf(0x0a, at)
       const part = chunk.subarray(at, end < 0 ? chunk.length : end)
       this.#lineBytes += part.length
-      // The longest entry that the store accepts, in base64 and quoted.
+      // Limit a line to the longest entry that the store accepts, in base64 and quoted.
       if (this.#lineBytes <= 2 * storeLimits.maxTxnBytes) this.#line.push(end < 0 ? Buffer.from(part) : part)
       if (end < 0) return
       this.#take(this.#lineBytes > 2 * storeLimits.maxTxnBytes ? undefined : objectOf(Buffer.concat(this.#line)))
@@ -112,7 +112,7 @@ function entryOf(line: Record<string, unknown> | undefined, seen: Set<string>): 
   const value = Buffer.from(text, 'base64')
   if (Buffer.byteLength(key) > storeLimits.maxKeyBytes || value.length > storeLimits.maxTxnBytes - storeLimits.maxKeyBytes)
     throw malformed()
-  // Every value is an object in JSON, except the opened keys of the CA and a number.
+  // Every value is a JSON object, except the decrypted keys of the CA and the generation, which is a number.
   if (!key.startsWith(keys.caKey('')) && key !== keys.generation() && !objectOf(value)) throw malformed()
   return { key, value }
 }

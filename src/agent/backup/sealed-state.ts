@@ -1,4 +1,4 @@
-/** Secrets in the state of an archive: sealed as they are in the store, or opened for a complete archive. */
+/** The secrets in an archive's state: sealed (encrypted) as they are in the store, or decrypted for a complete archive. */
 import { mapInSlices } from '../../lib/time/slices.ts'
 import type { Seal } from '../store/seal.ts'
 import { openRecord, type SecretsOf } from '../store/sealed-records.ts'
@@ -6,16 +6,16 @@ import type { Entry } from '../store/store.ts'
 import type { Saved } from './saved-state.ts'
 
 /**
- * In the state of each archive with sealed secrets. Agents that cannot open them would take their text for the keys of the CA. No table can
- * read this key, which makes those agents refuse the archive before they change anything.
+ * A marker entry in each archive with sealed secrets. Agents that cannot decrypt them would mistake the ciphertext for the keys of the CA.
+ * No table can parse this key, which makes those agents refuse the archive before they change anything.
  */
 export const sealedMark: Entry = { key: 'node/%sealed', value: Buffer.from('{}'), createRevision: 1, modRevision: 1 }
 
 export interface OpenedState {
   saved: Saved[]
-  /** Records that do not open, with the ids of their cluster keys. */
+  /** The records that cannot be decrypted, with the ids of their cluster keys. */
   closed: Map<string, string>
-  /** Ids of the cluster keys for lack of which records in `saved` lost their secret members. */
+  /** Ids of the missing cluster keys because of which records in `saved` lost their secret fields. */
   strippedBy: Set<string>
 }
 
@@ -35,7 +35,7 @@ export async function openState(state: readonly Saved[], seal: Seal, secretsOf: 
   return { saved, closed, strippedBy }
 }
 
-/** An archive may contain its cluster key, in the member `ClusterKey` of meta.json. */
+/** Returns the cluster key that an archive may contain in the field `ClusterKey` of meta.json. */
 export function clusterKeyIn(meta: Buffer): string | undefined {
   try {
     const { ClusterKey: key } = JSON.parse(meta.toString()) as { ClusterKey?: unknown }

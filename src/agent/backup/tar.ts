@@ -55,7 +55,7 @@ export class TarReader {
     if (this.#file) throw refuse(`${JSON.stringify(this.#file.name)} is truncated or duplicated`)
   }
 
-  /** Returns how many bytes were used. */
+  /** Consumes the start of `bytes`, and returns how many bytes it used. */
   #take(bytes: Buffer): number {
     if (this.#file) {
       const { left, sink } = this.#file

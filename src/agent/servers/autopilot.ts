@@ -1,6 +1,6 @@
 /**
- * Consul's autopilot settings, for clients that write and read them. Nothing here depends on them: a server that has ended leaves the cluster by itself, and the
- * store decides which of its members count.
+ * Consul's autopilot settings, for clients that write and read them. Only `cleanupDeadServers` and `serverStabilizationTimeMs` have an
+ * effect, in members/server-nodes.ts. The others have none, because the store manages its own quorum.
  */
 import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
@@ -24,12 +24,12 @@ export const AutopilotSettings = z.object({
 })
 export type AutopilotSettings = z.infer<typeof AutopilotSettings>
 
-/** As in a new cluster of Consul. Clients send the index of the last reading back, and take 0 for none. */
+/** The index of settings that were never written, as in a new Consul cluster. Clients send the last index back, and treat 0 as none. */
 const unwrittenIndex = 4
 
 export class AutopilotTable implements PrivateTable {
   readonly prefix = keys.autopilot()
-  /** Undefined until they are written for the first time. */
+  /** The stored settings; undefined until they are first written. */
   settings: AutopilotSettings | undefined
 
   apply({ value, createIndex, modifyIndex }: Change): void {
@@ -53,7 +53,7 @@ export class Autopilot {
     return this.#options.table.settings ?? { ...AutopilotSettings.parse({}), createIndex: unwrittenIndex, modifyIndex: unwrittenIndex }
   }
 
-  /** Returns false if `cas` is given and is not the index of the present settings. */
+  /** Writes the settings. Returns false if `cas` is given and is not their current index. */
   write(settings: AutopilotSettings, cas: number | undefined): Promise<boolean> {
     const { store, tables, table } = this.#options
     return commit(store, tables, () => {

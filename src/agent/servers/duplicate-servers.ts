@@ -1,6 +1,6 @@
 /**
- * Keeps two servers from being the same node: a second one with the name of the first gets its id, and a copied data_dir has it anyway. Both would write the
- * same records, and count as one in elections.
+ * Prevents two servers from being the same node. A second server with the name of the first gets its id, and a copied data_dir contains it.
+ * Both servers would write the same records, and count as one in elections.
  */
 import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
@@ -9,15 +9,15 @@ import { sharedLeaseMs } from '../store/leader-election.ts'
 import type { ServerRecord, ServerTable } from './server-table.ts'
 
 const lookEveryMs = 200
-/** The record of a process that was killed ends in the meantime. */
+/** How long to wait for the other record to disappear. The lease of a killed process expires within this time. */
 const patienceMs = sharedLeaseMs + 2000
 
-/** Resolves when no other server is the node of this one. Fails if that does not end. */
+/** Resolves when no other server has this server's node id. Throws `conflict` if one still has it after `patienceMs`. */
 export async function awaitOwnPlace(table: Pick<ServerTable, 'get'>, own: ServerRecord, clock: Clock): Promise<void> {
   const untilMs = clock.monotonicMs() + patienceMs
   for (;;) {
     const other = table.get(own.id)
-    // The data_dir is locked, so its former process has ended.
+    // A record with this data_dir, name and address is from a previous process, which has exited because this one holds the lock.
     const isFormer = other?.data === own.data && other.node === own.node && other.address === own.address
     if (!other || isFormer) return
     if (clock.monotonicMs() >= untilMs) {

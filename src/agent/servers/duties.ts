@@ -1,6 +1,6 @@
 /**
- * Starts what only the leading server does when this one is elected, and stops it when it is elected no longer. Each election is a term of its own: a
- * server that lost one and won the next begins anew, because another one may have led in between.
+ * Starts the leader's tasks when this server is elected, and stops them when it loses the leadership. Each election is a separate term: a
+ * server that lost one and won the next restarts its tasks, because another server may have led in between.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -14,7 +14,7 @@ export interface Duty {
 
 export interface LeaderDutiesOptions {
   leadership: Pick<LeaderElection, 'term' | 'onChange' | 'resign'>
-  /** They are started in this order, and stopped in the reverse one. */
+  /** The duties are started in this order, and stopped in reverse order. */
   duties: readonly Duty[]
   /** Resolves when this server has seen all writes up to a revision. */
   reached: (revision: number) => Promise<void>
@@ -22,12 +22,12 @@ export interface LeaderDutiesOptions {
   logger: Logger
 }
 
-/** The store may not have answered. */
+/** Delay before a failed start is retried; the store may not have responded. */
 const retryMs = 1000
 
 export class LeaderDuties {
   readonly #options: LeaderDutiesOptions
-  /** The term whose duties are done. */
+  /** The term whose duties are running. */
   #term: Term | undefined
   #changing: Promise<void> = Promise.resolve()
   #timer: Timer | undefined
@@ -37,7 +37,7 @@ export class LeaderDuties {
     this.#options = options
   }
 
-  /** Fails if the only server of a store cannot start a duty. One of several tries again later. */
+  /** Starts following the elections. Throws if a single server cannot start a duty; one of several servers retries later. */
   async begin(): Promise<void> {
     const { leadership } = this.#options
     if (leadership.term?.number === 0) await this.#follow()
@@ -48,7 +48,7 @@ export class LeaderDuties {
     leadership.onChange(() => this.#change())
   }
 
-  /** Resolves when the duties of the present term have begun. */
+  /** Resolves when the duties of the current term have started. */
   settled(): Promise<void> {
     return this.#changing
   }
@@ -81,7 +81,7 @@ export class LeaderDuties {
     if (!term) return
     this.#term = term
     try {
-      // What the former leader wrote has a lower revision than the election.
+      // Wait for the former leader's writes, which all have lower revisions than the election.
       await reached(term.number)
       logger.info('this server is now the leader')
       for (const duty of duties) await duty.start(term)

@@ -1,6 +1,6 @@
 /**
- * Brings the data that several servers share to a new format, once all of them can read it. Begun by the server that leads; if it ends meanwhile, the next one
- * goes on.
+ * Migrates the data that several servers share to a new format, once all of them can read it. The leader does this; if it stops meanwhile,
+ * the next leader continues.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -16,16 +16,16 @@ export interface FormatChangeOptions {
 }
 
 const checkMs = 5000
-/** Only then, so that an older server may restart without being shut out. */
+/** How long all servers must have been able to read the new format, so that an older server can restart without being locked out. */
 const graceMs = 60_000
-/** Longer than a write takes that a server began before it heard of the new format. */
+/** Wait after raising the format. It outlasts any write that a server began before it saw the new format. */
 const lateWriteMs = 10_000
 
 export class FormatChange {
   readonly #options: FormatChangeOptions
   #timer: Timer | undefined
   #isWaiting = false
-  /** Since when all servers read the new format. */
+  /** Since when all servers have been able to read the new format, in monotonic ms. */
   #readySinceMs: number | undefined
   #raisedAtMs: number | undefined
   #working: Promise<void> = Promise.resolve()
@@ -56,7 +56,7 @@ export class FormatChange {
       this.#working = this.#check()
         .catch(failed)
         .finally(() => {
-          // Not after `stop`.
+          // Do not schedule again after `stop`.
           if (this.#timer) this.#plan()
         })
     })

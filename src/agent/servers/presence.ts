@@ -27,9 +27,9 @@ export class Presence {
     this.#options = options
   }
 
-  /** Writes the record, or renews it; also after what the server says of itself has changed. Resolves after one attempt. */
+  /** Writes the record or renews its lease. Also call it after the record has changed. Resolves after one attempt. */
   async show(): Promise<void> {
-    // What is being written may be older than the last change.
+    // Wait for the write in flight, which may predate the last change.
     await this.#working
     if (this.#closed) return
     return (this.#working ??= this.#show()
@@ -43,7 +43,7 @@ export class Presence {
       }))
   }
 
-  /** The others see at once that this server has ended. */
+  /** Revokes the lease, so that the other servers see at once that this one has stopped. */
   async close(): Promise<void> {
     this.#closed = true
     this.#timer?.cancel()

@@ -1,6 +1,6 @@
 /**
- * The servers that share the store of one cluster. Each keeps a record with a lease, which ends with its process. The election of `store/leader-election.ts`
- * names the one that leads: it does what only one of them may do at a time.
+ * The servers that share the store of one cluster. Each has a record with a lease, which expires after its process has exited.
+ * `store/leader-election.ts` elects the leader, which does the work that only one server may do at a time.
  */
 import * as z from 'zod'
 import { keys } from '../catalog/keys.ts'
@@ -9,26 +9,26 @@ import type { Change } from '../catalog/records.ts'
 import type { PrivateTable } from '../catalog/tables.ts'
 import type { Reading, Topics } from '../catalog/topics.ts'
 
-/** What a server says of itself to the others. */
+/** The record that a server publishes about itself. */
 export const ServerRecord = z.object({
-  /** The id of its node. */
+  /** The id of the server's node. */
   id: z.string(),
-  /** Of its data directory. */
+  /** The id of the server's data directory. */
   data: z.string().default(''),
-  /** The name of its node. */
+  /** The name of the server's node. */
   node: z.string(),
-  /** Where other hosts of the cluster reach it. */
+  /** The address at which other hosts of the cluster reach the server. */
   address: z.string(),
   wanAddress: z.string().default(''),
-  /** 0: not served. */
+  /** The gRPC port with TLS; 0 if it is off. */
   grpcTlsPort: z.number().int().default(0),
   /** The port for agents of other hosts, and for other servers; 0 before it is open. */
   nodePort: z.number().int().default(0),
   version: z.string().default(''),
-  /** The newest format of stored data that it reads. */
+  /** The newest data format that the server can read. */
   dataFormat: z.number().int().default(0),
   meta: z.record(z.string(), z.string()).default({}),
-  /** Wall-clock ms. */
+  /** When the server started, in wall-clock ms. */
   startedAt: z.number().default(0),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),
@@ -48,7 +48,7 @@ export class ServerTable implements PrivateTable {
 
   apply(change: Change): void {
     const parsed = ServerRecord.safeParse(change.value)
-    // A record that this version cannot read is that of no server which it could ask.
+    // Treat a record that this version cannot parse as deleted, because that server could not be contacted.
     this.#records.apply(parsed.success ? { ...change, value: parsed.data } : { ...change, value: undefined })
   }
 
@@ -56,7 +56,7 @@ export class ServerTable implements PrivateTable {
     this.#records.clear()
   }
 
-  /** By id. */
+  /** Returns all servers, sorted by id. */
   list(): Reading<ServerRecord[]> {
     return this.#records.list()
   }

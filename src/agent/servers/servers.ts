@@ -1,4 +1,4 @@
-/** This server among those of its cluster: which there are, and which of them leads. A server with a store of its own is alone, and leads. */
+/** The servers of this cluster, and which of them is the leader. A server with its own store is alone, and always leads. */
 import type { Reading } from '../catalog/topics.ts'
 import type { Store, StoreMember } from '../store/store.ts'
 import { sharedLeaseMs, type LeaderElection } from '../store/leader-election.ts'
@@ -7,9 +7,9 @@ import type { ElectionTable, ServerRecord, ServerTable } from './server-table.ts
 export type { StoreMember } from '../store/store.ts'
 
 export interface ServersOptions {
-  /** The store belongs to this server. */
+  /** True if no other server shares the store. */
   isAlone: boolean
-  /** What this server says of itself now. */
+  /** Returns this server's current record. */
   own: () => ServerRecord
   table: ServerTable
   election: ElectionTable
@@ -37,14 +37,14 @@ export class Servers {
     return this.#options.leadership.fence !== undefined
   }
 
-  /** The server that leads; undefined during an election. */
+  /** The leader; undefined during an election. */
   get leader(): ServerRecord | undefined {
     if (this.isLeading) return this.own
     const { leader } = this.#options.election
     return leader === undefined ? undefined : this.#options.table.get(leader)
   }
 
-  /** Those that live, by the name of their node, this one included. */
+  /** Returns the live servers, including this one, sorted by node name. */
   list(): Reading<ServerRecord[]> {
     const { isAlone, table } = this.#options
     const reading = table.list()
@@ -62,7 +62,7 @@ export class Servers {
     return this.#options.store.members?.()
   }
 
-  /** Milliseconds since this server was last certain to know everything; see `Store.lagMs`. */
+  /** Milliseconds since this server last confirmed that it has seen all writes; see `Store.lagMs`. */
   get lagMs(): number {
     return this.#options.store.lagMs
   }
@@ -73,8 +73,8 @@ export class Servers {
   }
 
   /**
-   * Leaves the lead to another server, which takes it within a second. If that one has ended, the others elect one after the lease. Returns false if this server
-   * does not lead.
+   * Transfers the leadership to another server, which takes over within a second. If that server has stopped, the others elect a leader
+   * once the lease expires. Returns false if this server is not the leader.
    */
   async handOver(to: string): Promise<boolean> {
     const { store, leadership } = this.#options

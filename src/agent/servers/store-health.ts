@@ -1,4 +1,4 @@
-/** The leading server writes to its log when a member of the store fails, and when it is back: nothing else would, as long as most members live. */
+/** The leader logs when a member of etcd fails, and when it recovers. Nothing else would report that while etcd still has a quorum. */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { StoreMember } from '../store/store.ts'
@@ -14,10 +14,10 @@ const everyMs = 10_000
 
 export class StoreHealth implements Duty {
   readonly #options: StoreHealthOptions
-  /** Their problems, by name; empty for one that does not answer, `stray` for one of another cluster. */
+  /** The problem of each failed member, by name: empty if it does not respond, `stray` if it belongs to another cluster. */
   readonly #failed = new Map<string, string>()
   #timer: Timer | undefined
-  /** Changes with each start and stop. */
+  /** A token that changes with each start and stop, so that late responses are ignored. */
   #term = {}
 
   constructor(options: StoreHealthOptions) {
@@ -40,7 +40,7 @@ export class StoreHealth implements Duty {
       const asked = this.#options.members()
       if (!asked) return
       void asked
-        // Without an answer of the store, other parts have said so.
+        // Other components already log that the store does not respond.
         .catch(() => [])
         .then(members => {
           if (this.#term !== term) return

@@ -15,7 +15,7 @@ import { loadTlsFiles, signatureOf, type LoadedFiles } from './tls-files.ts'
 export interface ListenerCertificatesOptions {
   settings: ListenerTls
   ca: Pick<CertificateAuthority, 'onRootsChanged'>
-  /** A certificate of the cluster, for a listener without files. */
+  /** Issues a certificate from the cluster's CA, for a listener without files. */
   issue: () => Promise<ServerCertificate>
   logger: Logger
   clock?: Clock
@@ -47,7 +47,7 @@ export class ListenerCertificates {
     this.#timer.unref()
   }
 
-  /** Throws if the files cannot be used. */
+  /** Loads the listener's certificates. Throws if the files cannot be used. */
   static async open(options: ListenerCertificatesOptions): Promise<ListenerCertificates> {
     const signature = signatureOf(options.settings)
     const certificates = new ListenerCertificates(options, signature, loadTlsFiles(options.settings))

@@ -7,7 +7,7 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { ListenerTls } from '../config/tls-settings.ts'
 
 export interface LoadedFiles {
-  /** Undefined where no files are set. */
+  /** The certificate and key in PEM; undefined if no files are configured. */
   pair: { cert: string; key: string } | undefined
   /** The CAs of clients, in PEM. */
   authorities: string[] | undefined
@@ -68,7 +68,7 @@ function filesBelow(directory: string): string[] {
   }
 }
 
-/** A text that changes whenever one of the files does. */
+/** Returns a fingerprint of the files' metadata, which changes whenever one of the files does. */
 export function signatureOf({ pair, authorities }: Pick<ListenerTls, 'pair' | 'authorities'>): string {
   const paths = [pair?.certFile, pair?.keyFile].filter(path => path !== undefined)
   try {

@@ -1,10 +1,13 @@
-/** A gRPC port for Envoys, at the addresses of the HTTP API: the one without TLS, which at a server also serves peers, and that of a client agent with TLS. */
+/**
+ * A gRPC port for Envoys, on the addresses of the HTTP API. This is the plaintext port, which on a server also serves peers, or the TLS
+ * port of a client agent.
+ */
 import { createServer, type Server as TcpServer } from 'node:net'
 import { peerStreamService } from '../../wire/peer-stream.ts'
 import { GrpcPort, listen, type EnvoyCertificates, type PeerHandlers, type ServeEnvoy } from './port.ts'
 
 export interface EnvoyPortOptions {
-  /** They have the same port; 0 picks a free one. */
+  /** The addresses to listen on. All use the same port; 0 picks a free one. */
   addresses: readonly { host: string; port: number }[]
   certificates?: EnvoyCertificates | undefined
   peerings?: PeerHandlers | undefined

@@ -1,4 +1,4 @@
-/** What the gRPC ports of an agent share: a server of grpc-js that is handed its connections, with limits for clients that are not known yet. */
+/** The common base of an agent's gRPC ports: a grpc-js server with injected connections, and limits for unauthenticated clients. */
 import { once } from 'node:events'
 import type { AddressInfo, Server as TcpServer, Socket } from 'node:net'
 import {
@@ -22,28 +22,31 @@ import { monitorAccepted } from '../peering/grpc-sessions.ts'
 export type PeerHandlers = Pick<Peerings, 'handlers' | 'release'> & Partial<Pick<Peerings, 'acceptedStreams'>>
 export type ServeEnvoy = (call: DiscoveryCall, isDelta: boolean) => void
 
-/** What a port with TLS shows to Envoys. */
+/** The certificate that a TLS port presents to Envoys. */
 export interface EnvoyCertificates {
   context(): SecureContextOptions
   onChange(listener: () => void): void
 }
 
-/** A dialer or an Envoy needs one connection with one stream. The product of both limits bounds what unknown clients can make the server buffer. */
+/**
+ * A dialing peer or an Envoy needs one connection with one stream. The product of both limits bounds what unknown clients can make the
+ * server buffer.
+ */
 const maxConnections = 512
 const maxStreams = 4
-/** Connections without a call are closed after this time. Dialers open one for each call. */
+/** Connections without a call are closed after this time. Dialing peers open a connection for each call. */
 const maxIdleMs = 10_000
 /** A connection is closed when its handshake takes longer, or when it does not speak HTTP/2. */
 const handshakeTimeout = 10_000
 /** Time to send the final status of streams when the server closes. */
 const lastWordsMs = 30
-/** A full window with its frame headers. */
+/** The read-ahead limit: a full receive window with its frame headers. */
 const readAheadBytes = receiveWindow.maxBytes + 1024 * 1024
 
 export class GrpcPort {
   readonly server = new Server({
     'grpc.max_receive_message_length': messageLimits.received,
-    // Sessions check the size before they send.
+    // Peering sessions check the size before they send.
     'grpc.max_send_message_length': messageLimits.sent,
     'grpc.max_concurrent_streams': maxStreams,
     'grpc.max_connection_idle_ms': maxIdleMs,
@@ -60,7 +63,7 @@ export class GrpcPort {
   }
 
   serve(socket: Socket & { servername?: string | false | null }): void {
-    // Only peers send much in both directions at once.
+    // Read ahead only for peers, because only they send much data in both directions at once.
     const connection = isPeeringServerName(socket.servername || '') ? readAhead(socket, readAheadBytes) : socket
     monitorAccepted(this.server, socket, () => this.#injector.injectConnection(connection))
   }
@@ -72,7 +75,7 @@ export class GrpcPort {
     })
   }
 
-  /** A server that hands its connections to this port after their handshake. */
+  /** Creates a TLS server that passes its connections to this port after their handshake. */
   withTls(options: TlsOptions): TlsServer {
     // Without `ca`, Node parses all public root certificates, which this server never uses.
     return createTlsServer({ ca: [], ...options, ALPNProtocols: ['h2'], handshakeTimeout }).on('secureConnection', (socket: TLSSocket) => {
@@ -82,7 +85,7 @@ export class GrpcPort {
     })
   }
 
-  /** The listener and its connections are closed with this port. */
+  /** Applies the connection limit to a listener, and closes the listener and its connections together with this port. */
   follow<Listener extends TcpServer>(listener: Listener): Listener {
     // Node reads the limit for each connection. Authenticated peers do not count against it.
     Object.defineProperty(listener, 'maxConnections', { get: () => maxConnections + (this.#peerings?.acceptedStreams ?? 0) })
@@ -106,7 +109,7 @@ export function endCall(call: DiscoveryCall, code: keyof typeof status, details:
   call.emit('error', { code: status[code], details })
 }
 
-/** Returns the port. `key` is its name in `ports`. */
+/** Starts listening, and returns the bound port. `key` is the port's name in the `ports` setting, for error messages. */
 export async function listen(server: TcpServer, host: string, port: number, key: string): Promise<number> {
   server.listen(port, host)
   await once(server, 'listening').catch((error: unknown) => {

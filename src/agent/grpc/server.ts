@@ -17,11 +17,11 @@ import { GrpcPort, listen, type EnvoyCertificates, type PeerHandlers, type Serve
 
 export interface GrpcServerOptions {
   address: string
-  /** 0 picks a free one. */
+  /** The port to listen on; 0 picks a free one. */
   port: number
   /** Further addresses with the same port. */
   more?: readonly string[]
-  /** Default: all of TLS 1.2 and 1.3 that is not weak. */
+  /** The allowed TLS versions and ciphers. Default: TLS 1.2 and 1.3 without weak ciphers. */
   rules?: TlsRules
   ca: Pick<CertificateAuthority, 'issueServerCertificate' | 'onRootsChanged'>
   peerings: PeerHandlers
@@ -31,7 +31,7 @@ export interface GrpcServerOptions {
 
 export interface GrpcServer {
   port: number
-  /** Without `certificates`, Envoys get that of the cluster, too. */
+  /** Also serves xDS on this port. Without `certificates`, Envoys get the same certificate as peers, from the cluster's CA. */
   serveEnvoys(serve: ServeEnvoy, certificates: EnvoyCertificates | undefined): void
   close(): Promise<void>
 }
@@ -52,7 +52,7 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
   /** Made from `ofPeers` by the first handshake that needs it. */
   let peerContext: SecureContext | undefined
   let ofEnvoys: EnvoyCertificates | undefined
-  // A peer asks for the name in its token, and an Envoy for none.
+  // A peer sends the server name from its peering token as SNI, and an Envoy sends none.
   const SNICallback: TlsOptions['SNICallback'] = (name, done) =>
     done(null, ofEnvoys && isPeeringServerName(name) ? (peerContext ??= createSecureContext(ofPeers)) : undefined)
   const tls = grpc.withTls({ ...ofPeers, SNICallback })

@@ -10,10 +10,10 @@ import type { Op, Store } from '../store/store.ts'
 
 export const LostNode = z.object({
   node: z.string(),
-  /** Wall-clock ms. */
+  /** When the node was removed, in wall-clock ms. */
   lostAt: z.number(),
   accessorId: z.string(),
-  /** Those of its sidecars, and the names of other gateways than mesh gateways. */
+  /** The services of the node's sidecars, and the names of its gateways other than mesh gateways. */
   services: z.array(z.string()),
   meshGateways: z.array(z.string()),
   /** The metadata that identifies a pod. */
@@ -24,12 +24,12 @@ export type LostNode = z.infer<typeof LostNode>
 const maxSpared = 100
 const accessorNote = 'Registered with the token '
 
-/** The notes of a node's liveness check. Peers do not get them. */
+/** Returns the notes of a node's liveness check, which record the accessor of its token. Peers do not receive them. */
 export function notesOfAccessor(accessorId: string): string {
   return accessorId && `${accessorNote}${accessorId}`
 }
 
-/** Empty if it is not known. */
+/** Returns the accessor in the notes of a liveness check, or an empty string if it is unknown. */
 export function accessorOfNode(liveness: HealthCheck | undefined): string {
   return liveness?.notes.startsWith(accessorNote) ? liveness.notes.slice(accessorNote.length) : ''
 }
@@ -45,7 +45,7 @@ export class LostProxies {
     this.#store = store
   }
 
-  /** Also deletes those that were lost before `sinceMs`, except the latest ones: the clock may be wrong. */
+  /** Lists the nodes lost since `sinceMs`. Also deletes older records, except the `maxSpared` latest ones, because the clock may be wrong. */
   async list(sinceMs = 0): Promise<LostNode[]> {
     const { entries } = await this.#store.list(keys.lostNode(''))
     const all = entries.flatMap(({ value }) => LostNode.safeParse(JSON.parse(Buffer.from(value).toString())).data ?? [])
@@ -54,7 +54,7 @@ export class LostProxies {
     return all.filter(each => each.lostAt >= sinceMs)
   }
 
-  /** False if there is no such node. */
+  /** Deletes the record of a lost node. Returns false if there is none. */
   async forget(node: string): Promise<boolean> {
     const key = keys.lostNode(node)
     if (!(await this.#store.get(key))) return false

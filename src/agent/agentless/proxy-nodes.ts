@@ -1,8 +1,8 @@
 /**
- * Nodes of proxies that have no agent on their host: a container, or a single program. Such a proxy reports its node itself, with everything on it,
- * and repeats the report every few seconds. The server decides whether it still runs: its snapshot stream ended, or it has been silent for too long. Then the
- * node's health check is critical, and later the node is removed. Of several servers, the one where the node was registered decides, and the others tell it
- * what they hear of the proxy.
+ * Nodes of proxies that have no agent on their host: a container, or a single program. Such a proxy reports its node itself, with all
+ * services and checks, and repeats the report every few seconds. The server considers it lost when its snapshot stream has ended, or it has
+ * been silent for too long. The node's health check then turns critical, and later the node is removed. With several servers, the one where
+ * the node was registered decides, and the others forward what they hear from the proxy.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
@@ -26,21 +26,21 @@ import { accessorOfNode, notesOfAccessor, putLost, type LostProxies } from './lo
 const closedOutput = 'The proxy has closed its connection'
 
 export const proxyNodeLimits = {
-  /** A proxy that was killed closes its stream. One that only reconnects has this long to open another. */
+  /** How long a proxy has to open a new stream after it closed its last one. A killed proxy closes its stream, too, and opens none. */
   reconnectMs: 500,
   /** After this time without a report, the host is gone or cut off. */
   silentMs: 15_000,
   /** A lost node is removed after this time, or sooner by the DeregisterCriticalServiceAfter of a check. */
   removeMs: 300_000,
   sweepMs: 2500,
-  /** Other servers have this long to say that a proxy has a stream there. */
+  /** Extra time for other servers to report that the proxy has a stream there. */
   objectionMs: 1000,
 } as const
 
-/** What servers tell each other of proxies, by the ids of their processes. */
+/** The liveness of proxies that servers exchange, as ids of the proxies' processes. */
 export interface LivenessUpdate {
   heard: readonly string[]
-  /** Their streams have ended. */
+  /** Proxies whose streams have ended. */
   left: readonly string[]
 }
 
@@ -48,53 +48,53 @@ export interface LivenessUpdate {
 export interface SharedProxies {
   readonly ownId: string
   isAlive(server: string): boolean
-  /** True if this server judges the nodes that were registered at `server`. */
+  /** True if this server tracks the liveness of the nodes that were registered at `server`. */
   judges(server: string): boolean
   tell(news: Partial<LivenessUpdate>, when: 'soon' | 'later'): void
   onNews(listener: (news: LivenessUpdate) => void): { close(): void }
 }
 
-/** Everything on the node. */
+/** A proxy's report: its node, with all services and checks. */
 export interface ProxyNodeSet {
-  /** Its id is that of the proxy's process. */
+  /** The node. Its id identifies the proxy's process. */
   node: Node
   services: readonly NodeService[]
   checks: readonly HealthCheck[]
-  /** Of the token of the report. */
+  /** The accessor of the token that sent the report. */
   accessorId?: string
 }
 
 interface Life {
   name: string
-  /** Of the process that has the node. */
+  /** The id of the process that owns the node. */
   id: string
-  /** Monotonic ms. */
+  /** When the proxy was last heard, in monotonic ms. */
   heardMs: number
   streams: number
   /** When the proxy closed its last stream. */
   leftMs?: number
   lostMs?: number
   last?: LastReport
-  /** By this server, since the last look. */
+  /** True if this server was responsible for the node's liveness at the last check. */
   isJudged: boolean
-  /** By this process. */
+  /** True once the proxy has reported to this server process. */
   wasHeard?: true
 }
 
-/** Most reports are the same as the one before: they need no parsing and no comparison. */
+/** A digest of the previous report. Most reports repeat it, and then need no parsing and no comparison. */
 interface LastReport {
   digest: string
   permissions: readonly Permission[]
-  /** Of the catalog's records of the node. */
+  /** The index of the node's catalog records after that report. */
   index: number
 }
 
 export interface ProxyNodesOptions {
   tables: Tables
   catalog: Pick<Catalog, 'change' | 'deregister'>
-  /** Absent on a client agent. */
+  /** The records of lost proxies. Absent on a client agent. */
   lost?: LostProxies
-  /** Absent for a server that is alone. */
+  /** The other servers. Absent for a single server. */
   shared?: SharedProxies | undefined
   clock: Clock
   logger: Logger
@@ -110,14 +110,19 @@ function portsOf(services: readonly NodeService[]): string {
 export class ProxyNodes {
   readonly #options: ProxyNodesOptions
   readonly #lives = new Map<string, Life>()
-  /** Names by id. */
+  /** Node names by process id. */
   readonly #names = new Map<string, string>()
   readonly #locks = new KeyedMutex()
   readonly #timers = new Set<Timer>()
   readonly #subscriptions: { close(): void }[]
-  /** Before the ids in the news of servers: a proxy chooses its id, and may choose that of one in another partition. */
+  /**
+   * The partition's prefix for ids in `LivenessUpdate`s. A proxy chooses its own id, and could choose that of a proxy in another partition.
+   */
   readonly #idPrefix: string
-  /** While a sweep is scheduled, some timer is due by then. After the host has slept, a new timer can fire before the overdue sweep. */
+  /**
+   * While a sweep is scheduled, the time by which some timer must fire. This detects a pause, since after the host has slept, a new timer
+   * can fire before the overdue sweep.
+   */
   #tickDueMs = Infinity
   /** After a pause, no proxy counts as lost before this time. */
   #graceUntilMs = 0
@@ -137,8 +142,8 @@ export class ProxyNodes {
   }
 
   /**
-   * The permissions that the last report of the node needed, if this one is the same and the catalog still has what it said. Then call `heard`, if they are
-   * granted.
+   * If a report repeats the node's previous one and the catalog is unchanged, returns the permissions that the previous one needed. The
+   * caller must check them, and then call `heard`.
    */
   repeated(node: string, digest: string): readonly Permission[] | undefined {
     const life = this.#lives.get(nameKey(node))
@@ -179,26 +184,29 @@ export class ProxyNodes {
     })
   }
 
-  /** The node of a proxy by the id of its process, which is unique where names are not. */
+  /** Returns the node name of a proxy by the id of its process, which is unique even where names are not. */
   nameOf(id: string): string | undefined {
     if (!this.#names.has(id)) this.#syncWithCatalog()
     return this.#names.get(id)
   }
 
-  /** Removes the node, unless another process has it by now. */
+  /** Removes the node, unless another process owns it by now. */
   leave({ node: name, id }: Pick<Node, 'node' | 'id'>): Promise<void> {
     return this.#locked(name, async () => {
       if (this.#options.tables.node(name).value?.id === id) await this.#remove(name)
     })
   }
 
-  /** Called for each snapshot stream of a proxy. `end` says whether the proxy closed it, and not the server. */
+  /**
+   * Call this for each snapshot stream of a proxy. When the stream ends, call `end` with true if the proxy closed it, and false if the
+   * server did.
+   */
   streaming(node: string): { end(byProxy: boolean): void } {
     const known = this.#options.tables.node(node).value
     if (!known || !isProxyNode(known)) return { end() {} }
     const life = this.#lifeOf(known)
     life.streams += 1
-    // Another server may have said that it left.
+    // Another server may have reported that the proxy left, so correct that.
     if (life.leftMs !== undefined) this.#options.shared?.tell({ heard: [this.#idPrefix + life.id] }, 'soon')
     life.leftMs = undefined
     return {
@@ -224,7 +232,7 @@ export class ProxyNodes {
     if (shared && !this.#judges(life)) shared.tell({ heard: [this.#idPrefix + life.id] }, 'later')
   }
 
-  /** It closed its last stream here, or at another server. */
+  /** Records that the proxy closed its last stream, here or at another server. */
   #recordDisconnect(life: Life): void {
     life.leftMs = this.#options.clock.monotonicMs()
     this.#after(this.#reconnectMs, () => this.#detectFailure(life))
@@ -238,7 +246,7 @@ export class ProxyNodes {
     for (const life of heard.map(lifeOf)) {
       if (!life) continue
       life.heardMs = clock.monotonicMs()
-      // That server has made the node healthy again.
+      // The server that heard the proxy has made the node healthy again.
       life.lostMs = undefined
     }
     for (const life of left.map(lifeOf)) {
@@ -257,7 +265,9 @@ export class ProxyNodes {
     return shared?.judges(tables.node(name).value?.meta?.[mark] ?? '') ?? true
   }
 
-  /** The mark of a node that is registered now. It stays as it is while its server lives. */
+  /**
+   * Returns the value of the node's meta key that names the server responsible for it. The value stays the same while that server is alive.
+   */
   #judgeFor(name: string): string {
     const { shared, tables } = this.#options
     if (!shared) return 'true'
@@ -277,7 +287,8 @@ export class ProxyNodes {
     const life = this.#lifeOf(known)
     const isGone = life.lostMs !== undefined || (life.streams === 0 && life.leftMs !== undefined)
     if (isGone || (this.#options.shared && this.#isCritical(name))) return
-    // Both were restarted: the former process has not reported to this one, and the new one has its address and ports.
+    // Allow the takeover if server and proxy both restarted: the former proxy has not reported since, and the new one has its address and
+    // ports.
     const isUnheard = !this.#options.shared && life.streams === 0 && !life.wasHeard
     const former = this.#options.tables.nodeServices(name).value?.services ?? []
     if (isUnheard && known.address === address && portsOf(former) === portsOf(services)) return
@@ -287,7 +298,7 @@ export class ProxyNodes {
     )
   }
 
-  /** Proxies and agents are found by the id of their node, which any token can read. */
+  /** Refuses an id that belongs to another node. Proxies and agents are looked up by their node id, which any token can read. */
   #refuseForeignId({ node: name, id }: Node): void {
     const { tables } = this.#options
     const owner = tables.node(name).value?.id !== id && tables.findNode(each => each.id === id || (each.node === id && id !== name))
@@ -323,21 +334,24 @@ export class ProxyNodes {
     return life
   }
 
-  /** Another process may take the name of one that is gone. */
+  /** Assigns the node to the process `id`, which may be taking over the name of a process that is gone. */
   #give(life: Life, id: string): void {
     this.#names.delete(life.id)
     this.#names.set(id, life.name)
     life.id = id
   }
 
-  /** Another server has given the name to another process. */
+  /** Resets the node's liveness after another server has given its name to another process. */
   #replace(life: Life, id: string): void {
     this.#give(life, id)
     life.heardMs = this.#options.clock.monotonicMs()
     life.leftMs = life.lostMs = life.last = undefined
   }
 
-  /** Nodes that were stored before this server started, or came with a backup, and those that another client removed. */
+  /**
+   * Starts tracking the nodes that were stored before this server started or came with a backup, and drops those that another client
+   * removed.
+   */
   #syncWithCatalog(): void {
     const { tables, clock, shared } = this.#options
     const index = tables.indexOf(['nodes'])
@@ -354,7 +368,7 @@ export class ProxyNodes {
     for (const life of this.#lives.values()) if (!present.has(nameKey(life.name)) && life.streams === 0) this.#forget(life)
   }
 
-  /** No timer runs while there is no such node: most partitions have none. */
+  /** Schedules the next sweep. Sweeps stop while there are no proxy nodes, because most partitions have none. */
   #sweepLater(): void {
     if (this.#tickDueMs < Infinity) return
     this.#tickDueMs = this.#options.clock.monotonicMs() + proxyNodeLimits.sweepMs
@@ -369,7 +383,7 @@ export class ProxyNodes {
   }
 
   #detectFailure(life: Life): void {
-    // Removed meanwhile. The name may belong to another process by now.
+    // The node was removed meanwhile, and its name may belong to another process by now.
     if (this.#lives.get(nameKey(life.name)) !== life) return
     const { clock, logger } = this.#options
     const now = clock.monotonicMs()
@@ -377,7 +391,7 @@ export class ProxyNodes {
     life.isJudged = this.#judges(life)
     if (!life.isJudged) return void (life.lostMs = undefined)
     const { silentMs } = proxyNodeLimits
-    // Its server has ended, so that the proxy may still be on its way to another one.
+    // This server has just taken over from a stopped one. Grant a grace period, because the proxy may still be reconnecting.
     if (!wasJudged) life.heardMs = Math.max(life.heardMs, now + reconnectGraceMs - silentMs)
     const hasLeft = life.streams === 0 && life.leftMs !== undefined && life.heardMs <= life.leftMs
     const isLost = (hasLeft && now - life.leftMs! >= this.#reconnectMs) || now - life.heardMs >= silentMs
@@ -386,7 +400,7 @@ export class ProxyNodes {
     if (life.lostMs !== undefined && !isOverdue) return
     life.lostMs ??= now
     const work = async () => {
-      // It was heard meanwhile.
+      // The proxy may have been heard, or its node removed, while this waited for the lock.
       if (life.lostMs === undefined || this.#lives.get(nameKey(life.name)) !== life || this.#closed) return
       if (isOverdue && this.#isCritical(life.name)) return this.#remove(life.name, hasLeft ? [] : this.#lostRecord(life.name))
       if (isOverdue) return void (life.lostMs = undefined)
@@ -404,7 +418,7 @@ export class ProxyNodes {
     return Math.min(proxyNodeLimits.removeMs, ...checks.map(({ definition }) => deregisterAfterMs(definition)))
   }
 
-  /** Also after another server has found the proxy lost. */
+  /** True if the node's liveness check is critical, which may be because another server has found the proxy lost. */
   #isCritical(node: string): boolean {
     return this.#options.tables.checkOf(node, livenessId)?.status === 'critical'
   }
@@ -419,7 +433,7 @@ export class ProxyNodes {
   #lostRecord(node: string): Op[] {
     const { tables, clock } = this.#options
     const liveness = tables.checkOf(node, livenessId)
-    // This server may have restarted since it saw the connection close.
+    // A proxy that closed its connection needs no record. Read that from the check, because this server may have restarted since.
     const proxies = liveness?.output === closedOutput ? [] : (tables.nodeServices(node).value?.services ?? []).filter(each => each.kind)
     const namesOf = (isMeshGateway: boolean) =>
       proxies

@@ -1,7 +1,7 @@
 /**
- * What the servers of a cluster tell each other about proxies without an agent. Behind a load balancer, the snapshot stream of a proxy and its reports may
- * reach different servers, and one of them judges whether it lives. Each server has one small record for this. It is written only about proxies that another
- * server judges, and when a stream ends.
+ * Exchanges the liveness of agentless proxies between the servers of a cluster. Behind a load balancer, a proxy's snapshot stream and its
+ * reports may reach different servers, and only one server decides whether it is alive. Each server has one small record for this. It
+ * writes the record only for proxies that another server is responsible for, and when a stream ends.
  */
 import * as z from 'zod'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -20,7 +20,7 @@ const News = z.object({ heard: z.array(z.string()), left: z.array(z.string()) })
 
 export class SightingsTable implements PrivateTable {
   readonly prefix = keys.proxySightings('')
-  /** Called with what another server, or this one, has written. */
+  /** Called with each update that any server writes, including this one. */
   listener: ((server: string, news: LivenessUpdate) => void) | undefined
 
   apply({ path, value }: Change): void {
@@ -40,7 +40,7 @@ export interface ProxySightingsOptions {
 }
 
 const delayMs = { soon: 50, later: 5000 } as const
-/** The record ends by itself when there is no news. */
+/** The record has a lease, so that it expires when there are no more updates. */
 const leaseMs = 60_000
 
 export class ProxySightings implements SharedProxies {
@@ -69,7 +69,7 @@ export class ProxySightings implements SharedProxies {
     return this.#options.servers.isAlive(server)
   }
 
-  /** The leading server judges the nodes that were registered at servers which have ended. */
+  /** A server is responsible for the nodes that were registered there. The leader also takes over the nodes of stopped servers. */
   judges(server: string): boolean {
     const { servers } = this.#options
     return server === servers.own.id || (servers.isLeading && !servers.isAlive(server))

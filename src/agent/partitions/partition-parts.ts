@@ -1,4 +1,4 @@
-/** Wires one admin partition beside the default one: the same parts as the agent has, over the partition's own tables and its view of the store. */
+/** Wires a non-default admin partition: the same components as the agent has, over the partition's own tables and its view of the store. */
 import type { Clock } from '../../lib/clock.ts'
 import type { Closing } from '../../lib/closing.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -25,13 +25,13 @@ import { partitionServices } from './partition-services.ts'
 export interface WiredPartition {
   parts: PartitionParts
   names: DnsPartition
-  /** They get the terms that `termOf` makes. */
+  /** The partition's leader duties. Start them with a term from `termOf`, whose store is limited to the partition. */
   duties: readonly Duty[]
   termOf(term: Term): Term
   logger: Logger
 }
 
-/** What all partitions share. */
+/** The components that all partitions share. */
 export interface ClusterParts extends Pick<WriterOptions, 'shared'>, Pick<TrafficOptions, 'writes' | 'health'> {
   config: AgentConfig
   parts: ServerParts
@@ -88,7 +88,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   }
 }
 
-/** The other servers answer for the same partition. */
+/** Wraps `others`, so that each call to another server is about this partition. */
 function askingFor(partition: string, others: OtherServers): OtherServers {
   return {
     answerOfLeader: passed => others.answerOfLeader(passed),

@@ -1,6 +1,6 @@
 /**
- * Keeps the parts of each admin partition open for as long as it exists, starts their duties while this server leads, and finishes deletions. The default
- * partition is the agent itself.
+ * Keeps the components of each admin partition open for as long as it exists, starts their duties while this server is the leader, and
+ * completes deletions. The default partition is the agent itself.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { Closing } from '../../lib/closing.ts'
@@ -17,7 +17,7 @@ import type { Term } from '../store/leader-election.ts'
 
 export interface PartitionsOptions {
   records: PartitionRecords
-  /** Of the default partition. */
+  /** The tables of the default partition. */
   tables: Tables
   clock: Clock
   logger: Logger
@@ -26,14 +26,14 @@ export interface PartitionsOptions {
 interface Open {
   wired: WiredPartition
   closing: Closing
-  /** Its duties are started and stopped, and its deletion is finished, one after another. */
+  /** A promise chain that serializes starting and stopping the partition's duties, and completing its deletion. */
   work: Promise<void>
   retry?: Timer
   isDeleting?: boolean
 }
 
 const retryMs = 1000
-/** For telling the peers of a deleted partition. One that cannot be told learns it when it dials again. */
+/** How long a deletion waits to notify the partition's peers. A peer that is not reached learns of it when it dials again. */
 const farewellMs = 10_000
 
 export class Partitions implements PartitionList, Duty {
@@ -65,11 +65,11 @@ export class Partitions implements PartitionList, Duty {
   }
 
   get(name: string): AgentParts | undefined {
-    // Requests that need the parts of the cluster are not served by a partition (http/route-scopes.ts).
+    // The cast is safe: a partition does not serve requests that need the components of the cluster (http/route-scopes.ts).
     return name === defaultPartition ? this.#cluster?.parts : (this.wired(name)?.parts as AgentParts | undefined)
   }
 
-  /** Not the default one. */
+  /** Returns a non-default partition, and opens it on first use. Undefined if it does not exist. */
   wired(name: string): WiredPartition | undefined {
     const { tables: all } = this.#options
     const tables = all.partitionRecord(name).value && all.partition(name)
@@ -90,7 +90,7 @@ export class Partitions implements PartitionList, Duty {
     for (const { wired } of this.#open.values()) yield wired
   }
 
-  /** One partition that cannot start does not keep the others from it. */
+  /** Starts the duties of all partitions. A failure in one partition does not affect the others. */
   async start(term: Term): Promise<void> {
     this.#term = term
     for (const each of this.#open.values()) each.work = each.work.then(() => this.#start(each, term))
@@ -104,7 +104,7 @@ export class Partitions implements PartitionList, Duty {
     await this.#settled()
   }
 
-  /** After a restore on a server that is alone. */
+  /** Restarts the duties of all partitions. A single server calls this after a restore. */
   async restart(): Promise<void> {
     const term = this.#term
     await this.stop()

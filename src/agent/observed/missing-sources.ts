@@ -18,7 +18,7 @@ export function matchingSources(tables: Tables, caller: string, service: string,
   })
 }
 
-/** `withDenied`: also the callers whose latest call the default has denied. */
+/** Returns the observed callers that no intention matches. `withDenied` includes callers whose latest call the default policy denied. */
 export function missingSources(
   tables: Tables,
   { service, observations }: ObservedService,
@@ -40,7 +40,7 @@ export function missingSources(
         Next: `add a permission for them; to see them: isthmus tap ${shellWord(service)}`,
       })
     else if (source) continue
-    // An intention that was deleted since may have denied the call, or was meant to end it.
+    // Skip a caller whose intention was deleted since: it may have denied the call, or its deletion was meant to stop the calls.
     else if (withDenied || (!latest.isRefused && !latest.hasIntention)) callers.push(caller)
     else
       notes.push({

@@ -12,14 +12,14 @@ import type { Tables } from '../catalog/tables.ts'
 import type { Entry, Store } from '../store/store.ts'
 import type { Platform } from './platform.ts'
 
-/** `owner` is as kubectl takes it, such as `deployment/web`. */
+/** `owner` is in the form that kubectl accepts, such as `deployment/web`. */
 const Workload = z.object({ namespace: z.string(), owner: z.string() })
 
 const Call = z.object({
   kind: z.literal('call'),
   caller: z.string(),
   hasIntention: z.boolean(),
-  /** The default has denied the latest call. */
+  /** True if the default policy denied the latest call. */
   isRefused: z.boolean(),
   /** The namespace of the called pod; absent on a host. */
   namespace: z.string().optional(),
@@ -30,9 +30,12 @@ const Plaintext = z.object({
   kind: z.literal('plaintext'),
   to: Workload.extend({ uid: z.string() }),
   port: z.number(),
-  /** No Service targeted the port. */
+  /** True if no Kubernetes Service targeted the port. */
   isClosed: z.boolean(),
-  /** Absent for nodes and for clients outside the cluster, which share one observation. `isEdge`: an ingress controller or a scraper. */
+  /**
+   * The calling workload. Absent for nodes and for clients outside the cluster, which share one observation. `isEdge` marks an ingress
+   * controller or a scraper.
+   */
   from: Workload.extend({ name: z.string(), hasSidecar: z.boolean(), isEdge: z.boolean() }).optional(),
   address: z.string(),
   isRefused: z.boolean(),
@@ -45,7 +48,7 @@ const Observation = z.discriminatedUnion('kind', [Call, Plaintext, LostDrain])
 export type Observation = z.infer<typeof Observation>
 export type ObservationOf<K extends Observation['kind']> = Extract<Observation, { kind: K }>
 
-/** The latest observation comes first. */
+/** The stored record of one service, with the latest observation first. */
 const ObservedService = z.object({ service: z.string(), observations: z.array(Observation) })
 export type ObservedService = z.infer<typeof ObservedService>
 
@@ -56,7 +59,7 @@ const refreshMs = { allowedCall: 3_600_000, other: 60_000 } as const
 const maxAttempts = 5
 
 export class Observations {
-  /** Set on Kubernetes. */
+  /** The Kubernetes integration; undefined elsewhere. */
   platform: Platform | undefined
   readonly #store: Store
   readonly #tables: Tables
@@ -95,7 +98,7 @@ export class Observations {
     })
   }
 
-  /** Beyond the limit, deletes the oldest records of services that have no sidecar. The catalog limits the others. */
+  /** Above the limit, deletes the oldest records of services that have no sidecar. The size of the catalog bounds the number of the others. */
   async #prune(): Promise<void> {
     const { entries } = await this.#store.list(keys.observed(''))
     if (entries.length <= observedLimits.services) return
@@ -128,7 +131,7 @@ function stateOf(seen: Observation): string {
   return seen.kind === 'plaintext' ? `${seen.isRefused} ${seen.isClosed} ${seen.from?.hasSidecar}` : ''
 }
 
-/** Refusals have a limit of their own, so that a port scan does not displace the callers that were accepted. */
+/** Merges new observations into the stored ones. Refusals have their own limit, so that a port scan does not displace the accepted callers. */
 function merged(news: readonly Observation[], stored: readonly Observation[]): Observation[] {
   const known = new Set<string>()
   const counts = new Map<string, number>()

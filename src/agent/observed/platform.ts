@@ -6,7 +6,7 @@ import type { ObservedService } from './observations.ts'
 export interface Platform {
   /** Stores the sightings of a pod's sidecar, and returns the positions of those that it must repeat. Callers are local service names. */
   report(service: string, meta: Readonly<Record<string, string>>, sightings: readonly Sighting[]): Promise<number[]>
-  /** The caller must filter them by the token. */
+  /** Returns the problems found on the platform. The caller must filter them by the permissions of the request's token. */
   problems(): Promise<Found[]>
   suggest(observed: readonly ObservedService[], options: { namespace: string; withDenied: boolean }): Suggestions
 }

@@ -6,7 +6,10 @@ t.test('an error keeps its code, its message and its cause', t => {
   const cause = new Error('disk full')
   const error = new MeshError('unavailable', 'cannot write; free some space', { cause })
   t.ok(error instanceof Error)
-  t.same([error.name, error.code, error.message, error.cause], ['MeshError', 'unavailable', 'cannot write; free some space', cause])
+  t.same(error.name, 'MeshError', 'the name is that of the class')
+  t.same(error.code, 'unavailable', 'the code is kept')
+  t.same(error.message, 'cannot write; free some space', 'the message is kept')
+  t.same(error.cause, cause, 'the cause is kept')
   t.end()
 })
 

@@ -39,7 +39,8 @@ for (const origin of ['accepted', 'taken over']) {
     t.ok(down.equals(await buffer(received(client))))
     t.ok(up.equals(await buffer(received(server))))
     await Promise.all([left, right].map(closed))
-    t.same([left.bytesRead, left.bytesWritten], [up.length, down.length])
+    t.same(left.bytesRead, up.length, 'every byte read is counted')
+    t.same(left.bytesWritten, down.length, 'every byte written is counted')
   })
 
   t.test(`${origin}: a reset stays a reset`, async t => {
@@ -52,7 +53,9 @@ for (const origin of ['accepted', 'taken over']) {
 
   t.test(`${origin}: keeps early bytes, and responds after a half-close`, async t => {
     const [near, far] = await pair(t)
-    t.same([near.remoteAddress, near.remotePort, near.localPort], ['127.0.0.1', far.localPort, far.remotePort])
+    t.same(near.remoteAddress, '127.0.0.1', 'the remote address is loopback')
+    t.same(near.remotePort, far.localPort, 'the remote port is the local port of the other end')
+    t.same(near.localPort, far.remotePort, 'the local port is the remote port of the other end')
     far.end('early')
     await until('they have arrived', async () => near.readableLength === 5)
     let heard = ''

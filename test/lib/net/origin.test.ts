@@ -42,7 +42,8 @@ t.test('a connection to a unix socket is one because its server listens on a fil
   const client = connect(path)
   const socket = await accepted
   const origin = originOf(server, socket)
-  t.same([origin, originText(origin as Origin)], [{ kind: 'unix' }, 'unix'])
+  t.same(origin, { kind: 'unix' }, 'the origin is a unix socket')
+  t.same(originText(origin as Origin), 'unix', 'it is logged as "unix"')
   client.destroy()
   socket.destroy()
 })

@@ -17,7 +17,7 @@ t.test('no flipped bit gives other JSON', t => {
     }
   }
   readings.delete(json)
-  t.strictSame([...readings], [])
+  t.strictSame([...readings], [], 'no damage yields a different valid reading')
   t.end()
 })
 

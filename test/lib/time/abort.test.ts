@@ -25,6 +25,7 @@ t.test('it is aborted with the other signal, also with one that is aborted alrea
   const signal = abortAfter(other.signal, 60_000)
   t.equal(signal.aborted, false)
   other.abort('enough')
-  t.same([signal.reason, abortAfter(other.signal, 60_000).reason], ['enough', 'enough'])
+  t.same(signal.reason, 'enough', 'the reason of the other signal is passed on')
+  t.same(abortAfter(other.signal, 60_000).reason, 'enough', 'a signal that is already aborted passes on its reason')
   t.end()
 })

@@ -149,7 +149,8 @@ t.test('it goes elsewhere so often and no more, and the caller never sees the wo
   const answer = await once(served.port, trailerToSend(get()))
   t.match(answer, /^HTTP\/1\.1 503 X\r\n[^]*no$/)
   t.notMatch(answer, mark)
-  t.same([seen.length, said.failovers], [9, [...Array<boolean>(8).fill(true), false]])
+  t.same(seen.length, 9, 'the request is sent nine times')
+  t.same(said.failovers, [...Array<boolean>(8).fill(true), false], 'eight failovers are allowed, and the ninth is refused')
 })
 
 t.test('of a server that is none of us the word is dropped, and means nothing', async t => {
@@ -157,7 +158,8 @@ t.test('of a server that is none of us the word is dropped, and means nothing', 
   const answer = await once(served.port, trailerToSend('POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 3\r\n\r\nend'))
   t.match(answer, /^HTTP\/1\.1 503 X\r\n/)
   t.notMatch(answer, mark)
-  t.same([seen.length, said.failovers], [1, []])
+  t.same(seen.length, 1, 'the request is sent once')
+  t.same(said.failovers, [], 'no failover is considered')
 })
 
 t.test('what one of us said is said on to one of us, where the request goes nowhere else', async t => {

@@ -17,7 +17,10 @@ t.test('requests of one connection ride one upstream connection', async t => {
     t.notMatch(client.take().toLowerCase(), /connection:|keep-alive/, 'hop-by-hop fields of the app stay on its hop')
   }
   client.socket.destroy()
-  t.strictSame([served.pool.dialled, served.pool.reused, served.pool.released, served.pool.destroyed], [1, 2, 3, 0])
+  t.equal(served.pool.dialled, 1, 'one upstream connection is opened')
+  t.equal(served.pool.reused, 2, 'the two later requests reuse it')
+  t.equal(served.pool.released, 3, 'each request releases it')
+  t.equal(served.pool.destroyed, 0, 'it is never destroyed')
   t.strictSame(
     served.handler.outcomes,
     [good, good, good].map(outcome => ({ ...outcome, responseBytes: 10 })),
@@ -108,7 +111,8 @@ t.test('a body whose chunks break off is refused and its upstream never reused',
   )
   const answer = await once(served.port, 'POST / HTTP/1.1\r\nHost: api\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\nzz\r\n')
   t.match(answer, /^HTTP\/1.1 400 .*connection: close\r\n\r\ninvalid chunk size$/s)
-  t.strictSame([served.pool.released, served.pool.destroyed], [0, 1])
+  t.equal(served.pool.released, 0, 'the upstream connection is not released for reuse')
+  t.equal(served.pool.destroyed, 1, 'it is destroyed')
 })
 
 t.test('HEAD, 204, 304 and interim responses have no body', async t => {

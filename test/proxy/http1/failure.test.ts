@@ -111,7 +111,8 @@ t.test('a pooled stream that ended while idle is not used, whatever the method',
   client.take()
   client.send('POST /2 HTTP/1.1\r\nHost: api\r\nContent-Length: 2\r\n\r\nab')
   await client.until('fine')
-  t.strictSame([served.pool.reused, served.pool.dialled], [1, 2])
+  t.equal(served.pool.reused, 1, 'the pool offers the ended stream once')
+  t.equal(served.pool.dialled, 2, 'a second connection replaces it')
   client.socket.destroy()
 })
 
@@ -135,7 +136,9 @@ t.test('an answer with bytes behind it is passed on without them, and its stream
   const client = new RawClient(served.port)
   client.send(get('/1') + get('/2'))
   t.equal(await client.until(text => text.split('first').length === 3), ok('first') + ok('first'))
-  t.strictSame([served.pool.dialled, served.pool.released, served.pool.destroyed], [2, 0, 2])
+  t.equal(served.pool.dialled, 2, 'each request opens its own connection')
+  t.equal(served.pool.released, 0, 'no connection is released for reuse')
+  t.equal(served.pool.destroyed, 2, 'both are destroyed')
   client.socket.destroy()
 })
 
@@ -148,7 +151,8 @@ t.test('an answer that comes before the end of its request is given, and ends th
   await client.until('big')
   client.send('more')
   t.equal(await client.end(), 'HTTP/1.1 413 Too Large\r\ncontent-length: 3\r\nconnection: close\r\n\r\nbig')
-  t.strictSame([served.pool.released, served.pool.destroyed], [0, 1])
+  t.equal(served.pool.released, 0, 'the upstream connection is not released for reuse')
+  t.equal(served.pool.destroyed, 1, 'it is destroyed')
 })
 
 t.test('a client that goes away takes its upstream with it', async t => {

@@ -346,10 +346,14 @@ t.test('a head object forgets the message before', async t => {
   head.set('added', 'once')
   head.begin()
   t.equal(head.parse(second, 0, second.length), second.length)
-  t.strictSame(
-    [head.method, head.path, head.version, head.framing, head.contentLength, head.keepAlive, head.headers, head.verbatim],
-    ['GET', '/', 1, 'none', -1, true, ['host', 'api'], true],
-  )
+  t.equal(head.method, 'GET', 'the method is that of the second request')
+  t.equal(head.path, '/', 'the path is that of the second request')
+  t.equal(head.version, 1, 'the version is HTTP/1.1 again')
+  t.equal(head.framing, 'none', 'there is no body')
+  t.equal(head.contentLength, -1, 'the earlier Content-Length is gone')
+  t.equal(head.keepAlive, true, 'the connection is kept alive')
+  t.strictSame(head.headers, ['host', 'api'], 'no earlier or added field remains')
+  t.equal(head.verbatim, true, 'the head can be forwarded as received')
 })
 
 const badResponses: [name: string, message: string, reason: string][] = [

@@ -13,7 +13,8 @@ t.test('a stream that breaks before its answer is replaced as often as the polic
   let calls = 0
   const served = await raw(t, socket => void (++calls < 3 ? socket.destroy() : socket.write(ok('third'))), { authorize: () => ({ retry }) })
   t.match(await once(served.port, trailerToSend(get())), /third$/)
-  t.same([calls, retry.retried], [3, ['broken', 'broken']])
+  t.same(calls, 3, 'the third attempt succeeds')
+  t.same(retry.retried, ['broken', 'broken'], 'both broken streams are retried')
   t.match(served.handler.outcomes, [{ status: 200, source: 'app', retried: true }])
   calls = -9
   t.match(await once(served.port, trailerToSend(get())), /^HTTP\/1\.1 503 .*connection termination$/s)
@@ -29,7 +30,8 @@ t.test('an unwanted status is tried again, nothing of it reaches the client, and
   t.match(answer, /^HTTP\/1\.1 503 /)
   t.match(answer, /at last$/)
   t.notMatch(answer, /busy|later/)
-  t.same([calls, retry.retried], [3, ['status', 'status']])
+  t.same(calls, 3, 'the request is sent three times')
+  t.same(retry.retried, ['status', 'status'], 'the first two statuses are retried')
   answers[0] = status(500, 'as it is')
   t.match(await once(served.port, trailerToSend(get())), /as it is$/, 'a status that is not listed is an answer')
   t.equal(calls, 4)
@@ -98,7 +100,8 @@ t.test('nothing is tried again without leave, or after a part of the answer', as
   let parts = 0
   const half = await raw(t, socket => void (parts++, socket.end('HTTP/1.1 200')), { authorize: () => ({ retry: part }) })
   t.match(await once(half.port, trailerToSend(get())), /^HTTP\/1\.1 503 /)
-  t.same([parts, part.retried], [1, []])
+  t.same(parts, 1, 'a request with a partial response is sent once')
+  t.same(part.retried, [], 'it is not retried')
 })
 
 t.test('a try that takes too long is given up for the next one, within the time of the whole', async t => {
@@ -110,7 +113,8 @@ t.test('a try that takes too long is given up for the next one, within the time 
     clock: tickClock(),
   })
   t.match(await once(served.port, trailerToSend(get())), /in time$/)
-  t.same([calls, retry.retried], [3, ['timeout', 'timeout']])
+  t.same(calls, 3, 'the third attempt succeeds')
+  t.same(retry.retried, ['timeout', 'timeout'], 'both timeouts are retried')
   calls = 0
   answersAt = -1
   t.match(await once(served.port, trailerToSend(get())), /^HTTP\/1\.1 504 /)
@@ -152,5 +156,7 @@ t.test('a connection that comes when its try is given up is not used', async t =
   t.match(await once(served.port, trailerToSend(get())), /second$/)
   late?.()
   await pauseInTurns(20)
-  t.same([connects, served.pool.destroyed, served.handler.outcomes.length], [2, 1, 1])
+  t.same(connects, 2, 'the retry connects a second time')
+  t.same(served.pool.destroyed, 1, 'the late connection is destroyed')
+  t.same(served.handler.outcomes.length, 1, 'the request has one outcome')
 })

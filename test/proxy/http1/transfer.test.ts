@@ -106,7 +106,10 @@ t.test('under load every request is answered and upstream connections are few', 
       { method: 'POST', path: '/b', body: 'x'.repeat(20_000) },
     ],
   })
-  t.strictSame([result['2xx'], result.non2xx, result.errors, result.timeouts], [4_000, 0, 0, 0])
+  t.equal(result['2xx'], 4_000, 'every request succeeds')
+  t.equal(result.non2xx, 0, 'no response has another status')
+  t.equal(result.errors, 0, 'no connection fails')
+  t.equal(result.timeouts, 0, 'no request times out')
   t.strictSame(
     new Set(served.handler.outcomes.map(outcome => `${outcome.status} ${outcome.requestBytes}`)),
     new Set(['200 0', '200 20000']),

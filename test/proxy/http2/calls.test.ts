@@ -86,10 +86,14 @@ t.test('calls', async t => {
     )
     t.equal(hints.status, 200)
     const head = await ask(session, { ':method': 'HEAD', ':path': '/x' })
-    t.strictSame([head.status, head.body, head.code], [200, '', 0])
+    t.equal(head.status, 200, 'the HEAD request succeeds')
+    t.equal(head.body, '', 'its response has no body')
+    t.equal(head.code, 0, 'its stream ends without an error')
     for (const status of [204, 304]) {
       const answer = await ask(session, { ':path': `/${status}` })
-      t.strictSame([answer.status, answer.body, answer.code], [status, '', 0])
+      t.equal(answer.status, status, 'the status is forwarded')
+      t.equal(answer.body, '', 'the response has no body')
+      t.equal(answer.code, 0, 'the stream ends without an error')
     }
   })
 
@@ -138,7 +142,9 @@ t.test('calls', async t => {
     scene.tell([])
     await until(async () => (await ask(session, { ':path': '/' })).status === 403)
     const answer = await ask(session, { ':path': '/', ':method': 'POST' }, 'x'.repeat(100_000))
-    t.strictSame([answer.status, answer.body, answer.headers['content-type']], [403, 'RBAC: access denied', 'text/plain'])
+    t.equal(answer.status, 403, 'the request is denied')
+    t.equal(answer.body, 'RBAC: access denied', 'the body is that of Envoy')
+    t.equal(answer.headers['content-type'], 'text/plain', 'the body is plain text')
     const grpc = await ask(session, { ':path': '/', ':method': 'POST', 'content-type': 'application/grpc' }, 'x')
     t.match(grpc.headers, {
       ':status': 200,

@@ -263,13 +263,17 @@ t.test('a server that goes silent is doubted before it is given up, and one that
   t.teardown(() => pool.close())
   const request = new Request(await take(pool))
   await new Promise(resolve => setTimeout(resolve, 3000))
-  t.strictSame([request.stream.isClosed, state.lost], [false, []])
+  t.equal(request.stream.isClosed, false, 'the slow request stays open')
+  t.strictSame(state.lost, [], 'its server is not reported as lost')
   state.silent.length = 0
   way.silence()
   await until(() => state.silent.length > 0)
-  t.strictSame([state.silent, request.stream.isClosed, state.lost], [[true], false, []])
+  t.strictSame(state.silent, [true], 'the server is reported as silent')
+  t.equal(request.stream.isClosed, false, 'the request still stays open')
+  t.strictSame(state.lost, [], 'the server is not reported as lost yet')
   await until(() => request.stream.isClosed)
-  t.strictSame([state.silent, state.lost], [[true, false], [way.port]])
+  t.strictSame(state.silent, [true, false], 'the report of silence ends with the connection')
+  t.strictSame(state.lost, [way.port], 'the server is reported as lost')
 })
 
 t.test('requests that come one at a time go round the connections that are open', async t => {
@@ -308,7 +312,8 @@ t.test('connections that are due are replaced one after another, each once, and 
       await new Promise(resolve => setTimeout(resolve, 10))
       await ask()
     }
-    t.strictSame([state.dials, requests.filter(({ stream }) => stream.isClosed).length], [2 * wanted, 0])
+    t.equal(state.dials, 2 * wanted, 'each connection is replaced once')
+    t.equal(requests.filter(({ stream }) => stream.isClosed).length, 0, 'no open stream is closed')
     for (const { stream } of requests) stream.reset(errorCode.cancel)
     await until(() => state.sockets.filter(({ destroyed }) => !destroyed).length === wanted)
     pool.close()

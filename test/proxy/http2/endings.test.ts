@@ -139,7 +139,9 @@ t.test('endings', async t => {
     const closed = new Promise(resolve => stream.once('close', resolve))
     stream.write('some')
     await closed
-    t.strictSame([status, body, stream.rstCode], [413, 'enough', 0])
+    t.equal(status, 413, 'the early status arrives')
+    t.equal(body, 'enough', 'the early body arrives')
+    t.equal(stream.rstCode, 0, 'the stream ends without an error')
     await until(() => open.size === 0)
   })
 
@@ -155,7 +157,8 @@ t.test('endings', async t => {
 
   await t.test('an answer that does not come in its time is a 504, and one that stops is reset', async t => {
     const never = await ask(session, { ':path': '/never' })
-    t.strictSame([never.status, never.body], [504, 'upstream request timeout'])
+    t.equal(never.status, 504, 'a missing response becomes a 504')
+    t.equal(never.body, 'upstream request timeout', 'the body names the timeout')
     once.set('/half', stream => {
       stream.respond({ ':status': 200 })
       stream.write('half')
@@ -231,7 +234,8 @@ t.test('endings', async t => {
       once.set('/says', lie)
       const said = await post('/says')
       t.match(said, { status: 503, headers: { 'x-kept': '1' } })
-      t.same([asked, mark in said.headers], [1, false])
+      t.same(asked, 1, 'the request is not repeated')
+      t.same(mark in said.headers, false, 'the header of the app is dropped')
       once.delete('/says')
     },
   )

@@ -49,7 +49,8 @@ t.test('whatever is read, nothing hop-by-hop and nothing forged is shown', async
 t.test('what is refused for its size may have been a HEAD, whose answer has no body', async t => {
   const fields = new RequestFields()
   const code = fields.read({ fields: [':method', 'HEAD', 'x', 'y'], sensitive: undefined, tooLarge: 2 }, true, defaultHttp2Limits)
-  t.strictSame([code, fields.method], [bad.headCount, 'HEAD'])
+  t.equal(code, bad.headCount, 'the request is refused for its number of fields')
+  t.equal(fields.method, 'HEAD', 'its method is still known')
 })
 
 t.test('an edit adds a field, or to the one cookie, and takes away what is spelt otherwise', async t => {
@@ -140,7 +141,11 @@ t.test('what breaks the protocol is malformed', async t => {
 })
 
 t.test('a field that must never be put into a table stays so', async t => {
-  t.strictSame([...(read([...pseudo, 'x-secret', '1'], ['x-secret']) as RequestFields).sensitive!], ['x-secret'])
+  t.strictSame(
+    [...(read([...pseudo, 'x-secret', '1'], ['x-secret']) as RequestFields).sensitive!],
+    ['x-secret'],
+    'the field stays marked as sensitive',
+  )
 })
 
 t.test('a gRPC request is known by its type', async t => {

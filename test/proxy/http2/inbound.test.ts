@@ -108,7 +108,12 @@ t.test('the door', async t => {
     await until(async () => (await once(await open(web, ['h2']))).status === 503)
     for (const alpn of ['h2', isthmusHttp2]) {
       const { status, headers } = await once(await open(web, [alpn]))
-      t.same([status, headers['x-isthmus-app-unreached']], [503, alpn === 'h2' ? undefined : '1'])
+      t.same(status, 503, 'the response is a 503')
+      t.same(
+        headers['x-isthmus-app-unreached'],
+        alpn === 'h2' ? undefined : '1',
+        'only an isthmus client is told that the app was not reached',
+      )
     }
     scene.tellSelf({})
     await until(async () => (await once(await open(web, ['h2']))).status === 200)

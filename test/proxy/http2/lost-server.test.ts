@@ -56,7 +56,8 @@ t.test(
       setTimeout(() => stream.resume(), 2)
     })
     await new Promise(resolve => stream.once('close', resolve))
-    t.same([length, status], [size, '0'])
+    t.same(length, size, 'the whole body arrives')
+    t.same(status, '0', 'the trailers report success')
   },
 )
 
@@ -93,5 +94,7 @@ t.test('an answer arrives after more interim responses than are forwarded', asyn
     app.close()
   })
   const { status, body, interims } = await ask(session, { ':path': '/' })
-  t.same([status, body, interims.length >= 16 && interims.length < 40], [200, 'done', true])
+  t.same(status, 200, 'the final status arrives')
+  t.same(body, 'done', 'the final body arrives')
+  t.same(interims.length >= 16 && interims.length < 40, true, 'the first 16 interim responses are forwarded, but not all')
 })

@@ -430,7 +430,8 @@ t.test('lists that are large once read are held no longer than they may be', asy
   // An entry of 3 KB, and 4000 indices of it: 12 MB of a list.
   const entry = Buffer.concat([Buffer.from([0x40, 1]), Buffer.from('k'), Buffer.from([0x7f, 0xb9, 0x16]), Buffer.alloc(3000, 'v')])
   for (let id = 1; id < 100; id += 2) await it.hear(frame(frames.headers, whole, id, Buffer.concat([entry, Buffer.alloc(4000, 0x80 | 62)])))
-  t.strictSame([it.owners.length, it.owners[0]!.log], [50, ['too large 1']])
+  t.equal(it.owners.length, 50, 'every stream is opened')
+  t.strictSame(it.owners[0]!.log, ['too large 1'], 'its list is reported as too large')
   it.socket.destroy()
 })
 
@@ -450,7 +451,9 @@ t.test('windows granted byte by byte to nobody cost nothing', async t => {
   it.open()
   await it.said()
   const taken = flood(it, i => windowUpdate(i % 2, 1), 20_000)
-  t.strictSame([taken, await it.said(), inside(it.session).waiting.size], [20_000, [], 0])
+  t.equal(taken, 20_000, 'every window update is accepted')
+  t.strictSame(await it.said(), [], 'nothing is sent in reply')
+  t.equal(inside(it.session).waiting.size, 0, 'no stream waits to send')
   it.socket.destroy()
 })
 
@@ -463,7 +466,10 @@ t.test('streams opened and reset for ever leave nothing behind', async t => {
   )
   t.equal(taken, 5000, 'it is for the connection to say how many are too many')
   const { resets, held, waiting } = inside(it.session)
-  t.strictSame([it.session.streams.size, resets.size, held, waiting.size], [0, 1024, 0, 0])
+  t.equal(it.session.streams.size, 0, 'no stream remains')
+  t.equal(resets.size, 1024, 'only the last 1024 resets are remembered')
+  t.equal(held, 0, 'no received bytes are held')
+  t.equal(waiting.size, 0, 'no stream waits to send')
   it.socket.destroy()
 })
 
@@ -555,7 +561,8 @@ t.test('an upload that never waits for its windows is stopped at once, and dropp
   await it.hear(frame(frames.headers, endHeaders, 1, request()))
   flood(it, () => dataFrame(1, Buffer.alloc(16_384)), 300)
   const [owner] = it.owners
-  t.strictSame([owner!.chunks.length, owner!.log.at(-1)], [16, `closed ${errorCode.flowControlError} fault`])
+  t.equal(owner!.chunks.length, 16, 'only one window of data is delivered')
+  t.equal(owner!.log.at(-1), `closed ${errorCode.flowControlError} fault`, 'the stream is reset with FLOW_CONTROL_ERROR')
   t.equal(inside(it.session).held, 0)
   t.strictSame(
     (await it.said()).filter(each => each.startsWith('reset')),

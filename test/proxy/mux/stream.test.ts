@@ -94,11 +94,14 @@ t.test('the window opens by what the consumer has taken, and not while it is pau
   stream!.pause()
   await server.hear(data(0, 1, filled(initialWindow)))
   t.strictSame(await server.said(), [])
-  t.strictSame([events.bytes(), stream!.readableLength], [half, initialWindow])
+  t.equal(events.bytes(), half, 'the paused stream delivers nothing more')
+  t.equal(stream!.readableLength, initialWindow, 'it buffers a whole window')
   stream!.resume()
   t.equal(events.bytes(), half, 'nothing is handed out in the middle of resume()')
   const granted = (await server.frames()).reduce((sum, { length }) => sum + length, 0)
-  t.strictSame([events.bytes(), granted, stream!.readableLength], [half + initialWindow, initialWindow, 0])
+  t.equal(events.bytes(), half + initialWindow, 'all bytes are delivered after the resume')
+  t.equal(granted, initialWindow, 'the window is reopened for them')
+  t.equal(stream!.readableLength, 0, 'nothing stays buffered')
 })
 
 t.test('one byte beyond the window ends the session, from the header alone', async t => {
@@ -144,7 +147,8 @@ t.test('each half ends by itself', async t => {
   const server = hand('server')
   await server.hear(data(syn, 1, 'request'), window(fin, 1))
   const [stream] = server.streams
-  t.strictSame([stream!.writable, stream!.destroyed], [true, false])
+  t.equal(stream!.writable, true, 'the stream is writable after the peer has ended its half')
+  t.equal(stream!.destroyed, false, 'it is not destroyed')
   const events = listen(stream!)
   stream!.write('late answer', 'latin1')
   stream!.end()
@@ -156,9 +160,11 @@ t.test('each half ends by itself', async t => {
   const mine = client.session.open()!
   const heard = listen(mine)
   mine.end()
-  t.strictSame([mine.writable, mine.write('no', 'latin1')], [false, false])
+  t.equal(mine.writable, false, 'the stream is not writable after its own end')
+  t.equal(mine.write('no', 'latin1'), false, 'a write is refused')
   await client.hear(window(ack, 1), data(0, 1, 'all'), data(fin, 1, ' of it'))
-  t.strictSame([heard.text(), heard.log], ['all of it', ['data', 'end', 'close']])
+  t.equal(heard.text(), 'all of it', 'the stream still receives everything')
+  t.strictSame(heard.log, ['data', 'end', 'close'], 'it closes after the end of the peer')
   t.strictSame(await client.said(), ['window syn+fin 1 0'])
 })
 
@@ -207,7 +213,10 @@ t.test('a reset closes without an end, and destroying says so once', async t => 
   given.write('x', 'latin1')
   await client.said()
   await client.hear(window(rst, 1))
-  t.strictSame([events.log, broken.destroyed, broken.closed, broken.readableEnded], [['close'], true, true, false])
+  t.strictSame(events.log, ['close'], 'the stream closes without an end event')
+  t.equal(broken.destroyed, true, 'it is destroyed')
+  t.equal(broken.closed, true, 'it is closed')
+  t.equal(broken.readableEnded, false, 'its reading half has not ended')
   given.destroy()
   given.destroy()
   unheard.destroy()
@@ -221,9 +230,12 @@ t.test('bytes in a frame that resets, or behind the end of a stream, are never h
   await server.hear(window(syn, 1), window(syn, 3))
   const [reset, ended] = server.streams.map(listen)
   await server.hear(data(rst, 1, 'poison'))
-  t.strictSame([reset!.text(), reset!.log], ['', ['close']])
+  t.equal(reset!.text(), '', 'the bytes of a reset frame are not delivered')
+  t.strictSame(reset!.log, ['close'], 'the stream only closes')
   await server.hear(data(fin, 3, 'whole'), data(0, 3, 'more'))
-  t.strictSame([ended!.text(), ended!.log, server.session.fault], ['whole', ['data', 'end', 'close'], 'protocol'])
+  t.equal(ended!.text(), 'whole', 'only the bytes before the end are delivered')
+  t.strictSame(ended!.log, ['data', 'end', 'close'], 'the stream ends normally')
+  t.equal(server.session.fault, 'protocol', 'bytes after the end fail the session')
 })
 
 t.test('what was ended before a reset, or before the end of the session, is still handed out whole', async t => {
@@ -240,10 +252,14 @@ t.test('what was ended before a reset, or before the end of the session, is stil
       await settle()
       t.equal(client.session.isClosed, true)
     }
-    t.strictSame([events.log, stream.writable, stream.destroyed], [[], false, false])
+    t.strictSame(events.log, [], 'the paused stream emits nothing yet')
+    t.equal(stream.writable, false, 'it is no longer writable')
+    t.equal(stream.destroyed, false, 'it is not destroyed while it has unread bytes')
     stream.resume()
     await settle()
-    t.strictSame([events.bytes(), events.log, client.session.size], [100_000, ['data', 'end', 'close'], 0])
+    t.equal(events.bytes(), 100_000, 'all bytes are delivered after the resume')
+    t.strictSame(events.log, ['data', 'end', 'close'], 'the stream ends normally')
+    t.equal(client.session.size, 0, 'the session then forgets it')
   }
 })
 
@@ -291,7 +307,8 @@ t.test('every write that answers false is followed by a drain, also when window 
   // The connection drains while the window is shut ...
   client.socket.unblock()
   await settle()
-  t.strictSame([events.log, others.log], [[], ['drain']])
+  t.strictSame(events.log, [], 'the stream with a full window gets no drain')
+  t.strictSame(others.log, ['drain'], 'the other stream gets its drain')
   // ... and is full again when the window opens.
   client.socket.blocked = true
   for (let i = 0; i < 4; i += 1) client.session.open()!.write(filled(200_000))
@@ -300,7 +317,8 @@ t.test('every write that answers false is followed by a drain, also when window 
   client.socket.unblock()
   await settle()
   t.strictSame(events.log, ['drain'])
-  t.strictSame([stream.writableNeedDrain, other.writableNeedDrain], [false, false])
+  t.equal(stream.writableNeedDrain, false, 'the first stream no longer waits for a drain')
+  t.equal(other.writableNeedDrain, false, 'nor does the other stream')
 })
 
 t.test('a stream that was destroyed hears no drain, and its bytes go nowhere', async t => {
@@ -311,7 +329,8 @@ t.test('a stream that was destroyed hears no drain, and its bytes go nowhere', a
   await client.said()
   stream.destroy()
   await client.hear(window(0, 1, 100_000))
-  t.strictSame([events.log, await client.said()], [['close'], ['window rst 1 0']])
+  t.strictSame(events.log, ['close'], 'the stream emits no drain')
+  t.strictSame(await client.said(), ['window rst 1 0'], 'only its reset is sent')
 })
 
 t.test('a consumer may destroy, pause and resume in the middle of what it is given', async t => {
@@ -343,7 +362,8 @@ t.test('a consumer may destroy, pause and resume in the middle of what it is giv
   t.equal(logs[1]!.text(), 'one')
   pauses!.resume()
   await settle()
-  t.strictSame([logs[1]!.text(), logs[1]!.log], ['onetwothree', ['data', 'end']])
+  t.equal(logs[1]!.text(), 'onetwothree', 'the resumed stream delivers every piece in order')
+  t.strictSame(logs[1]!.log, ['data', 'end'], 'it then ends')
   t.equal(server.session.size, 2)
 })
 
@@ -372,6 +392,7 @@ t.test('a stream destroyed by whoever was given it hears none of its bytes', asy
     },
   })
   await server.hear(data(syn | fin, 1, 'x'), window(syn | fin, 3))
-  t.strictSame([heard, server.session.size], [[], 0])
+  t.strictSame(heard, [], 'the stream emits neither data nor an end')
+  t.equal(server.session.size, 0, 'the session forgets it')
   t.strictSame(await server.said(), ['window rst 1 0', 'window rst 3 0'])
 })

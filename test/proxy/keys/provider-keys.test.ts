@@ -55,9 +55,12 @@ t.test('keys are fetched once for each CacheDuration, and a removed key stops co
   const { accepts, pass, log } = await follow(t, remote(server, { CacheDuration: '5m' }))
   server.answer = keySet(two)
   await pass(299_999)
-  t.same([accepts(one), accepts(one), server.requests.length], [true, true, 1])
+  t.same(accepts(one), true, 'the cached key is accepted')
+  t.same(accepts(one), true, 'it is accepted again')
+  t.same(server.requests.length, 1, 'the keys were fetched only once')
   await pass(1)
-  t.same([accepts(two), server.requests.length], [true, 2])
+  t.same(accepts(two), true, 'the new key is accepted after CacheDuration')
+  t.same(server.requests.length, 2, 'the keys were fetched a second time')
   t.equal(accepts(one), false)
   server.answer = keySet()
   await pass(0)
@@ -68,7 +71,8 @@ t.test('keys are fetched once for each CacheDuration, and a removed key stops co
 t.test('a token with an unknown key causes a fetch, at most one in 10 s', async t => {
   const server = await startKeyServer(t, keySet(one))
   const { accepts, pass } = await follow(t, remote(server))
-  t.same([accepts(stranger, { iss: 'other' }), accepts(stranger, { exp: 1 })], [false, false])
+  t.same(accepts(stranger, { iss: 'other' }), false, 'a token of another issuer is refused')
+  t.same(accepts(stranger, { exp: 1 }), false, 'an expired token is refused')
   await pass(0)
   t.equal(server.requests.length, 1, 'not a token that no key could make valid')
   for (let i = 0; i < 20; i += 1) {
@@ -79,9 +83,12 @@ t.test('a token with an unknown key causes a fetch, at most one in 10 s', async 
   const sameId = signingKey('one')
   server.answer = keySet(two, sameId)
   await pass(9999)
-  t.same([accepts(two), server.requests.length], [false, 2])
+  t.same(accepts(two), false, 'the new key is unknown within the 10 s')
+  t.same(server.requests.length, 2, 'no further fetch has happened')
   await pass(1)
-  t.same([accepts(two), accepts(sameId), server.requests.length], [true, true, 3])
+  t.same(accepts(two), true, 'the new key is accepted after 10 s')
+  t.same(accepts(sameId), true, 'so is a new key with a known id')
+  t.same(server.requests.length, 3, 'one more fetch has happened')
   await pass(60_000)
   t.equal(server.requests.length, 3)
 })
@@ -111,7 +118,8 @@ t.test('the previous keys stay while the server fails, and the log says why once
   t.equal(elsewhere.requests.length, 0)
   server.answer = keySet(two).padEnd(maxKeySetBytes)
   await pass(600_000)
-  t.same([accepts(two), accepts(one)], [true, false])
+  t.same(accepts(two), true, 'a key set of the maximum size is loaded')
+  t.same(accepts(one), false, 'it replaces the previous key')
 })
 
 t.test('tokens are refused until there are keys; RetryPolicy sets the first waits', async t => {
@@ -144,7 +152,8 @@ t.test('RequestTimeoutMs ends an answer that trickles, and its connection', asyn
 t.test('only the first 64 keys are used', async t => {
   const server = await startKeyServer(t, keySet(...Array.from({ length: 63 }, () => stranger), one, two))
   const { accepts, log } = await follow(t, remote(server))
-  t.same([accepts(one), accepts(two)], [true, false])
+  t.same(accepts(one), true, 'the 64th key is used')
+  t.same(accepts(two), false, 'the 65th key is ignored')
   t.match(log, [{ level: 'warn', fields: { keys: 64, ignored: 1 } }])
 })
 
@@ -163,7 +172,8 @@ t.test('an https server is verified by its name and TrustedCA', async t => {
   const forms = { Filename: root.certPath, InlineString: root.certPem, InlineBytes: btoa(root.certPem), EnvironmentVariable: 'KEYS_CA' }
   for (const [name, value] of Object.entries(forms)) t.equal(await outcome(named, { [name]: value }), true, name)
   const { socket, headers } = server.requests[0]!
-  t.same([(socket as TLSSocket & { servername: string }).servername, headers.host], ['localhost', new URL(named.uri).host])
+  t.same((socket as TLSSocket & { servername: string }).servername, 'localhost', 'the host name is sent as SNI')
+  t.same(headers.host, new URL(named.uri).host, 'the Host header names the server')
   t.match(await outcome(named), /issuer certificate/)
   t.match(await outcome(named, { InlineString: other.certPem }), /issuer certificate/)
   t.match(await outcome(server, { InlineString: root.certPem }), /does not match/)
@@ -198,11 +208,13 @@ t.test('keys outlast a change of settings, but not a change of the URI or the en
   t.equal(server.requests.length, 1, 'an equal provider causes no fetch')
   server.answer = status(500)
   await change(remote(server, { CacheDuration: '1h' }))
-  t.same([accepts(one), server.requests.length], [true, 2])
+  t.same(accepts(one), true, 'the key outlasts a change of settings')
+  t.same(server.requests.length, 2, 'the change causes a fetch')
   await change(remote({ uri: `${server.uri}2` }))
   t.equal(accepts(one), false)
   keys.update(new Map())
-  t.same([clock.timers, keys.loaded.size], [0, 0])
+  t.same(clock.timers, 0, 'no timer remains after the provider is removed')
+  t.same(keys.loaded.size, 0, 'no keys remain')
 })
 
 t.test('neither a fetch under way nor the next one keeps a process alive', async t => {

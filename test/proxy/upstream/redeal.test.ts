@@ -60,7 +60,11 @@ for (const [what, isCounted] of [
     // Sooner than sessions are renewed for their age.
     await until(isShared, targetMs(15_000))
     for (const answer of held) answer()
-    t.strictSame([...new Set((await slow).map(({ status, body }) => `${status} ${body}`))], ['200 first'])
+    t.strictSame(
+      [...new Set((await slow).map(({ status, body }) => `${status} ${body}`))],
+      ['200 first'],
+      'the in-flight requests finish at the first instance',
+    )
     await load.stop()
     t.strictSame(load.statuses, { 200: load.answers.length })
   })

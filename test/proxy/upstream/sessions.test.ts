@@ -107,7 +107,8 @@ t.test('four sessions to a gateway, and not more however many requests there are
   await until(async () => (await sessionsOf(scene.web)) === 4)
   await load.next(200)
   await load.stop()
-  t.strictSame([await sessionsOf(scene.web), await sessionsOf(scene.api)], [4, 4])
+  t.equal(await sessionsOf(scene.web), 4, 'the caller has four sessions')
+  t.equal(await sessionsOf(scene.api), 4, 'the server has four sessions')
   t.strictSame(load.statuses, { 200: load.answers.length })
 })
 
@@ -137,7 +138,8 @@ t.test('one session to an instance that is reached directly', async t => {
   const load = new Load(() => scene.web.port('local')!, 20)
   await until(() => load.answers.length > 300)
   await load.stop()
-  t.strictSame([load.statuses, (await sessionsOf(scene.web)) - before], [{ 200: load.answers.length }, 1])
+  t.strictSame(load.statuses, { 200: load.answers.length }, 'every request succeeds')
+  t.equal((await sessionsOf(scene.web)) - before, 1, 'one session carries them all')
 })
 
 t.test('many requests while the first session is being opened all ride it', async t => {
@@ -148,7 +150,7 @@ t.test('many requests while the first session is being opened all ride it', asyn
   ])
   await until(() => scene.web.port('cold?peer=west') !== undefined)
   const answers = await Promise.all(Array.from({ length: 400 }, () => call(scene.web.port('cold?peer=west')!, '/cold')))
-  t.strictSame([...new Set(answers.map(({ body }) => body))], ['app'])
+  t.strictSame([...new Set(answers.map(({ body }) => body))], ['app'], 'the app answers every request')
   t.ok(app.callers.length >= 400)
   const dials = await metricOf(scene.web, 'isthmus_proxy_dials_total\\{upstream="cold[^}]*outcome="ok"[^}]*\\}')
   t.ok(dials >= 1 && dials <= 8, `${dials} connections for 400 requests`)
@@ -180,7 +182,7 @@ t.test('a server that offers http/1.1 only gets a connection for each request at
   await until(async () => (await sessionsOf(scene.web)) === 0)
   for (let i = 0; i < 2; i += 1) {
     const answers = await Promise.all(Array.from({ length: 100 }, () => call(apiPort(scene), '/')))
-    t.strictSame([...new Set(answers.map(({ body, status }) => `${status} ${body}`))], ['200 plain'])
+    t.strictSame([...new Set(answers.map(({ body, status }) => `${status} ${body}`))], ['200 plain'], 'the server answers every request')
   }
   t.ok(sockets.size <= 110, `${sockets.size} connections for 100 requests at a time`)
   t.equal(await sessionsOf(scene.web), 0)

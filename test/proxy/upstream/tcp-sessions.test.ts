@@ -90,7 +90,8 @@ t.test('a new intention closes the open streams of a warm session, and denies ne
   scene.dbApp.server.on('connection', () => (dialed += 1))
   scene.west.tell('db-sidecar-proxy', [['intentions', 'db', { sources: [source('web', 'deny', 'partner-east', 'db')] }]])
   await until(() => open.destroyed)
-  t.strictSame([await echo(), dialed], ['', 0])
+  t.equal(await echo(), '', 'a new connection gets no response')
+  t.equal(dialed, 0, 'the app is not dialed')
 })
 
 /** Adds a distant gateway, and counts the connections of the app from when new ones take the near gateway. */
@@ -129,7 +130,8 @@ t.test('a connection that has reached the app is not repeated when only its resp
   setLimits(t, linkLimits, { outageToleranceMs: 0 })
   const { way, port, app } = await startWithStandby(t)
   way.loseAnswers()
-  t.strictSame([(await converse(port, 'once', false)).error, app.connections], ['ECONNRESET', 1])
+  t.equal((await converse(port, 'once', false)).error, 'ECONNRESET', 'the connection is reset')
+  t.equal(app.connections, 1, 'the app sees it only once')
 })
 
 t.test('when all sessions are congested, another one is opened and gets the new connections', async t => {
@@ -185,6 +187,9 @@ for (const [name, alpn] of Object.entries(otherServers)) {
     await once(server.listen(0, '127.0.0.1'), 'listening')
     t.teardown(() => void server.close())
     await leadTo((server.address() as AddressInfo).port)
-    t.strictSame([await echo(), await echo(), await echo(), accepted], ['got hi', 'got hi', 'got hi', 3])
+    t.equal(await echo(), 'got hi', 'the first connection is served')
+    t.equal(await echo(), 'got hi', 'the second connection is served')
+    t.equal(await echo(), 'got hi', 'the third connection is served')
+    t.equal(accepted, 3, 'the server gets no spare connection')
   })
 }

@@ -157,7 +157,8 @@ t.test('with all connections taken requests wait in turn, up to a limit, and hav
   const third = call(port(), '/third')
   await pending(2)
   t.equal(await ask('/fourth'), overflowed)
-  t.same([server.heard.length, server.open.size], [1, 1])
+  t.same(server.heard.length, 1, 'only the first request has reached the server')
+  t.same(server.open.size, 1, 'only one connection is open')
   server.release()
   t.equal(await first, 'late')
   await until(() => server.heard.length === 2)
@@ -334,7 +335,8 @@ t.test('equal requests go to the same endpoint; who has no cookie gets one that 
     t.match(cookie, /^sid=[0-9a-f]{16}; Max-Age=30; Path=\/; HttpOnly$/)
     places.add(body)
     const again = await call(port(), '/', { headers: { cookie: cookie!.split(';')[0]! } })
-    t.same([again.body, again.headers['set-cookie']], [body, undefined])
+    t.same(again.body, body, 'the cookie leads to the same endpoint')
+    t.same(again.headers['set-cookie'], undefined, 'no new cookie is set')
   }
   t.ok(places.size > 1, 'callers are spread')
   t.equal(new Set(await Promise.all(Array.from({ length: 10 }, () => ask('/', { cookie: 'a=b; sid="mine"' })))).size, 1)
@@ -370,7 +372,12 @@ t.test('an upstream that is taken away lets its requests end, also those that wa
   await until(() => web.port(upstreamName) === undefined)
   server.answer = () => ok('second')
   server.release()
-  t.same([await first, (await Promise.all(later)).filter(each => each !== overflowed)], ['late', ['second']])
+  t.same(await first, 'late', 'the in-flight request is answered')
+  t.same(
+    (await Promise.all(later)).filter(each => each !== overflowed),
+    ['second'],
+    'the waiting request is answered too',
+  )
 })
 
 t.test('a server that never finishes a handshake fills the limit of connections only for the time-out', async t => {

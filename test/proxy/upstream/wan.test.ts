@@ -86,7 +86,9 @@ for (const protocol of ['http', 'http2', 'tcp']) {
     held[0]!.end('late')
     await stalled()
     restore()
-    t.strictSame([await response, held.length, await send('/1')], ['late', 1, 'x'])
+    t.equal(await response, 'late', 'the response arrives after the outage')
+    t.equal(held.length, 1, 'the app got the request once')
+    t.equal(await send('/1'), 'x', 'the next request succeeds')
   })
 
   t.test(`${protocol}: it fails after the configured tolerance, or once its gateway has left the catalog`, async t => {
@@ -131,7 +133,8 @@ for (const protocol of ['http', 'http2', 'tcp']) {
     const { ways, send } = await start(t, protocol, [0, 0])
     ways[1]!.silence()
     await Promise.all([send('/1'), once(ways[1]!.server, 'connection')])
-    t.strictSame([await send('/1'), await send('/1')], ['x', 'x'])
+    t.equal(await send('/1'), 'x', 'the first request is answered')
+    t.equal(await send('/1'), 'x', 'the second request is answered')
   })
 
   t.test(`${protocol}: large responses stay on one connection for a run, and the connections share the runs`, async t => {

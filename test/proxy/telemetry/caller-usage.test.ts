@@ -31,7 +31,8 @@ for (const gateway of ['passes TLS through', 'terminates TLS'])
     scene.west.tell('api-sidecar-proxy', [['intentions', 'api', { sources: [source('web', 'deny', 'partner-east')] }]])
     await until(async () => load.answers.push(await call(port, '/')) > 0 && answered(403) === 3)
     const counted = (status: string) => metricOf(scene.api, ofWeb('requests_total', `class="${status}"`))
-    t.same([await counted('2xx'), await counted('4xx')], [answered(200) + 1, 3])
+    t.same(await counted('2xx'), answered(200) + 1, 'every successful request is counted')
+    t.same(await counted('4xx'), 3, 'every denied request is counted')
     t.equal(await metricOf(scene.api, ofWeb('request_duration_seconds_count')), load.answers.length + 1)
   })
 
@@ -66,7 +67,8 @@ t.test('HTTP/2 requests are counted, and the bytes of a stream before it ends', 
   open.write(Buffer.alloc(200_000))
   await until(async () => (await metricOf(api, sent)) > 200_000)
   const counted = (status: string) => metricOf(api, ofWeb('requests_total', `class="${status}"`))
-  t.same([await counted('2xx'), await counted('5xx')], [45, 5])
+  t.same(await counted('2xx'), 45, 'the successful requests are counted')
+  t.same(await counted('5xx'), 5, 'the failed requests are counted')
   await once(open.end(), 'close')
 })
 
@@ -102,7 +104,12 @@ t.test('invented names fill only the series and the report rows of their peer, a
   for (const name of ['caller_requests_total', 'denials_total']) t.match(text, new RegExp(`${name}.*caller="web",peer="east".* 2\n`))
   const { callers = [] } = countedBetween(before, takeSample(metrics, 1), undefined)
   t.has(callers.pop(), { service: 'web', peer: 'east', requests: 1, clientErrors: 1 })
-  t.same([callers.length, callers.reduce((sum, { requests }) => sum + requests, 0)], [32, 6000])
+  t.same(callers.length, 32, 'the hostile peer fills only 32 rows')
+  t.same(
+    callers.reduce((sum, { requests }) => sum + requests, 0),
+    6000,
+    'their total is exact',
+  )
 })
 
 t.test('the history has a rate for each 10 s, averages over a gap, and ends after 5 minutes', async t => {

@@ -10,7 +10,12 @@ t.test('a gRPC call counts by its status, and a WebSocket until its 101', async 
   const tallies = new ProxyMetrics('sidecar').requests('outbound', 'api')
   for (const grpcStatus of [0, 5, 7, 4, 13, 14]) recordRequest(tallies, { ...ok, grpcStatus })
   recordRequest(tallies, { ...ok, status: 101, durationMs: 20_000, upgradeMs: 2 })
-  t.same([tallies.byClass.map(({ count }) => count), tallies.seconds.count], [[0, 1, 1, 0, 2, 3], 0.002])
+  t.same(
+    tallies.byClass.map(({ count }) => count),
+    [0, 1, 1, 0, 2, 3],
+    'each call is counted in the class of its status',
+  )
+  t.same(tallies.seconds.count, 0.002, 'only the time until the 101 is counted')
 })
 
 t.test('buckets are cumulative, include their bound, and add up over workers', async t => {
@@ -30,7 +35,8 @@ t.test('callers beyond the limit are counted together', async t => {
   for (let i = 0; i < maxDenialSeries + 10; i++) metrics.denials({ service: `web-${i}`, peer: 'east' }, 'denied').count += 1
   metrics.denials({ service: 'web-0', peer: 'east' }, 'denied').count += 1
   const { values } = await metrics.registry.getSingleMetric('isthmus_proxy_denials_total')!.get()
-  t.same([values.length, values[0]!.value], [maxDenialSeries + 1, 2])
+  t.same(values.length, maxDenialSeries + 1, 'the surplus callers share one series')
+  t.same(values[0]!.value, 2, 'a known caller keeps its own series')
   t.match(values.at(-1), { labels: { caller: '*' }, value: 10 })
 })
 

@@ -128,7 +128,8 @@ t.test('a busy collector is asked again, and a silent one neither fills the memo
   t.equal(losses.dropped.count, 5000 - exporterLimits.queue - exporterLimits.batch)
   await eventually(() => collector.refusals.length === 0)
   await exporter.close(10)
-  t.same([collector.spans.length, losses.dropped.count], [exporterLimits.batch, 5000 - exporterLimits.batch])
+  t.same(collector.spans.length, exporterLimits.batch, 'one batch reaches the collector')
+  t.same(losses.dropped.count, 5000 - exporterLimits.batch, 'all other spans are counted as dropped')
 })
 
 for (const protocol of ['otlp-http', 'otlp-grpc'] as const) {
@@ -142,7 +143,8 @@ for (const protocol of ['otlp-http', 'otlp-grpc'] as const) {
     const startedMs = performance.now()
     for (let i = 0; i < exporterLimits.batch; i++) exporter.add(span)
     await eventually(() => losses.dropped.count > 0)
-    t.same([collector.spans.length, losses.dropped.count], [exporterLimits.batch, 200])
+    t.same(collector.spans.length, exporterLimits.batch, 'the repeated batch reaches the collector')
+    t.same(losses.dropped.count, 200, 'the rejected spans are counted as dropped')
     t.match([...losses.said], [/rejected some of them; its own log says why$/])
     if (protocol === 'otlp-http') t.ok(performance.now() - startedMs > 1900)
     await exporter.close(10)

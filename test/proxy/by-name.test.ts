@@ -36,7 +36,10 @@ t.test('at the limit, the least recently used name is dropped', async t => {
   const known = new Map(Array.from({ length: nameLimits.count }, (_, i) => [`s${i}`, { upstream: `s${i}` }]))
   for (const name of [...known.keys(), 's0', 'new']) subscriptions.use(name)
   const next = subscriptions.next(known)
-  t.strictSame([next.length, ...['new', 's0', 's1'].map(name => next.includes(name))], [nameLimits.count, true, true, false])
+  t.equal(next.length, nameLimits.count, 'the number of names stays at the limit')
+  t.equal(next.includes('new'), true, 'the new name is subscribed')
+  t.equal(next.includes('s0'), true, 'the name that was used again stays')
+  t.equal(next.includes('s1'), false, 'the least recently used name is dropped')
 })
 
 t.test('all addresses outside the mesh are remembered, but only the latest unknown names', async t => {

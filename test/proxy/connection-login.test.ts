@@ -38,8 +38,13 @@ for (const endsTls of [false, true]) {
     await until(async () => (await ask(stranger)) === 'anonymous' && (await isCounted()) === endsTls)
     await ask(ada, 'NTLM hello')
     await ask(bob, 'negotiate hello')
-    t.same([await ask(ada, 'NTLM ada'), await ask(bob, 'negotiate bob')], ['ada', 'bob'])
-    for (let i = 0; i < 8; i++) t.same([await ask(ada), await ask(stranger), await ask(bob)], ['ada', 'anonymous', 'bob'])
+    t.same(await ask(ada, 'NTLM ada'), 'ada', 'the NTLM login completes on the connection that began it')
+    t.same(await ask(bob, 'negotiate bob'), 'bob', 'the Negotiate login completes on the connection that began it')
+    for (let i = 0; i < 8; i++) {
+      t.same(await ask(ada), 'ada', 'the NTLM client stays logged in')
+      t.same(await ask(stranger), 'anonymous', 'another client inherits no login')
+      t.same(await ask(bob), 'bob', 'the Negotiate client stays logged in')
+    }
     ada.destroy()
     await until(() => logins.size === 1)
     for (const socket of logins.keys()) socket.destroy()

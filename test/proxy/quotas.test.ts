@@ -31,10 +31,9 @@ t.test('unused counters are dropped, and idle counters send no report', async t 
   quotaCounters.spend(indebted, 1, performance.now())
   quotaCounters.addActive(active, 1)
   for (let rate = 1; rate <= 1000; rate += 1) quotaCounters.spend(quotaKeyOf('former', rate, 1), 1, performance.now() - 2000)
-  t.strictSame(
-    [quotaCounters.size <= 64, quotaCounters.waitMs(indebted, performance.now()) > 0, quotaCounters.isFull(active, 1)],
-    [true, true, true],
-  )
+  t.equal(quotaCounters.size <= 64, true, 'unused counters are dropped')
+  t.equal(quotaCounters.waitMs(indebted, performance.now()) > 0, true, 'a counter in debt is kept')
+  t.equal(quotaCounters.isFull(active, 1), true, 'a counter with an active call is kept')
   for (let second = 0; second < 9; second += 1) {
     if (second === 2) quotaCounters.addActive(active, -1)
     mock.timers.tick(1000)
@@ -59,7 +58,8 @@ t.test('a connection counts from its handshake until the server closes it', asyn
     return server
   })
   for (const server of servers) server.emit('data', Buffer.from([23, 3, 3]))
-  t.strictSame([refused, quotas.admit(east, new PassThrough(), false)], [[2], false])
+  t.strictSame(refused, [2], 'the third verified connection is refused')
+  t.equal(quotas.admit(east, new PassThrough(), false), false, 'no further connection is admitted')
   for (const server of servers) server.emit('end')
   t.ok(quotas.admit(east, new PassThrough(), false))
 })
@@ -84,7 +84,8 @@ t.test('a gateway reserves connections for each peer, and paces each direction',
     { peer: '*', maxConnections: 3, bytesPerSecond: 1e6 },
     { peer: 'north', maxConnections: 5 },
   ])
-  t.strictSame([fill(east).length, fill(north).length], [3, 5])
+  t.equal(fill(east).length, 3, 'the default limit applies to a peer without its own')
+  t.equal(fill(north).length, 5, 'a limit for a peer replaces the default')
   t.equal(Math.round(pace(1_100_000, true, 0)), 1000, 'not yet at the expense of the peer')
   quotas.verify(east, client)
   t.strictSame([pace(600_000, true, 0), pace(1000, false, 0), quotas.paceOf(north, client)(1e9, true, 0)].map(Math.round), [500, 0, 0])

@@ -269,7 +269,8 @@ t.test('an agent that comes back and says the same changes nothing', async t => 
     await agent.start(Number(new URL(agent.url).port))
     await until(() => control.connected)
   }
-  t.strictSame([changes, control.plan === plan], [2, true])
+  t.equal(changes, 2, 'reconnecting causes no further change')
+  t.equal(control.plan === plan, true, 'the plan is the same object')
   agent.tell(proxyId, [['intentions', 'db', { sources: [] }]])
   await until(() => changes === 3)
 })
@@ -306,7 +307,8 @@ t.test('what another version of the proxy kept holds until the agent answers, wh
   allowed.length = 0
   const again = open()
   await until(() => again.connected)
-  t.strictSame([allowed[0], allowed.at(-1)], [false, true])
+  t.equal(allowed[0], false, 'the cached plan denies the caller at first')
+  t.equal(allowed.at(-1), true, 'the snapshot of the agent then allows it')
 })
 
 t.test('a kind of resource that is not known yet is passed over', t => {
@@ -322,7 +324,8 @@ t.test('a proxy that is not registered waits and says so', async t => {
   const sidecar = await open({ proxyId: 'nobody' })
   await until(async () => (await call(sidecar.admin!.port, '/ready')).body.includes('is not registered'))
   const { status, body } = await call(sidecar.admin!.port, '/ready')
-  t.strictSame([status, body], [503, 'NOT READY: nobody is not registered with the agent: register it\n'])
+  t.equal(status, 503, 'the proxy is not ready')
+  t.equal(body, 'NOT READY: nobody is not registered with the agent: register it\n', 'the response says that it must be registered')
 })
 
 t.test('the admin door shows no key, answers only to an address, and opens on loopback only', async t => {

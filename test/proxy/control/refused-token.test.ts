@@ -28,7 +28,7 @@ t.test('a proxy without a plan says that it serves nothing, and takes the next t
   await until(() => seen.length > attempts)
   writeFileSync(tokenFile, 'second\n')
   await until(() => seen.includes('second'))
-  t.same([...new Set(seen)], ['first', 'second'])
+  t.same([...new Set(seen)], ['first', 'second'], 'only the two valid tokens are sent, in order')
   const refused = lines.filter(each => each.msg.startsWith('not following the agent'))
   t.equal(refused.length, 1)
   t.match(refused[0], { msg: /serves nothing until/, problem: /needs service:write .* lacks permission 'service:write' on "web"/ })

@@ -346,7 +346,12 @@ t.test('http2 and grpc end here, too', async t => {
     await once(dialled, 'secureConnect')
     const direct = connectHttp2('http://api', { createConnection: () => dialled })
     const { headers } = await ask(direct, grpc, 'x')
-    t.same([headers['grpc-status'], headers['x-isthmus-app-unreached']], ['14', alpn === 'h2' ? undefined : '1'])
+    t.same(headers['grpc-status'], '14', 'the call fails with UNAVAILABLE')
+    t.same(
+      headers['x-isthmus-app-unreached'],
+      alpn === 'h2' ? undefined : '1',
+      'only an isthmus client is told that the app was not reached',
+    )
     direct.destroy()
   }
 })

@@ -277,7 +277,9 @@ t.test('attacks', async t => {
     socket.on('data', (chunk: Buffer) => (heard += chunk.toString()))
     socket.on('end', () => (ended = true))
     await until(() => socket.closed)
-    t.strictSame([heard, ended, scene.dbApp.sockets.size], ['', true, 0])
+    t.equal(heard, '', 'the caller receives nothing')
+    t.equal(ended, true, 'its connection is ended')
+    t.equal(scene.dbApp.sockets.size, 0, 'the app gets no connection')
   })
 
   const openAt = async (port: number, door: string) =>

@@ -45,7 +45,7 @@ t.test('every proper prefix of a ClientHello needs more and nothing else', async
   const hello = await captureHello(name)
   const states = new Set<string>()
   for (let length = 0; length < hello.length; length += 1) states.add(peekServerName(hello.subarray(0, length)).state)
-  t.strictSame([...states], ['more'])
+  t.strictSame([...states], ['more'], 'every prefix asks for more bytes')
 })
 
 t.test('a ClientHello cut into records is put together', async t => {

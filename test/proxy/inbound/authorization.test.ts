@@ -190,5 +190,6 @@ void t.test('a caller whose certificate expires on an open connection is denied 
     return (await near('/').finally(() => (Date.now = now))).status === 403
   })
   const denials = (reason: string) => metricOf(scene.api, `isthmus_proxy_denials_total\\{[^}]*reason="${reason}"[^}]*\\}`)
-  t.same([await denials('certificate-expired'), await denials('unknown-identity')], [1, 0])
+  t.same(await denials('certificate-expired'), 1, 'the denial is counted as an expired certificate')
+  t.same(await denials('unknown-identity'), 0, 'it is not counted as an unknown identity')
 })

@@ -122,5 +122,6 @@ t.test('a stream that falls idle returns its part of the budget', async t => {
 t.test('a peer cannot enlarge the budget by giving back a window that it never had', async t => {
   const server = hand('server')
   await server.hear(window(syn, 1), encode(2, ack, 1, 100_000))
-  t.strictSame([server.session.fault, windowBudget.used], ['window exceeded', 0])
+  t.equal(server.session.fault, 'window exceeded', 'the session fails')
+  t.equal(windowBudget.used, 0, 'the budget is unchanged')
 })

@@ -166,7 +166,8 @@ t.test('no fail-back: a resolver goes on to a peer when its own are unhealthy, a
   await load.stop()
   t.strictSame(load.statuses, { 200: load.answers.length }, 'nobody noticed')
   const changes = (direction: string) => metricOf(world.scene.web, `isthmus_proxy_failovers_total\\{[^}]*direction="${direction}"[^}]*\\}`)
-  t.same([await changes('over'), await changes('back')], [1, 1])
+  t.same(await changes('over'), 1, 'one failover is counted')
+  t.same(await changes('back'), 1, 'one return is counted')
   // Nobody asks and nobody looks meanwhile; the counter is read before the gauge, which looks itself.
   world.health({ v1: false })
   await until(async () => (await changes('over')) === 2)

@@ -29,5 +29,6 @@ t.test('a tunnel that is cut while an end is on its way leaves no socket behind'
   t.equal(right.writableEnded && !right.writableFinished, true)
   tunnel.destroy()
   await until(() => closed === 2)
-  t.same([left.destroyed, right.destroyed], [true, true])
+  t.same(left.destroyed, true, 'the left socket is destroyed')
+  t.same(right.destroyed, true, 'the right socket is destroyed')
 })

@@ -28,7 +28,8 @@ t.test('a call waits for the first session, and arrives with the identity of its
   const body = 'x'.repeat(3_000_000)
   const answer = call(web.port('api?peer=west')!, '/large', { method: 'POST', body })
   dial()
-  t.same([(await answer).body, apiApp.seen[0]!.body === body], ['api POST /large', true])
+  t.same((await answer).body, 'api POST /large', 'the waiting call is answered')
+  t.same(apiApp.seen[0]!.body === body, true, 'the app gets the whole body')
   t.match(apiApp.seen[0]!.headers['x-forwarded-client-cert'], new RegExp(`^[^,]*;URI=${webId}$`))
   t.same(await converse(web.port('db?peer=west')!, body), { heard: `hello from db\n${body}`, error: '' })
   await until(async () => (await sessions()) === reverseLimits.sessionsPerGateway)
@@ -40,10 +41,8 @@ t.test('TLS may end at the gateway that has dialled', async t => {
   scene.dial()
   const body = 'x'.repeat(3_000_000)
   t.equal((await call(scene.web.port('api?peer=west')!, '/', { method: 'POST', body })).status, 200)
-  t.same(
-    [scene.apiApp.seen[0]!.body === body, String(scene.apiApp.seen[0]!.headers['x-forwarded-client-cert']).split(',').length],
-    [true, 2],
-  )
+  t.same(scene.apiApp.seen[0]!.body === body, true, 'the app gets the whole body')
+  t.same(String(scene.apiApp.seen[0]!.headers['x-forwarded-client-cert']).split(',').length, 2, 'X-Forwarded-Client-Cert has two elements')
 })
 
 t.test('TLS that ends there does not disturb the other streams of its session', async t => {

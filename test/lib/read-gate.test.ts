@@ -1,8 +1,11 @@
 // The sockets of a share get a limited time in each turn of the event loop, and lose nothing. Listeners advance the share's clock.
 import { randomBytes } from 'node:crypto'
+import { once } from 'node:events'
 import type { Socket } from 'node:net'
 import { setImmediate as nextTurn } from 'node:timers/promises'
+import { connect, TLSSocket } from 'node:tls'
 import t, { type Test } from 'tap'
+import { socketPair } from '../../src/lib/net/socket-pair.ts'
 import { RawSocket, toRawSocket } from '../../src/lib/node-internals/raw-socket.ts'
 import { gateReads, readGateLimits } from '../../src/lib/node-internals/read-gate.ts'
 import { readDirectly, useSharedBuffer } from '../../src/lib/node-internals/socket-reads.ts'
@@ -11,7 +14,8 @@ import { streamBinding } from '../../src/lib/node-internals/stream-binding.ts'
 import { FairScheduler, timeShareLimits } from '../../src/lib/time/fair-scheduler.ts'
 import { seeded } from '../support/seeded.ts'
 import { tcpPair, tlsPair } from '../support/socket-pair.ts'
-import { eventually } from '../support/until.ts'
+import { issue } from '../support/partner-pki.ts'
+import { eventually, within } from '../support/until.ts'
 
 const options = { skip: !streamBinding && 'needs raw sockets' }
 const body = randomBytes(1 << 20)
@@ -112,4 +116,19 @@ t.test('a raw socket that is released keeps its held bytes', options, async t =>
   near.end(body)
   for await (const bytes of await released) pieces.push(bytes as Buffer)
   t.ok(Buffer.concat(pieces).equals(body))
+})
+
+t.test('TLS over a stream in memory loses no read when its scheduler has no time', options, async t => {
+  const { cert, key } = issue('server')
+  const [clientEnd, serverEnd] = socketPair()
+  const server = new TLSSocket(serverEnd as Socket, { isServer: true, cert, key })
+  const client = connect({ socket: clientEnd, rejectUnauthorized: false })
+  t.teardown(() => [client, server].forEach(each => each.on('error', () => {}).destroy()))
+  await once(server, 'secure')
+  const scheduler = new FairScheduler(() => nowMs)
+  gateReads(server, scheduler)
+  const received = once(server, 'data')
+  client.write('request')
+  scheduler.charge(nowMs - timeShareLimits.maxChargeMs)
+  t.equal(String((await within('the bytes arrive', received))[0]), 'request', 'the read is delivered')
 })

@@ -29,7 +29,9 @@ export function gateReads(socket: object, share: FairScheduler): void {
   // Wait until the socket is connected, because Node may still replace its handle.
   if (socket instanceof Socket && socket.connecting) return void socket.once('connect', () => gateReads(socket, share))
   const handle = socket instanceof RawSocket ? socket.handle : streamHandleOf(socket)
-  if (streamBinding && typeof handle?.onread === 'function') (handle as GatedHandle).gate ??= new ReadGate(handle, share)
+  if (!streamBinding || typeof handle?.onread !== 'function') return
+  // TLS over a stream in memory has no descriptor. The gate would take it for a closed socket, and never deliver a held read.
+  if ((handle._parent ?? handle).fd >= 0) (handle as GatedHandle).gate ??= new ReadGate(handle, share)
 }
 
 interface HeldRead {

@@ -24,11 +24,13 @@ export interface Unidentified {
   leaf: X509Certificate | undefined
 }
 
+const noIssuer = 'the client certificate is not registered for this host, or its intermediate certificates were not sent'
 const chainErrors: Readonly<Record<string, string>> = {
   CERT_HAS_EXPIRED: 'the client certificate or its issuer has expired',
   CERT_NOT_YET_VALID: 'the client certificate or its issuer is not valid yet',
   INVALID_PURPOSE: 'the client certificate is not for client authentication (extended key usage clientAuth)',
-  UNABLE_TO_VERIFY_LEAF_SIGNATURE: 'the client certificate is not registered for this host, or its intermediate certificates were not sent',
+  UNABLE_TO_VERIFY_LEAF_SIGNATURE: noIssuer,
+  UNABLE_TO_GET_ISSUER_CERT_LOCALLY: noIssuer,
 }
 
 export class GuestCredentials {

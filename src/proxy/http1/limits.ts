@@ -25,8 +25,8 @@ export interface Http1Limits {
   /** Time without a request after which a connection is closed. */
   idleTimeoutMs: number
   /**
-   * Time from the last byte of the request to the last byte of the response; 0 means no limit. A handler may set another value for a
-   * request.
+   * Default time from the last byte of the request to the response head; 0 means no limit. A timeout that a handler sets for a request
+   * replaces it, and covers the response body too.
    */
   requestTimeoutMs: number
   /**

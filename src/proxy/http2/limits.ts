@@ -17,7 +17,10 @@ export interface Http2Limits extends WireLimits {
   prefaceTimeoutMs: number
   /** How long a connection may be without a stream. */
   idleTimeoutMs: number
-  /** Time from the end of the request to the end of the response; 0 means no limit. A handler may set another value for a request. */
+  /**
+   * Default time from the end of the request to the response head; 0 means no limit. A timeout that a handler sets for a request replaces
+   * it, and covers the response body too.
+   */
   requestTimeoutMs: number
   /** Time without progress of a body, as in HTTP/1.1. */
   bodyIdleTimeoutMs: number

@@ -34,8 +34,8 @@ export interface HandledRequest {
   /** The refusal, if the request is not forwarded. */
   readonly refused: Refused | undefined
   /**
-   * Decides about retries and timeouts. As with Envoy's route timeout, the timeout covers the whole response, also a stream, once the
-   * request has ended. A `grpc-timeout` is between client and app, and is only forwarded.
+   * Decides about retries and timeouts. As with Envoy's route timeout, a configured timeout covers the whole response, also a stream, once
+   * the request has ended. A `grpc-timeout` is between client and app, and is only forwarded.
    */
   readonly attempts: RequestAttempts
   /**

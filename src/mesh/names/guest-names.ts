@@ -9,7 +9,7 @@ const separator = '--'
 const trustDomainSuffix = '.guest'
 const label = /^[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?$/
 
-/** Short enough to leave room in the label for the name of a service. */
+/** A guest's name has at most 40 characters, which leaves room in the DNS label for the name of a service. */
 export const guestNamePattern = /^(?=.{1,40}$)[a-z0-9]+(?:-[a-z0-9]+)*$/
 
 export function guestHost(service: string, guest: string, domain: string): string {
@@ -39,7 +39,7 @@ export function guestDomainProblem(domain: string): string | undefined {
   return labels.at(-1) === 'consul' ? `${domain} is in the domain of the mesh; use one that partners can resolve` : undefined
 }
 
-/** `id` is that of the guest's peering, so a later guest or peer of the same name gets other identities. */
+/** `id` is the ID of the guest's peering, so a later guest or peer of the same name gets different identities. */
 export function guestTrustDomain(id: string): string {
   return `${id}${trustDomainSuffix}`
 }

@@ -1,23 +1,26 @@
-/** Matches host names against those of the `imported-services` entries. This file loads no schema, because the hook in child processes includes it. */
+/**
+ * Matches host names against the hosts of the `imported-services` entries. This file loads no schema, because the hook in child processes
+ * includes it.
+ */
 import { nameKey } from './service-name.ts'
 
-/** Starts a host that is a pattern. */
+/** Prefix that makes a host a pattern. */
 export const servicePlaceholder = '{service}.'
 
 export interface ImportedHost {
-  /** In lower case. A pattern starts with `{service}.`. */
+  /** Host name in lower case. A pattern starts with `{service}.`. */
   host: string
   peer: string
-  /** In lower case. It ends in `*` exactly if `host` is a pattern. */
+  /** Service name in lower case. It ends in `*` if and only if `host` is a pattern. */
   service: string
 }
 
-/** A host as it is stored and compared: in lower case, and without the root's dot. */
+/** Returns a host name as it is stored and compared: in lower case, and without the trailing dot. */
 export function hostKey(host: string): string {
   return nameKey(host).replace(/\.$/, '')
 }
 
-/** `name` is that of an item, and may end in `*`. */
+/** True if `name`, the name of an item in an `imported-services` entry, matches the service. `name` may end in `*`. */
 export function coversService(name: string, service: string): boolean {
   return name.endsWith('*') ? nameKey(service).startsWith(nameKey(name.slice(0, -1))) : nameKey(name) === nameKey(service)
 }

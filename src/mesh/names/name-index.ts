@@ -9,7 +9,7 @@ export class NameIndex<T> {
     this.#namesOf = namesOf
   }
 
-  /** The items with any of the names, in any spelling. Each is returned once, in the order of the list. */
+  /** Returns the items that have any of the names, ignoring case. Each item is returned once, in the order of the list. */
   find(list: readonly T[], ...names: string[]): T[] {
     const positions = this.#positions.get(list) ?? this.#build(list)
     const found = new Set(names.flatMap(name => positions.get(nameKey(name)) ?? []))

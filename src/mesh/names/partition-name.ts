@@ -1,20 +1,20 @@
 /** Names of admin partitions. They are labels of DNS names, server names and identities. */
 
-/** Every cluster has it, and its servers are in it. */
+/** The partition that every cluster has. The servers belong to it. */
 export const defaultPartition = 'default'
 
-/** The partition that a text names; `own` if it is empty. */
+/** Returns the given partition name in lower case, or `own` if none is given. */
 export function partitionOf(given: string | undefined, own = defaultPartition): string {
   return given ? given.toLowerCase() : own
 }
 
-/** The partition that a text names, unless that is `own`. */
+/** Returns the given partition name in lower case, or undefined if it is empty or equals `own`. */
 export function otherPartition(given: string | undefined, own: string): string | undefined {
   const partition = partitionOf(given, own)
   return partition === own ? undefined : partition
 }
 
-/** Why a text cannot be the name of a partition; undefined if it can. */
+/** Returns the reason why `name` is not a valid partition name, or undefined if it is valid. */
 export function partitionNameProblem(name: string): string | undefined {
   if (/^[a-z](?:[a-z0-9-]{0,61}[a-z0-9])?$/.test(name)) return undefined
   return `${JSON.stringify(name.slice(0, 80))} is not a partition name; use up to 63 lower-case letters, digits and dashes, with a letter first and no dash last`

@@ -7,7 +7,7 @@ import * as z from 'zod'
 export const Partition = z.object({
   name: z.string().default(''),
   description: z.string().default(''),
-  /** RFC 3339. Set while its contents are being deleted. */
+  /** Time of the deletion, in RFC 3339. Set while the partition's contents are being deleted. */
   deletedAt: z.string().optional(),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),

@@ -1,7 +1,7 @@
 /**
  * Names of services, nodes and config entries are case-insensitive. Use these functions for every lookup and comparison. Identities in
- * certificates are compared exactly, so another spelling gives no access. A source that denies, however, applies to every spelling, so that
- * callers cannot evade it.
+ * certificates are compared exactly, so a name in another case gives no access. An intention source that denies, however, ignores case, so
+ * that callers cannot evade it.
  */
 
 /** The key for storing and finding a name; equal for all its spellings. */
@@ -13,7 +13,7 @@ export function isSameName(a: string, b: string): boolean {
   return a === b || nameKey(a) === nameKey(b)
 }
 
-/** Ends the name and the id of a sidecar that has none of its own, and the name under which a mesh service is exported to a peer. */
+/** Suffix of a sidecar's default name and ID, and of the name under which a mesh service is exported to a peer. */
 export const sidecarSuffix = '-sidecar-proxy'
 
 export function sidecarId(serviceId: string): string {
@@ -29,8 +29,8 @@ export interface NamedSource {
 }
 
 /**
- * Selects the source that applies to a caller from those with its name in any spelling. Undefined: the caller counts as unnamed. `isOpen`
- * tells whether unnamed callers may connect for any request.
+ * Selects the intention source that applies to a caller, among the sources whose name equals the caller's when case is ignored. Returns
+ * undefined if the caller must be treated as one that no source names. `isOpen` says whether such callers are allowed every request.
  */
 export function decidingSource<T extends NamedSource>(caller: string, sources: readonly T[], isOpen: boolean): T | undefined {
   const strictness = ({ name, action, permissions = [] }: T) =>
@@ -38,13 +38,13 @@ export function decidingSource<T extends NamedSource>(caller: string, sources: r
   return sources.filter(each => strictness(each) > 0).toSorted((a, b) => b.precedence - a.precedence || strictness(b) - strictness(a))[0]
 }
 
-/** `api`, `api@west`. */
+/** Formats a service for messages: `api`, `api@west` for a peer's, or `team/default/api` for one in a partition. */
 export function shown({ service, peer, partition }: { service: string; peer: string; partition?: string | undefined }): string {
   if (partition) return `${partition}/default/${service}`
   return peer === '' ? service : `${service}@${peer}`
 }
 
-/** The key in the `Meta` of an instance that gives it a name of its own (sharing/share-members.ts). A pod has its own name. */
+/** Key in an instance's `Meta` that gives the instance its own name (sharing/share-members.ts). A pod uses the pod's name. */
 export const memberMeta = 'member'
 
 /** Consul's rule for local names of peers. */

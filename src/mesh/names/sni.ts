@@ -1,25 +1,25 @@
-/** Server names (SNI) of the mesh. The trust domain is that of the cluster that owns the service. */
+/** Server names (SNI) of the mesh. Each name ends in the trust domain of the cluster that owns the service. */
 
 import { nameKey } from './service-name.ts'
 import { defaultPartition } from './partition-name.ts'
 
-/** A service within its own cluster. */
+/** Server name of a service within its own cluster. */
 export function internalSni(service: string, datacenter: string, trustDomain: string, partition = defaultPartition): string {
   if (partition === defaultPartition) return `${service}.default.${datacenter}.internal.${trustDomain}`
   return `${service}.default.${partition}.${datacenter}.internal-v1.${trustDomain}`
 }
 
-/** True for the name of a service of this cluster in any partition, which no peer is given. `sni` must be in lower case. */
+/** True if `sni` is the internal name of a service in any partition of this cluster. Peers are never given such names. Pass lower case. */
 export function isInternalSni(sni: string, trustDomain: string): boolean {
   return sni.endsWith(`.internal.${trustDomain}`) || sni.endsWith(`.internal-v1.${trustDomain}`)
 }
 
-/** One address of a Destination at a terminating gateway. */
+/** Server name of one address of a Destination at a terminating gateway. */
 export function destinationSni(address: string, ofService: string): string {
   return `destination.${address.toLowerCase().replaceAll(':', '-')}.${ofService}`
 }
 
-/** A service exported to a peer. `peer` is the EXPORTER's name for the importer, so importers cannot compute this. */
+/** Server name of a service exported to a peer. `peer` is the EXPORTER's name for the importer, so importers cannot compute it. */
 export function externalSni(service: string, peer: string, trustDomain: string, partition = defaultPartition): string {
   return `${service}.default.${partition}.${peer}.external.${trustDomain}`
 }
@@ -42,7 +42,7 @@ export function isPeeringServerName(sni: string): boolean {
 
 /**
  * True if `sni` is an external name in exactly this trust domain: a service, three labels, `external`, and the domain. The service is one
- * label, unless `service` names one that contains dots. With `partition`, the name must be of that one.
+ * label, unless `service` names one that contains dots. With `partition`, the name must belong to that partition.
  */
 export function isExternalSniOf(sni: string, trustDomain: string, service = '', partition?: string): boolean {
   const lower = sni.toLowerCase()

@@ -40,19 +40,19 @@ const gatewayPath = /^(?:\/ap\/([^/%]+))?\/gateway\/mesh\/dc\/([^/]+)$/
 const serverPath = /^\/agent\/server\/dc\/([^/]+)$/
 const nodePath = /^(?:\/ap\/([^/%]+))?\/agent\/client\/dc\/([^/]+)\/id\/([^/]+)$/
 
-/** The trust domain of a SPIFFE URI; undefined if it is none. Upper case is refused, as by Envoy. */
+/** Returns the trust domain of a SPIFFE URI, or undefined for any other text. Upper case is refused, as in Envoy. */
 export function trustDomainOf(uri: string): string | undefined {
   const match = /^spiffe:\/\/([a-z0-9][a-z0-9._-]{0,254})(?:\/|$)/.exec(uri)
   return match?.[1]
 }
 
-/** The partition of a SPIFFE URI, also of one whose path has no known form. Empty for `/ap/default`, which no id has. */
+/** Returns the partition of a SPIFFE URI, even if the rest of its path has no known form. Returns '' for `/ap/default`, which is invalid. */
 export function partitionOfId(uri: string): string {
   const written = /^spiffe:\/\/[^/]*\/ap\/([^/]*)/.exec(uri)?.[1]
   return written === defaultPartition ? '' : (written ?? defaultPartition)
 }
 
-/** A realm is one partition of one trust domain, written as its ids begin. A peer's roots are valid for one realm. */
+/** A realm is one partition of one trust domain, written like the prefix of its SPIFFE IDs. A peer's CA roots are valid for one realm. */
 export function realmOf(trustDomain: string, partition: string): string {
   return partition === defaultPartition ? trustDomain : `${trustDomain}/ap/${partition}`
 }

@@ -29,7 +29,7 @@ export function compileFilter(text: string, schema: z.ZodType): CompiledFilter {
   }
 }
 
-/** Checks only the syntax. Undefined if it is valid. */
+/** Checks only the syntax of a filter. Returns the error text, or undefined if it is valid. */
 export function filterProblem(text: string): string | undefined {
   try {
     parseFilter(text)
@@ -158,7 +158,7 @@ function sizeOf(value: unknown): number {
   return Array.isArray(value) ? value.length : Object.keys(value).length
 }
 
-/** The schema says that it is text; a missing value is an empty string, as in Go. */
+/** The schema guarantees that the value is a string or missing. A missing value counts as an empty string, as in Go. */
 function textOf(value: unknown): string {
   return typeof value === 'string' ? value : ''
 }
@@ -195,7 +195,7 @@ export function compileRegex(pattern: string): { ok: true; regex: RE2JS } | { ok
 
 const fields = new WeakMap<z.core.$ZodType, Field>()
 
-/** What can be selected in values of a schema: its members by their JSON names. */
+/** Describes the fields that a filter can select in values of a schema, by their JSON names. */
 function fieldOf(schema: z.core.$ZodType): Field {
   const known = fields.get(schema)
   if (known) return known
@@ -207,7 +207,7 @@ function fieldOf(schema: z.core.$ZodType): Field {
 function buildField(schema: z.core.$ZodType): Field {
   if (schema instanceof z.ZodObject) {
     const members = publicMembers(schema).map(([key, type]) => [wireOf(key, type), { key, field: fieldOf(type) }] as const)
-    // `isMap`: a map whose possible keys are known.
+    // `isMap` marks a struct that stands for a map whose possible keys are known.
     return { kind: 'struct', members: new Map(members), isMap: schema.meta()?.['isMap'] === true }
   }
   if (schema instanceof z.ZodPipe && schema.def.in instanceof z.ZodObject) return fieldOf(schema.def.in)

@@ -4,10 +4,10 @@
  * them.
  */
 
-/** Characters, and nested parentheses. */
+/** Maximum length of a filter, in characters, and maximum nesting of parentheses. */
 export const filterLimits = { length: 4096, depth: 32 } as const
 
-/** The syntax error in go-bexpr's words. Caught within this folder. */
+/** An invalid filter, with the message that go-bexpr would give. It is always caught within this folder. */
 export class FilterRefusal extends Error {}
 
 export type Operator = '==' | '!=' | 'is empty' | 'is not empty' | 'in' | 'not in' | 'matches' | 'not matches'
@@ -47,7 +47,7 @@ class Grammar {
   readonly #text: string
   #farthest = 0
   #expected = new Set<string>()
-  /** Errors of rules with a text of their own instead of the expected characters. */
+  /** Errors from rules that have their own message. They are reported instead of the list of expected characters. */
   readonly #errors = new Set<string>()
   readonly #memory = new Map<string, Map<number, Match<unknown>>>()
 
@@ -168,7 +168,7 @@ class Grammar {
 
   readonly #match: Rule<Expression> = this.#remember('match', at => this.#selectorFirst(at) ?? this.#valueFirst(at))
 
-  /** `selector op value` and `selector is [not] empty`. */
+  /** Parses `selector op value` and `selector is [not] empty`. */
   #selectorFirst(at: number): Match<Expression> {
     const selector = this.#selector(at)
     if (!selector) return undefined
@@ -185,7 +185,7 @@ class Grammar {
     return undefined
   }
 
-  /** `value [not] in selector`. */
+  /** Parses `value [not] in selector`. */
   #valueFirst(at: number): Match<Expression> {
     const value = this.#value(at)
     if (!value) return undefined
@@ -199,7 +199,7 @@ class Grammar {
     return undefined
   }
 
-  /** An operator with the space around it, which `==` and `!=` do not need. */
+  /** Parses an operator and the spaces around it. The spaces are optional for `==` and `!=`. */
   #operator(at: number, words: readonly string[]): number | undefined {
     if (words[0] === '==' || words[0] === '!=') {
       const end = this.#literal(this.#maybeSpaces(at), words[0])
@@ -311,7 +311,7 @@ const memberOperators = [
   [['not', 'in'], 'not in'],
 ] as const
 
-/** Go's strconv.Unquote, for the escapes that JSON has, too. The text cannot contain a quote. */
+/** Decodes a string like Go's strconv.Unquote, but only the escapes that JSON also has. `body` cannot contain a quote. */
 function unquoted(body: string): string | undefined {
   if (!body.includes('\\')) return body.includes('\n') ? undefined : body
   try {

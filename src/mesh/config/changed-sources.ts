@@ -1,4 +1,7 @@
-/** Narrows two versions of an entry to what may differ, because the intentions of a service that is shared with many peers have a source for each. */
+/**
+ * Reduces two versions of a `service-intentions` entry to the sources that may differ. This saves work for a service that is shared with
+ * many peers, whose entry has a source for each of them.
+ */
 import { withoutCommonEnds } from '../../lib/collections/same-json.ts'
 import type { ServiceIntentions } from './intention-entry.ts'
 
@@ -12,7 +15,7 @@ export function withChangedSources<Before, After>(before: Before, after: After, 
   ]
 }
 
-/** A stored record may be damaged. */
+/** Checks the shape as well as the kind, because a stored record may be damaged. */
 function isIntentions(value: unknown): value is ServiceIntentions {
   const { kind, sources } = (value ?? {}) as Partial<ServiceIntentions>
   return kind === 'service-intentions' && Array.isArray(sources)

@@ -111,9 +111,12 @@ export const Mesh = z.object({
     .optional(),
   peering: z.object({ peerThroughMeshGateways: z.boolean().default(false) }).optional(),
   peerLimits: z.array(PeerLimit).optional(),
-  /** Peers are not sent the terms of their shares (mesh/sharing/terms.ts). */
+  /** If set, peers are not sent the terms of their shares (mesh/sharing/terms.ts). */
   hideTermsFromPeers: z.boolean().optional(),
-  /** Guests call names in `domain`. `certificate` names a `file-system-certificate`; without it, gateways present their own leaf. */
+  /**
+   * Guests call host names in `domain`. `certificate` names a `file-system-certificate`; without it, gateways present their own leaf
+   * certificate.
+   */
   guests: z.object({ domain: z.string().optional(), certificate: z.string().optional() }).optional(),
   ...indexes,
 })
@@ -126,7 +129,7 @@ export const ExportedServices = z.object({
     .array(
       z.object({
         name: z.string().default(''),
-        /** "default", the only namespace. */
+        /** The only namespace is "default". */
         namespace: z.string().optional(),
         consumers: z
           .array(
@@ -171,7 +174,7 @@ export type ConfigEntryKind = keyof typeof configEntryKinds
 export type EntryOf<K extends ConfigEntryKind> = z.infer<(typeof configEntryKinds)[K]>
 export type ConfigEntry = { [K in ConfigEntryKind]: EntryOf<K> }[ConfigEntryKind]
 
-/** Kinds of Consul that never exist here: one belongs to its enterprise edition, one is written only by its own controller. */
+/** Consul's kinds that isthmus never stores: the first is an enterprise feature, and only Consul's own controller writes the second. */
 export const absentKinds: ReadonlySet<string> = new Set(['sameness-group', 'bound-api-gateway'])
 
 export function isConfigEntryKind(kind: string): kind is ConfigEntryKind {
@@ -184,8 +187,8 @@ export type ParsedConfigEntry =
   | { ok: false; code: Extract<ErrorCode, 'bad-request' | 'invalid' | 'permission-denied'>; text: string; issues: DecodeIssue[] }
 
 /**
- * Parses an entry like Consul: CamelCase or snake_case keys, weakly typed, and reporting every unknown key. Its `Partition` is dropped.
- * `partition`: where it is written, if that is known.
+ * Parses an entry like Consul: it accepts CamelCase or snake_case keys and weak types, and reports every unknown key. The entry's
+ * `Partition` is dropped. Pass `partition`, the partition that the entry is written to, if it is known.
  */
 export function parseConfigEntry(input: unknown, partition?: string): ParsedConfigEntry {
   if (typeof input !== 'object' || input === null || Array.isArray(input)) {
@@ -202,7 +205,7 @@ export function parseConfigEntry(input: unknown, partition?: string): ParsedConf
     return refuse('bad-request', 'isthmus does not support rate limits for its API (the kind rate-limit); remove the entry')
   if (!isConfigEntryKind(named)) return refuse('bad-request', `invalid config entry kind: ${named}`)
   const members = Object.fromEntries(Object.entries(rest).filter(([key, value]) => !isPartitionKey(key, value)))
-  // A reference that cannot leave the partition may name it.
+  // A reference that cannot point to another partition may still name the entry's own partition.
   const ignores = (key: string, value: unknown, path: string) =>
     asksNothing(key, value, path, named) || (isPartitionKey(key, value) && (partition === undefined || value.toLowerCase() === partition))
   const decoded = decode(configEntryKinds[named], { ...members, kind: named }, { weak: true, ignores })

@@ -5,7 +5,7 @@ import { duration, isObject } from '../../lib/shape.ts'
 
 export const opaque = z.record(z.string(), z.unknown())
 
-/** A number for which 0 differs from unset. */
+/** An optional integer for which 0 differs from unset. */
 export const count = z.number().int().meta({ keepsZero: true }).optional()
 
 /** A struct that is only stored and shown. Unset members get the values of `zeros`, as in Consul. */
@@ -30,7 +30,7 @@ function withNanoseconds(value: unknown, name = ''): unknown {
   return ms === undefined ? value : Math.round(ms * 1e6)
 }
 
-/** Part of every entry; set by the store. */
+/** Fields that every entry has. The store sets the two indexes. */
 export const indexes = {
   meta: z.record(z.string(), z.string()).optional(),
   createIndex: z.number().default(0),

@@ -1,6 +1,6 @@
 /**
- * Admin partitions in config entries. An entry is stored without its own partition, and so are the sources of intentions, the overrides of upstreams
- * and the services of gateways: there, a stored `partition` is always another one.
+ * Admin partitions in config entries. A stored entry never names its own partition, neither at the top level nor in intention sources,
+ * upstream overrides or the services of gateways. A stored `partition` field therefore always names another partition.
  */
 import { otherPartition, partitionNameProblem } from '../names/partition-name.ts'
 import type { ConfigEntry } from './config-entry.ts'
@@ -16,12 +16,12 @@ export function partitionOfEntry(document: unknown): string | undefined {
   return undefined
 }
 
-/** Why a `Partition` member is invalid; undefined if it is valid or empty. It is never asked whether the partition exists. */
+/** Returns the reason why a `Partition` field is invalid, or undefined if it is valid or empty. The partition need not exist. */
 export function partitionProblem(given: string | undefined): string | undefined {
   return given ? partitionNameProblem(given.toLowerCase()) : undefined
 }
 
-/** The member without `partition` if that is `own`. */
+/** Removes the `partition` field from `member` if it names the partition `own`. */
 export function relativeTo<T extends { partition?: string | undefined }>(member: T, own: string): T {
   if (member.partition === undefined) return member
   const { partition: given, ...rest } = member

@@ -1,4 +1,4 @@
-/** Checks of parts that occur in several kinds of config entries. They return Consul's texts without their beginnings. */
+/** Validation of parts that occur in several kinds of config entries. The functions return Consul's error texts; callers add the prefix. */
 import { re2js } from '../../lib/text/re2js-on-demand.ts'
 import { messageOf, multiError } from '../../lib/errors.ts'
 import type { PermissionHeader } from './entry-members.ts'
@@ -34,7 +34,7 @@ export function pathProblem({ pathExact, pathPrefix, pathRegex }: PathMatch): st
   return problem === undefined ? undefined : `PathRegex is not a valid regular expression: ${problem}`
 }
 
-/** Its regex stays within `matchLimits`. */
+/** Longest value with `Contains` or `IgnoreCase`. The value is compiled into a regex, which must stay within `matchLimits`. */
 const maxLiteralLength = 1000
 
 export function headerProblem({ name, present, exact, prefix, suffix, regex, contains, ignoreCase }: PermissionHeader): string | undefined {
@@ -61,7 +61,7 @@ export function methodsProblem(methods: readonly string[]): string | undefined {
   return undefined
 }
 
-/** Patterns run on the linear-time engine. Refuse here what it does not support, not at the first request. */
+/** Patterns run on the linear-time engine. Syntax that it does not support is refused at the write, rather than at the first request. */
 export function regexProblem(pattern: string): string | undefined {
   try {
     re2js().compile(pattern)

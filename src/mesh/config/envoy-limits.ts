@@ -1,4 +1,4 @@
-/** What an Envoy cannot enforce, in the words that writes and `check` both use. */
+/** Warnings about settings that an Envoy cannot enforce. Config writes and `isthmus check` use the same texts. */
 
 export const envoyQuotaNote =
   'limits apply to each instance of a sidecar or gateway; an Envoy enforces only the request rates of HTTP services, and no limit on concurrency, connections or bandwidth'

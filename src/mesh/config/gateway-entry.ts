@@ -1,4 +1,4 @@
-/** The config entries of ingress and API gateways, their routes and their certificates. mesh/edge makes listeners of them. */
+/** The config entries of ingress and API gateways, their routes and their certificates. mesh/edge compiles them into listeners. */
 import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
 import { count, HeaderModifiers, indexes, opaque, opaqueWithDurations, struct } from './entry-members.ts'
@@ -19,7 +19,7 @@ const connectionLimits = {
   passiveHealthCheck: opaqueWithDurations.optional(),
 }
 
-/** Of a service in another admin partition, which has to export it. */
+/** Admin partition of the service, if it is not the entry's. That partition must export the service. */
 const partition = z.string().optional()
 
 export const IngressGateway = z.object({
@@ -147,7 +147,7 @@ export const HttpRoute = z.object({
           ...rule,
           matches: matches ?? [],
           services: services ?? [],
-          // An empty list reads back as one, and a missing one as null.
+          // Remember whether each list was missing: the API returns an empty list as `[]`, and a missing one as null.
           ...(!matches && { lacksMatches: true }),
           ...(!services && { lacksServices: true }),
         })),
@@ -173,7 +173,7 @@ export const TcpRoute = z.object({
 })
 export type TcpRoute = z.infer<typeof TcpRoute>
 
-/** Its private key is stored sealed, and no read returns it. */
+/** The private key of an inline certificate is stored encrypted, and no read returns it. */
 export const InlineCertificate = z.object({
   kind: z.literal('inline-certificate'),
   name: z.string().default(''),
@@ -187,5 +187,5 @@ export type InlineCertificate = z.infer<typeof InlineCertificate>
 export const FileSystemCertificate = InlineCertificate.extend({ kind: z.literal('file-system-certificate') })
 export type FileSystemCertificate = z.infer<typeof FileSystemCertificate>
 
-/** In the Meta of an api-gateway: its HTTP listeners without TLS redirect every request to HTTPS on this port. */
+/** Key in the `Meta` of an api-gateway. Its value is a port: HTTP listeners without TLS redirect every request to HTTPS on that port. */
 export const redirectMeta = 'isthmus_redirect_to_https'

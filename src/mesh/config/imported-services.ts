@@ -1,6 +1,7 @@
 /**
- * The `imported-services` entry: which local services may call the services of one peer, and under which host names. This file has the schema and the
- * checks; mesh/authorization/imports.ts applies the entries. Only the importer names hosts, so no pattern may let a peer choose a domain by the name of a service.
+ * The `imported-services` entry: which local services may call the services of one peer, and under which host names. This file has the
+ * schema and the checks; mesh/authorization/imports.ts applies the entries. Only the importer names hosts, so a pattern must not let a peer
+ * capture a domain by naming a service after it.
  */
 import * as z from 'zod'
 import { hostKey, servicePlaceholder } from '../names/imported-hosts.ts'
@@ -9,9 +10,9 @@ import { nameKey } from '../names/service-name.ts'
 import { indexes } from './entry-members.ts'
 
 export const ImportedService = z.object({
-  /** May end in `*`. */
+  /** Name of the peer's service. It may end in `*`. */
   name: z.string().default(''),
-  /** Local services or edge gateways; `*` is all of them. */
+  /** Local services or edge gateways that may call the service; `*` means all of them. */
   callers: z.array(z.string()).default([]),
   hosts: z.array(z.string()).optional(),
 })
@@ -19,7 +20,7 @@ export type ImportedService = z.infer<typeof ImportedService>
 
 export const ImportedServices = z.object({
   kind: z.literal('imported-services'),
-  /** A peer, or `*` for the peers without an entry of their own. */
+  /** Name of the peer, or `*` for all peers without an entry of their own. */
   name: z.string().default(''),
   services: z.array(ImportedService).default([]),
   ...indexes,
@@ -29,7 +30,7 @@ export type ImportedServices = z.infer<typeof ImportedServices>
 const hostPattern = /^(?=.{1,253}$)[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?(?:\.[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?)*$/
 /** URL parsers read a host whose last label is a number as an IPv4 address. */
 const addressPattern = /:.*:|(?:^|\.)(?:\d+|0x[\da-f]*)$/
-/** A top-level domain, or a common registry under a country's, such as co.uk. */
+/** Matches a top-level domain, or a common public suffix under a country code, such as co.uk. */
 const registryPattern = /^(?:[^.]+|(?:ac|co|com|edu|go|gov|ne|net|or|org)\.[a-z]{2})$/
 
 export function normaliseImports(entry: ImportedServices): ImportedServices {
@@ -41,7 +42,7 @@ export function normaliseImports(entry: ImportedServices): ImportedServices {
   return { ...entry, services }
 }
 
-/** Checks a normalized entry by itself. `hostConflict` in mesh/authorization/imports.ts compares its hosts. */
+/** Validates a normalized entry in isolation. `hostConflict` in mesh/authorization/imports.ts looks for conflicts between hosts. */
 export function checkImportedServices({ name: peer, services }: ImportedServices): string | undefined {
   if (peer !== '*' && !peerNamePattern.test(peer)) return 'Name must be the name of a peer, or "*" for all peers without an entry'
   const seen = new Set<string>()

@@ -34,23 +34,23 @@ export const IntentionSource = z.object({
   name: z.string().default(''),
   /** Local name of the peer that the source belongs to; absent for the local cluster. */
   peer: z.string().optional(),
-  /** Another admin partition of the local cluster; absent for that of the entry. */
+  /** Admin partition of the source in the local cluster; absent if it is the entry's partition. */
   partition: z.string().optional(),
   action: z.string().optional(),
   permissions: z.array(Permission).optional(),
   precedence: z.number().int().default(0),
   type: z.string().default('consul'),
   description: z.string().optional(),
-  /** RFC 3339. From then on, this caller of a peer is denied. A denial does not end then: it keeps the time for a later allow. */
+  /** Time from which this caller of a peer is denied, in RFC 3339. A denial does not expire; it only stores the time for a later allow. */
   expiresAt: z.string().optional(),
-  /** For all callers that the source matches, together. */
+  /** Quota that all callers matching this source have in common. */
   limits: Quota.optional(),
-  /** Set by the API's POST, which gives intentions ids. */
+  /** The legacy fields are set by the intention API's POST, which gives each intention an ID. */
   legacyId: z.string().optional(),
   legacyMeta: z.record(z.string(), z.string()).optional(),
   legacyCreateTime: z.string().optional(),
   legacyUpdateTime: z.string().optional(),
-  /** Accepted only to refuse it by name. */
+  /** Parsed only so that the error can name the field. */
   samenessGroup: z.string().optional(),
 })
 export type IntentionSource = z.infer<typeof IntentionSource>

@@ -18,14 +18,14 @@ export const Intention = z.object({
   sourceName: z.string().default(''),
   destinationNs: z.string().default('default').meta({ wire: 'DestinationNS' }),
   destinationName: z.string().default(''),
-  /** Set for a source in another partition. Answers may have both: see `withPartitions`. */
+  /** Set for a source in another partition. API responses may name both partitions: see `withPartitions`. */
   sourcePartition: z.string().optional(),
   destinationPartition: z.string().optional(),
   sourcePeer: z.string().optional(),
   sourceType: z.string().default('consul'),
   action: z.string().optional(),
   permissions: z.array(Permission).optional(),
-  /** Of the whole entry. */
+  /** JWT requirement of the whole entry, not of this source alone. */
   jwt: JwtRequirement.optional(),
   meta: z.record(z.string(), z.string()).optional(),
   precedence: z.number().int().default(0),
@@ -34,7 +34,7 @@ export const Intention = z.object({
 })
 export type Intention = z.infer<typeof Intention>
 
-/** 9 exact to exact, 8 `*` to exact, 6 exact to `*`, 5 `*` to `*`. Peers do not change it. */
+/** Precedence of an intention: 9 for exact to exact, 8 for `*` to exact, 6 for exact to `*`, 5 for `*` to `*`. The peer has no effect. */
 export function precedenceOf(source: string, destination: string): number {
   return (destination === '*' ? 6 : 9) - (source === '*' ? 1 : 0)
 }
@@ -74,7 +74,7 @@ export function intentionsOf(entry: ServiceIntentions): Intention[] {
   }))
 }
 
-/** For answers: names both partitions, unless the intention concerns only `default`. A source in a peer has none. */
+/** Adds both partitions to an intention for an API response, unless it concerns only `default`. A source in a peer has no partition. */
 export function withPartitions(intention: Intention, own: string): Intention {
   const { sourcePartition = own, sourcePeer } = intention
   if (own === defaultPartition && sourcePartition === own) return intention
@@ -87,8 +87,8 @@ export function listIntentions(entries: readonly ServiceIntentions[]): Intention
 }
 
 /**
- * All intentions that apply to a service as destination or as source, by precedence. Sources of peers do not match.
- * `partition`: that of a source in another one.
+ * Returns all intentions that apply to a service as destination or as source, by precedence. Sources in peers do not match. Pass
+ * `partition` for a source in another partition.
  */
 export function matchIntentions(
   entries: readonly ServiceIntentions[],
@@ -102,7 +102,10 @@ export function matchIntentions(
   return listIntentions(entries.map(entry => ({ ...entry, sources: entry.sources.filter(isSource) })))
 }
 
-/** The intention that decides between two services of this cluster; undefined if the default applies. `partition`: that of a source in another one. */
+/**
+ * Returns the intention that decides between two services of this cluster, or undefined if the default applies. Pass `partition` for a
+ * source in another partition.
+ */
 export function decidingIntention(
   entries: readonly ServiceIntentions[],
   source: string,
@@ -115,7 +118,10 @@ export function decidingIntention(
   return decidingFor(source, local, defaultAction)
 }
 
-/** The same for a caller of any cluster. Pass the intentions for the destination and that cluster, in descending precedence. */
+/**
+ * Returns the intention that decides for a caller of any cluster, or undefined if the default applies. Pass the intentions for the
+ * destination and the caller's cluster, in descending precedence.
+ */
 export function decidingFor(caller: string, intentions: readonly Intention[], defaultAction: 'allow' | 'deny'): Intention | undefined {
   const wildcard = intentions.findIndex(each => each.sourceName === '*')
   const otherwise = intentions[wildcard]
@@ -127,12 +133,12 @@ export function decidingFor(caller: string, intentions: readonly Intention[], de
   return decidingSource(caller, named, isOpen)?.each ?? otherwise
 }
 
-/** Permissions cannot be checked without a request, and count as not allowed. */
+/** True if the intention allows every request. Permissions cannot be checked without a request, so they count as not allowed. */
 export function isPlainAllow({ permissions = [], action }: Intention): boolean {
   return permissions.length === 0 && action === 'allow'
 }
 
-/** `GET /v1/connect/intentions/check`. */
+/** Computes the result of `GET /v1/connect/intentions/check`. */
 export function isConnectionAllowed(
   entries: readonly ServiceIntentions[],
   source: string,

@@ -24,7 +24,7 @@ export const JwtProvider = z.object({
           requestTimeoutMs: z.number().int().optional(),
           cacheDurationMs: duration('CacheDuration', 'nanoseconds').optional(),
           fetchAsynchronously: z.boolean().optional(),
-          /** The host name of the URI is always sent. */
+          /** This setting has no effect: the host name of the URI is always sent as SNI. */
           useSni: z.boolean().optional(),
           retryPolicy: opaqueWithDurations.optional(),
           jwksCluster: opaqueWithDurations.optional(),
@@ -42,7 +42,7 @@ export const JwtProvider = z.object({
 })
 export type JwtProvider = z.infer<typeof JwtProvider>
 
-/** A provider of tokens that intentions refer to. Resource name: the provider's. */
+/** A JWT provider as proxies receive it. The resource has the provider's name. */
 export const JwtProviderResource = z.object({
   issuer: z.string(),
   audiences: z.array(z.string()),
@@ -52,7 +52,7 @@ export const JwtProviderResource = z.object({
   forwarding: z.object({ header: z.string(), pad: z.boolean() }).optional(),
   /** A JSON web key set in base64; empty if the keys are elsewhere. */
   jwks: z.string(),
-  /** Where the proxy gets the keys if `jwks` is empty. */
+  /** Source from which the proxy loads the keys if `jwks` is empty. */
   keySource: KeySource.optional(),
 })
 export type JwtProviderResource = z.infer<typeof JwtProviderResource>
@@ -60,7 +60,7 @@ export type JwtProviderResource = z.infer<typeof JwtProviderResource>
 /** Consul's default. */
 export const defaultClockSkewSeconds = 30
 
-/** The provider's data for proxies. */
+/** Converts an entry into the resource that proxies receive. */
 export function providerResource(entry: JwtProvider): JwtProviderResource {
   const { headerName = '', padForwardPayloadHeader: pad = false } = entry.forwarding ?? {}
   const { local, remote } = entry.jsonWebKeySet ?? {}
@@ -86,7 +86,7 @@ export function checkJwtProvider(entry: JwtProvider): string | undefined {
     if (name === '') return 'JWT location: Name is required'
   }
   const header = entry.forwarding?.headerName ?? ''
-  // A provider must not set headers for framing, connection or identity of a request.
+  // A provider must not set a request's framing, connection or identity headers.
   if (entry.forwarding && !isEditable(header.toLowerCase()))
     return `Forwarding.HeaderName is not a header that can be set: ${JSON.stringify(header)}`
   const { local, remote } = entry.jsonWebKeySet ?? {}
@@ -105,12 +105,12 @@ function checkLocal({ jwks = '', filename = '' }: { jwks?: string | undefined; f
 
 function checkRemote(uri: string): string | undefined {
   if (uri === '') return 'Remote JWKS URI is required'
-  // As Go's url.ParseRequestURI: an absolute URI, or a path from the root.
+  // Like Go's url.ParseRequestURI, accept an absolute URI or an absolute path.
   if (/^[A-Za-z][A-Za-z0-9+.-]*:\S*$/.test(uri) || /^\/\S*$/.test(uri)) return undefined
   return `Remote JWKS URI is invalid: parse ${JSON.stringify(uri)}: invalid URI for request, uri: ${uri}`
 }
 
-/** Settings without effect: the name, its value, and what happens instead. */
+/** Lists the settings that have no effect, each as its name, its value and what happens instead. */
 export function providerNotes({ jsonWebKeySet, cacheConfig }: JwtProvider): [string, unknown, string][] {
   return [
     ...(jsonWebKeySet?.remote ? remoteNotes(jsonWebKeySet.remote) : []),

@@ -1,26 +1,29 @@
-/** Where a proxy gets the keys of a jwt-provider that has none in its entry. Defaults and limits are applied here, so proxies need none. */
+/**
+ * The source from which a proxy loads the keys of a jwt-provider whose entry does not contain them. Defaults and limits are applied here,
+ * so proxies need not apply any.
+ */
 import * as z from 'zod'
 import { isObject } from '../../lib/shape.ts'
 import type { Unenforced } from './entry-problems.ts'
 
-/** The CAs that verify a key server. One member is set. */
+/** The CAs that verify a key server. Exactly one field is set. */
 const TrustedCa = z.object({ file: z.string().optional(), variable: z.string().optional(), pem: z.string().optional() })
 export type TrustedCa = z.infer<typeof TrustedCa>
 
 const RemoteKeys = z.object({
   uri: z.string(),
-  /** Limits one attempt, from the lookup of the name to the last byte. */
+  /** Timeout of one attempt, from the DNS lookup to the last byte. */
   timeoutMs: z.number(),
   cacheMs: z.number(),
   retry: z.object({ count: z.number(), firstMs: z.number(), maxMs: z.number() }),
-  /** A starting sidecar opens its public port without waiting for the first attempt. */
+  /** If true, a starting sidecar opens its public port without waiting for the first fetch. */
   isAsync: z.boolean(),
-  /** Without it, the system roots verify the server. */
+  /** CAs that verify the key server. The default is the system's roots. */
   trustedCa: TrustedCa.optional(),
 })
 export type RemoteKeys = z.infer<typeof RemoteKeys>
 
-/** One member is set. */
+/** A local file or a remote URI. Exactly one field is set. */
 export const KeySource = z.object({ file: z.string().optional(), remote: RemoteKeys.optional() })
 export type KeySource = z.infer<typeof KeySource>
 
@@ -72,7 +75,7 @@ function trustedCaOf(given: unknown): TrustedCa | undefined {
   }
 }
 
-/** Settings without effect: the name, its value, and what happens instead. */
+/** Lists the settings that have no effect, each as its name, its value and what happens instead. */
 export function remoteNotes({ uri = '', jwksCluster }: RemoteSettings): [string, unknown, string][] {
   if (!/^https?:\/\//i.test(uri)) {
     return [['JSONWebKeySet.Remote', uri, 'keys are fetched over http and https only, so no token of this provider is valid']]
@@ -89,7 +92,7 @@ export function remoteNotes({ uri = '', jwksCluster }: RemoteSettings): [string,
   ]
 }
 
-/** Settings that say who may serve the keys, and that would not be applied. */
+/** Reports TLS settings that are meant to verify the key server but would not be applied. */
 export function ignoredTrust({ uri = '', jwksCluster }: RemoteSettings): Unenforced | undefined {
   const has = (...path: string[]) => Boolean(memberAt(jwksCluster, 'TLSCertificates', ...path))
   const hasProvider = has('CaCertificateProviderInstance', 'InstanceName')

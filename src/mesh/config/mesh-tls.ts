@@ -8,7 +8,7 @@ import type { Mesh } from './config-entry.ts'
 
 const version = z.enum(['TLSv1.2', 'TLSv1.3'])
 
-/** For one direction, in OpenSSL's names. `ciphers` are those of TLS 1.2; empty for the defaults. */
+/** TLS limits of one direction, in OpenSSL's names. `ciphers` applies to TLS 1.2; an empty list means the defaults. */
 export const TlsLimits = z.object({ minVersion: version, maxVersion: version, ciphers: z.array(z.string()) })
 export type TlsLimits = z.infer<typeof TlsLimits>
 
@@ -16,7 +16,7 @@ export const noTlsLimits: TlsLimits = { minVersion: 'TLSv1.2', maxVersion: 'TLSv
 
 type Direction = NonNullable<Mesh['tls']>['incoming']
 
-/** Undefined if the settings limit nothing. */
+/** Converts one direction of the mesh entry's `TLS`. Returns undefined if the settings limit nothing. */
 export function tlsLimits({ tlsMinVersion = '', tlsMaxVersion = '', cipherSuites = [] }: Direction = {}): TlsLimits | undefined {
   const [minVersion, maxVersion] = [tlsVersion(tlsMinVersion, 'TLSv1.2'), tlsVersion(tlsMaxVersion, 'TLSv1.3')]
   const ciphers = cipherSuites.flatMap(name => opensslCipher(name) ?? [])
@@ -43,14 +43,14 @@ function directionNotes(at: string, { tlsMinVersion, tlsMaxVersion, cipherSuites
   return [...notes, `${at}.CipherSuites has names that are not known TLS 1.2 cipher suites (${named}): ${instead}`]
 }
 
-/** Why a client with the limits `outgoing` and a server with the limits `incoming` cannot agree. */
+/** Returns the reason why a client with the limits `outgoing` cannot complete a handshake with a server with the limits `incoming`. */
 function handshakeProblem(incoming: TlsLimits, outgoing: TlsLimits): string | undefined {
   if (incoming.maxVersion === 'TLSv1.3' && outgoing.maxVersion === 'TLSv1.3') return undefined
   if (incoming.minVersion === 'TLSv1.3' || outgoing.minVersion === 'TLSv1.3')
     return 'TLS.Incoming and TLS.Outgoing have no version in common'
   const lists = [incoming.ciphers, outgoing.ciphers].filter(list => list.length > 0)
   const common = lists[0]?.filter(name => lists.every(list => list.includes(name)))
-  // The key of every proxy is an ECDSA key.
+  // Every proxy has an ECDSA key, so only ECDSA suites are usable.
   if (common === undefined || common.some(name => name.startsWith('ECDHE-ECDSA-'))) return undefined
   return 'they speak TLS 1.2, and TLS.Incoming and TLS.Outgoing have no TLS_ECDHE_ECDSA suite in common'
 }

@@ -1,15 +1,15 @@
-/** Where the metrics of a proxy go, from the keys that Consul has for its Envoys: in the `Config` of the proxy, else in that of proxy-defaults. */
+/** Reads the metrics sinks of a proxy from the keys that Consul defines for Envoy. The proxy's `Config` overrides that of proxy-defaults. */
 import * as z from 'zod'
 import { splitHostPort } from '../../lib/net/address.ts'
 import { readDuration } from '../../lib/duration.ts'
 
 export const MetricsSettings = z.object({
-  /** Where Prometheus scrapes. An empty host means all addresses. */
+  /** Address of the Prometheus endpoint. An empty host means all addresses. */
   scrape: z.object({ host: z.string(), port: z.number().int() }).optional(),
-  /** URLs, which may name variables of the proxy's environment: see `sinkAddress`. */
+  /** URLs of the StatsD and DogStatsD sinks. They may refer to the proxy's environment variables: see `sinkAddress`. */
   statsd: z.string().optional(),
   dogstatsd: z.string().optional(),
-  /** `name:value`. */
+  /** Tags in the form `name:value`. */
   tags: z.array(z.string()),
   flushMs: z.number(),
 })
@@ -29,12 +29,12 @@ function flushOf(value: unknown): number | undefined {
   return ms !== undefined && ms >= flushLimits.leastMs && ms <= flushLimits.mostMs ? ms : undefined
 }
 
-/** An empty text turns off what proxy-defaults turn on. */
+/** Builds the validator of a key. An empty string is always valid: it turns off a setting of proxy-defaults. */
 const judge = (read: (value: unknown) => unknown, advice: string) => (value: unknown) =>
   value === '' || read(value) !== undefined ? undefined : advice
 const judgeUrl = judge(urlOf, 'write udp://HOST:PORT, or $NAME of a variable that has it; unix sockets are not supported')
 
-/** For each key: what is wrong with a value; undefined if it takes effect. */
+/** A validator for each key. It returns advice for an invalid value, and undefined for a valid one. */
 export const metricsKeys: Readonly<Record<string, (value: unknown) => string | undefined>> = {
   envoy_prometheus_bind_addr: judge(addressOf, 'write ADDRESS:PORT'),
   envoy_statsd_url: judgeUrl,
@@ -43,7 +43,7 @@ export const metricsKeys: Readonly<Record<string, (value: unknown) => string | u
   envoy_stats_flush_interval: judge(flushOf, 'write a duration from 100ms to 5m'),
 }
 
-/** Undefined if the metrics go nowhere. */
+/** Returns undefined if neither a Prometheus endpoint nor a sink is configured. */
 export function metricsSettings(own: Config, defaults: Config): MetricsSettings | undefined {
   const value = (key: string) => own?.[key] ?? defaults?.[key]
   const scrape = addressOf(value('envoy_prometheus_bind_addr'))
@@ -54,7 +54,10 @@ export function metricsSettings(own: Config, defaults: Config): MetricsSettings 
   return { scrape, statsd, dogstatsd, tags, flushMs: flushOf(value('envoy_stats_flush_interval')) ?? flushLimits.usualMs }
 }
 
-/** Reads `udp://HOST:PORT`. The whole URL may be `$NAME`, and the host `${HOST_IP}`. No other variable is put into a name that is looked up. */
+/**
+ * Parses `udp://HOST:PORT`. The whole URL may be `$NAME`, and the host may be `${HOST_IP}`. No other environment variable is substituted
+ * into a host name, which would be sent to DNS.
+ */
 export function sinkAddress(url: string, env: Readonly<Record<string, string | undefined>>): { host: string; port: number } | undefined {
   const hostIp = env['HOST_IP'] ?? ''
   const text = url.startsWith('$') ? env[url.slice(1)] : url.replace(/\$\{HOST_IP\}/, hostIp.includes(':') ? `[${hostIp}]` : hostIp)

@@ -1,11 +1,11 @@
 /**
- * Features of Consul after 1.16 that isthmus lacks. Their members are ignored while they are empty, as the Go client sends some of them, and are
- * otherwise refused by the feature's name.
+ * Features that Consul added after 1.16 and that isthmus lacks. Their fields are ignored while empty, because the Go client sends some of
+ * them. A field with a value is refused, with an error that names the feature.
  */
 import type { DecodeIssue } from '../../lib/shape.ts'
 import { isDefaultNamespace } from '../names/partition-name.ts'
 
-/** The path of a member in lower case, without indexes and underscores; the feature; the alternative. */
+/** A pattern for the field's path (in lower case, without indexes and underscores), the name of the feature, and the alternative. */
 type Feature = readonly [member: RegExp, name: string, instead?: string]
 
 const features: readonly Feature[] = [
@@ -29,14 +29,14 @@ const features: readonly Feature[] = [
   [/^tokennameformat$/, 'token names'],
 ]
 
-/** In other kinds of entries, these members are mistakes. */
+/** Features of API gateways and their routes. In other kinds of entries, these fields are ordinary mistakes. */
 const ofApiGateways: readonly Feature[] = [
   [/^tls$/, 'gateway-wide TLS settings', 'set TLS on each listener'],
   [/^listeners\.tls\.sds$|services\.tls$/, 'SDS certificates at an API gateway', 'give the listener a file-system-certificate'],
   [/^defaults$|services\.limits$/, 'upstream limits at an API gateway'],
 ]
 
-/** The refusal of the member at `path`; undefined if it belongs to none of these features. `kind`: that of a config entry. */
+/** Returns the error for the field at `path`, or undefined if it belongs to none of these features. `kind` is the config entry's kind. */
 export function newerFeatureProblem(path: string, kind = ''): string | undefined {
   const member = path.replace(/\[\d+\]|_/g, '').toLowerCase()
   const all = /^(?:api-gateway|\w+-route)$/.test(kind) ? [...features, ...ofApiGateways] : features
@@ -44,12 +44,15 @@ export function newerFeatureProblem(path: string, kind = ''): string | undefined
   return name && `${path}: isthmus does not support ${name}; remove it${instead ? `, and ${instead}` : ''}`
 }
 
-/** The same for the members of a struct that is stored without a schema. */
+/** Applies `newerFeatureProblem` to the non-empty fields of a struct that is stored without a schema. */
 export function newerFeatureProblems(path: string, struct: object = {}): string[] {
   return Object.entries(struct).flatMap(([key, value]) => (!isZero(value) && newerFeatureProblem(`${path}.${key}`)) || [])
 }
 
-/** For `ignores` of `decode`: an unknown member that asks for nothing. */
+/**
+ * True for an unknown field that can be ignored: the default namespace, or an empty field of a newer feature. Pass it to `decode` as
+ * `ignores`.
+ */
 export function asksNothing(key: string, value: unknown, path: string, kind?: string): boolean {
   return isDefaultNamespace(key, value) || (newerFeatureProblem(path, kind) !== undefined && isZero(value))
 }

@@ -1,12 +1,12 @@
 /** Protocols of services, as far as proxies distinguish them. */
 import type { ProxyDefaults, ServiceDefaults } from './config-entry.ts'
 
-/** `http`, `http2` and `grpc` have requests; all other protocols are treated as bytes. */
+/** `http`, `http2` and `grpc` are proxied request by request; all other protocols are proxied as byte streams. */
 export function isHttpLike(protocol: string): boolean {
   return protocol === 'http' || isHttp2(protocol)
 }
 
-/** Requests are sent over HTTP/2. */
+/** True if the protocol's requests are sent over HTTP/2. */
 export function isHttp2(protocol: string): boolean {
   return protocol === 'http2' || protocol === 'grpc'
 }

@@ -26,16 +26,19 @@ export const ExposePath = z.object({
   localPathPort: z.number().int().default(0),
   /** Default: http. */
   protocol: z.string().optional(),
-  /** Consul only writes it, but its clients send it back. */
+  /** Only Consul itself sets this field, but its clients send it back. */
   parsedFromCheck: z.boolean().optional(),
 })
 export type ExposePath = z.infer<typeof ExposePath>
 export const Expose = z.object({ checks: z.boolean().optional(), paths: z.array(ExposePath).optional() })
 
-/** In the `Config` of proxy-defaults: the longest network outage that a connection with in-flight requests survives. */
+/** Key in the `Config` of proxy-defaults: the longest network outage that a connection with in-flight requests survives. */
 export const outageToleranceKey = 'isthmus_outage_tolerance_ms'
 
-/** Keys of a sidecar's `Config` for `isthmus sidecar --all`: it skips a dedicated sidecar, and serves calls by name on the port. */
+/**
+ * Keys in a sidecar's `Config` for `isthmus sidecar --all`. That process skips a sidecar that is marked as dedicated, and serves calls by
+ * name on the HTTP proxy port.
+ */
 export const dedicatedKey = 'isthmus_dedicated'
 export const httpProxyPortKey = 'isthmus_http_proxy_port'
 

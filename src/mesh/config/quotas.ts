@@ -8,7 +8,7 @@ const RateLimit = z.object({ requestsPerSecond: z.number().optional(), requestsM
 export const Quota = RateLimit.extend({ maxConcurrentRequests: z.number().int().optional() })
 export type Quota = z.infer<typeof Quota>
 
-/** `peer` may be `*`, for each peer without limits of its own. Connections and bytes are limited at mesh gateways. */
+/** Limits of one peer. `peer` may be `*`, which applies to each peer without its own limits. Mesh gateways limit connections and bytes. */
 export const PeerLimit = z.object({
   peer: z.string().default(''),
   ...Quota.shape,
@@ -25,7 +25,7 @@ export const RateLimits = z.object({
 })
 export type RateLimits = z.infer<typeof RateLimits>
 
-/** With less, one read would stall a peer's connections for longer than their outage tolerance. */
+/** At a lower bandwidth limit, a single read would stall a peer's connections for longer than their outage tolerance. */
 const minBytesPerSecond = 64_000
 
 export function limitOfPeer(limits: readonly PeerLimit[] | undefined, peer: string): PeerLimit | undefined {
@@ -36,7 +36,7 @@ export function burstOf({ requestsPerSecond = 0, requestsMaxBurst }: Quota): num
   return requestsMaxBurst || Math.ceil(requestsPerSecond)
 }
 
-/** Empty if nothing is limited. */
+/** Formats limits for display. Returns an empty string if nothing is limited. */
 export function quotaText(limit: Partial<PeerLimit> = {}): string {
   const { requestsPerSecond: rate, requestsMaxBurst: burst, maxConcurrentRequests: concurrent, maxConnections, bytesPerSecond } = limit
   const parts = [
@@ -48,7 +48,7 @@ export function quotaText(limit: Partial<PeerLimit> = {}): string {
   return parts.filter(Boolean).join(', ')
 }
 
-/** As `--rate` takes it: in the unit whose count is the burst, or else the first with a whole count. */
+/** Formats a rate in the syntax of `--rate`. It uses the unit in which the count equals the burst, or else the first with a whole count. */
 function rateText(perSecond: number, burst = 0): string {
   const counts = Object.entries({ s: 1, m: 60, h: 3600 }).map(([unit, seconds]) => ({
     unit,

@@ -1,6 +1,6 @@
-/** Reads a rate as `share --rate` and the Share resource write it. */
+/** Parses a rate in the syntax of `share --rate` and of the Share resource. */
 
-/** Undefined unless the text is like `100/s`, `600/m` or `1000/h`. The default burst is the count. */
+/** Returns undefined unless the text is like `100/s`, `600/m` or `1000/h`. The default burst is the count. */
 export function readRate(text: string): { requestsPerSecond: number; requestsMaxBurst: number } | undefined {
   const [, count, unit = 's'] = /^(\d{1,9})(?:\/(s|m|min|h))?$/.exec(text) ?? []
   const seconds = { s: 1, h: 3600 }[unit] ?? 60

@@ -6,7 +6,7 @@ import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
 import { HeaderMatch, HeaderModifiers, indexes, LoadBalancer, opaque } from './entry-members.ts'
 
-/** `namespace` is accepted only to refuse it by name. Without `partition`, the service is in that of the entry. */
+/** `namespace` is parsed only so that the error can name it. Without `partition`, the service is in the entry's partition. */
 const tenancy = { namespace: z.string().optional(), partition: z.string().optional() }
 
 export const ResolverSubset = z.object({ filter: z.string().optional(), onlyPassing: z.boolean().optional() })
@@ -59,7 +59,7 @@ export const RouteMatch = z.object({
   pathExact: z.string().optional(),
   pathPrefix: z.string().optional(),
   pathRegex: z.string().optional(),
-  /** For `pathExact` and `pathPrefix`. */
+  /** Applies to `pathExact` and `pathPrefix` only. */
   caseInsensitive: z.boolean().optional(),
   header: z.array(HeaderMatch).optional(),
   queryParam: z.array(QueryMatch).optional(),
@@ -117,12 +117,12 @@ export const ServiceSplitter = z.object({
 })
 export type ServiceSplitter = z.infer<typeof ServiceSplitter>
 
-/** A weight in hundredths of a percent, the precision that counts. */
+/** Converts a weight to hundredths of a percent; finer differences are ignored. */
 export function scaledWeight(weight: number): number {
   return Math.round(weight * 100)
 }
 
-/** In an entry, 0 is the default and a negative timeout is none. In a plan, 0 is none. */
+/** Converts an entry's timeout (0: use the default; negative: no timeout) into a plan's (undefined: use the default; 0: no timeout). */
 export function plannedTimeout(ms: number | undefined): number | undefined {
   return ms ? Math.max(0, ms) : undefined
 }

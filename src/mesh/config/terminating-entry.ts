@@ -1,4 +1,4 @@
-/** terminating-gateway entries: the services outside the mesh that a gateway calls for those in it. They are checked with Consul's texts. */
+/** terminating-gateway entries: the external services that a gateway calls on behalf of mesh services. Validation uses Consul's error texts. */
 import * as z from 'zod'
 import { indexes } from './entry-members.ts'
 
@@ -35,7 +35,7 @@ export function* terminatingProblems({ services }: TerminatingGateway): Iterable
   }
 }
 
-/** The notes of an entry are sent in one header. */
+/** The number of warnings is limited, because all warnings of an entry are sent in one response header. */
 const maxNotes = 5
 
 export function terminatingNotes({ services }: TerminatingGateway): string[] {

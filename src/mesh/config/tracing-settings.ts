@@ -1,4 +1,7 @@
-/** Reads where a proxy sends its spans from `Config` of proxy-defaults and of its registration: the keys of isthmus, or those for Envoy. */
+/**
+ * Reads a proxy's tracing settings from the `Config` of proxy-defaults and of its registration. Both the keys of isthmus and Consul's keys
+ * for Envoy are understood.
+ */
 import * as z from 'zod'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { numberOf } from './proxy-settings.ts'
@@ -6,7 +9,7 @@ import { numberOf } from './proxy-settings.ts'
 export const Tracing = z.object({
   protocol: z.enum(['otlp-http', 'otlp-grpc', 'zipkin']),
   url: z.string(),
-  /** Of the requests that belong to no trace yet. */
+  /** Sampling rate, in percent, for requests that do not belong to a trace yet. */
   percent: z.number(),
   serviceName: z.string().optional(),
 })
@@ -29,7 +32,7 @@ export function isTracingKey(name: string, config: Config): boolean {
   return name === key.clusters ? Boolean(config[key.tracer] ?? config[key.listener]) : tracingKeys.includes(name)
 }
 
-/** Neither member is set if the config asks for no traces. A problem begins with the key that has it. */
+/** Returns the tracing settings or a problem, or neither if tracing is off. The problem's text starts with the key at fault. */
 export function tracingOf(config: Config): { tracing?: Tracing; problem?: string } {
   try {
     const percent = config[key.percent] === undefined ? undefined : percentOf(config[key.percent], key.percent)
@@ -42,14 +45,14 @@ export function tracingOf(config: Config): { tracing?: Tracing; problem?: string
   }
 }
 
-/** Warnings for the one who writes the config. */
+/** Returns the warnings for a write of this config. */
 export function tracingNotes(config: Config = {}): string[] {
   const { problem } = tracingOf(config)
   return problem === undefined ? [] : [`Config.${problem}`]
 }
 
 const refused = (name: string, why: string) => new MeshError('invalid', `${name} is refused, and no traces are sent: ${why}`)
-/** Notes travel in a header. */
+/** Shortens a name and reduces it to printable ASCII, because warnings are sent in a response header. */
 const quoted = (name: string) => `"${name.slice(0, 80).replace(/[^ !#-~]/g, '?')}"`
 
 function percentOf(value: unknown, name: string): number {
@@ -80,7 +83,7 @@ function envoyTracing(config: Config): Tracing | undefined {
   const settings = at(provider, 'typed_config') ?? at(provider, 'config')
   const tracer = textAt(provider, 'name')
   const kind = textAt(settings, '@type') || tracer
-  // Consul's listeners start no traces. With settings of its own, a listener has Envoy's default.
+  // Consul's default listeners start no traces. A listener with its own tracing settings has Envoy's default, 100%.
   const sampling = at(listener, 'random_sampling')
   const percent = listener !== undefined && sampling === undefined ? 100 : percentOf(at(sampling, 'value') ?? 0, key.listener)
   const url = (cluster: string, path: string) => urlOf(`${originOf(cluster, config, name)}/${path.replace(/^\//, '')}`, name).href
@@ -99,7 +102,7 @@ function envoyTracing(config: Config): Tracing | undefined {
   return { protocol: 'otlp-http', url: url(textAt(http, 'cluster'), path), ...common }
 }
 
-/** The first address of a static cluster. */
+/** Returns the URL origin for the first address of a static cluster. */
 function originOf(cluster: string, config: Config, name: string): string {
   const found = jsonOf(config, key.clusters).find(each => at(each, 'name') === cluster)
   const address = at(found, 'load_assignment.endpoints.0.lb_endpoints.0.endpoint.address') ?? at(found, 'hosts.0')
@@ -110,18 +113,18 @@ function originOf(cluster: string, config: Config, name: string): string {
   return `${at(found, 'transport_socket') === undefined ? 'http' : 'https'}://${host.includes(':') ? `[${host}]` : host}:${port}`
 }
 
-/** Consul takes several values with commas between them. */
+/** Parses a key's JSON into a list, because Consul accepts several values separated by commas. */
 function jsonOf(config: Config, name: string): unknown[] {
   const text = config[name] ?? ''
   try {
     if (typeof text === 'string' && text.length <= maxJsonLength) return JSON.parse(`[${text}]`) as unknown[]
   } catch {
-    // Refused below.
+    // Invalid JSON is refused below.
   }
   throw refused(name, `write JSON as text of up to ${maxJsonLength} characters`)
 }
 
-/** The member at a path with dots. Envoy takes each name in snake case and in camel case. */
+/** Returns the field at a dotted path. Envoy accepts each name in snake case and in camel case. */
 function at(value: unknown, path: string): unknown {
   let found = value
   for (const name of path.split('.')) {

@@ -1,6 +1,7 @@
 /**
  * Compiles the header changes of routes and splits (Add, Set, Remove). Headers for framing, connection and identity cannot be changed, and
- * values that would break a header line are ignored; both are reported. The Host of a request is set apart from the others (host-rewrite.ts).
+ * values that would break a header line are ignored; both are reported. The Host header of a request is handled separately
+ * (host-rewrite.ts).
  */
 import type { HeaderModifiers } from '../config/entry-members.ts'
 import type { RouteFacts } from './http-facts.ts'
@@ -16,18 +17,18 @@ export interface EditableHead {
 }
 
 export interface EditableRequest extends EditableHead, RouteFacts {
-  /** HTTP/1.1 only. */
+  /** Value of the Upgrade header; HTTP/1.1 only. */
   readonly upgrade?: string | undefined
   get(name: string): string | undefined
   retarget(target: string): void
 }
 
 export interface HeaderEdit {
-  /** Removed before anything is added: names from `Remove` and from `Set`. */
+  /** Headers to remove before any is added: the names from `Remove` and from `Set`. */
   remove: readonly string[]
-  /** Flat: name, value, … */
+  /** Headers to add, as a flat list: name, value, name, value… */
   append: readonly string[]
-  /** A value has the variable for the client's address. */
+  /** Set if a value contains Envoy's variable for the client's address. */
   namesClient?: true
   /** The new Host of a request. `applyHeaderEdit` leaves it to the caller, who must also restore it in the response. */
   host?: string
@@ -39,18 +40,18 @@ const unfit = /[\0-\x08\x0a-\x1f\x7f]/
 /** Whitespace around a value is not part of it (RFC 9110, 5.5), and HTTP/2 refuses it. */
 const blanks = /^[ \t]+|[ \t]+$/g
 
-/** The one variable of Envoy that is filled in, under both its names. */
+/** The only Envoy variable that is expanded, under either of its names. */
 const clientVariable = /%DOWNSTREAM_(?:DIRECT_)?REMOTE_ADDRESS_WITHOUT_PORT%/g
 const anyVariable = /%[A-Z][A-Z_]{2,}(?:\([^)]*\))?%/
 
-/** The valid Host that request modifiers set. A request has only one, so `Add` sets it, too. */
+/** Returns the Host that request modifiers set, if it is valid. A request has only one Host, so `Add` acts like `Set`. */
 export function hostSetBy(modifiers: HeaderModifiers | undefined): string | undefined {
   const fields = Object.entries({ ...modifiers?.add, ...modifiers?.set })
   const host = fields.findLast(([name]) => name.toLowerCase() === 'host')?.[1].trim()
   return host !== undefined && isHostHeader(host) ? host : undefined
 }
 
-/** `compileHeaderEdit` for a request, whose Host can be set. */
+/** Like `compileHeaderEdit`, but for a request, so the Host may be set as well. */
 export function compileRequestEdit(modifiers: HeaderModifiers | undefined, problems: string[]): HeaderEdit | undefined {
   const host = hostSetBy(modifiers)
   const others = (fields: Record<string, string> = {}) =>
@@ -66,7 +67,7 @@ export function compileRequestEdit(modifiers: HeaderModifiers | undefined, probl
   return host === undefined ? edit : { remove: [], append: [], ...edit, host }
 }
 
-/** Undefined if there is nothing to do. Ignored changes are added to `problems`. */
+/** Returns undefined if the modifiers change nothing. Ignored changes are added to `problems`. */
 export function compileHeaderEdit(modifiers: HeaderModifiers | undefined, problems: string[]): HeaderEdit | undefined {
   const { add = {}, set = {}, remove = [] } = modifiers ?? {}
   const may = (given: string, value = ''): boolean => {
@@ -92,7 +93,7 @@ export function compileHeaderEdit(modifiers: HeaderModifiers | undefined, proble
   return names.length + append.length === 0 ? undefined : { remove: [...new Set(names)], append, ...(namesClient && { namesClient }) }
 }
 
-/** Without `clientAddress`, its variable stays. */
+/** Without `clientAddress`, the variable for the client's address is left unexpanded. */
 export function applyHeaderEdit(edit: HeaderEdit, head: EditableHead, clientAddress?: string): void {
   for (const name of edit.remove) head.remove(name)
   for (let i = 0; i < edit.append.length; i += 2) {

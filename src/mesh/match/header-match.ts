@@ -23,7 +23,7 @@ export function compileRegex(pattern: string): RE2JS | undefined {
   }
 }
 
-/** `text` is the path as text. A pattern may match either that or the path as sent, with escapes. */
+/** `path` is the path as sent, with escapes, and `text` is its decoded form (`pathText`). The regex may match either. */
 export function matchesPath(regex: RE2JS, path: string, text: string): boolean {
   return regex.testExact(text) || (text !== path && regex.testExact(path))
 }
@@ -37,7 +37,7 @@ export function plainHeaderMatch({ contains, ignoreCase, ...match }: PermissionH
     : match
 }
 
-/** Exactly one condition each; `invert` negates it, but a condition on the value never matches a missing header. */
+/** A header match has exactly one condition. `invert` negates it, but a condition on the value never matches a missing header. */
 export function compileHeader(match: HeaderMatch): HeadersMatch | typeof never {
   const name = match.name.toLowerCase()
   if (name === '' || name.startsWith(':')) return never
@@ -68,7 +68,7 @@ function compileField(name: string, match: HeaderMatch): HeadersMatch | typeof n
     for (let i = 0; i + 1 < headers.length; i += 2) {
       if (headers[i] !== name) continue
       present = true
-      // With several lines of one name, one match is enough, as in Envoy 1.40.
+      // If a header occurs several times, one matching value is enough, as in Envoy 1.40.
       if (test(trimmed(headers[i + 1]!))) return !invert
     }
     return present && invert

@@ -1,7 +1,8 @@
 /**
- * Gives a request another Host, and keeps what the app compares with it consistent. A request is same-origin for the app exactly if it was so for the
- * client: an Origin or Referer of the former host gets the new one, and one that merely names the new host is made foreign. No X-Forwarded-Host is
- * added, because Rails and others would check that in place of Host. mesh/envoy/host-script.ts does the same in an Envoy.
+ * Rewrites the Host of a request, along with the headers that an app compares with Host. The app sees a request as same-origin if and only
+ * if the client did: an Origin or Referer with the original host gets the new host, and one that already names the new host gets
+ * `foreignHost`. No X-Forwarded-Host is added, because Rails and others would check it in place of Host. mesh/envoy/host-script.ts does the
+ * same in an Envoy.
  */
 
 /** The key in the `Meta` of service-defaults with the Host that the service's sidecars send to the app. */
@@ -20,7 +21,7 @@ interface Head {
 export interface AddressedHead extends Head {
   /** HTTP/1.1 only: the value of the Host field. */
   host?: string | undefined
-  /** HTTP/2 only. */
+  /** HTTP/2 only: the value of `:authority`. */
   authority?: string | undefined
 }
 
@@ -33,7 +34,7 @@ export function hostHeaderOf(defaults: { meta?: Readonly<Record<string, string>>
   return host !== undefined && isHostHeader(host) ? host : undefined
 }
 
-/** Returns the former host, for `restoreHost`. */
+/** Returns the original host, which the caller must pass to `restoreHost`. */
 export function rewriteHost(head: AddressedHead, host: string): string {
   const asked = head.authority ?? head.get('host') ?? ''
   if (head.authority === undefined) replace(head, 'host', (head.host = host))
@@ -47,7 +48,7 @@ export function rewriteHost(head: AddressedHead, host: string): string {
   return asked
 }
 
-/** Leads a redirect to the app's own host back to the host that the client has asked for. */
+/** Rewrites a redirect that points at the app's own host, so that it points at the host which the client requested. */
 export function restoreHost(response: Head, host: string, asked: string): void {
   for (const name of responseUrlHeaders) {
     const url = response.get(name)
@@ -61,7 +62,7 @@ function replace(head: Head, name: string, value: string): void {
   head.append(name, value)
 }
 
-/** Undefined unless the URL has the host `from`. */
+/** Replaces the host `from` in a URL by `to`. Returns undefined if the URL has another host. */
 function moved(url: string, from: string, to: string): string | undefined {
   const [, scheme = '', authority, rest] = /^(https?:)?\/\/([^/?#]*)(.*)$/is.exec(url) ?? []
   const defaultPort = scheme.length === 'https:'.length ? /:443$/ : /:80$/

@@ -24,7 +24,7 @@ export function normalizationProblem(settings: RequestNormalization = {}): strin
 
 interface Request {
   readonly path: string
-  /** Lower-case name, value, name, value… */
+  /** Headers as a flat list: lower-case name, value, name, value… */
   readonly headers: readonly string[]
 }
 
@@ -32,7 +32,7 @@ export interface Normalized {
   path: string
   /** Names of the headers to remove. */
   dropped: string[]
-  /** 307 is a redirect to `path`. */
+  /** Set if the request must not be forwarded. Status 307 is a redirect to `path`. */
   refusal?: { status: 400 | 307; text: string }
 }
 
@@ -52,14 +52,14 @@ export function normalize(settings: RequestNormalization, { path: sent, headers 
   return { path: path.replace(/^[/\\]+/, '/'), dropped, refusal: { status: 307, text } }
 }
 
-/** Edits an inbound request into the one that intentions see. Returns the refusal, if any, with the normalized target. */
+/** Normalizes an inbound request in place, before intentions are applied. Returns the refusal, if any, with the normalized target. */
 export function normalizeInbound(
   settings: RequestNormalization | undefined,
   head: EditableRequest,
   newRequestId: () => string,
 ): Refusal | undefined {
   const refusal = settings && applyNormalization(settings, head)
-  // Before the decision, so that an open tunnel is authorized again by the same headers.
+  // Add these headers before authorization, so that an open tunnel is later re-authorized with the same headers.
   if (head.get('x-request-id') === undefined) head.append('x-request-id', newRequestId())
   if (head.get('x-forwarded-proto') === undefined) head.append('x-forwarded-proto', 'http')
   return refusal
@@ -76,7 +76,10 @@ function applyNormalization(settings: RequestNormalization, head: EditableReques
   return undefined
 }
 
-/** RFC 3986, 6.2.2.2 and 6.2.2.3, with backslashes as slashes. A path with a malformed escape stays as it is: decoding could make a new escape of it. */
+/**
+ * Normalizes a path by RFC 3986, 6.2.2.2 and 6.2.2.3, treating backslashes as slashes. A path with a malformed escape stays unchanged,
+ * because decoding it could create a new escape.
+ */
 function canonical(path: string): string {
   if (!/[%\\]|\/\./.test(path) || /%(?![0-9a-f]{2})/i.test(path)) return path
   const decoded = path.replace(/%(?:2[de]|3\d|[46][1-9a-f]|[57][0-9a]|5f|7e)/gi, decodeURIComponent)

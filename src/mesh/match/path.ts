@@ -1,26 +1,26 @@
 /**
  * Computes the forms of a request path that rules are checked against. If two programs could read a path as different resources, a request
  * could pass a rule and reach something else. So rules check the raw text, its normalized form (RFC 3986, 6.2.2, with single slashes), its
- * fully decoded form and that without parameters, and paths that only an attack would contain are malformed. Paths have one character for each byte, as both codecs
- * deliver them.
+ * fully decoded form, and the decoded form without path parameters. Paths that only an attacker would send count as malformed. Paths have
+ * one character for each byte, as both codecs deliver them.
  */
 
 export interface JudgedPath {
   raw: string
-  /** Unreserved characters decoded, escapes in upper case, dot segments removed, slashes single. */
+  /** The path with unreserved characters decoded, escapes in upper case, dot segments removed and slashes merged. */
   normalised: string
-  /** All escapes decoded, backslashes as slashes, then normalized. Only denials use it. */
+  /** The path with all escapes decoded and backslashes as slashes, then normalized. Only deny rules use it. */
   decoded: string
-  /** The same after the parameters of its segments were removed, as servlet containers read `/;x/admin`. Only denials use it. */
+  /** Like `decoded`, but without path parameters, as servlet containers read `/;x/admin`. Only deny rules use it. */
   bare: string
 }
 
-/** Without any of these, all forms are the same text, and nothing is computed. */
+/** If a path does not match this pattern, all its forms are equal and none has to be computed. */
 const unusual = /%|\\|\/\/|\/\.|[#;\0]/
 const malformedEscape = /%(?![0-9A-Fa-f]{2})|%00/
 const unreserved = /[A-Za-z0-9._~-]/
 
-/** The forms of a path without its query; undefined if it is malformed, which means 400. */
+/** Returns the forms of a path (without its query), or undefined if it is malformed. A malformed path is answered with 400. */
 export function judgePath(raw: string): JudgedPath | undefined {
   if (raw.charCodeAt(0) !== 0x2f) return raw === '*' ? same(raw) : undefined
   if (!unusual.test(raw)) return same(raw)

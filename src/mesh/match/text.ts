@@ -10,12 +10,15 @@ export function isAscii(text: string): boolean {
   return !beyondAscii.test(text)
 }
 
-/** Other letters keep their case, as in Envoy. */
+/** Converts only ASCII letters to lower case, as Envoy does. */
 export function lowerAscii(text: string): string {
   return /[A-Z]/.test(text) ? text.replace(/[A-Z]+/g, letters => letters.toLowerCase()) : text
 }
 
-/** A regex for this text. With `ignoresCase`, ASCII letters match in both cases; `(?i)` would also let the Kelvin sign pass for a k. */
+/**
+ * Returns a regex that matches `text` literally. With `ignoresCase`, ASCII letters match in both cases. `(?i)` is not used, because it
+ * would also match the Kelvin sign as a k.
+ */
 export function literalPattern(text: string, ignoresCase = false): string {
   const quoted = text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')
   return ignoresCase ? quoted.replace(/[A-Za-z]/g, letter => `[${letter.toLowerCase()}${letter.toUpperCase()}]`) : quoted
@@ -60,7 +63,7 @@ export function pathText(path: string): string {
   return /[^\0-$&-\x7f]/.test(path) ? textOf(unescaped(path)) : path
 }
 
-/** True if a path pattern matches the path as sent and its text equally, which holds for plain ASCII. */
+/** True if a path pattern is plain ASCII, so that it gives the same result on the path as sent and on its decoded text. */
 export function isPlainPath(pattern: string): boolean {
   return !/[^\0-\x7f]|%[89A-Fa-f]/.test(pattern)
 }
@@ -69,7 +72,7 @@ function unescaped(path: string): string {
   return path.replace(/%[89A-Fa-f][0-9A-Fa-f]/g, escape => String.fromCharCode(Number.parseInt(escape.slice(1), 16)))
 }
 
-/** The length in the path as sent of the first characters of its text. */
+/** Returns how long the first `characters` characters of the decoded path are in the path as sent, with its escapes. */
 export function sentLength(path: string, characters: number): number {
   const bytes = unescaped(path)
   if (isAscii(bytes)) return Math.min(characters, path.length)

@@ -8,7 +8,7 @@ export type AggregateStatus = CheckStatus | 'maintenance'
 
 const headers = z.record(z.string(), z.array(z.string()))
 
-/** How a check is made. The type follows from the member that names a target, a program or a TTL. */
+/** A check that an agent runs. Its type follows from the field that names a target, a program or a TTL. */
 export const CheckDefinition = z.object({
   id: z
     .string()
@@ -43,22 +43,25 @@ export const CheckDefinition = z.object({
   grpcUseTls: z.boolean().optional(),
   h2ping: z.string().optional().meta({ wire: 'H2PING' }),
   h2pingUseTls: z.boolean().optional().meta({ wire: 'H2PingUseTLS' }),
-  /** A program and its arguments. Run only if a configuration file contains it. */
+  /** A program and its arguments. It is run only if the check comes from a configuration file. */
   args: z.array(z.string()).optional(),
   scriptArgs: z.array(z.string()).optional(),
   /** A shell command, as before Consul 1.0. */
   script: z.string().optional(),
-  // Accepted only to refuse them by name.
+  // These fields are parsed only so that the error can name them.
   shell: z.string().optional(),
   dockerContainerId: z.string().optional(),
   osService: z.string().optional(),
   token: z.string().optional(),
-  /** Set if another host registered it without authority over the node: the only IP address that it may connect to. Empty for none. */
+  /**
+   * The only IP address that the check may connect to; empty if it may connect to none. Set if another host registered the check without
+   * authority over the node.
+   */
   confinedTo: z.string().optional().meta({ internal: true }),
 })
 export type CheckDefinition = z.infer<typeof CheckDefinition>
 
-/** How a catalog check is made by an external program: stored and shown only. */
+/** Definition of a catalog check that an external program runs. It is only stored and shown. */
 export const HealthCheckDefinition = z.object({
   http: z.string().optional(),
   tlsSkipVerify: z.boolean().optional(),

@@ -1,4 +1,4 @@
-/** The keys of a `Config` that only Envoys get: those that are read at the start, and those that reach an Envoy in its snapshot. */
+/** The `Config` keys that apply only to Envoys. Some are read for the bootstrap configuration; the others are sent in the snapshot. */
 import * as z from 'zod'
 import { numberOf } from '../config/proxy-settings.ts'
 import type { NodeService } from './service.ts'
@@ -16,15 +16,15 @@ export const EnvoySettings = z.object({
   publicListenerJson: z.string().optional(),
   localClusterJson: z.string().optional(),
   listenerTracingJson: z.string().optional(),
-  /** Connections are shared evenly among its threads. */
+  /** Inbound connections are balanced evenly among Envoy's worker threads (`exact_balance`). */
   isBalanced: z.boolean().optional(),
-  /** Gateways: where it listens, in place of the address of the registration. */
+  /** Gateways only: the addresses to listen on, in place of the address of the registration. */
   binds: z.array(z.object({ name: z.string(), address: z.string(), port: z.number().int() })).optional(),
-  /** Gateways: a host name stands for its first address only. */
+  /** Gateways only: use just the first address of a host name (`LOGICAL_DNS`). */
   isLogicalDns: z.boolean().optional(),
   /** Mesh gateways: TCP keep-alive towards other clusters. 0 is the system's setting. */
   keepalive: z.object({ timeS: z.number(), intervalS: z.number(), probes: z.number() }).optional(),
-  /** By the name of the upstream. */
+  /** Settings of each upstream, by its name. */
   upstreams: z.record(z.string(), OfUpstream).optional(),
 })
 export type EnvoySettings = z.infer<typeof EnvoySettings>
@@ -46,7 +46,7 @@ export const envoyKeys = { ofBootstrap, ofSnapshot, ofUpstream }
 export const notForEnvoys = 'neither the proxies of isthmus nor Envoys get it'
 export const onlyForEnvoys = 'only an Envoy gets it'
 
-/** Why a proxy of isthmus does not get the key. */
+/** Returns the explanation of why the key has no effect on a proxy of isthmus. */
 export function envoyKeyNote(name: string, value: unknown, isOfUpstream = false): string {
   if (!isOfUpstream && ofBootstrap.has(name)) return 'only an Envoy reads it, when it starts'
   if (!(isOfUpstream ? ofUpstream : ofSnapshot).has(name)) return notForEnvoys
@@ -61,19 +61,19 @@ function isJsonText(value: unknown): boolean {
   }
 }
 
-/** Consul reads flags from texts and numbers, too. */
+/** Consul also accepts strings and numbers as booleans. */
 const isOn = (value: unknown) => value === true || value === 'true' || value === 1 || value === '1'
-/** A value of another type becomes its JSON, so that a listener with it is not taken for one without. */
+/** A value that is not a string is converted to JSON, so that a custom listener is never mistaken for an absent one. */
 const textOf = (value: unknown) => (value ? (typeof value === 'string' ? value : JSON.stringify(value)) : undefined)
 const exact = 'exact_balance'
 
-/** Undefined if no member is set. */
+/** Drops the fields that are undefined or false. Returns undefined if none remains. */
 export function ifAny<T extends object>(members: T): T | undefined {
   const given = Object.entries(members).filter(([, value]) => value !== undefined && value !== false)
   return given.length > 0 ? (Object.fromEntries(given) as T) : undefined
 }
 
-/** `central`: from service-defaults, the most specific first. */
+/** `central` holds the upstream's settings from service-defaults, the most specific first. `config` overrides them. */
 export function upstreamSettingsOf(
   config: Config = {},
   central: readonly ({ envoyListenerJson?: string; envoyClusterJson?: string; balanceOutboundConnections?: string } | undefined)[],

@@ -4,7 +4,10 @@ import type { ExposePath } from '../config/proxy-settings.ts'
 import { isAnyAddress } from './registration.ts'
 import { listenAddress, type NodeService } from './service.ts'
 
-/** What an HTTP or gRPC check requests. Undefined for other checks and for those with TLS, whose path a sidecar cannot see. */
+/**
+ * Returns the URL that an HTTP or gRPC check requests. Returns undefined for other checks, and for checks with TLS, whose path a sidecar
+ * cannot see.
+ */
 export function exposableUrl({ http, grpc, grpcUseTls }: Pick<CheckDefinition, 'http' | 'grpc' | 'grpcUseTls'>): URL | undefined {
   const text = http || (grpc && !grpcUseTls ? `http://${grpc.split('/')[0]}/grpc.health.v1.Health/Check` : '')
   return /^http:/i.test(text) && URL.canParse(text) ? new URL(text) : undefined
@@ -19,7 +22,7 @@ export function exposedPaths(checks: readonly HealthCheck[]): ExposePath[] {
   })
 }
 
-/** Where the agent dials the sidecar, which may have a network namespace of its own. */
+/** Returns the address at which the agent dials the sidecar, which may have its own network namespace. */
 export function exposedAddress(sidecar: { node: { address: string }; service: NodeService }): string {
   const { address } = listenAddress(sidecar)
   return address === '' || isAnyAddress(address) ? sidecar.service.address || sidecar.node.address : address

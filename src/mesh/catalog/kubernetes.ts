@@ -1,4 +1,4 @@
-/** What the catalog holds for Kubernetes. The controllers that write it are in src/kubernetes. */
+/** The catalog's records for Kubernetes. The controllers that write them are in src/kubernetes. */
 
 /** Keys in the metadata of a pod's instances. */
 export const podMeta = { name: 'pod-name', namespace: 'k8s-namespace', uid: 'isthmus-pod-uid' } as const
@@ -6,10 +6,13 @@ export const podMeta = { name: 'pod-name', namespace: 'k8s-namespace', uid: 'ist
 /** The port at which a pod's proxy serves its probes and metrics. */
 export const podStatusPort = 20_200
 
-/** A check of the pod's node. Only servers write it, and it is critical until they have seen the pod. Its notes are the pod's address. */
+/**
+ * The check on the catalog node of a pod. Only servers write it, and it is critical until they have seen the pod. Its notes hold the pod's
+ * address.
+ */
 export const podCheck = { checkId: 'kubernetes-pod', name: 'Kubernetes Pod', status: 'critical', output: 'The pod is not ready' } as const
 
-/** A Kubernetes Service of the type ExternalName. `domain` is that of the cluster. */
+/** A Kubernetes Service of the type ExternalName. `domain` is the DNS domain of the Kubernetes cluster. */
 export interface ExternalName {
   namespace: string
   name: string
@@ -17,19 +20,25 @@ export interface ExternalName {
   target: string
 }
 
-/** The expiry that the `for` of a Share resource got for one caller. It outlives the resource, so that a re-created one does not renew the share. */
+/**
+ * The expiry that was computed for one caller from the `for` field of a Share resource. It outlives the resource, so that re-creating the
+ * resource does not renew the share.
+ */
 export interface SharePeriod {
   forMs: number
   expiresAt: string
 }
 
-/** A Kubernetes Service, with the ports that lead into the mesh. One without such a port is stored for its names, which win over imported host patterns. */
+/**
+ * A Kubernetes Service, with the ports that lead into the mesh. A Service without such a port is still stored, because its DNS names take
+ * precedence over imported host patterns.
+ */
 export interface ClusterIp {
   namespace: string
   name: string
   uid: string
   addresses: string[]
-  /** Its DNS names in all namespaces. */
+  /** DNS names of the Service that are valid in all namespaces. */
   hosts: string[]
   /** A port leads to the mesh name `service`, unless it has a `ServiceRoute`. Sidecars get this list, so it must not change with the endpoints. */
   ports: ClusterPort[]
@@ -44,7 +53,7 @@ export interface ClusterPort {
   isFurther?: true
 }
 
-/** The steps of adoption. Pods of namespaces labelled `enabled` or `opt-in` have neither. */
+/** The modes in which a namespace adopts the mesh, in order. Pods of namespaces labelled `enabled` or `opt-in` have no mode. */
 export const podModes = ['observe', 'enforce'] as const
 export type PodMode = (typeof podModes)[number]
 
@@ -54,7 +63,7 @@ export interface Observed {
   gateways: string[]
 }
 
-/** A pod with a sidecar, stored under each of its addresses. Readiness is no part of it. */
+/** A pod with a sidecar, stored under each of its addresses. The record does not include readiness. */
 export interface PodRecord {
   namespace: string
   name: string
@@ -63,13 +72,19 @@ export interface PodRecord {
   host?: string | undefined
   zone?: string | undefined
   mode?: PodMode | undefined
-  /** Without capture, the sidecar holds the app's ports on the pod's address, and the app listens on loopback. */
+  /**
+   * False if the pod's traffic is not captured. The sidecar then binds the app's ports on the pod's address, and the app listens on
+   * loopback.
+   */
   isCaptured: boolean
-  /** The sidecar takes the app's port from the server name (`podSni`). Those of earlier releases serve only the port of their name. */
+  /**
+   * Set if the sidecar reads the app's port from the server name (`podSni`). Sidecars of earlier releases serve only the port of their mesh
+   * name.
+   */
   routesByPort?: true | undefined
-  /** Only the first name makes calls. */
+  /** The pod's mesh names. Outbound calls use only the first. */
   names: PodName[]
-  /** Further ports in the mesh: TCP tunnels under the first name, for callers of the same partition. */
+  /** Further ports of the app in the mesh. They are reached by TCP tunnels under the first name, by callers of the same partition. */
   ports: number[]
 }
 
@@ -81,17 +96,17 @@ export interface PodName {
   /** The app's port to which the name leads. Absent for a pod that only makes calls. */
   port?: number | undefined
   sidecarPort: number
-  /** False if the Services for this name select other pods. Calls to the name then go to those. */
+  /** False if the Services for this name select other pods. Calls to the name then go to those pods. */
   isSelected: boolean
 }
 
 /** The sidecar through which one port of a pod is reached. */
 export interface PodTarget extends Pick<PodName, 'service' | 'sidecarPort'>, Pick<PodRecord, 'routesByPort'> {
-  /** Not the port of the mesh name. */
+  /** Set if the port is one of the pod's further ports, rather than the port of a mesh name. */
   isFurther?: true
 }
 
-/** Undefined if the port is outside the mesh: closed, or open without mTLS. */
+/** Returns the sidecar for one port of a pod, or undefined if the port is outside the mesh: closed, or open without mTLS. */
 export function targetAt({ names, ports, routesByPort }: PodRecord, port: number): PodTarget | undefined {
   const named = names.find(each => each.port === port)
   if (!named && !ports.includes(port)) return undefined
@@ -102,13 +117,13 @@ export function targetAt({ names, ports, routesByPort }: PodRecord, port: number
 /** The endpoints that get the calls to one port of a Service. It is stored only while they differ from the instances of one mesh name. */
 export interface ServiceRoute {
   endpoints: RouteEndpoint[]
-  /** Mesh names whose instances are exactly their endpoints here, so that their routes and failover can apply. */
+  /** Mesh names whose instances are exactly their endpoints in this list, so that their routes and failover can apply. */
   whole: string[]
-  /** The Service chooses among its endpoints in a way that the mesh name does not. */
+  /** Set if the Service chooses among its endpoints by rules that the mesh name does not have. */
   hasOwnRules?: true | undefined
-  /** `sessionAffinity: ClientIP` */
+  /** Timeout of `sessionAffinity: ClientIP`, in milliseconds. */
   affinityMs?: number | undefined
-  /** `internalTrafficPolicy: Local` */
+  /** Set for `internalTrafficPolicy: Local`. */
   isNodeLocal?: true | undefined
 }
 
@@ -125,13 +140,13 @@ export interface RouteEndpoint {
 }
 
 /**
- * The networks and ports that pods of the mesh have had. A sidecar asks about an address within both at its first use. A list of all addresses would change in
- * every sidecar with every pod; these lists only grow, and soon stop changing.
+ * The networks and ports that pods of the mesh have used. A sidecar looks up a destination at its first use if both its network and its
+ * port are listed. A list of all addresses would change in every sidecar with every pod; these lists only grow, and soon stop changing.
  */
 export interface PodRanges {
-  /** See `podNetworkOf`. */
+  /** Networks in the form that `podNetworkOf` returns. */
   networks: string[]
-  /** Contains `anyPort` once there are too many. */
+  /** Ports of the pods. The list contains `anyPort` once there are too many. */
   ports: number[]
 }
 
@@ -150,14 +165,14 @@ export function podNetworkOf(address: string): string {
 }
 
 /**
- * The server name for one port of a pod's app. `pod`: the caller has chosen this pod, which serves it even while it terminates. `port`: any pod of a group will
- * do, so a terminating one refuses the handshake.
+ * The server name for one port of a pod's app. With the kind `pod`, the caller has chosen this pod, which serves the call even while it
+ * terminates. With `port`, any pod of a group will do, so a terminating pod refuses the handshake.
  */
 export function podSni(port: number, kind: 'pod' | 'port', serviceSni: string): string {
   return `${port}.${kind}.${serviceSni}`
 }
 
-/** Undefined for the server name of a service, a subset or an export. */
+/** Parses a `podSni`. Returns undefined for the server name of a service, a subset or an export. */
 export function parsePodSni(sni: string): { port: number; isPinned: boolean } | undefined {
   const [, port, kind] = /^(\d{1,5})\.(pod|port)\.[^.]+\.default\./.exec(sni) ?? []
   return port === undefined ? undefined : { port: Number(port), isPinned: kind === 'pod' }

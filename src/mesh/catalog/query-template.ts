@@ -1,6 +1,6 @@
 /**
- * Templates of prepared queries: one query for all names with a prefix. `${...}` in the texts of its service is replaced when a name is
- * requested. Regexes run on re2js, in linear time.
+ * Templates of prepared queries: one query for all names with a prefix. `${...}` in the strings of the query's `Service` is replaced when a
+ * name is requested. Regexes run on re2js, in linear time.
  */
 import { compileRegex } from '../filter/filter.ts'
 import type { PreparedQuery } from './prepared-query.ts'
@@ -30,7 +30,7 @@ export function checkTemplate(query: PreparedQuery): string | undefined {
   return problem
 }
 
-/** The query that results from a template for one name. It keeps its own name. */
+/** Renders a template for one requested name. The resulting query keeps the template's name. */
 export function renderTemplate(query: PreparedQuery, name: string): PreparedQuery {
   const { regexp, removeEmptyTags } = query.template
   const asked: Asked = {
@@ -73,7 +73,7 @@ function render(text: string, asked: Asked, bad: (what: string) => void): string
   return rendered.slice(0, limits.renderedLength)
 }
 
-/** A copy of a service with each text value mapped; keys stay. */
+/** Returns a copy of the query's service with `map` applied to each string value. Keys are unchanged. */
 function mapTexts(service: PreparedQuery['service'], map: (text: string) => string): PreparedQuery['service'] {
   let left: number = limits.texts
   const walk = (value: unknown): unknown => {

@@ -24,7 +24,7 @@ export function checkNodeService(service: NodeService, sidecar?: SidecarDefiniti
   return problems.length > 0 ? multiError(problems) : undefined
 }
 
-/** Consul accepts any number, but such a port cannot be used. */
+/** Consul accepts any number as a port. A port outside the valid range could never be used, so it is refused here. */
 function* checkPorts({ port, proxy }: NodeService): Iterable<string> {
   const named: [string, number | undefined][] = [
     ['Port', port],
@@ -169,15 +169,15 @@ export function isCheckStatus(status: string): boolean {
 
 const alternatives = 'use an HTTP, TCP, UDP, gRPC, H2PING or TTL check'
 
-/** Kinds of checks that Consul has and this agent does not run, by the member that selects them. */
+/** Kinds of checks that Consul has and this agent does not run, each with a test for the fields that select it. */
 const refusedChecks: [(check: CheckDefinition) => unknown, string][] = [
   [check => check.dockerContainerId || check.shell, `Docker checks are not supported; ${alternatives}`],
   [check => check.osService, `OSService checks are not supported; ${alternatives}`],
 ]
 
 /**
- * Where a script check comes from, and whether it may run: from configuration files, or over the API, which may bring them only with
- * enable_script_checks and while ACLs keep others out.
+ * The origin of a script check, combined with whether it may run. Checks come from configuration files or from the API. The API accepts
+ * scripts only with enable_script_checks, and only while ACLs are enforced and deny by default.
  */
 export type ScriptSource = 'api' | 'api-disabled' | 'api-without-acls' | 'files' | 'files-disabled'
 
@@ -198,7 +198,7 @@ export function isAliasCheck(check: CheckDefinition): boolean {
   return Boolean(check.aliasNode || check.aliasService)
 }
 
-/** Why a check cannot run, without the prefix "Invalid check: ". */
+/** Returns the reason why a check cannot run, without the prefix "Invalid check: ", or undefined if it is valid. */
 export function checkCheck(check: CheckDefinition, scripts: ScriptSource = 'api-disabled'): string | undefined {
   const probed = check.http || check.tcp || check.udp || check.grpc || check.h2ping || isScriptCheck(check)
   const polled = Boolean(probed || refusedChecks.some(([asks]) => asks(check)))
@@ -216,7 +216,7 @@ export function checkCheck(check: CheckDefinition, scripts: ScriptSource = 'api-
   return refusedChecks.find(([asks]) => asks(check))?.[1] ?? (isScriptCheck(check) ? refusedScripts[scripts] : undefined)
 }
 
-/** Why a definition cannot be registered with an agent, as the text of the API's error (400). */
+/** Returns the text of the API's 400 error if the definition cannot be registered with an agent, or undefined if it is valid. */
 export function checkServiceDefinition(definition: ServiceDefinition, scripts: ScriptSource = 'api-disabled'): string | undefined {
   if (definition.name === '') return 'Missing service name'
   if (isAnyAddress(definition.address ?? '')) return 'Invalid service address'
@@ -246,7 +246,7 @@ function checkChecks(
   return undefined
 }
 
-/** `Check` first, then `Checks`: the order in which they are numbered. */
+/** Returns `Check` first, then `Checks`. The checks' default IDs are numbered in this order. */
 export function definedChecks(definition: { check?: CheckDefinition; checks?: CheckDefinition[] }): CheckDefinition[] {
   const { check = {}, checks = [] } = definition
   // Consul's clients send an empty Check if none was given.

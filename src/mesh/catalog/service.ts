@@ -17,7 +17,7 @@ const opaque = z.record(z.string(), z.unknown())
 
 export const Upstream = z.object({
   destinationType: z.string().default('service'),
-  /** Absent for the partition of the proxy. */
+  /** Absent if the destination is in the proxy's own partition. */
   destinationPartition: z.string().optional(),
   destinationNamespace: z.string().optional(),
   destinationPeer: z.string().optional(),
@@ -43,15 +43,15 @@ export const ProxyConfig = z.object({
   upstreams: z.array(Upstream).optional(),
   meshGateway: MeshGatewayMode.default({}),
   expose: Expose.default({}),
-  /** Consul's clients send this and the next, empty, with every proxy. */
+  /** Consul's clients send `TransparentProxy` and `AccessLogs` with every proxy, even when they are empty. */
   transparentProxy: TransparentProxy.meta({ sparse: true }).optional(),
   accessLogs: AccessLogs.meta({ sparse: true }).optional(),
-  /** For Envoy; stored and shown only. */
+  /** Envoy extensions are stored and shown, but never applied. */
   envoyExtensions: z.array(struct({ Name: '', Required: false, Arguments: null, ConsulVersion: '', EnvoyVersion: '' })).optional(),
 })
 export type ProxyConfig = z.infer<typeof ProxyConfig>
 
-/** What an importer needs to dial a service of a peer. */
+/** The server names, identities and protocol that an importer needs to dial a peer's service. */
 export const PeerMeta = z.object({
   sni: z.array(z.string()).default([]).meta({ wire: 'SNI' }),
   spiffeId: z.array(z.string()).default([]).meta({ wire: 'SpiffeID' }),
@@ -83,9 +83,15 @@ export const NodeService = z.object({
   connect: z.object({ native: z.boolean().optional(), peerMeta: PeerMeta.optional() }).default({}),
   peerName: z.string().default(''),
   locality: Locality.optional(),
-  /** The registrant had no authority over the node, and did not register from this address. Other services' connections to it are not captured. */
+  /**
+   * Set if the registrant had no authority over the node, and did not register from the instance's address. Other services' connections to
+   * that address are not captured.
+   */
   isAddressUnverified: z.boolean().optional().meta({ internal: true }),
-  /** A proxy that another host registered without authority over the node. No proxy on the agent's host may follow this registration. */
+  /**
+   * Marks a proxy that another host registered without authority over the node. No proxy on the agent's host may run with this
+   * registration.
+   */
   runsElsewhere: z.boolean().optional().meta({ internal: true }),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),
@@ -124,7 +130,7 @@ export const ServiceDefinition = z.object({
   connect: z
     .object({
       native: z.boolean().optional(),
-      /** `id` is accepted only to refuse it by name. */
+      /** The sidecar's `id` is parsed only so that the error can name it. */
       sidecarService: z
         .object({
           ...definitionFields,
@@ -133,7 +139,7 @@ export const ServiceDefinition = z.object({
             .optional()
             .meta({ aliases: ['Service'] }),
           id: z.string().optional(),
-          /** A nested sidecar is accepted only to refuse it by name. */
+          /** A nested sidecar is parsed only so that the error can name it. */
           connect: z.object({ native: z.boolean().optional(), sidecarService: z.record(z.string(), z.unknown()).optional() }).optional(),
         })
         .optional(),
@@ -164,8 +170,8 @@ export function lanAddress(instance: { node: Node; service: NodeService }): Serv
 }
 
 /**
- * Where a proxy listens: `bind_address` and `bind_port` of its registration, else its advertised address. Unlike with Envoy, it never
- * listens on all addresses unless configured.
+ * Returns the address that a proxy listens on: `bind_address` and `bind_port` of its registration, else its advertised address. Unlike an
+ * Envoy, a proxy listens on all addresses only if it is configured to.
  */
 export function listenAddress(instance: {
   node: Pick<Node, 'address'>

@@ -8,11 +8,11 @@ export const Session = z.object({
   id: z.string(),
   name: z.string().default(''),
   node: z.string(),
-  /** How long its keys cannot be locked after the session has ended. */
+  /** How long the session's keys cannot be locked after it has ended. */
   lockDelayMs: duration('LockDelay', 'nanoseconds').default(0),
-  /** What happens to its keys when it ends: `release` or `delete`. */
+  /** Action on the session's keys when it ends: `release` or `delete`. */
   behavior: z.string().default('release'),
-  /** As given; empty for a session that only its checks can end. */
+  /** The TTL as the client wrote it; empty for a session that only its checks can invalidate. */
   ttl: z.string().default(''),
   nodeChecks: z.array(z.string()).default([]),
   serviceChecks: z.array(ServiceCheck).nullable().default(null),

@@ -10,7 +10,7 @@ export interface Sidecar {
   checks: CheckDefinition[]
 }
 
-/** `port` is called only if the definition has no port. */
+/** Returns undefined if the definition has no sidecar. `port` allocates a port, and is called only if the sidecar's definition has none. */
 export function expandSidecar(
   definition: ServiceDefinition,
   parent: NodeService,
@@ -47,7 +47,7 @@ export function sidecarCheckIds(parentId: string, given: Parameters<typeof defin
   return lists.flatMap(checks => checks.map((_, i) => serviceCheckId(sidecarId(parentId), checks, i)))
 }
 
-/** False for a service that has the id of the sidecar of `parent`, but stands for another service. */
+/** False for a service that has the ID of `parent`'s sidecar, but is the proxy of another service. */
 export function isSidecarOf({ service, proxy }: NodeService, parent: NodeService): boolean {
   return (
     proxy.destinationServiceId === parent.id ||

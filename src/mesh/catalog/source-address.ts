@@ -1,11 +1,14 @@
-/** The address from which a sidecar connects to its app, so that the app's rules for 127.0.0.1 do not apply to callers from the mesh. */
+/**
+ * The source address from which a sidecar connects to its app. It keeps the app from treating callers from the mesh like local clients on
+ * 127.0.0.1.
+ */
 import type { ProxyConfig } from './service.ts'
 import type { Unenforced } from '../config/entry-problems.ts'
 
-/** A key of a sidecar's `Config`. */
+/** Key in a sidecar's `Config` that sets the source address. */
 export const sourceAddressKey = 'isthmus_source_address'
 
-/** A key in the `Meta` of service-defaults, with the address for the sidecars whose registration has none. */
+/** Key in the `Meta` of service-defaults that sets the source address for sidecars whose registration has none. */
 export const sourceAddressMeta = 'isthmus-source-address'
 
 const byte = String.raw`(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)`
@@ -21,7 +24,7 @@ export function sourceAddressOf({ config }: Pick<ProxyConfig, 'config'>, ofServi
   return isSourceAddress(value) ? value : undefined
 }
 
-/** Set if the registration asks for a source address that its sidecar cannot use. */
+/** Returns the problem if the registration asks for a source address that its sidecar cannot use. */
 export function unusableSourceAddress(proxy: ProxyConfig): Unenforced | undefined {
   const { config, localServiceAddress: app, localServiceSocketPath } = proxy
   if (config?.[sourceAddressKey] === undefined) return undefined

@@ -18,15 +18,15 @@ interface TaggedService {
   taggedAddresses?: Record<string, ServiceAddress> | undefined
 }
 
-/** No other tag affects the selection. */
+/** The only address tags that affect the selection. */
 export const selectedTags = ['lan_ipv4', 'lan_ipv6', 'wan', 'wan_ipv4', 'wan_ipv6'] as const
 
-/** Without a tag of the family, the result may be a host name or an address of the other family. */
+/** If the node has no tagged address of the family, the result may be a host name or an address of the other family. */
 export function selectNodeAddress({ address, taggedAddresses: tagged }: TaggedNode, choice: AddressChoice): string {
   return tagged ? select(address, tag => tagged[tag], choice) : address
 }
 
-/** Empty if the service has the address of its node. */
+/** Returns an empty string if the service uses the address of its node. */
 export function selectServiceAddress({ address, taggedAddresses: tagged }: TaggedService, choice: AddressChoice): string {
   return tagged ? select(address, tag => tagged[tag]?.address, choice) : address
 }

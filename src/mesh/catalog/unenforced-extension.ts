@@ -1,4 +1,7 @@
-/** Envoy extensions are never applied, so those that guard a service are refused. Apart from unenforced.ts, because registrations need only this. */
+/**
+ * Envoy extensions are never applied, so extensions that protect a service are refused. This file is separate from unenforced.ts, because
+ * registrations need only this check.
+ */
 import type { ProxyConfig } from './service.ts'
 import { unusableSourceAddress } from './source-address.ts'
 import type { Unenforced } from '../config/entry-problems.ts'

@@ -5,14 +5,14 @@
 import * as z from 'zod'
 import { Locality } from '../catalog/node.ts'
 
-/** Consul's ChoiceCount. The minimum is Envoy's default; the maximum bounds the cost of a pick. */
+/** Bounds of Consul's ChoiceCount. The minimum is Envoy's default; the maximum bounds the cost of a pick. */
 export const choiceLimits = { least: 2, most: 16 } as const
 
 export const ringLimits = {
   /** Default for the minimum ring size and upper bound for both sizes, as in Envoy. */
   minimum: 1024,
   maximum: 8_388_608,
-  /** Actual maximum: the ring is built again whenever an endpoint changes, which delays requests. */
+  /** Largest ring that is actually built. The ring is rebuilt whenever an endpoint changes, which delays requests. */
   places: 65_536,
 } as const
 
@@ -36,7 +36,7 @@ export const Balance = z.object({
   maximumRingSize: z.number().int().default(ringLimits.maximum),
   hashPolicies: z.array(HashPolicy).default([]),
   slowStartMs: z.number().default(0),
-  /** The caller's locality: endpoints near it are preferred. Undefined: no preference. */
+  /** The caller's locality; endpoints near it are preferred. If undefined, locality is ignored. */
   near: Locality.optional(),
 })
 export type Balance = z.infer<typeof Balance>
@@ -59,7 +59,7 @@ export const OutlierLimits = z.object({
   enforcingPercent: z.number().int().default(100),
   maxEjectionPercent: z.number().int().default(10),
   baseEjectionMs: z.number().default(30_000),
-  /** If fewer endpoints than this share would remain, ejections by responses are ignored. */
+  /** Panic threshold: if less than this percentage of the endpoints would remain, ejections by responses are ignored. */
   panicPercent: z.number().int().default(50),
 })
 export type OutlierLimits = z.infer<typeof OutlierLimits>
@@ -71,9 +71,9 @@ export const RetryLimits = z.object({
   perTryMs: z.number().default(0),
   /** Response statuses that are retried if the request allows it. */
   statuses: z.array(z.number().int()).default([]),
-  /** Likewise for gRPC statuses, which arrive in a response with status 200. */
+  /** gRPC statuses that are retried. They arrive in a response with HTTP status 200. */
   grpcStatuses: z.array(z.number().int()).default([]),
-  /** Maximum number of concurrent retries: a share of the requests in flight, but at least `budgetMinimum`. */
+  /** Retry budget: concurrent retries are limited to this percentage of the in-flight requests, but `budgetMinimum` are always allowed. */
   budgetPercent: z.number().default(20),
   budgetMinimum: z.number().int().default(3),
 })

@@ -17,7 +17,7 @@ export function applyRedirect(target: Target, by: FailoverTarget): Target {
   return { service, partition, datacenter: by.datacenter || target.datacenter, ...(serviceSubset ? { serviceSubset } : {}) }
 }
 
-/** In order of preference, without the target itself. */
+/** Returns the failover targets in order of preference, without the target itself. */
 export function failoverTargets(target: Target, section: ResolverFailover): Target[] {
   const { datacenters = [], targets = [] } = section
   const others =
@@ -38,7 +38,7 @@ export function mergedSplit(inner: Split, outer: Split): Split {
 
 function mergedModifiers(base: HeaderModifiers | undefined, over: HeaderModifiers | undefined): HeaderModifiers | undefined {
   if (base === undefined || over === undefined) return base ?? over
-  // `Required`: a new member of HeaderModifiers that is not merged here does not compile.
+  // The type `Required` makes compilation fail if HeaderModifiers gets a new field that is not merged here.
   const merged: Required<HeaderModifiers> = {
     add: { ...base.add, ...over.add },
     set: { ...base.set, ...over.set },

@@ -26,9 +26,9 @@ import {
 import { internalSni } from '../names/sni.ts'
 import { defaultPartition, partitionOf } from '../names/partition-name.ts'
 
-/** Reads config entries by the name of a service in one partition. Those of other partitions are never read. */
+/** Reads the config entries of one partition by service name. Entries of other partitions are never read. */
 export interface ChainEntries {
-  /** Absent for `default`. */
+  /** The partition of the entries; absent for `default`. */
   readonly partition?: string
   router(service: string): ServiceRouter | undefined
   splitter(service: string): ServiceSplitter | undefined
@@ -50,7 +50,7 @@ export const chainLimits = {
   maxNodes: 2048,
   maxSplits: 1024,
   maxDepth: 64,
-  /** Length as JSON. A proxy accepts lines of limited length from its agent, and a line contains more than the chain. */
+  /** Maximum length of a chain as JSON. A proxy accepts lines of limited length from its agent, and a line contains more than the chain. */
   maxLength: 2 * 1024 * 1024,
 } as const
 
@@ -63,7 +63,7 @@ export function compileChain(request: ChainRequest, entries: ChainEntries): Comp
   }
 }
 
-/** The entries cannot be combined. Only used in this file. */
+/** Thrown if the entries contradict each other or exceed a limit. It never leaves this file. */
 class InvalidChain extends Error {}
 
 type CompiledSplit = NonNullable<ChainNode['splits']>[number]
@@ -137,12 +137,12 @@ class ChainCompiler {
     return start.resolver?.default === true && target?.service === this.#request.service && !this.#isForeign(target)
   }
 
-  /** A peer or another partition resolves the name by its own entries; those with the same name here do not apply. */
+  /** True for a target in a peer or another partition. It is resolved by the entries there; local entries with the same name do not apply. */
   #isForeign({ peer, partition }: Target): boolean {
     return Boolean(peer) || partition !== this.#partition
   }
 
-  /** Where a route or a split of the service `own` leads. */
+  /** Returns the target of a route or split that belongs to the service `own`. */
   #destination({ service, serviceSubset = '', peer, partition }: FailoverTarget, own: string): Target {
     if (peer) return { service: service || own, peer, partition: this.#partition }
     return {
@@ -210,7 +210,7 @@ class ChainCompiler {
     const entry = this.#entries.splitter(service)
     if (entry === undefined || this.#skipped(entry)) return undefined
     const node: ChainNode = { type: 'splitter', name: `${service}.default.${this.#partition}`, splits: [] }
-    // Added before its splits are compiled, so that a cycle ends here.
+    // Add the node before compiling its splits, so that a cycle does not recurse forever.
     this.#add(node)
     this.#needsHttp = true
     this.#nested(() => {
@@ -231,7 +231,10 @@ class ChainCompiler {
     return target.service === own ? this.#resolver(target) : this.#splitterOrResolver(target)
   }
 
-  /** Follows redirects and default subsets from a target to its resolver node. `failover`: the target is a failover's, whose own failovers are ignored. */
+  /**
+   * Follows redirects and default subsets from a target to its resolver node. Pass `failover` for a failover target: its own failovers are
+   * then ignored.
+   */
   #resolver(from: Target, failover = false): NextNode {
     const seen: string[] = []
     const via: string[] = []
@@ -323,7 +326,7 @@ class ChainCompiler {
     return mode === '' ? {} : { mode }
   }
 
-  /** All services of a chain must have the same protocol. */
+  /** Records the protocol of a service, and throws if it differs from the chain's: all services of a chain must have the same protocol. */
   #record(service: string): void {
     const protocol = chainProtocol(this.#entries.serviceDefaults(service), this.#entries.proxyDefaults())
     if (this.#protocol === '') this.#protocol = protocol
@@ -434,7 +437,7 @@ function external(target: ChainTarget, sni: string, entry: ServiceResolver | und
   return { ...target, external: true, sni }
 }
 
-/** True without an entry, or with one that has no settings. */
+/** True if there is no resolver entry, or if it has no settings. */
 function changesNothing(entry: ServiceResolver | undefined): boolean {
   if (!entry) return true
   const { defaultSubset, subsets = {}, redirect, failover = {}, connectTimeoutMs, requestTimeoutMs, loadBalancer } = entry

@@ -26,7 +26,7 @@ export const ChainTarget = z.object({
   subset: ResolverSubset.default({}),
   transparentProxy: TransparentProxy.default({}),
   external: z.boolean().optional(),
-  /** Undefined for a target in a peer, which provides the name itself. */
+  /** Undefined for a target in a peer, because the peer supplies the server name. */
   sni: z.string().optional(),
   name: z.string().optional(),
 })
@@ -79,7 +79,7 @@ const wireChain = z.object({
 export const DiscoveryChain = wireChain.extend({ nodes: z.record(z.string(), ChainNode), startVia: via })
 export type DiscoveryChain = z.infer<typeof DiscoveryChain>
 
-/** The response of the API. */
+/** The response of the discovery chain API. */
 export const ChainAnswer = z.object({
   chain: wireChain.extend({
     autoVirtualIps: z.array(z.string()).nullable().meta({ wire: 'AutoVirtualIPs' }),

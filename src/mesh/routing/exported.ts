@@ -1,6 +1,6 @@
 /**
- * Which peers and partitions a service is exported to, and the part of its discovery chain that their callers may use: no targets in other
- * peers, partitions or datacenters, and for peers no failover. The `consul` service is never exported.
+ * Finds the peers and partitions that a service is exported to, and the part of its discovery chain that their callers may use. That part
+ * has no targets in other peers, partitions or datacenters, and for peers no failover. The `consul` service is never exported.
  */
 import { isHttpLike } from '../config/protocol.ts'
 import type { ExportedServices } from '../config/config-entry.ts'
@@ -41,7 +41,7 @@ export function isExportedToPartition(entry: ExportedServices | undefined, servi
 
 const restrictedChains = new WeakMap<DiscoveryChain, DiscoveryChain>()
 
-/** The chain for callers from a peer. */
+/** Returns the part of a chain that callers from a peer may use: only local targets, and no failover. */
 export function withinCluster(chain: DiscoveryChain): DiscoveryChain {
   let restrictedChain = restrictedChains.get(chain)
   if (restrictedChain === undefined) restrictedChains.set(chain, (restrictedChain = restricted(chain)))
@@ -62,7 +62,7 @@ export function isOwnTarget(target: ChainTarget, { datacenter, partition }: Disc
   return target.datacenter === datacenter && target.partition === partition
 }
 
-/** The target of a chain that does nothing but lead to a service in another partition. */
+/** Returns the target of a chain that only redirects to a service in another partition, or undefined for any other chain. */
 export function redirectToPartition({ nodes, startNode, targets, datacenter, partition }: DiscoveryChain): ChainTarget | undefined {
   const { resolver } = nodes[startNode]!
   const target = resolver && !resolver.failover ? targets[resolver.target] : undefined
@@ -71,13 +71,13 @@ export function redirectToPartition({ nodes, startNode, targets, datacenter, par
 
 const partitionChains = new WeakMap<DiscoveryChain, DiscoveryChain>()
 
-/** Stands for all resolvers that lead out of the partition. Their requests fail. */
+/** Placeholder for all resolvers that lead out of the partition. Requests that reach it fail. */
 const elsewhere = {
   key: 'resolver:elsewhere',
   node: { type: 'resolver', name: 'elsewhere', resolver: { connectTimeoutMs: 0, target: 'elsewhere' } },
 } as const
 
-/** The chain for the proxies of other partitions. It does not name the peers and the other partitions that the whole chain leads to. */
+/** Returns the chain that proxies of other partitions receive. It hides the peers and other partitions that the whole chain leads to. */
 export function withinPartition(chain: DiscoveryChain): DiscoveryChain {
   let known = partitionChains.get(chain)
   if (known === undefined) partitionChains.set(chain, (known = withoutOthers(chain)))
@@ -111,7 +111,7 @@ export function leadsTo(chain: DiscoveryChain, service: string): boolean {
   return Object.values(chain.targets).some(target => isSameName(target.service, service) && isOwnTarget(target, chain))
 }
 
-/** True if the chain begins with a router or a splitter: the gateway of an exported service then ends TLS. */
+/** True if an HTTP chain begins with a router or a splitter. The mesh gateway of an exported service then terminates TLS. */
 export function readsRequests({ protocol, nodes, startNode }: DiscoveryChain): boolean {
   return isHttpLike(protocol) && nodes[startNode]!.type !== 'resolver'
 }

@@ -1,4 +1,4 @@
-/** For diagnostics: a request as it is after the rewrites and header changes of the proxies on its way. */
+/** Simulates how the proxies on a request's path rewrite it and change its headers. Used for diagnostics. */
 import { applyHeaderEdit, type EditableRequest } from '../match/header-edit.ts'
 import { normalizeInbound } from '../match/normalization.ts'
 import type { RequestNormalization } from '../config/entry-members.ts'
@@ -53,7 +53,7 @@ export function forwarded(request: RouteFacts, route: RoutePlan, split: SplitPla
   return head
 }
 
-/** The request as intentions see it, or why it does not get that far. */
+/** Returns the request as intentions see it, or the reason why normalization rejects it. */
 export function afterNormalization(settings: RequestNormalization | undefined, request: RouteFacts): RouteFacts | string {
   const head = new SimulatedRequest(request)
   const refusal = normalizeInbound(settings, head, () => '00000000-0000-4000-8000-000000000000')

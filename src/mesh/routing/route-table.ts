@@ -17,7 +17,7 @@ type Test = (facts: RouteFacts) => boolean
 interface PrefixNode {
   /** The characters between the parent node and this one. */
   label: string
-  /** Routes whose prefix ends here, in order. */
+  /** Indexes of the routes whose prefix ends at this node, in order. */
   routes: number[]
   children: Map<number, PrefixNode>
 }
@@ -28,7 +28,7 @@ export class RouteTable {
   readonly #others: number[] = []
   /** Conditions of each route besides an indexed path; undefined if there are none. */
   readonly #tests: (Test | undefined)[] = []
-  /** True if a path contains characters other than plain ASCII. */
+  /** True if some route's path is not plain ASCII, so that request paths must be decoded before the lookup. */
   readonly #readsText: boolean
 
   /** `problems` receives routes that cannot be compiled; they match nothing. */

@@ -1,6 +1,7 @@
 /**
- * Compiles a discovery chain into the functions that route a request: `route` (router), `chooseSplit` (splitter), and a resolver's targets, among which
- * failover.ts chooses. Each step names the config entry it used. Everything is prepared with the plan, so that routing allocates nothing.
+ * Compiles a discovery chain for routing requests: `route` applies the router, `chooseSplit` the splitter, and balance/failover.ts chooses
+ * among a resolver's targets. Each step records the config entry that it came from. Everything is prepared when the plan is compiled, so
+ * that routing allocates nothing.
  */
 import { defaultRetryLimits, type RetryLimits } from './balance-settings.ts'
 import type { ChainNode, DiscoveryChain } from './discovery-chain.ts'
@@ -16,7 +17,7 @@ export const routeLimits = { mostRetries: 10 } as const
 
 export interface ResolverPlan {
   kind: 'resolver'
-  /** Such as `service-resolver/fo`; empty without an entry. */
+  /** The config entry, such as `service-resolver/fo`; empty if there is none. */
   entry: string
   name: string
   /** Ids of targets in the chain, the preferred one first. */
@@ -24,7 +25,7 @@ export interface ResolverPlan {
 }
 
 export interface SplitPlan {
-  /** Such as `service-splitter/sp[0]`. */
+  /** The config entry and the split's index in it, such as `service-splitter/sp[0]`. */
   entry: string
   /** Config entries that were followed before and after this split. */
   via: readonly string[]
@@ -35,20 +36,20 @@ export interface SplitPlan {
 
 export interface SplitterPlan {
   kind: 'split'
-  /** Upper end of each split, in units of 0.01 % of `total`. */
+  /** Cumulative weight at the end of each split, in hundredths of a percent. The last one equals `total`. */
   ends: readonly number[]
   total: number
   splits: readonly SplitPlan[]
 }
 
 export interface RoutePlan {
-  /** Such as `service-router/rt[1]`; empty without a router. */
+  /** The config entry and the route's index in it, such as `service-router/rt[1]`; empty without a router. */
   entry: string
   via: readonly string[]
   rewrite: Rewrite | undefined
   requestHeaders: HeaderEdit | undefined
   responseHeaders: HeaderEdit | undefined
-  /** Replaces the proxy's default. */
+  /** Request timeout that replaces the proxy's default. */
   timeoutMs: number | undefined
   /** Maximum time without data in either direction. */
   idleTimeoutMs: number | undefined
@@ -65,7 +66,7 @@ export interface Rewrite {
 }
 
 export interface RoutingPlan {
-  /** Undefined if all requests use the only route. */
+  /** The route matcher; undefined if there is no router, so that all requests use the only route. */
   table: RouteTable | undefined
   routes: readonly RoutePlan[]
   resolvers: readonly ResolverPlan[]
@@ -82,7 +83,7 @@ export function compileRouting(chain: DiscoveryChain, problems: string[]): Routi
   const routes = start.routes
     ? start.routes.map((route, i) => compileRoute(`service-router/${chain.serviceName}[${i}]`, route, nextOf(route.nextNode), problems))
     : [{ ...plainRoute(nextOf(chain.startNode)), via: chain.startVia, timeoutMs: plannedTimeout(start.resolver?.requestTimeoutMs) }]
-  // The last route is the default that every router has, without an index in the entry.
+  // The last route is every router's implicit default, so it has no index in the entry.
   if (start.routes && routes.length > 0) routes[routes.length - 1]!.entry = `service-router/${chain.serviceName}`
   const table =
     start.routes &&
@@ -185,7 +186,7 @@ function retryOf(destination: RouteDestination): RetryLimits | undefined {
   return { ...defaultRetryLimits, retries, statuses: [...statuses], grpcStatuses }
 }
 
-/** Used for the missing part of an incomplete chain: only requests that lead there fail. */
+/** Stands in for a missing node of an incomplete chain, so that only the requests that reach it fail. */
 const noResolver: ResolverPlan = { kind: 'resolver', entry: '', name: '', targets: [] }
 
 function compileNext(

@@ -1,10 +1,10 @@
 /**
- * What a token may do. An authorizer answers from data that was compiled before, without allocating, so that every record of a listing can be
- * asked for. It is immutable: a token whose policies change gets another one.
+ * An authorizer decides what a token may do. It uses precompiled rules and does not allocate, so it can be called for every record of a
+ * list. It is immutable: a token whose policies change gets a new authorizer.
  */
 import { MeshError } from '../../lib/errors.ts'
 
-/** What a rule can be about. The first five have no names; `intention` is the `intentions` member of `service` rules. */
+/** The resources that ACL rules cover. The first five have no names; `intention` is the `intentions` field of `service` rules. */
 export const resources = [
   'acl',
   'keyring',
@@ -23,24 +23,27 @@ export const resources = [
 ] as const
 export type Resource = (typeof resources)[number]
 
-/** What a request can need. Each one includes those before it; `list` is asked for keys only. */
+/** The access that a request can need. Each level includes the ones before it; `list` applies to keys only. */
 export type Access = 'read' | 'list' | 'write'
 
-/** What a rule can say. */
+/** The access level that a rule can set. */
 export type AccessLevel = Access | 'deny'
 
 export interface Authorizer {
-  /** Equal for two authorizers that decide alike: the key for caches of filtered answers. */
+  /** Equal for two authorizers that make the same decisions. Caches of filtered responses use it as a key. */
   readonly id: string
-  /** One thing. An intention of `*` is read where any may be read, and written where all may be written. */
+  /** Authorizes access to one resource. The intention `*` may be read if any intention may be read, and written if all may be written. */
   allows(resource: Resource, access: Access, name?: string): boolean
-  /** Every name that begins with `prefix`, whether it exists or not: recursive deletes; with an empty prefix "all services", "all nodes". */
+  /**
+   * Authorizes access to every name that begins with `prefix`, whether it exists or not, as for a recursive delete. An empty prefix means,
+   * for example, all services or all nodes.
+   */
   allowsAll(resource: Resource, access: Access, prefix?: string): boolean
-  /** At least one name, whether it exists or not: for calls that need write permission for any service. */
+  /** True if access is allowed to at least one name, whether it exists or not. Used for calls that need write permission for any service. */
   allowsAny(resource: Resource, access: Access): boolean
 }
 
-/** Allows everything: the policy global-management, and every request while access control lists are off. */
+/** Allows everything. Used for the policy global-management, and for every request while ACLs are off. */
 export const managementAuthorizer: Authorizer = {
   id: 'management',
   allows: () => true,
@@ -66,26 +69,26 @@ export function eitherOf(a: Authorizer, b: Authorizer): Authorizer {
 }
 
 /**
- * Whether services or nodes that a peer exports to this cluster may be read. No rule names them: they are for tokens of a service (one that
- * may write any), and for those that may read all services or nodes of this cluster.
+ * Whether a token may read the services or nodes that a peer exports to this cluster. No rule can name them. They are readable for a token
+ * that may write any service, and for one that may read all services (or all nodes) of this cluster.
  */
 export function allowsImported(authorizer: Authorizer, resource: 'service' | 'node'): boolean {
   return authorizer.allowsAll(resource, 'read') || authorizer.allowsAny('service', 'write')
 }
 
-/** The accessor of the token that a request without a token has. */
+/** Accessor ID of the anonymous token, which applies to requests without a token. */
 export const anonymousAccessorId = '00000000-0000-0000-0000-000000000002'
 
-/** A decision that went against a request. */
+/** A permission that a request needed and its token lacked. */
 export interface Denial {
   accessorId: string
   resource: Resource
   access: Access
-  /** Absent for resources without names. For a question about all or any: `all services`, `any service`. */
+  /** Name of the resource; absent for resources without names. For `allowsAll` and `allowsAny` it is like `all services` or `any service`. */
   name?: string
 }
 
-/** The text that clients of Consul know. It names the accessor, never the secret. */
+/** Formats a denial in the words that Consul's clients expect. The text names the accessor ID, never the secret. */
 export function describe({ accessorId, resource, access, name = '' }: Denial): string {
   const anonymous = accessorId === anonymousAccessorId
   const who = anonymous ? 'anonymous token' : `token with AccessorID '${accessorId}'`

@@ -1,6 +1,6 @@
 /**
- * Binding rules: decide which identities, roles and policies the token of a login gets. Names may contain values of the caller's identity and
- * are checked afterwards, so that a claim with other characters fails the login.
+ * Binding rules decide which identities, roles and policies the token of a login gets. A bind name may contain variables from the caller's
+ * identity. It is validated after substitution, so a claim with invalid characters fails the login.
  */
 import type * as z from 'zod'
 import { compileFilter } from '../filter/filter.ts'
@@ -8,7 +8,7 @@ import { isIdentityName, isRoleName, policyNameProblem } from './names.ts'
 import type { BindingRule, TemplatedPolicy } from './records.ts'
 import { templates } from './templates.ts'
 
-/** What auth methods find out: fields for selectors, and variables for names. */
+/** The caller's identity as an auth method has verified it: `fields` for selectors, and `variables` for bind names. */
 export interface Identity {
   fields: Record<string, unknown>
   variables: Readonly<Record<string, string>>
@@ -22,11 +22,14 @@ export type BindType = (typeof bindTypes)[number]
 export interface Binding {
   type: BindType
   name: string
-  /** Of a templated policy. */
+  /** Variables of a templated policy. */
   variables?: TemplatedPolicy['templateVariables']
 }
 
-/** `${serviceaccount.name}` becomes its value, in lower case; undefined where a variable is not known, or what comes out is no name. */
+/**
+ * Replaces variables such as `${serviceaccount.name}` by their values in lower case. Returns undefined if a variable is unknown, or if the
+ * result is not a valid name.
+ */
 export function boundName(type: BindType, template: string, variables: Identity['variables']): string | undefined {
   let unknown = false
   const name = template.replace(/\$\{\s*([^{}\s]+)\s*\}/g, (_whole, variable: string) => {
@@ -54,7 +57,7 @@ function bindingOf(type: BindType, { bindName, bindVars }: BindingRule, variable
   return variable === undefined ? undefined : { type, name, variables: { name: variable } }
 }
 
-/** What an auth method can find out about a caller. */
+/** The fields and variables that an auth method can supply about a caller. */
 export interface IdentityShape {
   readonly fields: z.ZodType
   readonly variables: readonly string[]

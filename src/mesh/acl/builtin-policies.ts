@@ -3,13 +3,13 @@ import type { AccessLevel } from './authorizer.ts'
 
 export const managementPolicyId = '00000000-0000-0000-0000-000000000001'
 export const readOnlyPolicyId = '00000000-0000-0000-0000-000000000002'
-/** Ids that begin so are for what is built in. */
+/** IDs with this prefix are reserved for built-in records. */
 export const reservedIds = '00000000-0000-0000-0000-0000000000'
 
 const plain = ['acl', 'keyring', 'mesh', 'operator', 'peering']
 const named = ['agent', 'event', 'identity', 'key', 'node', 'query', 'session']
 
-/** One level for everything that there is. */
+/** Returns rules that set one access level for every resource. */
 function everything(level: AccessLevel): string {
   return [
     ...plain.map(resource => `${resource} = "${level}"`),
@@ -33,7 +33,7 @@ export const builtinPolicies = [
   },
 ] as const
 
-/** Each other partition has this one in their place, with the same id as `global-management`. */
+/** The only built-in policy of a partition other than `default`. It has the same ID as `global-management`. */
 export const partitionManagement = {
   id: managementPolicyId,
   name: 'partition-management',
@@ -41,10 +41,10 @@ export const partitionManagement = {
   rules: everything('write'),
 } as const
 
-/** For a token outside of its partition, whatever the default policy is. */
+/** Rules for a token outside its own partition. They deny everything, whatever the default policy is. */
 export const noRightsRules = everything('deny')
 
-/** What a service and its sidecar need: to register, and to find what they call. The name must have been checked. */
+/** Rules that let a service and its sidecar register and discover their upstreams. The caller must have validated the name. */
 export function serviceIdentityRules(service: string): string {
   return [
     `service "${service}" { policy = "write" }`,
@@ -54,7 +54,7 @@ export function serviceIdentityRules(service: string): string {
   ].join('\n')
 }
 
-/** What the agent of a node needs. */
+/** Rules that the agent of a node needs. */
 export function nodeIdentityRules(node: string): string {
   return [`node "${node}" { policy = "write" }`, 'service_prefix "" { policy = "read" }'].join('\n')
 }

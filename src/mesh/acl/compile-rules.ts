@@ -1,7 +1,7 @@
 /**
- * Rules of several policies as one authorizer. Policies have no order: of two rules for one name `deny` counts before `write`, `write` before
- * `list` and `list` before `read`. What no rule speaks of is decided by the default policy,
- * but for access control itself, which is denied.
+ * Compiles the rules of several policies into one authorizer. Policies have no order: among rules for the same name, `deny` overrides
+ * `write`, `write` overrides `list`, and `list` overrides `read`. Where no rule matches, the default policy decides, except for the `acl`
+ * resource, which is denied.
  */
 import { nameKey } from '../names/service-name.ts'
 import type { Access, AccessLevel, Authorizer, Resource } from './authorizer.ts'
@@ -15,7 +15,7 @@ function folded(resource: Resource, name: string): string {
   return resource === 'key' || resource === 'event' ? name : nameKey(name)
 }
 
-/** `id` must be another one for other rules or another default. */
+/** The caller must pass a different `id` whenever the rules or the default policy differ. */
 export function compileRules(id: string, policies: readonly PolicyRules[], defaultPolicy: DefaultPolicy): Authorizer {
   const merged = new Map<NamedResource, Merged>()
   const plain: Partial<Record<PlainResource, AccessLevel>> = {}
@@ -56,7 +56,7 @@ interface Merged {
   prefix: Map<string, MergedRule>
 }
 
-/** A service that may be read has intentions that may be read; to write them needs a rule of its own. */
+/** The intentions of a readable service are readable by default. Writing them needs an explicit `intentions` level. */
 function intentionLevel({ level, intentions }: MergedRule): AccessLevel {
   return intentions ?? (level === 'deny' ? 'deny' : 'read')
 }
@@ -109,7 +109,7 @@ class CompiledRules implements Authorizer {
     return isPlain(resource) ? this.#plainly(resource, access) : (this.#named.get(resource)?.any(access) ?? this.#default)
   }
 
-  /** The mesh and its peerings are the operator's where no rule of their own says otherwise. */
+  /** Authorizes a resource without names. `mesh` and `peering` fall back to the `operator` rule if they have no rule of their own. */
   #plainly(resource: PlainResource, access: Access): boolean {
     const own = this.#plain[resource]
     const level = own ?? (resource === 'mesh' || resource === 'peering' ? this.#plain.operator : undefined)

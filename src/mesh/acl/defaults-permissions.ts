@@ -1,9 +1,12 @@
-/** The settings of `service-defaults` that reach beyond the service, and so need `mesh:write` in addition to `service:write`. */
+/** Some settings of `service-defaults` affect more than the service, and so need `mesh:write` in addition to `service:write`. */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { ConfigEntry, ServiceDefaults } from '../config/config-entry.ts'
 import type { ExposePath } from '../config/proxy-settings.ts'
 
-/** Marks an entry whose exposed paths were written without `mesh:write`. Other ports of a host belong to its other apps. No API shows it. */
+/**
+ * Marks an entry whose exposed paths were written without `mesh:write`. Such paths may lead only to the app's own port, because the host's
+ * other ports belong to other apps. No API shows the mark.
+ */
 export const ownPortMark = { exposesOwnPortOnly: true }
 
 const asDefaults = (entry: ConfigEntry | undefined) => (entry?.kind === 'service-defaults' ? entry : undefined)
@@ -24,7 +27,7 @@ export function changedGuardedSetting(stored: ConfigEntry | undefined, next: Con
   return Object.keys(before).find(name => !isSameJson(before[name], after[name]))
 }
 
-/** The exposed paths of `next`, unless the operator has written the same ones. */
+/** Returns the exposed paths of `next`, or none if the same paths were already stored with `mesh:write`. */
 export function unapprovedPaths(stored: ConfigEntry | undefined, next: ConfigEntry): ExposePath[] {
   const paths = asDefaults(next)?.expose.paths ?? []
   return stored && !('exposesOwnPortOnly' in stored) && isSameJson(asDefaults(stored)?.expose.paths, paths) ? [] : paths

@@ -1,6 +1,6 @@
 /**
- * The permissions that reading or writing a config entry needs. Entries of a service need a permission for that service. To lead its requests to
- * another service, that one must be readable, too. All other entries belong to the mesh.
+ * The permissions needed to read or write a config entry. An entry of a service needs a permission for that service. If it routes requests
+ * to another service, that service must be readable, too. All other entries need a `mesh` permission.
  */
 import { isSameName } from '../names/service-name.ts'
 import type { ConfigEntry, ConfigEntryKind } from '../config/config-entry.ts'
@@ -8,7 +8,7 @@ import type { Authorizer } from './authorizer.ts'
 import { isGranted, type Permission } from './permission.ts'
 import { defaultPartition, otherPartition } from '../names/partition-name.ts'
 
-/** Nothing for settings that every proxy needs. */
+/** `proxy-defaults` and `mesh` need no permission, because every proxy reads them. */
 export function readPermissions(kind: ConfigEntryKind, name: string): Permission[] {
   switch (kind) {
     case 'proxy-defaults':
@@ -41,7 +41,7 @@ export function mayReadEntry(authorizer: Authorizer, kind: ConfigEntryKind, name
   return readPermissions(kind, name).every(each => isGranted(authorizer, each))
 }
 
-/** To delete an entry needs what writing it without any content needs. */
+/** Deleting an entry needs the same permissions as writing an empty one: pass only its kind and name. */
 export function writePermissions(entry: ConfigEntry | { kind: ConfigEntryKind; name: string }, partition = defaultPartition): Permission[] {
   const { kind } = entry
   const name = 'name' in entry ? entry.name : ''
@@ -64,7 +64,7 @@ export function writePermissions(entry: ConfigEntry | { kind: ConfigEntryKind; n
   }
 }
 
-/** Services of this cluster that a chain's entry leads to; those of peers are not known by our names. */
+/** Returns the services of this partition that a router, splitter or resolver refers to. Local ACL rules do not name a peer's services. */
 function relatedServices(entry: ConfigEntry, own: string): string[] {
   const named = (targets: readonly ({ service?: string; peer?: string; partition?: string } | undefined)[]) =>
     targets.flatMap(target => (target === undefined || target.peer || otherPartition(target.partition, own) ? [] : target.service || []))

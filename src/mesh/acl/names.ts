@@ -11,7 +11,7 @@ export function isReservedId(id: string): boolean {
   return id.startsWith(reservedIds)
 }
 
-/** Undefined for a name that a policy may have. */
+/** Returns the error for an invalid policy name, or undefined if it is valid. */
 export function policyNameProblem(name: string): string | undefined {
   if (name === '') return 'Invalid Policy: no Name is set'
   if (name.length > 128) return 'Invalid Policy: invalid Name. Length must be greater than 0 and less than 128'
@@ -29,7 +29,7 @@ export function isAuthMethodName(name: string): boolean {
   return /^[A-Za-z0-9_-]{1,128}$/.test(name)
 }
 
-/** Of a service or a node in an identity: it becomes part of rules. */
+/** Validates the name in a service or node identity. The name is inserted into rule text, so only safe characters are allowed. */
 export function isIdentityName(name: string): boolean {
   return /^[a-z0-9](?:[a-z0-9_-]{0,254}[a-z0-9])?$/.test(name)
 }

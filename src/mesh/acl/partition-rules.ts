@@ -1,6 +1,6 @@
 /**
- * The rules of a policy that count in one admin partition. Rules outside of `partition` blocks count in the partition of the policy. Of two rules
- * for the same name, that of the more specific block counts: exact name, then longer prefix.
+ * Selects the rules of a policy that apply in one admin partition. Rules outside `partition` blocks apply in the policy's own partition.
+ * Among rules for the same name, the more specific block wins: first an exact partition name, then the longer prefix.
  */
 import { nameKey } from '../names/service-name.ts'
 import type { AccessLevel } from './authorizer.ts'
@@ -11,7 +11,7 @@ export function isAbout({ name, prefix }: PartitionRules, partition: string): bo
   return prefix ? partition.startsWith(name) : partition === name
 }
 
-/** `isHome`: the policy belongs to this partition. The result has no `partitions`. */
+/** `isHome` is true if the policy belongs to `partition`. The result has no `partitions`. */
 export function rulesIn(policy: PolicyRules, partition: string, isHome: boolean): PolicyRules {
   const blocks = (policy.partitions ?? []).filter(each => isAbout(each, partition))
   const ranked = blocks.map(({ name, prefix, rules }) => ({ rank: prefix ? name.length : Infinity, rules }))
@@ -32,7 +32,7 @@ export function rulesIn(policy: PolicyRules, partition: string, isHome: boolean)
   return result
 }
 
-/** Rules without `partitions` as the JSON text of a policy. */
+/** Serializes rules without `partitions` as the JSON text of a policy. */
 export function rulesText({ plain, named }: PolicyRules): string {
   const blocks: Record<string, object[]> = {}
   for (const { resource, prefix, name, level, intentions } of named) {

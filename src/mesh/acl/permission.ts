@@ -9,7 +9,7 @@ export interface Permission {
   name?: string
   /** `all`: for every name with the prefix. `any`: for at least one name. Undefined: for one name. */
   of?: 'all' | 'any'
-  /** Required in the mode `report`, too, because it protects the tokens. */
+  /** Enforced even in the ACL mode `report`, because the permission protects the tokens. */
   always?: true
 }
 
@@ -18,7 +18,10 @@ export function isGranted(authorizer: Authorizer, { resource, access, name, of }
   return of === 'all' ? authorizer.allowsAll(resource, access, name) : authorizer.allows(resource, access, name)
 }
 
-/** The permissions that `question` needs and the authorizer denies. Repeats the question with every answer yes, and records each denial. */
+/**
+ * Returns the permissions that `question` needs and the authorizer denies. It runs `question` with an authorizer that allows everything and
+ * records what the real one would deny.
+ */
 export function missingPermissions(authorizer: Authorizer, question: (authorizer: Authorizer) => unknown): Permission[] {
   const missing: Permission[] = []
   const note = (isAllowed: boolean, permission: Permission) => {

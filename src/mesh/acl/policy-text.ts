@@ -18,7 +18,8 @@ function wider(a: AccessLevel, b: AccessLevel): AccessLevel {
 }
 
 /**
- * `present` is what the token may do already. A rule for one name takes the place of one for a prefix, so it must not say less than the token has.
+ * `present` authorizes what the token may do already. A rule for an exact name overrides a prefix rule, so a new rule must not grant less
+ * than the token has.
  */
 export function policyFor(permissions: readonly Permission[], present: Authorizer): string {
   const rules = new Map<string, Rule>()
@@ -51,7 +52,7 @@ function levelOf(present: Authorizer, { resource, name, isPrefix }: Rule): Acces
   return has('write') ? 'write' : about === 'key' && has('list') ? 'list' : has('read') ? 'read' : 'deny'
 }
 
-/** A rule for a shorter prefix that allows as much. */
+/** True if `wide` is a prefix rule that makes `rule` redundant: it matches the same names and grants at least as much. */
 function covers(wide: Rule, rule: Rule): boolean {
   return (
     wide !== rule &&

@@ -1,10 +1,13 @@
-/** Tokens, policies and roles, and what a login needs: as they are stored, and, through lib/shape.ts, as clients write and read them. */
+/**
+ * Schemas of ACL tokens, policies, roles, auth methods and binding rules. They define the stored form and, through lib/shape.ts, the API's
+ * form.
+ */
 import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
 
 const indexes = { createIndex: z.number().default(0), modifyIndex: z.number().default(0) }
 
-/** Stored without its name, which may change. */
+/** A reference to a policy or role. It is stored without the name, which may change. */
 export const AclLink = z.object({ id: z.string().default(''), name: z.string().default('') })
 export type AclLink = z.infer<typeof AclLink>
 
@@ -21,7 +24,7 @@ export const TemplatedPolicy = z.object({
 })
 export type TemplatedPolicy = z.infer<typeof TemplatedPolicy>
 
-/** What tokens and roles alike are made of. */
+/** Fields that both tokens and roles have. */
 const identities = {
   serviceIdentities: z.array(ServiceIdentity).optional(),
   nodeIdentities: z.array(NodeIdentity).optional(),
@@ -44,9 +47,9 @@ export const AclToken = z.object({
   local: z.boolean().default(false),
   /** The auth method of the login that created the token. */
   authMethod: z.string().optional(),
-  /** RFC 3339. */
+  /** Time at which the token expires, in RFC 3339. */
   expirationTime: z.string().optional(),
-  /** Of requests only: becomes the expiration time. */
+  /** Set in requests only; it is converted to `expirationTime`. */
   expirationTtlMs: duration('ExpirationTTL').optional(),
   createTime: z.string().default(''),
   hash: z.string().default(''),
@@ -59,7 +62,7 @@ export const AclPolicy = z.object({
   name: z.string().default(''),
   description: z.string().default(''),
   rules: z.string().default(''),
-  /** Where it counts; everywhere when there are none. */
+  /** Datacenters in which the policy applies. Without any, it applies everywhere. */
   datacenters: z.array(z.string()).optional(),
   hash: z.string().default(''),
   ...indexes,

@@ -1,6 +1,6 @@
 /**
- * Finds the rule for a name among those of one resource: the rule for the exact name, else that of the longest prefix. Prefixes are sorted, and each
- * has the index of the next shorter one, so that a lookup is one binary search and a few steps.
+ * Finds the rule for a name among the rules of one resource: the rule for the exact name, else the rule for the longest prefix. Prefixes
+ * are sorted, and each has the index of the next shorter one, so that a lookup is one binary search and a few steps.
  */
 import { compareText } from '../../lib/collections/order.ts'
 import type { Access, AccessLevel } from './authorizer.ts'
@@ -23,7 +23,7 @@ export class RuleIndex {
   readonly #names: readonly string[]
   readonly #prefixes: readonly string[]
   readonly #levels: readonly AccessLevel[]
-  /** Where the next shorter prefix of each prefix is; -1 for none. */
+  /** For each prefix, the index of the longest other prefix that it starts with; -1 if there is none. */
   readonly #parents: readonly number[]
   /** Cached results for all names and for any name, which lists need often. */
   readonly #answers = new Map<string, boolean | undefined>()
@@ -47,13 +47,13 @@ export class RuleIndex {
     return this.#exact.get(name) ?? this.#byPrefix(name)
   }
 
-  /** For every name that begins with `prefix`; undefined where the default decides and no rule is against it. */
+  /** Whether access is granted to every name that begins with `prefix`. Undefined if no rule denies it and the default policy decides. */
   all(access: Access, prefix: string): boolean | undefined {
     if (prefix !== '') return this.#all(access, prefix)
     return this.#answer(`all ${access}`, () => this.#all(access, ''))
   }
 
-  /** For at least one name; undefined where the default decides. */
+  /** Whether access is granted to at least one name. Undefined if the default policy decides. */
   any(access: Access): boolean | undefined {
     return this.#answer(`any ${access}`, () => {
       if ([...this.#exact.values(), ...this.#levels].some(level => grants(level, access))) return true
@@ -67,7 +67,7 @@ export class RuleIndex {
   }
 
   #byPrefix(name: string): AccessLevel | undefined {
-    // The last prefix in order that is not after the name begins with the longest one that fits.
+    // Start at the last prefix that sorts at or before the name. The longest matching prefix is that one or one of its parents.
     let at = after(this.#prefixes, name) - 1
     while (at >= 0 && !name.startsWith(this.#prefixes[at]!)) at = this.#parents[at]!
     return at < 0 ? undefined : this.#levels[at]
@@ -86,7 +86,7 @@ export class RuleIndex {
   }
 }
 
-/** How many of the texts are not after `text`. */
+/** Counts the sorted `texts` that are less than or equal to `text`. */
 function after(texts: readonly string[], text: string): number {
   let [low, high] = [0, texts.length]
   while (low < high) {
@@ -97,7 +97,7 @@ function after(texts: readonly string[], text: string): number {
   return low
 }
 
-/** How many of them are before it. */
+/** Counts the sorted `texts` that are less than `text`. */
 function before(texts: readonly string[], text: string): number {
   let [low, high] = [0, texts.length]
   while (low < high) {

@@ -19,14 +19,14 @@ export interface NamedRule {
   /** Applies to every name with this prefix. */
   prefix: boolean
   level: AccessLevel
-  /** For services: the level for intentions to them. */
+  /** Service rules only: the access level for intentions with this service as destination. */
   intentions?: AccessLevel
 }
 
 export interface PolicyRules {
   plain: Partial<Record<PlainResource, AccessLevel>>
   named: NamedRule[]
-  /** Absent without `partition` blocks. */
+  /** Rules in `partition` blocks; absent if the policy has none. */
   partitions?: PartitionRules[]
 }
 
@@ -86,7 +86,7 @@ function rulesOf(source: Record<string, unknown>, within: 'policy' | 'partition'
         const inner = (prefix ? 'default'.startsWith(name) : name === 'default') ? rulesOf(body, 'namespace', ignored) : undefined
         if (!inner) ignored.push(`${resource} ${JSON.stringify(name)} matches no namespace; the only one is default`)
         for (const [each, level] of Object.entries(inner?.plain ?? {}) as [PlainResource, AccessLevel][]) {
-          // In Consul they are about the namespace alone. Here they would be about the whole partition, or the cluster.
+          // In Consul, these rules cover only the namespace. Here they would cover the whole partition or cluster, so only denials apply.
           if (level === 'deny') plain[each] = level
           else ignored.push(`${each} = "${level}" in a namespace block grants nothing; write it outside of the block`)
         }

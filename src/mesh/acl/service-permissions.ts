@@ -1,8 +1,8 @@
-/** What a token must allow to register a service. */
+/** The permissions that a token needs to register a service or a check. */
 import type { NodeService } from '../catalog/service.ts'
 import type { Permission } from './permission.ts'
 
-/** A proxy needs the permission for the service that it stands for, too: it gets that service's certificate and calls. */
+/** A proxy also needs write permission for its destination service, because it receives that service's certificate and requests. */
 export function servicePermissions({
   service,
   proxy,
@@ -12,7 +12,10 @@ export function servicePermissions({
   return [...[...names].map((name): Permission => ({ resource: 'service', access: 'write', name })), ...kindPermissions(kind, service)]
 }
 
-/** A mesh gateway gets the calls of peers, and sidecars believe what it says of a caller. So a service may not make itself one under its own name. */
+/**
+ * A mesh gateway receives the calls of peers, and sidecars trust the caller identity that it forwards. Registering one under any name but
+ * `mesh-gateway` therefore needs `mesh:write`, so that an ordinary service cannot become a gateway.
+ */
 export function kindPermissions(kind: string | undefined, name: string | undefined): Permission[] {
   return kind === 'mesh-gateway' && name !== 'mesh-gateway' ? [{ resource: 'mesh', access: 'write' }] : []
 }

@@ -2,30 +2,36 @@
 import type { DefaultPolicy } from './compile-rules.ts'
 
 /**
- * `off`: every request may do everything. `report`: the same, and what `enforce` would deny is recorded. The endpoints of access control lists
- * themselves need their permissions in both other modes.
+ * In the mode `off`, every request is allowed. `report` also allows every request, but records what `enforce` would deny. The ACL endpoints
+ * themselves require their permissions in both `report` and `enforce`.
  */
 export const aclModes = ['off', 'report', 'enforce'] as const
 export type AclMode = (typeof aclModes)[number]
 
 /**
- * What an agent that is not a server does with a request while no server answers. `extend-cache`: known tokens keep their permissions. `async-cache`:
- * the same, and requests never wait until a known token is confirmed. `deny`: refuses it. `allow`: lets it do everything.
+ * How an agent that is not a server authorizes requests while no server responds:
+ * - `extend-cache`: cached tokens keep their permissions.
+ * - `async-cache`: like `extend-cache`, and a request never waits for a cached token to be confirmed.
+ * - `deny`: the request is refused.
+ * - `allow`: the request may do everything.
  */
 export const downPolicies = ['extend-cache', 'async-cache', 'deny', 'allow'] as const
 export type DownPolicy = (typeof downPolicies)[number]
 
-/** How long tokens are extended at most. After that long without its agent, a node is removed from the catalog. */
+/** Longest time for which a cached token is extended. A node whose agent is absent for that long is removed from the catalog. */
 export const maxExtendedMs = 72 * 3_600_000
 
 export interface AclSettings {
   /** Sets the mode of a new cluster: `enforce` if true, else `off`. Undefined if it is not configured. */
   enabled: boolean | undefined
-  /** Applies where no rule matches. Undefined if it is not configured: then the cluster keeps its present one. */
+  /** The policy that applies where no rule matches. If it is not configured, the cluster keeps its current one. */
   defaultPolicy: DefaultPolicy | undefined
   /** Listing keys needs `list` for their prefix. */
   enableKeyListPolicy: boolean
-  /** How long a server's word about a token counts, and what does while none answers. To a server that is cut off from the store, only `deny` matters. */
+  /**
+   * How long a token that a server has resolved is cached, and the policy while no server responds. On a server that is cut off from the
+   * store, only `deny` has an effect.
+   */
   remote: { ttlMs: number; downPolicy: DownPolicy }
   /** Tokens of the agent itself, by their keys in a configuration file. */
   tokens: Partial<Record<AgentTokenName, string>> & { initialManagement?: string }
@@ -33,7 +39,7 @@ export interface AclSettings {
   enableTokenPersistence: boolean
 }
 
-/** Those that can be set while the agent runs. */
+/** The agent's tokens that can be set while it runs. */
 export type AgentTokenName = 'default' | 'agent' | 'agentRecovery' | 'replication' | 'dns' | 'configFileServiceRegistration'
 
 /** Whether a known token keeps its permissions while no server answers. */

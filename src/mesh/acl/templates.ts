@@ -34,7 +34,7 @@ export function templateProblem({ templateName, templateVariables }: TemplatedPo
   return `the templated policy ${templateName} needs the variable name, of lowercase letters, digits, '-' and '_'; it is ${JSON.stringify(name)}`
 }
 
-/** Empty for one that is not valid. */
+/** Returns the rules of a templated policy, or an empty string if it is invalid. */
 export function templateRules(policy: TemplatedPolicy): string {
   if (templateProblem(policy) !== undefined) return ''
   return templates.get(policy.templateName)!.rules.replaceAll(variable, policy.templateVariables?.name ?? '')

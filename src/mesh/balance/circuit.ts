@@ -41,7 +41,7 @@ export class Circuit {
     this.#requests -= 1
   }
 
-  /** A request waits for a connection: one that is being opened, or one that another request gives back. */
+  /** Counts a request that waits for a connection to be opened, or to be released by another request. */
   beginPending(): boolean {
     if (this.#pending >= this.#limits.maxPendingRequests) return false
     this.#pending += 1
@@ -52,7 +52,7 @@ export class Circuit {
     this.#pending -= 1
   }
 
-  /** Called before a connection is opened, so that those being opened count, too. */
+  /** Call this before opening a connection, so that connections that are still being opened count, too. */
   beginConnection(): boolean {
     if (this.#connections >= this.#limits.maxConnections) return false
     this.#connections += 1

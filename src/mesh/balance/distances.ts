@@ -1,9 +1,12 @@
-/** The round-trip times to the gateways of another cluster. A gateway that is clearly farther than another one is used only if that one cannot be. */
+/**
+ * Tracks the round-trip times (RTT) to the gateways of another cluster. A gateway that is clearly farther away than another is used only if
+ * the nearer one is unavailable.
+ */
 import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
 import { pickable, realSources, type Picker, type Sources } from './picker.ts'
 
 export const distanceLimits = {
-  /** An RTT is clearly longer than another one above this factor plus this margin. */
+  /** An RTT is clearly longer than another if it exceeds the other times `factor`, plus `marginMs`. */
   factor: 1.5,
   marginMs: 20,
   /** A measurement is repeated after this time. */
@@ -26,7 +29,7 @@ interface Distance {
 
 export class Distances {
   readonly #known = new Map<string, Distance>()
-  /** The same by endpoint, so that a request does not have to build address strings. */
+  /** The entries of `#known` by endpoint, so that a request does not have to build address strings. */
   #byEndpoint = new WeakMap<Endpoint, Distance>()
   readonly #now: () => number
 
@@ -34,7 +37,7 @@ export class Distances {
     this.#now = now
   }
 
-  /** Forgets all other addresses. */
+  /** Forgets the measurements of all addresses that are not in `addresses`. */
   keep(addresses: ReadonlySet<string>): void {
     for (const address of this.#known.keys()) if (!addresses.has(address)) this.#known.delete(address)
     this.#byEndpoint = new WeakMap()
@@ -44,7 +47,10 @@ export class Distances {
     return this.#of(endpoint).rttMs
   }
 
-  /** A lost packet or a busy process lengthens a measurement, so the shortest one of this burst and the one before counts. */
+  /**
+   * Records an RTT sample. A lost packet or a busy process inflates a sample, so the RTT is the minimum of the current and the previous
+   * burst.
+   */
   measured(endpoint: Endpoint, sampleMs: number): void {
     const distance = this.#of(endpoint)
     distance.atMs = this.#now()
@@ -56,12 +62,12 @@ export class Distances {
     distance.rttMs = Math.min(...distance.leastMs)
   }
 
-  /** A later dial to another gateway finished first. This one comes last until it is measured again. */
+  /** Records that a later dial to another gateway finished first. This endpoint ranks last until it is measured again. */
   overtaken(endpoint: Endpoint): void {
     this.#of(endpoint).rttMs = Infinity
   }
 
-  /** The endpoints that the caller has to measure now. With a single one there is nothing to choose. */
+  /** Returns the endpoints that the caller must measure now. With a single healthy endpoint there is no choice, so none is measured. */
   takeStale(endpoints: readonly Endpoint[]): Endpoint[] {
     const nowMs = this.#now()
     const healthy = pickable(endpoints)

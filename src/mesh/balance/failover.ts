@@ -1,7 +1,7 @@
 /**
- * Chooses the resolver target that requests use: the first usable one. An unusable target is left at once; a better target is used again
- * only after it has been usable for a while without interruption, so that requests do not alternate with an unstable one. Running requests
- * stay with their target.
+ * Chooses the resolver target that requests use: the first usable one. Requests fail over from an unusable target at once; a better target
+ * is used again only after it has been usable for a while without interruption, so that requests do not alternate with an unstable one.
+ * In-flight requests stay with their target.
  */
 
 export const failoverLimits = { failBackMs: 10_000 } as const
@@ -16,8 +16,8 @@ export interface FailoverState {
 export const firstTarget: FailoverState = { current: 0, usableSinceMs: [] }
 
 /**
- * The new state for the present health; the same object if nothing changed. If no target is usable, the choice stays, and its errors
- * explain why.
+ * Returns the new state for the current health, or the same object if nothing changed. If no target is usable, the current one stays
+ * selected, so that its errors explain the failure.
  */
 export function followHealth(
   state: FailoverState,

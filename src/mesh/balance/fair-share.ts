@@ -12,7 +12,7 @@ export class FairShare {
     return this.#total
   }
 
-  /** Always true for the local cluster, which only configured limits restrict. */
+  /** Whether `peer` may use one more unit of the capacity. Always true for the local cluster, which only configured limits restrict. */
   hasRoom(peer: string, capacity: number): boolean {
     if (peer === '' || this.#total * 2 < capacity) return true
     const reserve = Math.max(1, Math.floor(capacity * reservedPart(this.peers)))
@@ -26,7 +26,7 @@ export class FairShare {
     this.#used.set(peer, (this.#used.get(peer) ?? 0) + count)
   }
 
-  /** Counts one until `holder` closes. */
+  /** Counts one unit for `peer` until `holder` closes. */
   hold(peer: string, holder: { once(event: 'close', listener: () => void): unknown }): void {
     this.add(peer, 1)
     holder.once('close', () => this.add(peer, -1))

@@ -52,7 +52,7 @@ export class LeastLoaded implements Picker {
     let last = -1
     for (let choice = 0; choice < this.#choices; choice++) {
       let at = this.#sampler.draw(random)
-      // The same endpoint twice in a row would not be a choice: take its neighbour.
+      // Drawing the same endpoint twice in a row would give no choice, so take its neighbour.
       if (at === last && ++at === size) at = 0
       last = at
       if (skip !== undefined && skip(this.#endpoints[at]!)) continue

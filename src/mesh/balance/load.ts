@@ -32,7 +32,7 @@ export class Load {
     this.active += 1
   }
 
-  /** A request has ended after `ms`. */
+  /** Records that a request has ended after `ms` milliseconds. */
   end(ms: number, failed: boolean, nowMs: number): void {
     if (this.active > 0) this.active -= 1
     const took = failed ? Math.max(ms, loadLimits.failureMs) : ms

@@ -48,7 +48,7 @@ export class ByLocality implements Picker {
 
   /** Index of the current group. */
   get tier(): number {
-    // The clock is read only while a preferred group is healthy again and waits to be used.
+    // Read the clock only while a preferred group is healthy again and its fail-back delay is running.
     if (this.#state.current > 0 && this.#state.usableSinceMs.some(since => since !== undefined))
       this.#state = followHealth(this.#state, this.#usable, this.#now(), failoverLimits.failBackMs)
     return this.#state.current

@@ -51,7 +51,7 @@ function fill(endpoints: readonly Endpoint[]): Uint16Array {
   const heaviest = weights.reduce((most, weight) => Math.max(most, weight), 1)
   const next = Uint32Array.from(endpoints, endpoint => hashText(addressOf(endpoint), 1) % maglevEntries)
   const step = Uint32Array.from(endpoints, endpoint => (hashText(addressOf(endpoint), 2) % (maglevEntries - 1)) + 1)
-  /** What each endpoint has taken, scaled by weight. The heaviest takes an entry in every round. */
+  /** The entries that each endpoint has taken, scaled by the largest weight. The heaviest endpoint takes an entry in every round. */
   const taken = new Float64Array(endpoints.length)
   let filled = 0
   for (let round = 1; ; round++) {

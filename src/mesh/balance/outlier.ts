@@ -20,9 +20,9 @@ export const ejectionLimits = {
   /** Ejection time for `unreachable` and `app-unreached`. Doubles with each consecutive failure. */
   firstMs: 5000,
   longestMs: 60_000,
-  /** After this many consecutive connect timeouts, callers fail at once if no other address is left ... */
+  /** After this many consecutive connect timeouts, callers fail at once if no other address is left. */
   mostTimeouts: 2,
-  /** ... and the address is probed this long after each timeout. */
+  /** Longest delay between a connect timeout and the next probe of the address. */
   probeAfterTimeoutMs: 2500,
   /** Behind a gateway, the applications of at most this many instances must fail before the gateway is ejected. */
   mostReports: 8,
@@ -36,7 +36,7 @@ interface Unreachable {
   untilMs: number
   /** Ejection time after the next failure. */
   nextMs: number
-  /** When it may be probed in the background. */
+  /** Time from which the address may be probed in the background. */
   probeAtMs: number
   /** A probe or a caller is connecting. */
   probed: boolean
@@ -56,7 +56,7 @@ interface Unreached {
 }
 
 interface Suspect {
-  /** Consecutive. */
+  /** Number of consecutive failed requests. */
   failures: number
   ejections: number
   /** End of the last ejection, or 0. */
@@ -99,7 +99,7 @@ export class Outlier {
       for (const address of known.keys()) if (!addresses.has(address)) known.delete(address)
   }
 
-  /** Connections to this address stopped answering pings, or answer again. */
+  /** Records whether connections to this address have stopped answering pings. */
   silent(address: string, isSilent: boolean): void {
     if (isSilent) this.#silent.add(address)
     else this.#silent.delete(address)
@@ -131,7 +131,7 @@ export class Outlier {
   unreached(address: string, reports: number): boolean {
     const now = this.#sources.now()
     let known = this.#unreached.get(address)
-    // Reports older than this do not count.
+    // Start over if the last report is too old to count.
     if (known === undefined || now - known.atMs > 2 * ejectionLimits.longestMs) {
       this.#unreached.set(address, (known = { times: 0, atMs: now, untilMs: 0, nextMs: ejectionLimits.firstMs }))
     }
@@ -146,12 +146,15 @@ export class Outlier {
     return true
   }
 
-  /** The catalog reports the instance as unhealthy, and will report when it recovers: clear our own record. */
+  /**
+   * Clears the `app-unreached` record of an address. Call it when the catalog reports the instance as unhealthy: the catalog will also
+   * report its recovery.
+   */
   down(address: string): void {
     this.#unreached.delete(address)
   }
 
-  /** Connecting failed and has not succeeded since. Only a new connection shows whether it is back. */
+  /** True if connecting to the endpoint failed and has not succeeded since. Only a new connection shows whether it is back. */
   doubts(endpoint: Endpoint): boolean {
     return this.#unreachable.size > 0 && this.#unreachable.has(addressOf(endpoint))
   }
@@ -167,7 +170,7 @@ export class Outlier {
     })
   }
 
-  /** A request succeeded. */
+  /** Records a successful request. */
   answered(endpoint: Endpoint): void {
     if (this.#suspects.size === 0 && this.#unreached.size === 0) return
     const address = addressOf(endpoint)
@@ -245,12 +248,12 @@ export class Outlier {
       }
       return picked
     }
-    // All are ejected. Prefer those that respond badly to those that are unreachable, and try one of these rather than fail.
+    // All endpoints are ejected. Prefer one that returns errors to one that is unreachable, and try an unreachable one rather than fail.
     const reachable = picker.pick(endpoint => tried.has(addressOf(endpoint)) || this.doubts(endpoint), hash)
     return reachable ?? picker.pick(endpoint => tried.has(addressOf(endpoint)) || this.#swallows(addressOf(endpoint), now), hash)
   }
 
-  /** Connecting timed out repeatedly, and would most likely time out again. */
+  /** True if connecting to the address timed out repeatedly, and would most likely time out again. */
   #swallows(address: string, nowMs: number): boolean {
     const known = this.#unreachable.get(address)
     return known !== undefined && known.timeouts >= ejectionLimits.mostTimeouts && known.untilMs > nowMs

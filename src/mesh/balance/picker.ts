@@ -10,7 +10,7 @@ export interface Picker {
   readonly size: number
   /** Index of the group in use, if endpoints are grouped by locality. */
   readonly tier?: number | undefined
-  /** Set if the policy depends on the load: report the begin and end of each request there. */
+  /** Set if the policy depends on the load. The caller must then report the start and the end of each request to it. */
   readonly loads?: Loads | undefined
   /** The next endpoint; undefined if none is left. Requests with the same `hash` go to the same endpoint if the policy is a hashing one. */
   pick(skip?: Skip, hash?: number): Endpoint | undefined
@@ -20,7 +20,7 @@ export interface Picker {
 export interface Sources {
   /** Milliseconds of a monotonic clock. */
   readonly now: () => number
-  /** As Math.random. */
+  /** A random number in [0, 1), like Math.random. */
   readonly random: () => number
 }
 

@@ -1,21 +1,22 @@
 /**
- * One connection of a pool: its state, its age and the requests that it carries. READY takes another request, BUSY carries as many as it may,
- * DRAINING takes no more and closes after the last one, CLOSED is gone. HTTP/1.1 carries one request at a time; a multiplexed session and HTTP/2
- * carry many. Invariant: every request that `begin` counts is ended once, by `end`, whatever became of the connection.
+ * One connection of a pool, with its state, its age and its in-flight requests. The states are READY (accepts another request), BUSY (at
+ * its limit of concurrent requests), DRAINING (accepts no more, and closes after the last one) and CLOSED. HTTP/1.1 carries one request at
+ * a time; a multiplexed session and HTTP/2 carry many. Invariant: `end` is called exactly once for every request that `begin` counts,
+ * whatever happens to the connection.
  */
 import type { Endpoint } from '../snapshot/snapshot.ts'
 import type { OutlierLimits } from '../routing/balance-settings.ts'
 
 export type ConnectionState = 'READY' | 'BUSY' | 'DRAINING' | 'CLOSED'
 
-/** What pings show of a multiplexed connection. */
+/** The health of a multiplexed connection, as measured by pings. */
 export interface LinkState {
-  /** The round-trip time, 0 while unknown, and the same including the connection's queue. */
+  /** `rttMs` is the round-trip time, or 0 while it is unknown. `lagMs` also includes the time spent in the connection's queue. */
   readonly rttMs: number
   readonly lagMs: number
-  /** Bytes in both directions. */
+  /** Bytes transferred in both directions. */
   readonly transferred: number
-  /** How long it has made no progress. */
+  /** How long the connection has made no progress. */
   readonly silentForMs: number
   /** A ping is overdue: new requests prefer other connections. */
   readonly isSilent: boolean
@@ -27,29 +28,29 @@ export interface LinkState {
 export interface ConnectionGroup {
   /** Requests in progress on all connections to the address. */
   requests: number
-  /** Requests at a time that the server allowed on a connection, when it last said so. */
+  /** The limit of concurrent requests for one connection that the server last announced. */
   readonly serverRequests: number
   /** How long the server kept the last idle connection that it closed; Infinity if it closed none lately. */
   readonly serverIdleMs: number
   /** One of the connections is silent or congested, so the others are pinged, too. */
   readonly isSuspect: boolean
   nowMs(): number
-  /** True if enough connections remain when one more is ejected. `instances`: how many there are behind the gateway. */
+  /** True if enough connections remain when one more is ejected. `instances` is the number of instances behind the gateway. */
   mayEject(instances: number): boolean
-  /** The server has said how many requests at a time a connection may carry. */
+  /** The server has announced its limit of concurrent requests for one connection. */
   allowed(maxRequests: number): void
   /** The server has closed a connection that was idle for this time. */
   closedIdle(idleMs: number): void
   busy(connection: PooledConnection): void
-  /** It takes requests again. */
+  /** The connection was busy, and accepts requests again. */
   ready(connection: PooledConnection): void
-  /** It was ready before, and takes one more. */
+  /** The connection was already ready, and has room for another request. */
   available(connection: PooledConnection): void
-  /** `byServer`: the server ends the connection, or will. */
+  /** The connection accepts no more requests. `byServer` is true if the server has closed it or is about to. */
   draining(connection: PooledConnection, byServer: boolean): void
   /** True if the connection stays open although it is idle. */
   keepsWarm(connection: PooledConnection): boolean
-  /** A request has ended, and the connection has transferred so many bytes since the one before. */
+  /** A request has ended. `bytes` is the amount that the connection has transferred since the previous request ended. */
   completed(connection: PooledConnection, bytes: number): void
   /** The server has stopped answering. Called before any request on the connection is retried. */
   stalled(connection: PooledConnection): void
@@ -60,43 +61,43 @@ export interface ConnectionGroup {
 export interface ConnectionFacts {
   group: ConnectionGroup
   endpoint: Endpoint
-  /** The leaf, the roots and the server name that it was opened with. */
+  /** Identifies the leaf certificate, the CA roots and the server name that the connection was opened with. */
   key: string
   openedAtMs: number
-  /** When it takes no more requests. */
+  /** Time from which the connection accepts no more requests. */
   expiresAtMs: number
   limits: ConnectionLimits
   outageToleranceMs?: (() => number | undefined) | undefined
 }
 
 export interface ConnectionLimits {
-  /** A connection that carries one request at a time, or a stream of a multiplexed one, is closed after so long without a request. */
+  /** Idle timeout of a connection that carries one request at a time, and of a stream of a multiplexed connection. */
   idleMs: number
-  /** The same for a connection that carries many requests. */
+  /** Idle timeout of a multiplexed connection. */
   idleMultiplexedMs: number
-  /** An idle connection that carries many requests is pinged this often. */
+  /** Interval between pings on an idle multiplexed connection. */
   idlePingMs: number
-  /** After a connection reported that no app was reached: how long others to the same address are preferred, because they may lead elsewhere. */
+  /** How long a connection is avoided after it reported an unreachable app. Other connections to the address may lead to other instances. */
   avoidMs: number
 }
 
-/** The successor of a connection is opened while this share of its life is left. */
+/** A connection's replacement is opened when this fraction of its lifetime is left. */
 const expiringShare = 0.05
 
 export abstract class PooledConnection<Lease = unknown> {
   readonly endpoint: Endpoint
   readonly openedAtMs: number
-  /** It carries several requests at a time. */
+  /** True if the connection carries several requests at a time. */
   abstract readonly isMultiplexed: boolean
   /** Only multiplexed connections are pinged. */
   readonly link: LinkState | undefined = undefined
   state: ConnectionState = 'READY'
   requests = 0
-  /** Number of its last request among all requests of the pool. */
+  /** Sequence number of the connection's last request among all requests of the pool. */
   lastUse = 0
-  /** Used only until its successor is open. */
+  /** True if the connection is used only until its replacement is open. */
   isExpiring = false
-  /** Requests would wait clearly longer on it than on another connection to the address, such as behind a transfer. */
+  /** True if requests would wait clearly longer here than on another connection to the address, for example behind a large transfer. */
   isLagging = false
   drainingSinceMs = 0
   /** Consecutive requests that ended with a server error. */
@@ -105,9 +106,9 @@ export abstract class PooledConnection<Lease = unknown> {
   private maxRequests: number
   private avoidUntilMs = 0
   private ejections = 0
-  /** 0 while it is not ejected. Reset by `check`. */
+  /** End of the connection's ejection, or 0 if it is not ejected. `check` resets it. */
   private ejectedUntilMs = 0
-  /** Set by the first `check` that finds it without a request. */
+  /** Time of the first `check` that found the connection idle, or 0. */
   private idleSinceMs = 0
   private transferredBefore = 0
   private hasStalled = false
@@ -119,19 +120,19 @@ export abstract class PooledConnection<Lease = unknown> {
     this.maxRequests = maxRequests
   }
 
-  /** Begins a request. Undefined: the connection has just broken. `fresh`: on a stream that has carried none before. */
+  /** Begins a request. Returns undefined if the connection has just broken. With `fresh`, the request gets a stream that was never used. */
   abstract open(fresh: boolean): Lease | undefined
 
   /** Tells the server that no more requests come, and closes the connection after the last one. */
   protected abstract goAway(): void
 
-  /** Closes it at once, with every request on it. */
+  /** Closes the connection at once, and aborts its in-flight requests. */
   abstract destroy(): void
 
   /** Called with the limit on requests that the server has set on another connection. */
   expectLimit?(maxRequests: number): void
 
-  /** The time on the clock of `openedAtMs`. */
+  /** The current time, on the same clock as `openedAtMs`. */
   nowMs(): number {
     return this.facts.group.nowMs()
   }
@@ -146,17 +147,17 @@ export abstract class PooledConnection<Lease = unknown> {
     return 0
   }
 
-  /** It does not answer a ping yet. */
+  /** True while a ping is overdue. */
   get isSilent(): boolean {
     return this.link?.isSilent === true
   }
 
-  /** Its queue is so long that another connection is kept warm beside it. */
+  /** True if the connection's queue is so long that the pool keeps another connection warm. */
   get isCongested(): boolean {
     return false
   }
 
-  /** How long nothing was received; only connections that are pinged can tell. */
+  /** How long nothing was received. Infinity for a connection that is not pinged. */
   get silentForMs(): number {
     return this.link?.silentForMs ?? Infinity
   }
@@ -165,7 +166,7 @@ export abstract class PooledConnection<Lease = unknown> {
     return this.facts.key
   }
 
-  /** No app was reached through it lately, and another connection may lead elsewhere. */
+  /** True if the connection recently led to an unreachable app. Another connection may lead to another instance. */
   get isAvoided(): boolean {
     if (this.avoidUntilMs === 0) return false
     if (this.facts.group.nowMs() < this.avoidUntilMs) return true
@@ -173,7 +174,7 @@ export abstract class PooledConnection<Lease = unknown> {
     return false
   }
 
-  /** The instance that it leads to has answered with server errors. */
+  /** True if the connection is ejected because its instance responded with server errors. */
   get isEjected(): boolean {
     return this.ejectedUntilMs !== 0
   }
@@ -188,8 +189,9 @@ export abstract class PooledConnection<Lease = unknown> {
   }
 
   /**
-   * Counts a server error on a connection to a gateway, which leads to one of `instances`. Returns true if this ejects the connection. It
-   * stays open, because the gateway would give its successor to the instance with the fewest connections, which is the same one.
+   * Counts a server error on a connection to a gateway, which leads to one of `instances`. Returns true if this ejects the connection. An
+   * ejected connection stays open, because the gateway would assign its replacement to the instance with the fewest connections, which is
+   * the same one.
    */
   erred({ maxFailures, enforcingPercent, baseEjectionMs }: OutlierLimits, instances: number): boolean {
     const { group } = this.facts
@@ -207,7 +209,7 @@ export abstract class PooledConnection<Lease = unknown> {
     return true
   }
 
-  /** Takes no more requests. Those in progress continue. */
+  /** Stops accepting requests. In-flight requests continue. */
   drain(byServer = false): void {
     if (this.state === 'DRAINING' || this.state === 'CLOSED') return
     this.state = 'DRAINING'
@@ -216,7 +218,7 @@ export abstract class PooledConnection<Lease = unknown> {
     this.goAway()
   }
 
-  /** Has the connection replaced. A multiplexed one takes requests until its successor is open. */
+  /** Marks the connection for replacement. A multiplexed connection accepts requests until its replacement is open. */
   expire(): void {
     if (this.isMultiplexed) this.isExpiring = true
     else this.drain()
@@ -235,7 +237,7 @@ export abstract class PooledConnection<Lease = unknown> {
   }
 
   protected stall(): void {
-    // A drained connection without requests has sent its end, and cannot be pinged any more.
+    // A draining connection without requests has already sent its close, and cannot be pinged any more.
     if (this.hasStalled || (this.state === 'DRAINING' && this.requests === 0)) return
     this.hasStalled = true
     this.facts.group.stalled(this)
@@ -267,13 +269,13 @@ export abstract class PooledConnection<Lease = unknown> {
     this.update()
   }
 
-  /** The server allows another number of requests at a time. */
+  /** Applies the server's new limit of concurrent requests. */
   protected allow(maxRequests: number): void {
     this.maxRequests = maxRequests
     this.update()
   }
 
-  /** The connection has ended. */
+  /** A subclass calls this when the connection has closed. */
   protected ended(): void {
     if (this.state === 'CLOSED') return
     const { group } = this.facts

@@ -1,8 +1,9 @@
 /**
- * Decides when connections to a peer's gateways are replaced. A gateway assigns each connection to one instance, so a new or returning instance gets
- * no requests over existing connections. When the number of instances grows, all older connections are due; their owner replaces them one by one.
- * A restart may not change that number, because a peer exports the health of applications and not of sidecars: after an instance closed its
- * connections, the others are due several times, at growing intervals. Connections are never due more often than every `everyMs`.
+ * Decides when connections to a peer's gateways are replaced. A gateway assigns each connection to one instance, so a new or returning
+ * instance gets no requests over existing connections. When the number of instances grows, all older connections become due for
+ * replacement, and their owner replaces them one by one. A restart may not change that number, because a peer exports the health of
+ * applications and not of sidecars: after an instance closed its connections, the others are due several times, at growing intervals.
+ * Connections are never due more often than every `everyMs`.
  */
 import { realSources, type Sources } from './picker.ts'
 
@@ -10,9 +11,9 @@ export const redealLimits = {
   everyMs: 5000,
   /** Delay after the number of instances grew, until the gateways know them too. A random factor of 1 to 2 spreads the callers. */
   settleMs: 500,
-  /** Likewise, after an instance closed its connections. */
+  /** Delay after an instance closed its connections. The same random factor applies. */
   restartMs: 2000,
-  /** An instance that is away for longer gets its share only as connections expire. */
+  /** How long a restarting instance is expected back. If it is away for longer, it gets traffic only as connections expire. */
   longestRestartMs: 300_000,
 } as const
 
@@ -29,16 +30,16 @@ export class Redeal {
     this.#sources = sources
   }
 
-  /** The number of healthy instances; undefined if unknown. */
+  /** Records the number of healthy instances; pass undefined if it is unknown. */
   update(instances: number | undefined): void {
     const grew = instances !== undefined && this.#instances !== undefined && instances > this.#instances
     this.#instances = instances
     if (grew) this.#after(redealLimits.settleMs)
   }
 
-  /** The other side closed a connection, or announced it. */
+  /** Records that the server closed a connection, or announced that it will. */
   lost(): void {
-    // With a single instance there is no connection to others that could be moved.
+    // With a single instance, no connections to other instances exist that could be rebalanced.
     if (this.#instances === undefined || this.#instances < 2) return
     this.#lostMs = this.#sources.now()
     this.#after(redealLimits.restartMs)

@@ -1,7 +1,7 @@
 /**
- * The retry state of one request, the same for every protocol: how often it was sent, to which endpoint, by which hash, what it counts for at its
- * upstream, and how long it may take. The codec reports how an attempt ended; the answer is whether the request is sent again. Invariant: every
- * count that is begun at an upstream (requests, retry budget, load) is ended once, by `end`, however the request went.
+ * The retry state of one request, for every protocol: its attempts, its endpoint, its hash, its timeouts, and the upstream's counters that
+ * it holds. The codec reports how an attempt ended, and this class decides whether the request is retried. Invariant: `end` releases each
+ * of those counters (requests, retry budget, load) exactly once, whatever the outcome of the request.
  */
 import type { Endpoint } from '../snapshot/snapshot.ts'
 import { addressOf } from '../snapshot/snapshot.ts'
@@ -17,14 +17,17 @@ import type { RetryBudget } from './retry-budget.ts'
 export const attemptLimits = {
   /** Retries if the server did not process the request. A route may allow more, but not fewer. */
   refused: 2,
-  /** Times that a request is sent to another endpoint because no app was reached, or because its connection ends (GOAWAY). */
+  /** Maximum number of times that a request moves to another endpoint because no app was reached, or because its connection drains (GOAWAY). */
   failovers: 8,
 } as const
 
 /**
- * How an attempt ended that gave no response to forward. `broken`: its stream ended before a response. `timeout`: the time of one attempt is up.
- * `status`: the response has a status that the route retries. `grpc-status`: the same of a gRPC status. `refused`: the server did not process it
- * (REFUSED_STREAM). `draining`: the same, because its whole connection ends.
+ * The ways in which an attempt can end without a response to forward:
+ * - `broken`: the stream ended before a response.
+ * - `timeout`: the per-try timeout passed.
+ * - `status`, `grpc-status`: the response has an HTTP or gRPC status that the route retries.
+ * - `refused`: the server did not process the request (REFUSED_STREAM).
+ * - `draining`: the server did not process the request, because it is closing the whole connection.
  */
 export type AttemptEnd = 'broken' | 'timeout' | 'status' | 'grpc-status' | 'refused' | 'draining'
 
@@ -32,14 +35,14 @@ export type AttemptEnd = 'broken' | 'timeout' | 'status' | 'grpc-status' | 'refu
 export interface AttemptOutcome {
   status: number
   source: 'downstream' | 'upstream' | 'internal' | 'app'
-  /** Of a gRPC response; -1 where there is none. */
+  /** Status of a gRPC response; -1 if there is none. */
   grpcStatus: number
 }
 
-/** A limit on the time of a request: for its response, for one attempt, or for silence. */
+/** The timeouts of a request: for the whole request, for one attempt, and for inactivity. */
 export type TimeLimit = 'request' | 'attempt' | 'idle'
 
-/** What the requests of one upstream share. */
+/** The state that all requests to one upstream have in common. */
 export interface UpstreamShare {
   readonly circuit: Circuit
   readonly budget: RetryBudget
@@ -48,15 +51,15 @@ export interface UpstreamShare {
   readonly plan: { readonly picker: Picker; readonly retry: RetryLimits }
   /** The sidecar at this endpoint could not reach its app. */
   unreached(endpoint: Endpoint, isFirstReport: boolean): void
-  /** The endpoint answered with a server error, or broke off. */
+  /** The endpoint responded with a server error, or aborted the request. */
   erred(endpoint: Endpoint, connection: PooledConnection | undefined): void
 }
 
 const noneTried: ReadonlySet<string> = new Set()
 
-/** The requests of an HTTP/1.1 connection share one object. */
+/** The requests of an HTTP/1.1 connection reuse one instance of this class. */
 export class RequestAttempts implements Affinity {
-  /** Leads equal requests to the same endpoint, if the load-balancing policy of the upstream hashes requests. */
+  /** The request's hash, if the upstream has a hashing load-balancing policy. Equal hashes go to the same endpoint. */
   hash: number | undefined
   setCookie = ''
   /** Differs for every attempt, so that a late result is not assigned to the next attempt. */
@@ -65,22 +68,25 @@ export class RequestAttempts implements Affinity {
   isFailover = false
   /** Ends the wait for a connection that this attempt no longer needs. */
   cancelWait: (() => void) | undefined
-  /** From the end of the request to the end of the response; 0 is no limit. If undefined, the codec's default limits only the wait for the response to begin. */
+  /**
+   * Request timeout, from the end of the request to the end of the response; 0 means none. If it is undefined, the codec's default applies,
+   * and limits only the wait for the response to begin.
+   */
   timeoutMs: number | undefined
-  /** Without a byte in either direction; 0 is no limit, undefined the default (`idleLimitMs`). */
+  /** Longest time without a byte in either direction. 0 means no limit; undefined selects the default (`idleLimitMs`). */
   idleTimeoutMs: number | undefined
-  /** Set if the request is routed: whether a new attempt would go to an endpoint that is not suspected. */
+  /** Set if the request is routed. It tells whether a new attempt would go to an endpoint that is not suspected of failing. */
   routing: { readonly hasReachableTarget: boolean } | undefined
   private route: RetryLimits | undefined
   private upstream: UpstreamShare | undefined
-  /** Where the attempt went; undefined while it has no connection. */
+  /** Endpoint of the attempt; undefined while it has no connection. */
   endpoint: Endpoint | undefined
   private connection: PooledConnection | undefined
   private load: Load | undefined
   /** The attempt has a connection and has not ended. */
   private isConnected = false
   private begunMs = 0
-  /** When the timeout of the request is reached; 0 is never. */
+  /** Deadline of the request; 0 means none. */
   private endsMs = 0
   private retries = 0
   /** When the last attempt broke, by the clock of the pool. */
@@ -110,7 +116,7 @@ export class RequestAttempts implements Affinity {
     return this.isAdmitted
   }
 
-  /** The attempt of that id has a connection to this endpoint. */
+  /** Records that the attempt `attemptId` has a connection to this endpoint. Ignored if the attempt is no longer the current one. */
   connected(endpoint: Endpoint, attemptId: number, connection?: PooledConnection): void {
     if (attemptId !== this.attemptId) return
     this.endpoint = endpoint
@@ -129,7 +135,7 @@ export class RequestAttempts implements Affinity {
     return this.endpoint === undefined ? noneTried : new Set([addressOf(this.endpoint)])
   }
 
-  /** The connection of the attempt has stalled, and there is another way. */
+  /** True if the attempt's connection has stalled, and a new attempt could reach another endpoint. */
   get isStranded(): boolean {
     return this.isConnected && this.connection?.link?.isStalled === true && this.routing?.hasReachableTarget === true
   }
@@ -144,13 +150,14 @@ export class RequestAttempts implements Affinity {
   }
 
   /**
-   * Whether the request is sent again after an attempt that ended so. `isSafe`: that can do nothing twice, because nothing of it was sent, or it
-   * is idempotent and has no body. `isWhole`: all of it can still be sent.
+   * Decides whether the request is retried after an attempt that ended with `end`. `isSafe`: a retry cannot repeat a side effect, because
+   * nothing was sent yet, or the request is idempotent and has no body. `isWhole`: the whole request can still be sent.
    */
   retryAfter(end: AttemptEnd, isSafe: boolean, isWhole: boolean): boolean {
     if (end === 'draining') return isWhole && this.failover()
     if (end === 'broken' && isSafe && this.wasRetriedOnDeadConnection()) return this.failover()
-    // The server did not process a refused request. A route that retries gRPC statuses is for calls, which are never idempotent by their method.
+    // A refused request was not processed. gRPC calls never have an idempotent method, so a route that retries their statuses cannot
+    // require one.
     const allowed = end === 'refused' || end === 'grpc-status' ? isWhole : isSafe
     const most = end === 'refused' ? Math.max(attemptLimits.refused, this.policy.retries) : this.policy.retries
     if (!allowed || this.retries >= most || !this.charge(end)) return false
@@ -162,8 +169,8 @@ export class RequestAttempts implements Affinity {
   }
 
   /**
-   * The sidecar at the endpoint could not reach its app, so nothing was processed. True: the request goes to another endpoint, whatever its method,
-   * and `isFailover` is set. `isFirstReport`: the connection had not reported it lately.
+   * Call this when the endpoint's sidecar could not reach its app, so nothing was processed. Returns true and sets `isFailover` if the
+   * request goes to another endpoint, whatever its method. `isFirstReport`: the connection had not reported this recently.
    */
   failoverAfterUnreached(isFirstReport: boolean, isWhole: boolean): boolean {
     if (this.endpoint !== undefined) this.upstream?.unreached(this.endpoint, isFirstReport)
@@ -172,7 +179,7 @@ export class RequestAttempts implements Affinity {
     return true
   }
 
-  /** The request was sent whole: until when to wait for the response, or for this attempt; 0 is never. */
+  /** Starts the request timeout; call it once the whole request was sent. Returns the deadline of this attempt, or 0 for none. */
   startTimeout(defaultMs: number, nowMs: number): number {
     const { timeoutMs = defaultMs } = this
     this.endsMs = timeoutMs === 0 ? 0 : nowMs + timeoutMs
@@ -185,7 +192,7 @@ export class RequestAttempts implements Affinity {
     return this.endsMs
   }
 
-  /** Until when an attempt that begins now may be without a response; 0 is never. */
+  /** Returns the deadline for the response to an attempt that begins now, or 0 for none. */
   attemptEndsMs(nowMs: number): number {
     const { perTryMs } = this.policy
     if (perTryMs === 0) return this.endsMs
@@ -193,19 +200,19 @@ export class RequestAttempts implements Affinity {
   }
 
   /**
-   * How long nothing may move in either direction; 0 is no limit. Without a setting of its own a request may be silent, as event streams are; the default
-   * holds only while it `stalls`: the client has not sent all of it, or one side does not take what is there for it.
+   * Returns the idle timeout, or 0 for none. Without a configured one, a request may be idle, as event streams are. The default applies
+   * only while the request `stalls`: the client has not sent all of it, or one side does not read the data that waits for it.
    */
   idleLimitMs(defaultMs: number, stalls: boolean): number {
     return this.idleTimeoutMs ?? (stalls ? defaultMs : 0)
   }
 
-  /** True if attempts have a time limit of their own, and that of the whole request is not reached. */
+  /** True if a per-try timeout is set, and the deadline of the whole request has not passed. */
   hasTimeLeft(nowMs: number): boolean {
     return this.policy.perTryMs > 0 && (this.endsMs === 0 || nowMs < this.endsMs)
   }
 
-  /** Which limit has ended a request that took too long, and how long that is. The defaults are those of the codec. */
+  /** Returns which timeout has ended a request, and its duration. The caller passes the codec's defaults. */
   limitReached(nowMs: number, defaultMs: number, defaultIdleMs: number): { limit: TimeLimit; ms: number } {
     if (this.endsMs !== 0 && nowMs >= this.endsMs) return { limit: 'request', ms: this.timeoutMs ?? defaultMs }
     const { perTryMs } = this.policy
@@ -213,7 +220,7 @@ export class RequestAttempts implements Affinity {
     return perTryMs > 0 && perTryMs <= idleMs ? { limit: 'attempt', ms: perTryMs } : { limit: 'idle', ms: idleMs }
   }
 
-  /** The request has ended, or leaves this upstream for another one. */
+  /** Releases the upstream's counters. Call it when the request has ended, or moves to another upstream. */
   end({ status, source, grpcStatus }: AttemptOutcome): void {
     const upstream = this.upstream
     if (upstream === undefined) {

@@ -1,6 +1,6 @@
 /**
- * Computes the hash by which hashing policies assign a request to an endpoint (Consul's LoadBalancer.HashPolicies). As in Envoy, the policies are
- * applied in order and the hashes of their values combined, up to a `terminal` one that finds a value.
+ * Computes the hash by which hashing policies assign a request to an endpoint (Consul's LoadBalancer.HashPolicies). As in Envoy, the
+ * policies are applied in order and the hashes of their values combined, up to the first `terminal` policy that finds a value.
  */
 import type { HashPolicy } from '../routing/balance-settings.ts'
 import { byteString } from '../match/path.ts'

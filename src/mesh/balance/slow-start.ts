@@ -7,7 +7,7 @@ import type { Loads } from './load.ts'
 import { pickable, realSources, type Picker, type Skip, type Sources } from './picker.ts'
 
 export const slowStartLimits = {
-  /** Initial share. */
+  /** Fraction of its normal traffic that an endpoint gets at first. */
   share: 0.1,
   /** After this many picks were rejected in a row, the next is accepted whatever its age. */
   tries: 8,

@@ -1,6 +1,7 @@
 /**
- * What an HTTP listener of an ingress or API gateway does with a request. The gateway, `why` and `whatif` all call `admitAtEdge`, check the
- * tokens that it asks for (edge-tokens.ts), and call `applyTarget`: the gateway for a random target, the others for each. Both edit the head.
+ * Handles a request at an HTTP listener of an ingress or API gateway. The gateway, `why` and `whatif` all follow the same steps: call
+ * `admitAtEdge`, verify the JWTs that it requires (edge-tokens.ts), and call `applyTarget`. The gateway does so for one random target, the
+ * other two for each target. Both functions edit the request head.
  */
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import { applyHeaderEdit, type EditableRequest } from '../match/header-edit.ts'
@@ -9,13 +10,13 @@ import { rewritten } from '../routing/routing.ts'
 import { hasDotSegment, withoutDotSegments, type EdgeRoutes, type RulePlan, type TargetPlan } from './edge-routes.ts'
 import { rewriteHost } from '../match/host-rewrite.ts'
 
-/** The other end of a connection. */
+/** The client of a connection to the gateway. */
 export interface EdgeClient {
   address: string
   scheme: 'http' | 'https'
 }
 
-/** Apps that ran behind Envoy may trust the last three. */
+/** Headers that clients must not set. Apps that ran behind Envoy may trust the `x-envoy-` ones. */
 const notFromClients = ['x-forwarded-for', 'x-forwarded-proto', 'x-envoy-internal', 'x-envoy-original-path', 'x-envoy-external-address']
 
 export type EdgeDecision =
@@ -43,12 +44,12 @@ export function admitAtEdge(
 
 export type TargetRefusal = 'bad-path' | 'unsupported-upgrade'
 
-/** `protocol` is that of the target's service. */
+/** Applies a target's path rewrite and header changes to the request. `protocol` is the protocol of the target's service. */
 export function applyTarget(target: TargetPlan, protocol: string, head: EditableRequest, client: EdgeClient): TargetRefusal | undefined {
   if (isHttp2(protocol) && head.upgrade?.toLowerCase() === 'websocket') return 'unsupported-upgrade'
   if (target.rewrite !== undefined) {
     head.retarget(rewritten(target.rewrite, head.target, head.path))
-    // The prefix `/api` leaves `../x` of `/api../x`.
+    // A rewrite can create a dot segment: removing the prefix `/api` from `/api../x` leaves `../x`.
     if (hasDotSegment(head.path)) return 'bad-path'
   }
   const host = hostOfTarget(target)

@@ -1,4 +1,4 @@
-/** Turns an api-gateway entry and its routes into the listeners of its proxies. Listeners with the same port share one. */
+/** Turns an api-gateway entry and its routes into the listeners of its proxies. The entry's listeners on the same port are merged into one. */
 import { isObject } from '../../lib/shape.ts'
 import type { HeaderModifiers } from '../config/entry-members.ts'
 import { redirectMeta, type ApiGateway, type HttpRoute } from '../config/gateway-entry.ts'
@@ -23,7 +23,7 @@ export function apiListeners(gateway: ApiGateway, routes: readonly Route[], sour
   })
 }
 
-/** A host of several listeners has the token policies of all, so that none is a way around another. */
+/** A host that several listeners serve gets the JWT policies of all of them, so that one listener cannot be used to bypass another. */
 function hostsAt(listeners: readonly ApiListener[], gateway: ApiGateway, routes: readonly Route[]): EdgeHost[] {
   const byHost = new Map<string, { listeners: Set<ApiListener>; routes: Set<Route> }>()
   for (const listener of listeners) {
@@ -44,7 +44,7 @@ function hostsAt(listeners: readonly ApiListener[], gateway: ApiGateway, routes:
 
 const hasTls = ({ tls }: ApiListener) => Boolean(tls.certificates?.length)
 
-/** They can share a port. */
+/** True if two listeners can share a port. */
 export function isAlike(a: ApiListener, b: ApiListener): boolean {
   return protocolOf(a) === protocolOf(b) && hasTls(a) === hasTls(b)
 }
@@ -56,7 +56,7 @@ function tlsOf(listeners: readonly ApiListener[], sources: EdgeSources): EdgeTls
   return { certificates, minVersion, maxVersion, cipherSuites: cipherSuites ?? [] }
 }
 
-/** The longer path first, then the match with more headers, then with more query parameters. Then an exact path, and then a method. */
+/** Orders rules by precedence: the longer path first, then more header conditions, more query conditions, an exact path, and a method. */
 function byPrecedence({ match: a }: EdgeRule, { match: b }: EdgeRule): number {
   return (
     b.path.value.length - a.path.value.length ||
@@ -94,7 +94,7 @@ export function rulesOf(route: Route, listeners: readonly ApiListener[] = []): E
 
 const everything: EdgeMatch = { ...anyRequest, path: { match: 'prefix', value: '/' } }
 
-/** Undefined for one that an earlier release has stored unchecked: it matches nothing. */
+/** Returns undefined for an invalid match, which an earlier release may have stored unchecked. Such a match applies to no request. */
 export function matchOf({ path, method, headers, query }: Rule['matches'][number]): EdgeMatch | undefined {
   const values = (given: typeof headers) => (given ?? []).map(each => ({ name: each['Name'], match: each['Match'], value: each['Value'] }))
   const match = {

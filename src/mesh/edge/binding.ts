@@ -16,11 +16,14 @@ export function servicesOf(route: Route): string[] {
   return backendsOf(route).map(dialledName)
 }
 
-/** Why a route is not accepted. One with services is bound all the same: its hosts must not fall to other routes, and its other rules go on. */
+/**
+ * Returns the reason why a route is not accepted, if any. A route that has services is still bound: its hosts must not fall through to
+ * other routes, and its other rules keep working.
+ */
 export function routeProblem(route: Route, sources: EdgeSources): { reason: string; message: string } | undefined {
   const services = backendsOf(route)
   if (services.length === 0) return { reason: 'NoUpstreamServicesTargeted', message: 'route must target at least one upstream service' }
-  // The protocol of a service in another partition is that partition's matter.
+  // Only local services are checked; another partition defines the protocols of its own services.
   const own = services.filter(({ partition }) => !partition).map(({ name }) => name)
   const other = own.find(name => isHttpLike(sources.protocolOf(name)) !== (route.kind === 'http-route'))
   if (other === undefined) return undefined
@@ -40,7 +43,7 @@ export function protocolOf({ protocol }: ApiListener): 'tcp' | 'http' {
   return protocol.toLowerCase() === 'http' ? 'http' : 'tcp'
 }
 
-/** The hosts under which a listener serves a route: those that both allow. */
+/** Returns the hosts under which a listener serves a route: the host names that both the route and the listener allow. */
 export function hostsOf(route: Route, listener: ApiListener): string[] {
   if (route.kind === 'tcp-route') return ['*']
   const allowed = listener.hostname.toLowerCase() || '*'
@@ -49,7 +52,7 @@ export function hostsOf(route: Route, listener: ApiListener): string[] {
   return route.hostnames.map(host => host.toLowerCase()).filter(fits)
 }
 
-/** The listeners that one parent of a route leads to. */
+/** Returns the gateway's listeners that one parent reference of a route binds to. */
 export function listenersOf(route: Route, parent: Parent, gateway: ApiGateway): ApiListener[] {
   if (!isParent(parent, gateway)) return []
   return gateway.listeners.filter(
@@ -60,7 +63,7 @@ export function listenersOf(route: Route, parent: Parent, gateway: ApiGateway): 
   )
 }
 
-/** Oldest first: of routes that match alike, and of several for a TCP listener, that one counts. */
+/** Returns a listener's routes, oldest first. The oldest route wins among routes with equal matches, and among several on a TCP listener. */
 export function routesOf(listener: ApiListener, gateway: ApiGateway, routes: readonly Route[]): Route[] {
   return routes
     .filter(route => route.parents?.some(parent => listenersOf(route, parent, gateway).includes(listener)))

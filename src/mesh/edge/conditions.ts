@@ -1,4 +1,7 @@
-/** The status conditions of API gateways and routes, in Consul's words. They are computed for each read, so they have no time of their last change. */
+/**
+ * The status conditions of API gateways and routes, in Consul's words. They are computed for each read, so they have no
+ * `LastTransitionTime`.
+ */
 import type { ApiGateway } from '../config/gateway-entry.ts'
 import { listenersOf, missingCertificates, protocolOf, routeProblem, routesOf, servicesOf, type Route } from './binding.ts'
 import type { EdgeSources } from './sources.ts'

@@ -24,7 +24,7 @@ export interface RulePlan {
   targets: readonly TargetPlan[]
   weight: number
   jwt: readonly JwtRequirement[]
-  /** This rule or another one of its host asks for a token. */
+  /** True if this rule, or another rule of its host, requires a JWT. */
   isGuarded: boolean
 }
 
@@ -36,12 +36,12 @@ interface HostPlan {
 
 export class EdgeRoutes {
   readonly #exact = new Map<string, HostPlan>()
-  /** Those that begin with `*`, then those that end with it; the longest first. */
+  /** Wildcard hosts in the order of matching: those that begin with `*`, then those that end with it, each group longest first. */
   readonly #wildcards: { text: string; isSuffix: boolean; host: HostPlan }[] = []
-  /** Most requests have the host of the one before. */
+  /** Cache of the last host lookup, because most requests have the same host as the previous one. */
   #last: { authority?: string; host?: HostPlan | undefined } = {}
 
-  /** `problems` receives what cannot be compiled. */
+  /** Parts that cannot be compiled are reported in `problems`. */
   constructor({ hosts }: Pick<EdgeListener, 'hosts'>, problems: string[]) {
     let any: HostPlan | undefined
     for (const each of hosts) {
@@ -68,8 +68,8 @@ export class EdgeRoutes {
   }
 
   /**
-   * The tokens that a request needs: those of its rule, and of the rules for the other ways in which apps read its path, such as `//admin` and
-   * `/%61dmin`. Undefined for a path that cannot be read.
+   * Returns the JWT requirements of a request. They include those of the rules that match other readings of its path, because an app may
+   * read `//admin` or `/%61dmin` as `/admin`. Returns undefined for a malformed path.
    */
   requirements(rule: RulePlan, authority: string, facts: RouteFacts): readonly JwtRequirement[] | undefined {
     if (!rule.isGuarded) return rule.jwt
@@ -91,14 +91,14 @@ export class EdgeRoutes {
   }
 }
 
-/** `random` is in [0, 1). Undefined for a rule without services. */
+/** Picks a target by weight; `random` is in [0, 1). Returns undefined for a rule without services. */
 export function chooseTarget({ targets, weight }: RulePlan, random: number): TargetPlan | undefined {
   let left = random * weight
   for (const target of targets) if ((left -= target.weight) < 0) return target
   return undefined
 }
 
-/** Also without a final dot. */
+/** Removes the port and a trailing dot. */
 export function withoutPort(authority: string): string {
   return authority.replace(/\.?(?::\d+)?$/, '')
 }
@@ -109,7 +109,10 @@ export function hasDotSegment(path: string): boolean {
   return (path.includes('.') || path.includes('%')) && dotSegment.test(path)
 }
 
-/** `/public/../admin` must not pass as a path under `/public`. Undefined for a path whose dot segments apps resolve in different ways. */
+/**
+ * Resolves dot segments, so that `/public/../admin` does not pass as a path under `/public`. Returns undefined if apps would resolve them
+ * in different ways.
+ */
 export function withoutDotSegments(path: string): string | undefined {
   return judgePath(path)?.normalised
 }
@@ -151,7 +154,7 @@ function compileRule(source: EdgeRule, isGuarded: boolean, problems: string[]): 
   }
 }
 
-/** Whatever is no part of a path would change the request line. */
+/** Percent-encodes the characters that are not valid in a path, because they would corrupt the request line. */
 export function escapedRewrite(rewrite: string): string {
   return rewrite.replace(/[^!"$->@-~]+/gu, text => escaped(text))
 }

@@ -1,4 +1,4 @@
-/** The tokens that a request needs at an API gateway: which entries ask for them, and whether a request has them. */
+/** JWT requirements at an API gateway: collects them from the entries, and checks a request against them. */
 import type { ApiGateway, HttpRoute } from '../config/gateway-entry.ts'
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import { requirementHolds, type TokenReader } from '../authorization/jwt.ts'
@@ -6,10 +6,10 @@ import type { EdgeListener } from '../snapshot/edge-listener.ts'
 
 type Policies = Pick<ApiGateway['listeners'][number], 'default' | 'override'>
 
-/** One without providers is not set. */
+/** A requirement without providers counts as not set. */
 const given = (jwt: JwtRequirement | undefined): JwtRequirement[] => (jwt?.providers.length ? [jwt] : [])
 
-/** `Override` of each listener, and what the rule asks for or else their `Default`. */
+/** Returns the `Override` policy of each listener, plus the rule's own requirement or, if it has none, the listeners' `Default` policies. */
 export function requirementsOf(own: JwtRequirement | undefined, listeners: readonly Policies[]): JwtRequirement[] {
   const ofRule = given(own)
   return [

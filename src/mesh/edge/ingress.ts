@@ -10,7 +10,7 @@ type Listener = NonNullable<IngressGateway['listeners']>[number]
 export type IngressService = Listener['services'][number]
 
 export interface IngressSources extends EdgeSources {
-  /** The services in the mesh, for `*`. */
+  /** Lists the services in the mesh, to expand the wildcard `*`. */
   services(): readonly string[]
 }
 
@@ -22,7 +22,10 @@ export function ingressListeners(entry: IngressGateway, sources: IngressSources)
   })
 }
 
-/** Why the calls of a listener to a service that it names fail. Its hosts stay, so that they do not fall to another service. */
+/**
+ * Returns the protocol mismatch, if any, that makes a listener's calls to a service fail. The service keeps its hosts, so that their
+ * requests do not fall through to another service.
+ */
 export function protocolProblem(service: string, { protocol }: Listener, sources: EdgeSources): string | undefined {
   const own = sources.protocolOf(service)
   if (service === '*' || isHttpLike(own) === isHttpLike(protocol)) return undefined
@@ -56,7 +59,7 @@ function hostsOf(service: IngressService, listener: Listener, entry: IngressGate
   return names.map(each => ({ name: each.toLowerCase(), rules }))
 }
 
-/** There is no server of secrets: `CertResource` names a certificate entry. */
+/** No SDS server is used: `CertResource` names a certificate config entry instead. */
 export function tlsOf(entry: IngressGateway, listener: Listener, sources: EdgeSources): EdgeTls | undefined {
   const own = listener.tls
   const resource = own?.sds?.certResource || entry.tls.sds?.certResource
@@ -78,8 +81,9 @@ export function tlsSettingsOf(entry: IngressGateway, { tls: own }: Listener): Om
 }
 
 /**
- * The names in the certificate that the cluster's CA signs for these listeners. Clients know agents and servers by certificates of the same CA, so
- * their names are left out: addresses, `localhost`, and all under `consul` but for those of ingress.
+ * Returns the DNS names for the certificate that the cluster's CA signs for these listeners. The same CA signs the certificates of agents
+ * and servers, so names that could impersonate them are left out: IP addresses, `localhost`, and all names under `consul` except the
+ * ingress names.
  */
 export function ingressNames(listeners: readonly EdgeListener[], datacenter: string, partition = defaultPartition): string[] {
   const own = listeners.filter(({ tls }) => tls?.certificates.some(({ source }) => source === 'mesh'))

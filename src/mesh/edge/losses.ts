@@ -1,4 +1,4 @@
-/** What a write takes away from an API gateway without refusing anything: a rule that asked for a token, or a route that was served. */
+/** Warnings for a valid write that takes something away from an API gateway: a rule's JWT requirement, or a route that was being served. */
 import type { ApiGateway } from '../config/gateway-entry.ts'
 import { apiListeners } from './api-gateway.ts'
 import type { Route } from './binding.ts'

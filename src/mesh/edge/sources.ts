@@ -1,10 +1,10 @@
-/** What the entries of edge gateways refer to. */
+/** Lookups for the services and certificates that the entries of edge gateways refer to. */
 import type { EdgeCertificate, EdgeMatch } from '../snapshot/edge-listener.ts'
 import { names } from '../snapshot/snapshot.ts'
 
 export interface EdgeSources {
   protocolOf(service: string): string
-  /** Without a kind, an entry of either kind. */
+  /** Finds a certificate entry. An empty `kind` matches both kinds of certificate entries. */
   certificate(kind: string, name: string): EdgeCertificate | undefined
 }
 

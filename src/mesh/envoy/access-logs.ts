@@ -7,10 +7,10 @@ import type { Self } from '../snapshot/snapshot.ts'
 import { hidden, holdsUrl, Secrets } from '../records/secrets.ts'
 import { extension, type Json } from './forms.ts'
 
-/** The secrets of a proxy that checks JWTs. */
+/** The names that must be redacted for each sidecar. They depend on its JWT providers. */
 const secretsOf = new WeakMap<Self, Secrets>()
 
-/** Must be called before `logsOf`. Returns true if logs that were made for the same `self` before are outdated. */
+/** Call this before `logsOf`. Returns true if log configurations that were generated earlier for the same `self` are outdated. */
 export function noteSecrets(plan: Plan): boolean {
   if (plan.kind !== 'sidecar' || plan.self.accessLogs === undefined) return false
   const [before, secrets] = [secretsOf.get(plan.self), new Secrets(plan.jwtProviders.values())]
@@ -19,7 +19,7 @@ export function noteSecrets(plan: Plan): boolean {
   return before !== undefined && before.names.join() !== secrets.names.join()
 }
 
-/** Those of a listener, for connections that no filter chain takes. */
+/** Access logs of a listener, for connections that match no filter chain. */
 export function refusalLogs(self: Self): Json[] {
   if (self.accessLogs?.disableListenerLogs) return []
   return logsOf(self).map(each => Object.assign(each, { filter: { response_flag_filter: { flags: ['NR'] } } }))
@@ -29,7 +29,7 @@ export function logsOf(self: Self): Json[] {
   if (self.accessLogs === undefined) return []
   const { type, path, jsonFormat, textFormat } = self.accessLogs
   const secrets = secretsOf.get(self) ?? new Secrets()
-  // After parsing, because JSON can spell an operator with escapes.
+  // Redact after parsing, because JSON can spell an operator with escapes.
   const redacting = (_: string, value: unknown) => (typeof value === 'string' ? redacted(value, secrets) : value)
   const format = textFormat
     ? { text_format_source: { inline_string: `${redacted(textFormat, secrets).replace(/\n$/, '')}\n` } }
@@ -41,7 +41,10 @@ export function logsOf(self: Self): Json[] {
   return [extension(`envoy.access_loggers.${stream.toLowerCase()}`, `access_loggers.stream.v3.${stream}AccessLog`, { log_format })]
 }
 
-/** A `%` that starts no operator is doubled, so that Envoy finds no operator that was not seen here. */
+/**
+ * Replaces the operators of a log format that could print a secret. A `%` that starts no operator is doubled, so that Envoy finds no
+ * operator that was not checked here.
+ */
 export function redacted(format: string, secrets: Secrets): string {
   return format.replace(/%%|%([A-Z0-9_]+)(?:\(([^)]*)\))?(:\d+)?%|%/g, (operator, name?: string, argument = '', length = '') => {
     if (name === undefined) return '%%'
@@ -54,7 +57,7 @@ export function redacted(format: string, secrets: Secrets): string {
     if (name === 'PATH') return `%REQ_WITHOUT_QUERY(X-ENVOY-ORIGINAL-PATH?:PATH)${length}%`
     // Envoy refuses a listener with an operator that it does not know.
     if (/^ISTHMUS_|^TRACE_ID$/.test(name)) return '-'
-    // Others with an argument read the environment, metadata with the claims of tokens, or any expression.
+    // Other operators with an argument can read the environment, metadata with JWT claims, or any expression.
     const isHarmless = argument === '' ? !/QUERY|METADATA/.test(name) : /TIME|DURATION|_V_(?:START|END)$|^GRPC_STATUS$|ADDRESS/.test(name)
     return isHarmless ? operator : '-'
   })

@@ -7,7 +7,7 @@ import { quoted, regex, type Json } from './forms.ts'
 import { idPattern, inGroups, spelled } from './rbac.ts'
 import { connectionRule } from './request-rules.ts'
 
-/** With more characters of denied names, the regex would exceed the memory that RE2 allows. */
+/** Maximum total length of the denied names. A longer regex would exceed the memory that RE2 allows. */
 const maxDeniedLength = 16_000
 
 export function allowedNames(sides: readonly CallerRules[], problems: Set<string>): Json[] {
@@ -28,7 +28,7 @@ export function allowedNames(sides: readonly CallerRules[], problems: Set<string
   return matchers.length > 0 ? matchers : [{ exact: 'spiffe://nobody' }]
 }
 
-/** Matches every text except these. RE2 has no negative lookahead, so this follows their common prefixes. */
+/** Returns a regex that matches every string except `texts`. RE2 has no negative lookahead, so the regex follows their common prefixes. */
 export function allBut(texts: readonly string[]): string {
   const rests = new Map<string, string[]>()
   for (const text of texts) if (text !== '') rests.set(text[0]!, [...(rests.get(text[0]!) ?? []), text.slice(1)])

@@ -1,4 +1,4 @@
-/** The file with which an Envoy starts: where its agent is, and what the keys `envoy_*` of its Config ask for that xDS cannot bring. */
+/** Generates Envoy's bootstrap file: the agent's address, and the `envoy_*` settings of the proxy's Config that xDS cannot deliver. */
 import { splitHostPort } from '../../lib/net/address.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { metricsSettings, sinkAddress } from '../config/metrics-settings.ts'
@@ -13,19 +13,19 @@ export interface BootstrapFacts {
   proxyId: string
   /** Set for a proxy that is registered on another node than the agent's. */
   nodeName?: string | undefined
-  /** That of the app, or the gateway's own. */
+  /** Name of the app's service, or of the gateway itself. */
   service: string
   datacenter: string
-  /** That of the proxy; absent for `default`. */
+  /** Partition of the proxy; absent for `default`. */
   partition?: string | undefined
   token: string
-  /** With `caPem`, over TLS. */
+  /** Address of the agent's xDS server. With `caPem`, Envoy connects over TLS. */
   agent: Place & { caPem?: string }
   admin: Place
   adminLog: string | undefined
-  /** Of proxy-defaults and the registration. */
+  /** The merged `Config` of proxy-defaults and the registration. */
   config: Readonly<Record<string, unknown>>
-  /** What is served at `envoy_prometheus_bind_addr`. */
+  /** Settings of the endpoint at `envoy_prometheus_bind_addr`. */
   prometheus: {
     path: string
     backendPort: number | undefined
@@ -36,7 +36,7 @@ export interface BootstrapFacts {
 
 const upToTls13 = { tls_maximum_protocol_version: 'TLSv1_3' } as const
 
-/** Throws for a key that cannot be read. */
+/** Throws if a `Config` key is invalid or not supported. */
 export function bootstrapOf(facts: BootstrapFacts): Json {
   const { proxyId, service, token, config, admin, adminLog } = facts
   if (config['envoy_bootstrap_json_tpl'])
@@ -77,7 +77,7 @@ export function bootstrapOf(facts: BootstrapFacts): Json {
       cds_config: source,
       ads_config: { api_type: 'DELTA_GRPC', transport_api_version: 'V3', grpc_services: [agent], set_node_on_first_message_only: true },
     },
-    // Intentions are regexes, which exceed Envoy's default.
+    // Intentions are compiled into regexes that exceed Envoy's default size limit.
     layered_runtime: { layers: [{ name: 'base', static_layer: { 're2.max_program_size.error_level': 1_048_576 } }] },
     tracing: listIn(config, 'envoy_tracing_json')[0],
     ...statsOf(facts),
@@ -102,7 +102,7 @@ function outletsOf({ config, prometheus: { path, backendPort, tls } }: Bootstrap
     const manager = extension(
       'envoy.filters.network.http_connection_manager',
       'filters.network.http_connection_manager.v3.HttpConnectionManager',
-      // The admin server can do much more than these paths.
+      // Normalize the path, so that a request cannot reach the admin server's other endpoints.
       { stat_prefix: name, normalize_path: true, route_config: routeTable(name, [route]), http_filters: [routerFilter] },
     )
     const transport_socket = name === 'envoy_prometheus_bind_addr' ? tls && scrapersTls(tls) : undefined
@@ -152,7 +152,7 @@ function statsOf({ config, env, service, datacenter, partition }: BootstrapFacts
   }
 }
 
-/** The value is JSON text: one object, or several between commas. */
+/** Parses a key whose value is JSON text: one object, or several separated by commas. */
 function listIn(config: BootstrapFacts['config'], key: string): unknown[] {
   const text = config[key] ?? ''
   try {

@@ -1,6 +1,7 @@
 /**
- * Keeps X-Forwarded-Client-Cert truthful at an exported service. Envoy must keep the element of a mesh gateway that terminates TLS, and can only keep
- * those of all callers or of none. So a script removes what any other caller has sent. Requests that need no script are recognized by their route.
+ * Prevents forged X-Forwarded-Client-Cert elements at an exported service. Envoy must keep the element that a TLS-terminating mesh gateway
+ * adds, but can only keep the elements of all callers or of none. A Lua script therefore removes what any other caller has sent. Requests
+ * that do not need the script match a route without it.
  */
 import { partitionOf } from '../names/partition-name.ts'
 import type { Self } from '../snapshot/snapshot.ts'
@@ -11,7 +12,10 @@ export const callerHeader = 'x-forwarded-client-cert'
 
 const gatewaysOf = ({ trustDomain, partition }: Self) => `spiffe://${realmOf(trustDomain, partitionOf(partition))}/gateway/mesh/dc/`
 
-/** One of these matches a header that has only Envoy's element, or whose last element is that of an own gateway. RBAC denies certificates that imitate one. */
+/**
+ * Returns header matchers for requests that need no script: the header has only Envoy's own element, or its last element names a mesh
+ * gateway of this partition. RBAC denies certificates that imitate such a gateway.
+ */
 export function truthfulHeaders(self: Self): Json[] {
   return [
     { name: callerHeader, string_match: { contains: ',' }, invert_match: true },
@@ -19,7 +23,10 @@ export function truthfulHeaders(self: Self): Json[] {
   ]
 }
 
-/** Extends a script that defines `envoy_on_request`. Envoy's element is the last with the hash of the certificate, which cannot contain its own hash. */
+/**
+ * Extends a Lua script that defines `envoy_on_request`. Envoy's own element is the last one with the hash of the client certificate; it
+ * cannot be forged, because a certificate cannot contain its own hash.
+ */
 export function removingForgedCallers(script: string, self: Self): string {
   return `${script}
 local gateways, go_on = ${JSON.stringify(gatewaysOf(self))}, envoy_on_request

@@ -1,4 +1,7 @@
-/** How an Envoy takes calls for one service, as its sidecar or as a terminating gateway: TLS, the intentions, and the way on to a cluster. */
+/**
+ * Configures how an Envoy accepts calls for one service, as its sidecar or as a terminating gateway: TLS, the intentions, and forwarding to
+ * a cluster.
+ */
 import type { SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { allowedNames } from './allowed-names.ts'
@@ -15,20 +18,20 @@ import { anyPath, closingLogins, routeTable, withTimeout } from './routes.ts'
 import { addCallerRoots, serverTls } from './tls.ts'
 import { notingTokens, tokenProviders } from './tokens.ts'
 
-/** Where allowed calls go. */
+/** The destination of allowed calls. */
 export interface Onward {
   cluster: string
-  /** The name of its route table. */
+  /** Name of the route configuration. */
   routes: string
   stats: string
-  /** Further members of the action of its routes. */
+  /** Additional fields for the action of each route. */
   action?: Json
-  /** Replaces the timeout of the proxy itself. */
+  /** Request timeout that replaces the proxy's own. */
   requestTimeoutMs?: number | undefined
 }
 
 export class Callers {
-  /** All that its filters depend on. */
+  /** The inputs that the filters depend on. */
   readonly from: readonly unknown[]
   readonly #into: Configuration
   readonly #plan: SidecarPlan
@@ -37,7 +40,10 @@ export class Callers {
   readonly #tokens: Json[]
   readonly #tracing: Json | undefined
 
-  /** `suffix` is that of the secrets `leaf` and `callers`. `isRevoked`: open connections may carry calls that are no longer allowed. */
+  /**
+   * `suffix` is appended to the names of the secrets `leaf` and `callers`. `isRevoked`: open connections may carry calls that are no longer
+   * allowed.
+   */
   constructor(into: Configuration, plan: SidecarPlan, isRevoked: boolean, suffix = '') {
     const { self, authorizer, jwtProviders } = plan
     this.#into = into
@@ -51,7 +57,7 @@ export class Callers {
     this.from = [self, authorizer, this.#isRevoked, ...jwtProviders.values()]
   }
 
-  /** Adds its routes at once. The filter chain is made on demand. */
+  /** Adds the routes to the configuration at once, and returns a function that builds the filter chain. */
   chain(onward: Onward): () => Json {
     const { self, authorizer, l7 } = this.#plan
     if (l7) this.#into.add('routes', onward.routes, () => this.#routes(onward), [self, authorizer, JSON.stringify(onward)])
@@ -63,7 +69,10 @@ export class Callers {
     })
   }
 
-  /** For a listener with routes of its own: the rules are in its filters, and the script reads every path. */
+  /**
+   * Returns the authorization filters for a listener that has its own routes. The rules are then in the filters, and the script runs for
+   * every path.
+   */
   guards(): Guards {
     const { authorizer, l7 } = this.#plan
     const ofRequests = () => [
@@ -94,7 +103,7 @@ export class Callers {
   }
 
   #forRequests({ stats, routes }: Onward): Json[] {
-    // The routes have the script and the rules. A request that met none of them is denied.
+    // The script and the RBAC rules are set per route. The filter's own rules are empty, so a request without a route's rules is denied.
     const filters = [
       ...this.#tokens,
       scriptFilter,
@@ -122,7 +131,7 @@ export class Callers {
 
   #naming(): Json {
     return {
-      // Only a gateway that passes on the call of a peer has anything to say in this header.
+      // Only a gateway that forwards a peer's call may supply this header, so without peers the caller's value is discarded.
       forward_client_cert_details: this.#hasPeers ? 'APPEND_FORWARD' : 'SANITIZE_SET',
       set_current_client_cert_details: { subject: true, cert: true, chain: true, dns: true, uri: true },
     }

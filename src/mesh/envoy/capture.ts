@@ -13,12 +13,12 @@ import { extension, isIpAddress, listenerAt, type Json } from './forms.ts'
 import { anyPath } from './routes.ts'
 import { filtersForHosts, setsHost } from './host-script.ts'
 
-/** As in Consul. */
+/** Name of the pass-through cluster, as in Consul. */
 export const passThrough = 'original-destination'
-/** Connections that no rule has redirected, and unknown virtual addresses. */
+/** Destinations that are never passed through: those of connections that no rule has redirected, and unknown virtual addresses. */
 const neverPassed = String.raw`(?:127|2[45]\d)\..*|::1`
 
-/** A cluster for bytes, or routes for requests, and the filters that lead there. */
+/** How calls reach an upstream: a cluster for TCP or routes for HTTP, and the filters that use them. */
 export interface UpstreamWay {
   cluster: string | undefined
   routes: Json[] | undefined
@@ -26,7 +26,7 @@ export interface UpstreamWay {
   refusedMark: string
 }
 
-/** The port of a virtual address is 0. */
+/** A captured destination and its upstream. `port` is 0 for a virtual address. */
 interface Row {
   host: string
   port: number
@@ -57,7 +57,7 @@ export function addCapture(
     return { host, port: Number(port), upstream }
   })
   const named = rows.filter(({ host }) => !isIpAddress(host))
-  // Requests are routed by their Host, and anything else by its server name.
+  // HTTP requests are routed by their Host header, and other connections by their TLS server name.
   const byHostName = (ofPort: Row[], port: string) => {
     const ofRequests = ofPort.filter(({ upstream }) => isHttpLike(upstreams.get(upstream)?.resource.protocol ?? ''))
     const requests = () => {
@@ -109,7 +109,7 @@ export function addCapture(
     filter_chains: [...chains].map(([name, filters]) => ({ name, filters })),
     traffic_direction: 'OUTBOUND',
     access_log: refusalLogs(self),
-    // The host may have no ::1.
+    // Bind even if the host does not have the address ::1.
     freebind: true,
   }
   for (const address of [captureAddress(self.service), '127.0.0.1', '::1'])

@@ -1,4 +1,4 @@
-/** Envoy's clusters and their endpoints, with the names that Consul gives them: dashboards and alerts know those. */
+/** Generates Envoy's clusters and their endpoints. They have the names that Consul gives them, because dashboards and alerts rely on those. */
 import type { UpstreamPlan } from '../plan/plan.ts'
 import { isHttp2, isHttpLike } from '../config/protocol.ts'
 import { isBehindGateways, names, type Endpoint, type Self, type UpstreamResource } from '../snapshot/snapshot.ts'
@@ -8,7 +8,7 @@ import { readEscapeHatch } from './escape-hatches.ts'
 import { checkedAt, closingOnRevocation } from './revocations.ts'
 import { clientTls, verifiedBy } from './tls.ts'
 
-/** Has no endpoints: for a target that cannot be reached. */
+/** Name of a cluster without endpoints, used for a target that cannot be reached. */
 export const nowhere = 'no_target'
 
 /** With Envoy's default of 3 concurrent retries, a burst of calls fails when one instance refuses connections. */
@@ -21,12 +21,12 @@ const speaksHttp2 = {
 }
 
 export class Clusters {
-  /** The upstreams whose own cluster has got another name, because that one is taken. */
+  /** The upstreams whose custom cluster was renamed, because its name was already in use. */
   readonly renamed = new Set<string>()
   readonly #into: Configuration
   readonly #self: Self
   readonly #prefix: string
-  /** The targets that have each name. */
+  /** The targets that own each cluster name. */
   readonly #owners = new Map<string, readonly UpstreamPlan[]>()
 
   constructor(into: Configuration, self: Self, prefix = '') {
@@ -35,7 +35,7 @@ export class Clusters {
     this.#prefix = prefix
   }
 
-  /** The first of the targets that has a healthy endpoint gets the calls. Returns the name of the cluster. */
+  /** Adds a cluster that sends calls to the first target with a healthy endpoint, and returns its name. */
   of(targets: readonly (UpstreamPlan | undefined)[]): string {
     const usable = targets.filter(each => each !== undefined && each.problem === undefined) as UpstreamPlan[]
     const [first] = usable
@@ -58,7 +58,7 @@ export class Clusters {
     return name
   }
 
-  /** Passes bytes on to the endpoints. `isFar`: they are in another cluster. */
+  /** Adds a cluster that forwards bytes to the endpoints unchanged. `isFar`: the endpoints belong to another mesh cluster. */
   plain(name: string, endpoints: readonly Endpoint[], isFar: boolean): string {
     const { timeS, intervalS, probes } = this.#self.envoy?.keepalive ?? {}
     const tcp_keepalive = {
@@ -70,7 +70,7 @@ export class Clusters {
     return this.#withEndpoints(name, endpoints, () => ({ connect_timeout: '5s', outlier_detection: {}, upstream_connection_options }), [])
   }
 
-  /** A service behind a terminating gateway. `from` has all that its TLS depends on. */
+  /** Adds the cluster of a service behind a terminating gateway. `from` must hold everything that its TLS settings depend on. */
   outside(
     service: string,
     resource: UpstreamResource,
@@ -78,22 +78,26 @@ export class Clusters {
     transport_socket: Json | undefined,
     from: unknown,
   ): string {
-    // An Envoy that refuses the files must not go on with the former cluster, without TLS.
+    // A cluster with TLS gets another name, so that an Envoy that rejects the TLS files does not keep using the plaintext cluster.
     const name = transport_socket ? `tls~${resource.sni}` : resource.sni
     const usual = () => ({ ...meshCluster(resource, ''), alt_stat_name: resource.sni, transport_socket })
     if (isHttpLike(resource.protocol)) return this.#withEndpoints(name, endpoints, usual, [resource, from])
-    // The check for revocations must refuse no new connection, so Envoy ignores health while all endpoints fail. It gets only the healthy ones.
+    // The health check for revocations must not block new connections, so panic mode makes Envoy ignore health while all endpoints fail.
+    // For that reason, the cluster gets only the healthy endpoints.
     const settings = () => ({ ...usual(), ...closingOnRevocation(service), common_lb_config: { healthy_panic_threshold: { value: 1 } } })
     const healthy = endpoints.filter(each => each.healthy && each.weight > 0)
     return this.#withEndpoints(name, healthy, settings, [resource, from], checkedAt(this.#into, this.#self))
   }
 
-  /** An operator's cluster in place of that of an upstream. It gets the TLS, and the endpoints if it asks for them. */
+  /**
+   * Adds an upstream's custom cluster (`envoy_cluster_json`), if it has one. The cluster gets the mesh's TLS, and the endpoints if it uses
+   * EDS.
+   */
   #own({ name: upstream, resource, endpoints, realm }: UpstreamPlan): string | undefined {
     const text = resource.listen && this.#self.envoy?.upstreams?.[upstream]?.clusterJson
     const own = readEscapeHatch(this.#into, `envoy_cluster_json of ${upstream}`, text, 'cluster')
     if (own === undefined) return undefined
-    // One text may be that of several upstreams, whose calls must not mix.
+    // Several upstreams may have the same JSON, but their calls must not share a cluster.
     const wanted = own['name'] as string
     const name = this.#into.has('cluster', wanted) ? `${upstream}~${wanted}` : wanted
     if (name !== wanted) this.renamed.add(upstream)
@@ -105,7 +109,7 @@ export class Clusters {
     return name
   }
 
-  /** Two upstreams may lead to one target with different settings. */
+  /** Chooses a cluster name. If two upstreams lead to one target with different settings, the second gets its own name as a prefix. */
   #nameOf(targets: readonly UpstreamPlan[]): string {
     const { name: own, resource, trustDomain } = targets[0]!
     const { service, peer, sni } = resource
@@ -127,7 +131,7 @@ export class Clusters {
   #withEndpoints(name: string, endpoints: readonly Endpoint[], settings: () => Json, made: readonly unknown[], ofEndpoints?: Json): string {
     const from = [...made, this.#self]
     const common = () => ({ name, alt_stat_name: name, common_lb_config: { healthy_panic_threshold: {} }, ...settings() })
-    // Envoy looks up host names only in a cluster that has its endpoints in itself.
+    // Envoy resolves host names only in a cluster with inline endpoints, not in an EDS cluster.
     if (endpoints.some(({ address }) => !isIpAddress(address))) {
       const first = this.#self.envoy?.isLogicalDns ? endpoints.find(each => each.healthy) : undefined
       const byName = { type: first ? 'LOGICAL_DNS' : 'STRICT_DNS', dns_lookup_family: 'V4_PREFERRED', respect_dns_ttl: true }
@@ -141,7 +145,10 @@ export class Clusters {
   }
 }
 
-/** With the usual factor of 140, Envoy sends a share of the calls to the next failover target once 29 % of the endpoints are unhealthy. */
+/**
+ * The overprovisioning factor is raised, because with the default of 140, Envoy sends some calls to the next failover target once 29 % of
+ * the endpoints are unhealthy.
+ */
 export function assignment(cluster_name: string, endpoints: readonly Endpoint[], more?: Json): Json {
   const lb_endpoints = endpoints.map(each => endpointOf(each, more))
   return { cluster_name, endpoints: [{ lb_endpoints }], policy: { overprovisioning_factor: 1_000_000 } }

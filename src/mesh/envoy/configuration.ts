@@ -1,13 +1,16 @@
-/** All resources of one Envoy. What is made from the same objects as last time is the same object, and is not encoded again. */
+/** All xDS resources of one Envoy. A resource whose inputs are the same objects as last time is reused, so it is not encoded again. */
 import type { Json, ResourceType } from './forms.ts'
 
-/** What a translation needs and cannot compute. */
+/** The facts and functions that the caller must supply to a translation. */
 export interface Surroundings {
   /** The CAs that verify a key server without a `TrustedCA`, as PEM. */
   publicRoots(): string
-  /** Whether the text is a key set with a key. Envoy refuses a listener with any other. */
+  /** Whether the text is a JWKS with at least one key. Envoy rejects a listener with any other key set. */
   hasKeys(jwks: string): boolean
-  /** Reads an operator's JSON as such a message, and spells its members as they are here. Throws if it is none. */
+  /**
+   * Parses an operator's JSON as the message `typeName`, and returns it with the field names that this folder uses. Throws if it is
+   * invalid.
+   */
   read(typeName: string, text: string): Json
   /** A short hash of the value's JSON. */
   digest(value: unknown): string
@@ -15,7 +18,7 @@ export interface Surroundings {
   destinations?: ReadonlyMap<string, readonly string[]>
   /** The Envoy was started to refuse an upstream port that another process listens on. */
   hasExclusivePorts?: boolean
-  /** Its RBAC compares the lines of a repeated header as one text (CVE-2026-26308). */
+  /** The Envoy's RBAC filter joins the values of a repeated header before it compares them (CVE-2026-26308). */
   joinsHeaders?: boolean
 }
 
@@ -34,11 +37,11 @@ export class Configuration {
   constructor(around: Surroundings, before?: Configuration) {
     this.around = around
     this.#before = before
-    // Only one step back is kept.
+    // Keep only the previous configuration, not the whole history.
     if (before) before.#forget()
   }
 
-  /** `from` has all that `make` depends on. A resource without it is made each time. */
+  /** `from` must list everything that `make` depends on. Without `from`, the resource is rebuilt every time. */
   add(type: ResourceType, name: string, make: () => Json, from?: readonly unknown[]): void {
     const known = from && this.#before && this.#before.#made.get(type)?.get(name)
     const isSame = known && known.from.length === from.length && known.from.every((each, i) => each === from[i])
@@ -50,12 +53,12 @@ export class Configuration {
     return this.#made.get(type)?.has(name) === true
   }
 
-  /** For a resource that is cheap to make, and depends on much. */
+  /** Adds a finished resource and compares it by its JSON. Use this for a resource that is cheap to build and has many inputs. */
   put(type: ResourceType, json: Json): void {
     this.add(type, json['name'] as string, () => json, [JSON.stringify(json)])
   }
 
-  /** Makes those resources again that were made from a key of `replaced` alone, from its value. */
+  /** Rebuilds each resource whose only input is a key of `replaced`, using that key's value as the new input. */
   remake<T>(type: ResourceType, replaced: ReadonlyMap<T, T>, make: (name: string, from: T) => Json): void {
     const made = this.#made.get(type)
     for (const [name, { from }] of made ?? []) {

@@ -14,7 +14,7 @@ import { addLeaf, secret, type EnvoyKeys } from './tls.ts'
 import { tokenProviders } from './tokens.ts'
 import { filtersForHosts, setsHost } from './host-script.ts'
 
-/** Clients are outside the mesh, whatever their address. */
+/** Connection manager settings that treat every client as external, whatever its address. */
 const towardsClients = {
   use_remote_address: true,
   internal_address_config: { cidr_ranges: [{ address_prefix: '0.0.0.0', prefix_len: 32 }] },
@@ -33,7 +33,7 @@ export function addEdgeGateway(into: Configuration, plan: SidecarPlan, keys: Env
     const forRequests = () => {
       const table = new EdgeTable(listener, plan, clusters, providers)
       into.put('routes', table.json)
-      // Always there: a rule that begins to ask for a token must also hold on connections that are open.
+      // The RBAC filter is always present, so that a new JWT requirement of a rule also applies on open connections.
       const asks = extension(rbacFilter, 'filters.http.rbac.v3.RBAC')
       const hasHosts = (table.json['virtual_hosts'] as { routes?: Json[] }[]).some(({ routes = [] }) => setsHost(routes))
       return httpManager(self, stats, String(port), [...table.tokenFilters, asks, ...filtersForHosts(hasHosts)], {
@@ -48,7 +48,7 @@ export function addEdgeGateway(into: Configuration, plan: SidecarPlan, keys: Env
     }
     const filters = [...limitOf(self), protocol === 'http' ? forRequests() : forBytes()]
     const secrets = tls?.certificates.flatMap(each => addCertificate(into, each, keys) ?? [])
-    // Never plain text in place of TLS.
+    // A TLS listener without a certificate must not fall back to plaintext.
     if (secrets?.length === 0) {
       into.problems.add(`the port ${port} stays closed, because it has no certificate`)
       continue
@@ -72,7 +72,7 @@ function nameOf({ protocol, hosts }: EdgeListener): string {
   return protocol === 'http' ? 'http' : (hosts[0]?.rules[0]?.targets[0]?.service ?? 'tcp')
 }
 
-/** Returns the name of the secret; undefined without the key. */
+/** Adds a certificate as a secret and returns its name, or undefined if the private key is not available. */
 function addCertificate(into: Configuration, certificate: EdgeCertificate, keys: EnvoyKeys): string | undefined {
   if (certificate.source === 'mesh') return 'leaf'
   const name = `${certificate.source}:${certificate.name}`

@@ -1,6 +1,6 @@
 /**
- * The route table of a listener of an Envoy that is an ingress or API gateway. Envoy has one table for a request, so each rule of the gateway is combined with
- * each route of its services. Their routers therefore see a request as its client has sent it.
+ * Builds the route table for one listener of an Envoy that is an ingress or API gateway. Envoy routes a request only once, so each rule of
+ * the gateway is combined with each route of its services. The services' routers therefore see a request as its client sent it.
  */
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import type { RouteDestination, RouteMatch } from '../config/routing-entry.ts'
@@ -18,9 +18,9 @@ import { hostSetBy } from '../match/header-edit.ts'
 
 const separator = String.raw`(?:[/\\]|%2f|%5c)`
 const dots = String.raw`(?:\.|%2e){1,2}(?:${separator}|;|$).*`
-/** Envoy has resolved the others. */
+/** Matches the dot segments that remain after Envoy's own path normalization. */
 const hasDotSegment = `(?is).*${separator}${dots}`
-/** Spellings that an app may read as another path. The second is for rules whose paths could have an escape themselves. */
+/** Patterns for paths that an app may read as another path. `all` is for hosts whose rules could match an escape themselves. */
 const misleading = {
   some: String.raw`(?is).*(?://|[;\\]|%[3-7][0-9a-f]|%2[^05]).*`,
   all: String.raw`(?s).*(?://|[^!-~]|[;\\%]).*`,
@@ -31,12 +31,12 @@ const badPath = (pattern: string) => refusal(regex(pattern), 400, 'apps read thi
 
 export class EdgeTable {
   readonly json: Json
-  /** Empty unless a rule asks for a token. */
+  /** The JWT filter; empty unless a rule requires a token. */
   readonly tokenFilters: Json[]
   readonly #plan: SidecarPlan
   readonly #clusters: Clusters
   readonly #providers: Providers
-  /** For each rule: groups of providers, of which one each must have signed a token. */
+  /** For each rule with a JWT requirement: groups of providers. The request needs a token from one provider of each group. */
   readonly #demands: string[][][] = []
 
   constructor({ port, hosts, redirectPort }: EdgeListener, plan: SidecarPlan, clusters: Clusters, providers: Providers) {
@@ -79,13 +79,13 @@ export class EdgeTable {
     const total = targets.reduce((sum, { weight }) => sum + weight, 0)
     let sum = 0
     return [
-      // The prefix `/api` leaves `../x` of `/api../x`.
+      // A rewrite can create a dot segment: removing the prefix `/api` from `/api../x` leaves `../x`.
       ...(given.path.match === 'prefix' && targets.some(({ rewrite }) => rewrite?.endsWith('/'))
         ? [badPath(`${quoted(given.path.value)}(?is:${dots})`)]
         : []),
       ...targets.flatMap(target => {
         sum += target.weight
-        // Envoy compares one random number of a request with each of these.
+        // The fractions are cumulative, because Envoy compares the same random number of a request with each of them.
         const runtime_fraction =
           sum < total ? { default_value: { numerator: Math.round((1e6 * sum) / total), denominator: 'MILLION' } } : undefined
         return this.#routesOfTarget(given, target, common, runtime_fraction)
@@ -122,7 +122,7 @@ export class EdgeTable {
   }
 
   #tokensOf(jwt: readonly JwtRequirement[], groups: string[][]): Json {
-    // Envoy replaces the headers with the claims only for the providers that it asks.
+    // Envoy overwrites a claims header only for the providers that it checks, so the headers of the other providers must be removed.
     const others = [...this.#plan.jwtProviders].filter(([name]) => !groups.flat().includes(name))
     const asked = new Set(groups.flat().map(name => this.#plan.jwtProviders.get(name)?.forwarding?.header))
     const request_headers_to_remove = others.flatMap(([, { forwarding }]) =>
@@ -143,7 +143,10 @@ function domainsOf(name: string, port: number | undefined): string[] {
   return [name, name.startsWith('*') ? `${name}:${port}` : `${name}:*`]
 }
 
-/** A route has one condition for the path. That of the service becomes one for the header `:path`, which has the query, too. */
+/**
+ * Combines the match of a gateway rule with that of a service's route. An Envoy route has only one path condition, so the service's becomes
+ * a condition on the header `:path`, which includes the query.
+ */
 function both(rule: RouteMatch, route: RouteMatch): Json {
   const { pathExact, pathPrefix, pathRegex, caseInsensitive } = route
   const [first, second] = [matchOf(rule), matchOf(route)] as { headers: Json[]; query_parameters: Json[] }[]

@@ -1,17 +1,18 @@
 /**
- * Listeners and clusters that an operator has written in Envoy's JSON (`envoy_*_json`). As in Consul, they get the TLS of the mesh, and the public listener the
- * intentions. A listener that cannot be read is left out: the usual one would lack the checks that the operator has put into it.
+ * Custom listeners and clusters that an operator has written in Envoy's JSON (`envoy_*_json`). As in Consul, they get the mesh's TLS, and
+ * the public listener also gets the intentions. A listener that cannot be parsed is left out, because the default listener would lack the
+ * checks that the operator has added.
  */
 import { messageOf } from '../../lib/errors.ts'
 import type { Configuration } from './configuration.ts'
 import { resourceTypes, type Json } from './forms.ts'
 
-/** Stands for a text that an Envoy has refused. No setting is empty. */
+/** Placeholder for JSON that an Envoy has rejected. A real setting is never empty. */
 export const refusedText = ''
 
 const managerType = 'envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager'
 
-/** Undefined for a text that is not set, or cannot be read; the latter is added to the problems. */
+/** Parses custom JSON. Returns undefined if it is not set, or if it is invalid, which is also added to the problems. */
 export function readEscapeHatch(
   into: Configuration,
   key: string,
@@ -33,13 +34,13 @@ export function readEscapeHatch(
 
 export interface Guards {
   transport_socket: Json
-  /** Goes before the filters of a chain that does not read requests. */
+  /** Filter to put first in a chain that does not parse HTTP. */
   ofConnections: Json
-  /** Go before the HTTP filters. Undefined if the protocol of the service has no requests. */
+  /** Filters to put before the operator's HTTP filters. Undefined if the service's protocol is not HTTP. */
   ofRequests: readonly Json[] | undefined
-  /** Members of an HTTP connection manager, unless it has its own. */
+  /** Default fields for an HTTP connection manager; the operator's own values override them. */
   manager: Json
-  /** Members that replace its own. */
+  /** Normalization fields for an HTTP connection manager; they override the operator's values. */
   normalization: Json | undefined
 }
 

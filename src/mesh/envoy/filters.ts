@@ -1,4 +1,4 @@
-/** The filters with which a listener of an Envoy ends, for requests or for bytes; and the listeners of gateways. */
+/** The terminal filters of an Envoy listener, for HTTP and for TCP, and the listeners of gateways. */
 import { isHttp2 } from '../config/protocol.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { logsOf, refusalLogs } from './access-logs.ts'
@@ -25,12 +25,12 @@ export function bindsOf({ envoy, listen }: Self): { name: string; address: strin
   return all.filter((each, i) => all.findIndex(({ address, port }) => address === each.address && port === each.port) === i)
 }
 
-/** The listeners of a gateway that has a filter chain for each server name. `from` has all that the chains depend on. */
+/** Adds the listeners of a gateway that has a filter chain for each server name. `from` must list everything that the chains depend on. */
 export function addByServerName(into: Configuration, self: Self, chains: ReadonlyMap<string, () => Json>, from: readonly unknown[]): void {
   const members = () => ({
     listener_filters: [readsServerName],
     filter_chains: [...chains].map(([name, make]) => ({ filter_chain_match: { server_names: [name] }, ...make() })),
-    // It closes connections for other names.
+    // The empty default chain closes connections for other server names.
     default_filter_chain: {},
     access_log: refusalLogs(self),
   })
@@ -38,7 +38,7 @@ export function addByServerName(into: Configuration, self: Self, chains: Readonl
     into.add('listener', listenerAt(name, place, {}).name, () => listenerAt(name, place, members()), [self, ...from])
 }
 
-/** Members of an HTTP connection manager, by `envoy_listener_tracing_json`. */
+/** Returns the tracing field of an HTTP connection manager, from `envoy_listener_tracing_json`. */
 export function tracingOf(into: Configuration, { envoy }: Self): Json | undefined {
   const tracing = readEscapeHatch(into, 'envoy_listener_tracing_json', envoy?.listenerTracingJson, 'tracing')
   return tracing && { tracing }
@@ -49,10 +49,13 @@ export function alpnOf(protocol: string): string[] {
   return isHttp2(protocol) ? ['h2', 'http/1.1'] : protocol === 'http' ? ['http/1.1'] : []
 }
 
-/** An instance whose app is down may refuse connections (`Self.refusesCallers`). Envoy's TCP proxy may pick the same one again. */
+/**
+ * An instance whose app is down may refuse connections (`Self.refusesCallers`). Several attempts are needed, because Envoy's TCP proxy may
+ * pick the same instance again.
+ */
 const connectAttempts = 5
 
-/** Not the app, an original destination, or a hop of a mesh gateway, whose caller retries. */
+/** True for an upstream in the mesh. False for the local app, an original destination, and the hop of a mesh gateway, whose caller retries. */
 const isMeshUpstream = (stats: string) => /^(?:ingress_)?upstream(?!\.original-destination$)/.test(stats)
 
 export function tcpProxy(self: Self, stat_prefix: string, cluster: string, more: Json = {}): Json {
@@ -65,14 +68,17 @@ export function tcpProxy(self: Self, stat_prefix: string, cluster: string, more:
   })
 }
 
-/** `routes` names a resource: a change of that applies to the next request, while one of a listener leaves old connections as they were. */
+/**
+ * `routes` names an RDS resource. A route change then applies to the next request, whereas a listener change would not affect open
+ * connections.
+ */
 export function httpManager(self: Self, stat_prefix: string, routes: string, filters: readonly Json[] = [], more: Json = {}): Json {
   return extension('envoy.filters.network.http_connection_manager', 'filters.network.http_connection_manager.v3.HttpConnectionManager', {
     stat_prefix,
     rds: { route_config_name: routes, config_source: sameStream },
     http_filters: [...filters, routerFilter],
     upgrade_configs: [{ upgrade_type: 'websocket' }],
-    // The tracer is that of the bootstrap. Traces are continued, and none is begun.
+    // The bootstrap defines the tracer. Existing traces are continued, but no new one is started.
     tracing: { random_sampling: {} },
     access_log: logsOf(self),
     ...more,

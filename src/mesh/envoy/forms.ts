@@ -11,7 +11,7 @@ export const resourceTypes = {
 } as const
 export type ResourceType = keyof typeof resourceTypes
 
-/** The stream over which the resource came that refers to another one. */
+/** Config source for a referenced resource: the same ADS stream that delivered the referring one. */
 export const sameStream = { ads: {}, resource_api_version: 'V3' } as const
 
 /** `type` is a message under `envoy.extensions`. */
@@ -31,7 +31,7 @@ export interface Place {
   address: string
   port: number
   socketPath?: string | undefined
-  /** Octal. */
+  /** File mode of the socket, in octal. */
   socketMode?: string | undefined
 }
 
@@ -40,17 +40,17 @@ export function addressAt({ address, port, socketPath, socketMode }: Place): Jso
   return { socket_address: { address, port_value: port } }
 }
 
-/** Named as by Consul, so that an Envoy which had it from there updates it in place. */
+/** A listener gets the name that Consul would give it, so that an Envoy that moves over from Consul updates it in place. */
 export function listenerAt(name: string, place: Place, members: Json): Json & { name: string } {
   return { name: `${name}:${place.socketPath || `${place.address}:${place.port}`}`, address: addressAt(place), ...members }
 }
 
-/** Members of a listener whose threads get the same number of connections. */
+/** Listener fields that balance connections evenly among Envoy's worker threads. */
 export function balanced(isWanted: boolean | undefined): Json {
   return isWanted ? { connection_balance_config: { exact_balance: {} } } : {}
 }
 
-/** Matches the whole text. */
+/** A string matcher whose regex must match the whole value. */
 export function regex(pattern: string): Json {
   return { safe_regex: { regex: pattern } }
 }

@@ -1,6 +1,7 @@
 /**
- * What a gRPC client without a proxy gets for `xds:///NAME`: the upstreams of a sidecar, in the part of xDS that gRPC takes (gRFCs A27 to A44). Its certificate and
- * the roots come from files, which its bootstrap names as providers (gRFC A29).
+ * Generates the resources that a proxyless gRPC client gets for `xds:///NAME`: a sidecar's upstreams, in the subset of xDS that gRPC
+ * supports (gRFCs A27 to A44). The client reads its certificate and the CA roots from files, which its bootstrap names as providers (gRFC
+ * A29).
  */
 import { hostOf } from '../plan/mesh-names.ts'
 import type { SidecarPlan, UpstreamPlan } from '../plan/plan.ts'
@@ -15,7 +16,7 @@ import { Called, routeTable } from './routes.ts'
 /** The names of certificate providers. */
 export const grpcProviders = { leaf: 'leaf', roots: (peer: string) => (peer === '' ? 'roots' : `roots-${peer}`) } as const
 
-/** `providers`: those of the client's bootstrap. It refuses a cluster that names another one. */
+/** `providers` lists the certificate providers in the client's bootstrap. The client rejects a cluster that names any other. */
 export function translateForGrpc(
   plan: SidecarPlan,
   providers: readonly string[],
@@ -80,7 +81,7 @@ function addCluster(into: Configuration, name: string, upstream: UpstreamPlan | 
   return name
 }
 
-/** gRPC refuses an address that is there twice, and skips a locality without a weight. */
+/** gRPC rejects duplicate addresses, and skips a locality without a weight. */
 function assignment(cluster_name: string, endpoints: readonly Endpoint[]): Json {
   const lb_endpoints = [...new Map(endpoints.map(each => [addressOf(each), each])).values()].map(each => ({
     endpoint: { address: addressAt(each) },
@@ -104,7 +105,7 @@ function settingsOf({ resource }: UpstreamPlan): Json {
     connect_timeout: seconds(connectTimeoutMs),
     circuit_breakers: limits?.maxConcurrentRequests ? { thresholds: [{ max_requests: limits.maxConcurrentRequests }] } : undefined,
     transport_socket: extension('envoy.transport_sockets.tls', 'transport_sockets.tls.v3.UpstreamTlsContext', { sni, common_tls_context }),
-    // The other policies are not in every client.
+    // Only ring hash is configured, because not every gRPC client supports the other policies.
     ...(hashes && balanceOf({ balance: { ...balance, policy: 'ring_hash' } })),
   }
 }

@@ -1,4 +1,7 @@
-/** Lets an Envoy give a request another Host, by the rules of match/host-rewrite.ts. These filters must follow those that authorize. */
+/**
+ * Lua filters with which an Envoy rewrites a request's Host, by the rules of match/host-rewrite.ts. They must come after the authorization
+ * filters.
+ */
 import { foreignHost, requestUrlHeaders, responseUrlHeaders } from '../match/host-rewrite.ts'
 import { extension, typed, type Json } from './forms.ts'
 
@@ -6,7 +9,7 @@ const list = (names: readonly string[]) => `ipairs({ '${names.join("', '")}' })`
 
 const filterName = 'isthmus.host'
 
-/** For all requests of a listener. */
+/** Returns a filter that rewrites the Host of every request on a listener. */
 export function hostFilter(host: string): Json {
   const inline_string = scriptOf(host, "headers:replace(':authority', host)")
   return extension(filterName, 'filters.http.lua.v3.Lua', { default_source_code: { inline_string } })
@@ -23,9 +26,9 @@ export function setsHost(routes: readonly Json[]): boolean {
   return all.some(({ route }) => route?.weighted_clusters?.clusters.some(each => 'host_rewrite_literal' in each))
 }
 
-/** The request keeps its route, which the filters before have authorized. */
+/** Returns the filter that `withHost` needs. It does not clear the route cache, so a request keeps the route that was authorized. */
 export function filtersForHosts(isNeeded: boolean): Json[] {
-  // The compiled API lacks this member, so Envoy reads the message by itself.
+  // The compiled Envoy API lacks `clear_route_cache`, so the message is sent as a TypedStruct, which Envoy parses itself.
   const typed_config = {
     '@type': 'type.googleapis.com/xds.type.v3.TypedStruct',
     type_url: typed('filters.http.lua.v3.Lua')['@type'],

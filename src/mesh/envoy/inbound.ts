@@ -1,4 +1,4 @@
-/** The listeners at which an Envoy takes calls for its app: the public one with the intentions, and those of exposed paths. */
+/** The listeners on which an Envoy accepts calls for its app: the public listener, which enforces intentions, and one for each exposed port. */
 import type { SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { refusalLogs } from './access-logs.ts'
@@ -11,7 +11,7 @@ import { guarded, readEscapeHatch } from './escape-hatches.ts'
 import { checkedAt, closingOnRevocation } from './revocations.ts'
 import { routeTable } from './routes.ts'
 
-/** No service can have this name. */
+/** Name of the inbound route table. No service can have this name. */
 export const inboundRoutes = '?inbound'
 
 export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: boolean): void {
@@ -19,7 +19,7 @@ export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: bo
   const { localClusterJson, publicListenerJson, isBalanced } = self.envoy ?? {}
   const ownApp = readEscapeHatch(into, 'envoy_local_cluster_json', localClusterJson, 'cluster')
   const cluster = (ownApp?.['name'] as string | undefined) ?? 'local_app'
-  // Envoy's own limit for a cluster is 1,024 connections.
+  // Without this, Envoy's default would limit the app's cluster to 1,024 connections.
   const circuit_breakers = self.maxInboundConnections > 0 ? { thresholds: [{ max_connections: self.maxInboundConnections }] } : undefined
   const usualApp = () => ({
     ...appCluster(cluster, self.app!, self.protocol, self.localConnectTimeoutMs, plan.l7 ? undefined : checkedAt(into, self)),
@@ -28,7 +28,7 @@ export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: bo
   })
   into.add('cluster', cluster, () => ownApp ?? usualApp(), [self])
   const callers = new Callers(into, plan, isRevoked)
-  // Its routes are sent in any case: an Envoy that refuses an operator's listener keeps the usual one.
+  // The routes are sent even with a custom listener, because an Envoy that rejects that listener keeps the default one.
   const chain = callers.chain({ cluster, routes: inboundRoutes, stats: 'public_listener' })
   // A deregistered sidecar would miss revocations once its stream ends. Without its listeners, it drains.
   if (self.deregistered) return
@@ -55,8 +55,8 @@ export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: bo
 }
 
 /**
- * A more specific chain without filters closes new connections before their handshake. Envoy leaves the connections of an unchanged chain
- * alone. HTTP connections would carry new calls, so their chain is renamed, which drains them.
+ * Refuses new callers: a more specific chain without filters closes new connections before their handshake. Envoy leaves the connections of
+ * an unchanged chain alone. Open HTTP connections would carry new calls, so their chain is renamed, which drains them.
  */
 function refusing(chain: Json, hasRequests: boolean): Json[] {
   const source_prefix_ranges = ['0.0.0.0', '128.0.0.0', '::', '8000::'].map(address_prefix => ({ address_prefix, prefix_len: 1 }))

@@ -37,7 +37,10 @@ export function addMeshGateway(into: Configuration, plan: GatewayPlan): void {
   addByServerName(into, self, chains, from)
 }
 
-/** Names the cluster for bytes that pass through. Consul's name for an HTTP export is that of a cluster with TLS, which a router may need. */
+/**
+ * Returns the cluster name for a route whose bytes pass through. An HTTP export uses its SNI, because Consul's name for it belongs to a
+ * cluster with TLS, which a router may need.
+ */
 function passedTo({ datacenter, trustDomain, partition }: Self, { sni, scope, service, peer, hasRequests }: GatewayRoute): string {
   return scope === 'exported' && peer !== '' && !hasRequests ? exported + internalSni(service, datacenter, trustDomain, partition) : sni
 }
@@ -47,7 +50,10 @@ function statsOf({ datacenter, partition }: Self, { scope, service, peer }: Gate
   return scope === 'server' || scope === 'peer-server' ? `mesh_gateway_local.${service}.${peer}` : 'mesh_gateway_local.default'
 }
 
-/** Sidecars trust the caller that the gateway names. So the header has nothing but its URI, and only one URI, of that very peer and its partition. */
+/**
+ * Builds a filter chain that terminates TLS. Sidecars trust the caller that the gateway names in X-Forwarded-Client-Cert, so the header
+ * must hold exactly one URI, which belongs to this route's peer and its partition.
+ */
 function endingTls({ self }: GatewayPlan, route: GatewayRoute, protocol: string, realm: string, hasHosts: boolean): Json {
   const element = String.raw`By=[^;,]*;Hash=[0-9a-f]*;Cert="[^";,]*";URI=spiffe://${quoted(realm)}/ns/[^;,"\s]+`
   const policy = {

@@ -1,6 +1,6 @@
 /**
- * The short way for a change of health at an upstream of a sidecar: only its endpoints are made again, not the routes and clusters of all upstreams. The result
- * equals that of `translate`, as long as no other resource of a sidecar depends on endpoints that are IP addresses.
+ * Fast path for a health change at a sidecar's upstream: only the endpoints are rebuilt, not the routes and clusters of all upstreams. The
+ * result equals that of `translate`, as long as no other resource of a sidecar depends on endpoints that are IP addresses.
  */
 import type { Plan, Resources } from '../plan/plan.ts'
 import type { Endpoint } from '../snapshot/snapshot.ts'
@@ -13,7 +13,7 @@ export interface Compiled {
   plan: Plan
 }
 
-/** `configuration` is that of `before`, and becomes that of `now`. Returns false and leaves it as it is if more than endpoints may differ. */
+/** Updates `configuration` in place from `before` to `now`. Returns false, and changes nothing, if more than the endpoints may differ. */
 export function takeNewEndpoints(configuration: Configuration, before: Compiled, now: Compiled): boolean {
   if (now.plan.self.kind !== 'sidecar' || now.snapshot.size !== before.snapshot.size) return false
   for (const [key, resource] of now.snapshot) {
@@ -24,7 +24,7 @@ export function takeNewEndpoints(configuration: Configuration, before: Compiled,
   for (const [name, { endpoints }] of now.plan.upstreams) {
     const former = before.plan.upstreams.get(name)!.endpoints
     if (former === endpoints) continue
-    // Host names are part of their cluster.
+    // Endpoints with host names are inline in their cluster, so they need a full translation.
     if (![...former, ...endpoints].every(({ address }) => isIpAddress(address))) return false
     replaced.set(former, endpoints)
   }

@@ -47,7 +47,7 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
       continue
     }
     const { id } = namesOf(name, self)
-    // On a shared port, the calls of another app would get this identity.
+    // With SO_REUSEPORT, another app's calls could arrive here and get this proxy's identity.
     const enable_reuse_port = into.around.hasExclusivePorts ? false : undefined
     const make = () =>
       listenerAt(id, listen, {
@@ -61,7 +61,7 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
   addCapture(into, plan, wayTo)
 }
 
-/** With a renamed cluster, the listener would lead to the one of another upstream. */
+/** Adds an upstream's custom listener, unless its cluster was renamed: the listener would then lead to the cluster of another upstream. */
 function addOwnListener(into: Configuration, upstream: string, text: string, hasRenamedCluster: boolean): void {
   const key = `envoy_listener_json of ${upstream}`
   const own = readEscapeHatch(into, key, text, 'listener')
@@ -72,7 +72,7 @@ function addOwnListener(into: Configuration, upstream: string, text: string, has
   else into.add('listener', name, () => own, [text])
 }
 
-/** Those of the listener and of its metrics, as in Consul. */
+/** Returns the listener's name and its stats prefix, as Consul forms them. */
 function namesOf(upstream: string, self: Self): { id: string; stats: string } {
   const query = names.queryOf(upstream)
   if (query !== undefined) return { id: `prepared_query:${query}`, stats: `upstream.prepared_query_${query}` }

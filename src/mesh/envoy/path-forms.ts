@@ -1,14 +1,14 @@
 /**
- * Lets an Envoy judge a path in the same forms as match/path.ts, without changing what the app gets. A script computes them, and runs only for a path whose
- * forms may differ.
+ * Lets an Envoy authorize a path in the same forms as match/path.ts, without changing the path that the app gets. A Lua script computes the
+ * forms, and runs only for a path whose forms may differ.
  */
 
 /** Printable ASCII without escapes, backslashes, parameters, empty segments, or segments that begin with a dot. */
 export const plainPath = String.raw`(?:/[!"$&-\-0-:<-\[\]-~][!"$&-.0-:<-\[\]-~]*)*/?`
 
 /**
- * The metadata that the script sets. Each form is text, as by match/text.ts, and has a member `FORM_sent` with its bytes. `skip_FORM` is true
- * for a form that says nothing new.
+ * Namespace of the metadata that the script sets. It has each form of the path as decoded text (see match/text.ts), and as sent in
+ * `FORM_sent`. `skip_FORM` is true if a form equals the previous one.
  */
 export const pathMetadata = 'isthmus.path'
 

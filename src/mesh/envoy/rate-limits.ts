@@ -11,7 +11,7 @@ import { callerGroups, type Judged } from './rbac.ts'
 import { not, requestRule } from './request-rules.ts'
 
 const limitType = 'filters.http.local_ratelimit.v3.LocalRateLimit'
-/** Envoy's shortest interval. That of a descriptor must be a multiple of the default bucket's. */
+/** Envoy's shortest fill interval. A descriptor's interval must be a multiple of the default bucket's. */
 const tickMs = 50
 const any = [{ any: true }]
 
@@ -21,7 +21,7 @@ interface Bucket {
 }
 
 export class RateLimits {
-  /** By kind. The first bucket that matches a request applies. */
+  /** The token buckets of each kind of limit. The first bucket that matches a request applies. */
   readonly #kinds: [kind: string, buckets: Bucket[]][]
   readonly #self: Self
 
@@ -46,7 +46,7 @@ export class RateLimits {
     this.#kinds = Object.entries({ caller: callers, peer: peers, route: routeBuckets(self) }).filter(([, all]) => all.length > 0)
   }
 
-  /** They go after the intentions, so that denied requests use up nothing. */
+  /** Put these filters after the intentions, so that denied requests consume no tokens. */
   filters(): Json[] {
     const pairs = this.#kinds.flatMap(([kind]) => [
       extension(`isthmus.${kind}_bucket`, 'filters.http.rbac.v3.RBAC', { shadow_rules_stat_prefix: `${kind}_` }),
@@ -55,7 +55,7 @@ export class RateLimits {
     return [...pairs, ...(this.#kinds.some(([kind]) => kind === 'route') ? [] : instanceLimitOf(this.#self))]
   }
 
-  /** Filter settings of a route. */
+  /** Returns the per-route configuration of the filters that select a bucket. */
   ofRoute(judged: Judged): Json {
     const entries = this.#kinds.map(([kind, buckets]) => {
       const policies = Object.fromEntries(buckets.map(({ policy }, i) => [nameOf(i), policy(judged)]))
@@ -84,7 +84,7 @@ export class RateLimits {
 /** Envoy tries policies in the order of their names. */
 const nameOf = (index: number) => String(index).padStart(6, '0')
 
-/** As in plan/call-limits.ts, a path is matched like a denial, and the limit of the instance applies to the other paths. */
+/** As in plan/call-limits.ts, a route's path is matched like that of a deny rule. The instance's limit applies to all other paths. */
 function routeBuckets({ rateLimits }: Self): Bucket[] {
   const { routes = [], ...instance } = rateLimits?.instanceLevel ?? {}
   const buckets = routes.map((route): Bucket => {

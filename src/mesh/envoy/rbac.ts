@@ -8,10 +8,10 @@ import { quoted, regex, type Json } from './forms.ts'
 import { connectionRule, requestRule, type Condition } from './request-rules.ts'
 
 type Source = Intentions['sources'][number]
-/** What the rules are for: connections, or requests with a plain path or with any other. */
+/** The traffic that a set of rules applies to: TCP connections, requests with a plain path (`plainPath`), or requests with any other path. */
 export type Judged = 'connection' | 'plain' | 'unusual'
 
-/** Bounds the size of a regex. */
+/** Maximum number of names in one regex, which bounds its size. */
 const namesInOne = 100
 /** A part of a SPIFFE id, which cannot end its element of X-Forwarded-Client-Cert. */
 const segment = String.raw`[^/,;"\s]+`
@@ -22,7 +22,7 @@ const none = (ids: readonly Json[]): Json[] => (ids.length === 0 ? [] : [{ not_i
 const shows = (principal_name: Json): Json => ({ authenticated: { principal_name } })
 export const spelled = (name: string) => quoted(encodeURIComponent(name))
 
-/** Callers for which the same source decides, or the default. */
+/** A group of callers to which the same intention source applies, or the default. */
 interface CallerGroup {
   name: string
   peer: string
@@ -30,12 +30,12 @@ interface CallerGroup {
   principals: (judged: Judged) => Json[]
 }
 
-/** `sides` begins with the own partition. */
+/** `sides` must begin with the rules for the proxy's own partition. */
 export function callerGroups(sides: readonly CallerRules[]): CallerGroup[] {
   return sides.flatMap(side => groupsOf(side, sides))
 }
 
-/** The spellings that `isMerged` selects are one group, which has the source of the first. */
+/** Groups the callers of one partition or peer. The names whose source `isMerged` selects form one group, which has the first name's source. */
 function groupsOf(side: CallerRules, sides: readonly CallerRules[], isMerged?: (source: Source) => boolean): CallerGroup[] {
   const origin = side === sides[0] ? '' : side.peer === '' ? `partition:${side.partition}/` : `peer:${side.peer}/`
   const groups: CallerGroup[] = []
@@ -108,7 +108,10 @@ interface WayIn {
   matching: (names: string) => Json
 }
 
-/** A caller shows its own certificate; one of a peer may also be named by a gateway of the own partition. */
+/**
+ * Returns the ways to identify a caller: by its own certificate or, for a peer's caller, by the header that a mesh gateway of this
+ * partition adds.
+ */
 function waysIn(side: CallerRules, sides: readonly CallerRules[], judged: Judged): WayIn[] {
   const id = (names: string) => idPattern(side, names)
   const direct: WayIn = { before: onlyOf(side, sides), matching: names => shows(regex(id(names))) }
@@ -120,8 +123,9 @@ function waysIn(side: CallerRules, sides: readonly CallerRules[], judged: Judged
 }
 
 /**
- * Envoy verifies a certificate by its first URI, but matches each of its names, and copies them into X-Forwarded-Client-Cert without escaping. The CA
- * of a peer could add a name of another cluster, or one that looks like a field of that header.
+ * Returns principals that reject forged names. Envoy verifies a certificate by its first URI, but matches each of its names, and copies
+ * them into X-Forwarded-Client-Cert without escaping. A peer's CA could add a name of another cluster, or one that looks like a field of
+ * that header.
  */
 function onlyOf(side: CallerRules, sides: readonly CallerRules[]): Json[] {
   const others = new Set(sides.map(each => each.trustDomain).filter(each => each !== side.trustDomain))

@@ -1,4 +1,4 @@
-/** What a source of an intention asks of a request, as one condition of Envoy's RBAC. It decides like permission.ts. */
+/** Translates an intention source's conditions on a request into one Envoy RBAC permission. It must decide like permission.ts. */
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
 import { compileHeader, compileRegex, never } from '../match/header-match.ts'
 import type { JudgedPath } from '../match/path.ts'
@@ -9,7 +9,7 @@ import { headerMatcher, methodMatcher, valuePattern } from './matchers.ts'
 import { pathMetadata } from './path-forms.ts'
 import { tokenMetadata } from './tokens.ts'
 
-/** A `Permission` of Envoy, or what it would be for every request. */
+/** An Envoy `Permission`, or a boolean if the result is the same for every request. */
 export type Condition = Json | boolean
 type Source = Intentions['sources'][number]
 /** `plain`: all forms of the path are the same. */
@@ -28,12 +28,12 @@ const metadata = (filter: string, keys: readonly string[], value: Json): Json =>
   metadata: { filter, path: keys.map(key => ({ key })), value },
 })
 
-/** For a service whose protocol has no requests. */
+/** Whether a source allows connections to a service whose protocol is not HTTP. */
 export function connectionRule({ audit, action, permissions = [], jwt }: Source): boolean {
   return audit === true || (action === 'allow' && permissions.length === 0 && jwt === undefined)
 }
 
-/** `isPlain`: for paths that match `plainPath`; the others need the metadata of the script. */
+/** Pass `isPlain` to build the rule for paths that match `plainPath`. The rule for other paths reads the metadata of the path script. */
 export function requestRule(
   source: Pick<Source, 'audit' | 'action' | 'permissions' | 'jwt'>,
   defaultAllow: boolean,
@@ -48,7 +48,7 @@ export function requestRule(
   if (isPlain) return all(common, allowedIn('plain', permissions, defaultAllow))
   const unless = (form: keyof JudgedPath, otherwise: boolean) =>
     any(metadata(pathMetadata, [`skip_${form}`], { bool_match: true }), allowedIn(form, permissions, otherwise))
-  // Without the metadata, a denial would match no path.
+  // Require the script's metadata. Without it, a deny rule would match no path.
   const wasRead = metadata(pathMetadata, ['skip_decoded'], { present_match: true })
   return all(
     common,
@@ -103,7 +103,7 @@ function matchOf({ http = {} }: Permission, form: Form): { matches: Condition; m
   }
 }
 
-/** No regex of Envoy matches a value that is not UTF-8, not even that of a denial. So such a value is refused. */
+/** Envoy's regexes never match a header value that is invalid UTF-8, so such a value would evade a deny rule. These conditions refuse it. */
 function readableHeaders(permissions: readonly Permission[]): Condition[] {
   const names = permissions.flatMap(({ http }) => (http?.header ?? []).filter(each => each.regex && compileHeader(each) !== never))
   return [...new Set(names.map(({ name }) => name.toLowerCase()))].map(name =>
@@ -111,7 +111,10 @@ function readableHeaders(permissions: readonly Permission[]): Condition[] {
   )
 }
 
-/** Where lines are joined with commas, a second line would hide a value that a permission excludes. So a list with such an element is refused. */
+/**
+ * If Envoy joins repeated headers with commas, a second value could hide one that a permission excludes. These conditions refuse a list
+ * that contains an excluded value.
+ */
 function noHiddenValues(permissions: readonly Permission[]): Condition[] {
   const excluded = permissions.flatMap(({ action, http }) =>
     (http?.header ?? []).filter(each => !each.present && (action === 'allow') === (each.invert === true) && compileHeader(each) !== never),
@@ -139,7 +142,7 @@ function hasToken({ providers }: JwtRequirement): Condition {
   )
 }
 
-/** A number or a boolean matches by its text. */
+/** Returns the matchers for a claim's value. A number or boolean claim matches if its text is equal. */
 function valuesOf(text: string): Json[] {
   const number = Number(text)
   return [

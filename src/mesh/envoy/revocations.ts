@@ -14,7 +14,7 @@ import { addressAt, extension, type Json } from './forms.ts'
 import { connectionRule, requestRule, type Condition } from './request-rules.ts'
 import { anyPath, routeTable } from './routes.ts'
 
-/** The name of the route table. No service can have it. */
+/** Name of the route table. No service can have this name. */
 export const revocationRoutes = '?revocations'
 
 /** The services whose open connections must be closed. Each revocation is a new object. */
@@ -65,7 +65,7 @@ function socketOf({ around }: Configuration, { trustDomain, partition, proxyId, 
 
 const pathOf = (service: string) => `/${encodeURIComponent(service)}`
 
-/** Members of the cluster of a TCP service. Each of its endpoints also needs `checkedAt`. */
+/** Cluster fields that close a TCP service's connections on a revocation. Each of its endpoints also needs `checkedAt`. */
 export function closingOnRevocation(service: string): Json {
   const interval = '0.25s'
   const check = {
@@ -74,7 +74,7 @@ export function closingOnRevocation(service: string): Json {
     no_traffic_interval: interval,
     timeout: '1s',
     healthy_threshold: 1,
-    // A failure status counts at once. The timeouts of an overloaded Envoy must close nothing.
+    // A 503 marks the host unhealthy at once, whatever the threshold. Timeouts of an overloaded Envoy must not close connections.
     unhealthy_threshold: 1_000_000_000,
     transport_socket_match_criteria: { plaintext: true },
   }
@@ -87,7 +87,7 @@ export function closingOnRevocation(service: string): Json {
   }
 }
 
-/** Members of an endpoint. `self` is that of the Envoy. */
+/** Endpoint fields that direct the health check to the revocation listener. `self` must describe the Envoy itself. */
 export function checkedAt(into: Configuration, self: Self): Json {
   return { health_check_config: { address: socketOf(into, self) } }
 }
@@ -95,7 +95,7 @@ export function checkedAt(into: Configuration, self: Self): Json {
 /** Adds the listener that answers the health checks, if the Envoy has or had a TCP service. */
 export function addRevocations(into: Configuration, plan: Plan, revoked: Revoked | undefined): void {
   const served = servedBy(plan)
-  // The connections of a gateway's last TCP service are closed after its link is gone.
+  // A terminating gateway always keeps the listener, to close the connections of its last TCP service after that is unlinked.
   if ([...served.values()].every(each => each.l7) && plan.self.kind !== 'terminating-gateway') return
   const name = 'isthmus_revocations'
   const manager = httpManager({ ...plan.self, accessLogs: undefined }, name, revocationRoutes, [scriptFilter], { tracing: undefined })
@@ -112,7 +112,7 @@ export function addRevocations(into: Configuration, plan: Plan, revoked: Revoked
     const version = into.around.digest([rules, revoked?.serial])
     return routeTable(revocationRoutes, [...routes, { name: version, match: anyPath, ...passing }])
   }
-  // Each new version of the table starts its scripts again, so it stays the same during a revocation.
+  // Each new version of the table restarts its scripts, so the table must stay unchanged during a revocation.
   into.add('routes', revocationRoutes, table, revoked ? [revoked] : [...served.values()].map(each => each.authorizer))
 }
 

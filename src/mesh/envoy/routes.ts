@@ -1,4 +1,4 @@
-/** Envoy's routes for a service that is called: its only upstream, or the router, splitters and resolvers of its discovery chain. */
+/** Generates Envoy's routes for a called service, from its only upstream or from the router, splitters and resolvers of its discovery chain. */
 import type { HashPolicy } from '../routing/balance-settings.ts'
 import type { HeaderModifiers } from '../config/entry-members.ts'
 import {
@@ -23,7 +23,7 @@ interface Targets {
   upstreams: ReadonlyMap<string, UpstreamPlan>
 }
 
-/** Where calls go when the request is not looked at any more. */
+/** The result of a resolver: the cluster that gets the calls, and the settings of its route. */
 interface Resolved {
   cluster: string
   timeoutMs: number | undefined
@@ -50,14 +50,14 @@ export function closingLogins(protocol: string, route: Json): Json[] {
   return [{ ...route, match: { ...match, headers }, request_headers_to_add: [...added, close] }, route]
 }
 
-/** Adds the clusters that its routes lead to. */
+/** A service that the proxy calls. Generating its routes also adds the clusters that they lead to. */
 export class Called {
   readonly #name: string
   readonly #targets: Targets
   readonly #clusters: Pick<Clusters, 'of'>
   readonly #chain: ChainPlan['resource'] | undefined
 
-  /** `name` is that of a chain or an upstream. */
+  /** `name` is the resource name of a chain or an upstream. */
   constructor(name: string, targets: Targets, clusters: Pick<Clusters, 'of'>) {
     this.#name = name
     this.#targets = targets
@@ -69,7 +69,7 @@ export class Called {
     return (this.#chain ?? this.#targets.upstreams.get(this.#name)?.resource)?.protocol ?? 'tcp'
   }
 
-  /** For a protocol without requests, whose chain has only a resolver. */
+  /** Returns the cluster of a service whose protocol is not HTTP. Its chain has only a resolver. */
   cluster(): string {
     return this.#resolve(this.#chain?.chain.startNode ?? '').cluster
   }
@@ -84,15 +84,18 @@ export class Called {
   }
 
   /**
-   * Names its targets that no import allows; empty without any. It belongs into the name of the filter chain: Envoy drains a renamed chain, and would
-   * otherwise never close an in-flight request.
+   * Lists the targets that no import allows; empty if there are none. Put it into the name of the filter chain: Envoy drains a renamed
+   * chain, and would otherwise never close an in-flight request.
    */
   get refusedMark(): string {
     const all = this.#chain ? Object.values(this.#chain.targets) : [this.#name]
     return all.map(name => (this.#targets.upstreams.get(name)?.problem?.code === 'not-imported' ? `!${name}` : '')).join('')
   }
 
-  /** The routes of its router, in their order. `refusal` has the members of a route whose targets are all refused. */
+  /**
+   * Returns the routes of the service's router, in order. `refusal` holds the fields of a direct response if all targets of a route are
+   * refused.
+   */
   branches(): {
     match: RouteMatch
     destination: RouteDestination
@@ -185,7 +188,7 @@ function queryMatcher({ name, present, exact = '', regex: pattern }: QueryMatch)
   return present ? { name, present_match: true } : { name, string_match: pattern ? regex(pattern) : { exact } }
 }
 
-/** For a route without retries of its own. No byte of the request was sent, so this is safe for every method. */
+/** Retry policy of a route without its own. After a connect failure no byte of the request was sent, so a retry is safe for every method. */
 const connectRetries = {
   retry_on: 'connect-failure',
   num_retries: 2,
@@ -206,8 +209,9 @@ const atAnotherEndpoint = {
 }
 
 /**
- * The timeout and retry policy of a route. The default timeout limits only the wait for a response to begin, which in Envoy is the timeout of a try.
- * A route that would retry after that keeps Envoy's timeout for the whole response, or a slow request would be sent twice.
+ * Returns the timeout and retry policy of a route. The default timeout limits only the wait for a response to begin, which is Envoy's
+ * per-try timeout. A route that retries timeouts uses Envoy's timeout for the whole response instead, or a slow request would be sent
+ * twice.
  */
 export function withTimeout(timeoutMs: number | undefined, retry_policy?: Json): Json {
   const conditions = typeof retry_policy?.['retry_on'] === 'string' ? retry_policy['retry_on'].split(',') : []
@@ -244,7 +248,7 @@ function editsOf({ requestHeaders, responseHeaders }: Pick<RouteDestination, 're
   return { ...headerEdits('request', [requestHeaders]), ...headerEdits('response', [responseHeaders]) }
 }
 
-/** The edits apply one after the other. Envoy removes before it adds, so what a later edit removes is not added. */
+/** The edits apply in order. Envoy removes headers before it adds any, so a header that a later edit removes is left out of the additions. */
 export function headerEdits(message: string, edits: readonly (HeaderModifiers | undefined)[], removed: readonly string[] = []): Json {
   let added: { header: { key: string; value: string }; append_action: string }[] = []
   const entries = (fields: Record<string, string>, append_action: string) =>

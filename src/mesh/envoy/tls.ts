@@ -1,4 +1,4 @@
-/** The TLS of an Envoy. Certificates and roots are secrets of their own, so that a renewal closes no connection. */
+/** TLS settings of an Envoy. Certificates and CA roots are separate SDS secrets, so that a renewal closes no connection. */
 import { selfIssued } from '../../lib/tls/self-issued.ts'
 import { noTlsLimits, type TlsLimits } from '../config/mesh-tls.ts'
 import type { EdgeCertificate } from '../snapshot/edge-listener.ts'
@@ -15,7 +15,7 @@ export interface EnvoyLeaf {
 /** The certificates of an Envoy, with their keys. Each is the same object until it changes. */
 export interface EnvoyKeys {
   leaf: EnvoyLeaf
-  /** That of a service behind a terminating gateway. */
+  /** Returns the leaf certificate of a service behind a terminating gateway. */
   linked(service: string): EnvoyLeaf | undefined
   inline(certificate: EdgeCertificate): EnvoyLeaf | undefined
 }
@@ -36,7 +36,10 @@ export function addRoots(into: Configuration, roots: Iterable<RootsPlan>): void 
   }
 }
 
-/** Each caller is verified by the roots of the trust domain that it claims. Returns that verification. With `matchers`, only such URIs are accepted. */
+/**
+ * Adds a secret that verifies each caller by the roots of the trust domain that it claims, and returns the validation context. With
+ * `matchers`, only matching URIs are accepted.
+ */
 export function addCallerRoots(into: Configuration, name: string, roots: readonly RootsPlan[], matchers?: readonly Json[]): Json {
   // A guest has no roots: its calls arrive only through a gateway.
   const trusted = [...new Set(roots.flatMap(each => (each.pems.length > 0 ? each.trustDomain : [])))].flatMap(trustDomain => {
@@ -58,7 +61,10 @@ export function addCallerRoots(into: Configuration, name: string, roots: readonl
   return matchers ? withNames(name, matchers) : { validation_context_sds_secret_config: secret(name) }
 }
 
-/** Envoy has one bundle for a trust domain. A root that only one of its peers lists could sign for the partition of another. */
+/**
+ * Returns the roots that all peers of a trust domain list. Envoy has one bundle for a trust domain, so a root of only one peer could sign
+ * for the partition of another.
+ */
 function commonRoots([first, ...others]: readonly RootsPlan[]): string[] {
   return first!.pems.filter(pem => others.every(({ pems }) => pems.some(each => each.trim() === pem.trim())))
 }

@@ -15,10 +15,10 @@ export function tokenMetadata(provider: string): { filter: string; header: strin
   return { filter, header: `jwt_header_${provider}`, claims: `jwt_payload_${provider}` }
 }
 
-/** Envoy's form of those that can have keys, by name. */
+/** The JWT providers that have a usable key source, in Envoy's form and by name. */
 export type Providers = ReadonlyMap<string, Json>
 
-/** Adds the clusters of key servers. */
+/** Converts the providers to Envoy's form, and adds the clusters of their key servers. */
 export function tokenProviders(into: Configuration, given: ReadonlyMap<string, JwtProviderResource>): Providers {
   return new Map(
     [...given].flatMap(([name, provider]) => {
@@ -35,13 +35,13 @@ function filterOf(providers: Providers, members: Json): Json {
   return extension(filter, 'filters.http.jwt_authn.v3.JwtAuthentication', { providers: Object.fromEntries(providers), ...members })
 }
 
-/** A filter that refuses nothing: it notes the valid tokens of a request, and the rules of RBAC ask for them. */
+/** Returns a JWT filter that rejects nothing. It records a request's valid tokens in metadata, which the RBAC rules then check. */
 export function notingTokens(providers: Providers): Json[] {
   const each = [...providers.keys()].map(provider_name => joined('requires_any', [{ provider_name }, { allow_missing_or_failed: {} }]))
   return each.length === 0 ? [] : [filterOf(providers, { rules: [{ match: anyPath, requires: joined('requires_all', each) }] })]
 }
 
-/** Of each group, one provider must have signed a token. */
+/** Groups of provider names. A request needs a token from one provider of each group. */
 type Groups = readonly (readonly string[])[]
 
 /** A filter that answers 401 where a route has a `tokenDemand` that is not met. */
@@ -66,7 +66,7 @@ function providerOf(name: string, { issuer, audiences, locations, clockSkewSecon
   return {
     issuer,
     audiences,
-    // Envoy takes 0 for its default of 60.
+    // Envoy treats 0 as its default of 60 seconds.
     clock_skew_seconds: Math.max(clockSkewSeconds, 1),
     from_headers: locations.flatMap(each => (each.header ? [{ name: each.header.name, value_prefix: each.header.valuePrefix }] : [])),
     from_params: locations.flatMap(each => each.queryParam?.name ?? []),

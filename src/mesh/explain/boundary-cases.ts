@@ -20,7 +20,7 @@ export interface BoundaryCase {
   method: string
   target: string
   headers: [string, string][]
-  /** Claims of its valid tokens, by provider. */
+  /** Claims of the request's valid JWTs, by provider. */
   claims: Record<string, Claims>
 }
 
@@ -30,7 +30,7 @@ export interface BoundaryCases {
   cases: BoundaryCase[]
   /** Regexes for which no example was found. */
   unsampled: string[]
-  /** The number of cases was limited. */
+  /** True if cases were left out because of a limit. */
   cut: boolean
 }
 
@@ -42,18 +42,18 @@ type Request = Omit<BoundaryCase, 'source' | 'destination'>
 /** A name that no service has. */
 export const otherService = 'any-other-service'
 
-/** Leaves out calls that a change cannot affect, and callers that no rule tells apart. */
+/** Restricts the cases. It leaves out calls that a change cannot affect, and callers that no rule distinguishes. */
 export interface CaseScope {
-  /** Only destinations that may lead to one of these, by `nameKey`; undefined for all. */
+  /** Test only destinations that may lead to one of these services (by `nameKey`); undefined tests all. */
   names: ReadonlySet<string> | undefined
-  /** Tested besides the callers that the intentions of the destination name. */
+  /** Returns callers to test besides those that the destination's intentions name. */
   callersOf: (service: string) => readonly string[]
-  /** Tested, too, whatever `names` says. */
+  /** Calls that are always tested, regardless of `names`. */
   calls?: readonly CallEnds[]
   maxCases: number
 }
 
-/** `services`: names in addition to those in the entries. Yields where a server may do other work. */
+/** `services` adds names to those in the entries. The generator yields regularly, so that a server can do other work. */
 export function* boundaryCases(sets: readonly EntrySet[], services: readonly string[], scope?: CaseScope): Generator<void, BoundaryCases> {
   const unsampled = new Set<string>()
   const cases: BoundaryCase[] = []
@@ -106,7 +106,7 @@ function destinationsOf(sets: readonly EntrySet[], services: readonly string[]):
   return names
 }
 
-/** With `destinations`, only their intentions count. */
+/** Returns the callers to test. With `destinations`, only the intentions of these services are searched for callers. */
 function sourcesOf(sets: readonly EntrySet[], services: readonly string[], destinations?: readonly string[]): ServiceName[] {
   const found = new Map<string, ServiceName>()
   const add = (service: string, peer: string, partition?: string) => {
@@ -258,7 +258,7 @@ function claimsFor({ providers }: JwtRequirement): Record<string, Claims> {
   return all
 }
 
-/** Without prototype, because claim names are arbitrary. */
+/** The object has no prototype, because claim names are arbitrary. */
 function noClaims<V>(): Record<string, V> {
   return Object.create(null) as Record<string, V>
 }

@@ -2,7 +2,7 @@
 import type { Decision } from '../authorization/authorize.ts'
 import type { FailureReason, WhyCode } from '../records/failure-reasons.ts'
 
-/** Undefined if the call is allowed and not audited. */
+/** Returns the reason code of a decision, or undefined if the call is allowed and not audited. */
 export function decisionCode({
   allow,
   audited,

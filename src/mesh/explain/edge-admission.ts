@@ -11,13 +11,13 @@ export interface Origin {
   /** `tcp` is a connection with or without TLS. */
   scheme: 'http' | 'https' | 'tcp'
   host: string
-  /** Undefined for the default of the scheme. */
+  /** Undefined for the scheme's default port. */
   port: number | undefined
 }
 
 export const defaultPorts = { http: 80, https: 443, tcp: undefined } as const
 
-/** Unlike `new URL`, it leaves dot segments and escapes for the gateway to judge. */
+/** Unlike `new URL`, this keeps dot segments and escapes, so that the gateway's rules see them. */
 export function parseUrl(text: string): { origin: Origin; target: string } | undefined {
   const [, given, host, digits, rest = ''] =
     /^(https?|tcp):\/\/([\w.-]+|\[[\da-f:.]+\])(?::(\d{1,5}))?([/?][^#]*)?(?:#.*)?$/i.exec(text) ?? []
@@ -26,7 +26,7 @@ export function parseUrl(text: string): { origin: Origin; target: string } | und
   return { origin, target: rest.startsWith('/') ? rest : `/${rest}` }
 }
 
-/** As a browser writes the Host header. */
+/** Formats an origin as a browser writes it in the Host header. */
 export function authorityOf({ scheme, host, port }: Origin): string {
   return port === undefined || port === defaultPorts[scheme] ? host : `${host}:${port}`
 }
@@ -37,7 +37,7 @@ export function schemeOf({ protocol, tls }: EdgeListener): Origin['scheme'] {
   return protocol === 'tcp' ? 'tcp' : tls ? 'https' : 'http'
 }
 
-/** A TCP listener without TLS passes on whatever it gets. */
+/** Whether a listener accepts a scheme. A TCP listener without TLS forwards any bytes, so it accepts all schemes. */
 export function speaks(listener: EdgeListener, scheme: Origin['scheme']): boolean {
   if (listener.protocol === 'http') return scheme === schemeOf(listener)
   return listener.tls === undefined || scheme !== 'http'
@@ -46,12 +46,12 @@ export function speaks(listener: EdgeListener, scheme: Origin['scheme']): boolea
 export interface AdmittedTarget {
   service: string
   percent: number
-  /** As it leaves the rule. */
+  /** The request after the rule's rewrites and header changes. */
   request: RouteFacts
   refusal?: TargetRefusal | undefined
 }
 
-/** `request` is the one that the rules have seen. The targets get it only if it has the tokens that are `needed`. */
+/** The result of admission. `request` is the request as the rules saw it. It reaches the targets only if it has the `needed` tokens. */
 export type Admission =
   | { result: 'redirect' }
   | { result: 'bad-path' }
@@ -62,7 +62,7 @@ export type Admission =
 /** Edits the headers with tokens and claims as the gateway does. `areRead` is false if no token is needed. */
 export type PassTokens = (head: SimulatedRequest, areRead: boolean) => void
 
-/** Stands for the address of the client (RFC 5737). */
+/** Placeholder for the client's address, from a documentation range (RFC 5737). */
 const someClient = '192.0.2.1'
 
 export class EdgeAdmission {
@@ -74,7 +74,7 @@ export class EdgeAdmission {
     this.#routes = new EdgeRoutes(listener, [])
   }
 
-  /** A Host header of the request goes before the host of `origin`. */
+  /** A Host header in the request takes precedence over the host of `origin`. */
   admit(origin: Origin, sent: RouteFacts, protocolOf: (service: string) => string | undefined, passTokens?: PassTokens): Admission {
     const { protocol, hosts, redirectPort } = this.listener
     if (protocol === 'tcp') return connected(hosts[0], sent)

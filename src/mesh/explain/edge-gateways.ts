@@ -25,7 +25,7 @@ export function sourcesIn(entries: EntrySet): EdgeSources {
   }
 }
 
-/** `services` are those in the mesh, for the `*` of an ingress gateway. */
+/** `services` lists the services in the mesh, to expand the `*` of an ingress gateway. */
 export function listenersIn(
   entries: EntrySet,
   entry: EdgeEntry,

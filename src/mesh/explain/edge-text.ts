@@ -7,7 +7,7 @@ export function listenerText(listener: EdgeListener): string {
   return `port ${listener.port} (${listener.protocol === 'tcp' && listener.tls ? 'tcp with TLS' : schemeOf(listener)})`
 }
 
-/** `POST, prefix /shop/, header x-beta present`. */
+/** Describes a match, as in `POST, prefix /shop/, header x-beta present`. */
 export function matchText({ path, method, headers, query }: EdgeMatch): string {
   const condition = (what: string) => (each: EdgeMatch['headers'][number]) =>
     `${what} ${each.name} ${each.match}${each.match === 'present' ? '' : ` ${each.value}`}`
@@ -15,7 +15,7 @@ export function matchText({ path, method, headers, query }: EdgeMatch): string {
   return parts.filter(Boolean).join(', ') || 'any request'
 }
 
-/** `a token of login with role = admin`; empty if none is needed. */
+/** Describes JWT requirements, as in `a token of login with role = admin`. Returns an empty string if there are none. */
 export function tokensText(requirements: readonly JwtRequirement[]): string {
   const texts = requirements.map(({ providers }) =>
     providers

@@ -1,7 +1,7 @@
 /** Adds a source to a service-intentions entry and returns the whole entry, because writing an entry replaces the previous one. */
 import { shellWord } from '../../lib/text/shell-word.ts'
 
-/** In the API's form. */
+/** A service-intentions entry in the API's form. */
 export interface IntentionsEntry {
   Kind?: string
   Name?: string
@@ -33,7 +33,7 @@ export function entryWithSource(entry: IntentionsEntry | undefined, destination:
   })
 }
 
-/** The short way for a caller of a peer. */
+/** Returns the `share` or `unshare` command, which is the shorter way to allow or deny a peer's caller. */
 export function shareCommand(action: 'allow' | 'deny', caller: string, destination: string): string {
   return `isthmus ${action === 'allow' ? 'share' : 'unshare'} ${shellWord(destination)} --with ${shellWord(caller)}`
 }

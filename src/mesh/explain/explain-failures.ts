@@ -1,8 +1,11 @@
-/** Explains why calls fail and what to do: refines the default of failure-reasons.ts by the detail and the owner of the service. */
+/**
+ * Explains why calls fail and what to do. It refines the default texts of failure-reasons.ts by the failure's detail and the service's
+ * owner.
+ */
 import { otherListenerAdvice, otherListenerIn } from '../../lib/dial/other-listener.ts'
 import { checkNetwork, failureReasons, type Explained, type FailureReason } from '../records/failure-reasons.ts'
 
-/** Whatever the proxy was dialing, the fault is then its own. */
+/** A proxy without file descriptors is itself at fault, whichever upstream it was dialing. */
 export const noDescriptors = {
   codes: /\bE[MN]FILE\b/,
   cause: 'the proxy has no file descriptor left',
@@ -12,13 +15,13 @@ export const noDescriptors = {
 /** The first words of details that change what a reason means. */
 export const detailMarks = { ownGateway: 'own gateway', subset: 'subset', tls: 'a TLS handshake' } as const
 
-/** What is left of a detail for a reader that may not see the addresses and identities of instances. */
+/** Reduces a failure's detail for a reader who may not see the addresses and identities of instances. */
 export function publicDetail({ reason, detail }: { reason: string; detail: string }): string {
   if (reason === 'timeout' || reason === 'protocol-mismatch') return detail
   return Object.values(detailMarks).find(mark => detail.startsWith(mark)) ?? ''
 }
 
-/** For an upstream that is called through a mesh gateway of the caller's own cluster or partition. */
+/** Explanations for an upstream that is called through a mesh gateway of the caller's own cluster or partition. */
 const ownGatewayCauses: ReadonlyMap<string, Explained> = new Map<FailureReason, Explained>([
   ['no-gateway', { cause: 'they need a local mesh gateway, and none is registered', advice: 'Start one: isthmus gateway' }],
   ['gateway-unreachable', { cause: 'the local mesh gateway cannot be reached', advice: checkNetwork }],
@@ -72,14 +75,14 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
       cause: `the server's certificate is not accepted ${code}`,
       advice: 'Its proxy may lack the current root: see its log. For a terminating gateway, check CAFile and SNI.',
     }
-  // The proxy cannot tell these apart.
+  // The proxy cannot tell a missing export from a service without instances.
   if (reason === 'no-endpoint' && partition) {
     const cause = `partition ${partition} does not export the service to this one, or has no instance of it in the mesh ${code}`
     return { cause, advice: 'Ask its operator to export it, or remove the upstream.' }
   }
   if (reason === 'unreachable-target' && peer !== '')
     return { cause: `${peer} does not export the service, or has no mesh gateway or no sidecar for it (${reason})` }
-  // The gateway of a peer answers alike if it has no instance for a request.
+  // A peer's gateway gives the same response if it has no instance for a request.
   if (reason === 'app-unreachable' && peer !== '')
     return { cause: `${peer} reaches no app for them (${reason})`, advice: 'Tell its operator; isthmus top there names the cause.' }
   const marked = detail.startsWith(detailMarks.ownGateway)
@@ -97,5 +100,8 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
   return { ...(advice && { advice }), cause: `${cause} ${code}` }
 }
 
-/** Above these shares of its calls, an upstream is a problem in the traffic summary, and a warning in the log of its proxy. */
+/**
+ * If more than these fractions of its calls fail or go unanswered, an upstream is a problem in the traffic summary, and its proxy logs a
+ * warning.
+ */
 export const faultShares = { errorShare: 0.05, unansweredShare: 0.5 } as const

@@ -1,4 +1,4 @@
-/** The calls to peers on both sides of a change of the imported-services entries. */
+/** Generates the calls to peers that must be compared before and after a change of the imported-services entries. */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { EntrySet } from '../validation/entry-set.ts'
 import type { CallEnds } from './outcome.ts'

@@ -33,19 +33,19 @@ const Case = z.strictObject({
   /** Claims by provider name, instead of a real token in the headers. */
   claims: z.record(z.string(), z.record(z.string(), z.unknown())).default({}),
   expect: z.enum(['allow', 'deny', 'unreachable', 'unknown']).optional(),
-  /** `web => api`. */
+  /** Expected intention, such as `web => api`. */
   rule: z.string().optional(),
   permission: z.number().int().optional(),
-  /** `service-router/api[0]`. */
+  /** Expected route, such as `service-router/api[0]`. */
   route: z.string().optional(),
-  /** `api`, `api (v2)`, `api@west`: one of the possible targets. */
+  /** A target that must be among the possible ones, such as `api`, `api (v2)` or `api@west`. */
   target: z.string().optional(),
 })
 export type IntentionCase = z.infer<typeof Case>
 
 const CaseFile = z.strictObject({
   datacenter: z.string().default('dc1'),
-  /** Of `entries`. */
+  /** The partition that `entries` belong to. */
   partition: z.string().optional(),
   default: z.enum(['allow', 'deny']).optional(),
   /** Config entries to test. If given, no agent is asked. */

@@ -1,7 +1,7 @@
 /**
- * Decides about a call by config entries alone: its route, possible targets, and the intention that applies at each. Used to test entries
- * and to preview changes. Endpoints, health and certificates are ignored. Chains, routes and intentions are compiled by the same functions
- * as in a proxy, each once.
+ * Predicts the outcome of a call from config entries alone: its route, its possible targets, and the intention that applies at each. Used
+ * to test entries and to preview changes. Endpoints, health and certificates are ignored. Chains, routes and intentions are compiled once
+ * each, by the same functions as in a proxy.
  */
 import { compileIntentions, type Authorizer, type Decision } from '../authorization/authorize.ts'
 import { isHttpLike, protocolOf } from '../config/protocol.ts'
@@ -30,7 +30,7 @@ export interface OutcomeContext {
   observed?: Observed
   /** True for a service that has no sidecar, and that no terminating gateway links. */
   isUnlinked?: (service: string) => boolean
-  /** Why a call of a local service cannot get to its target in a peer or another partition; undefined if no reason is known. */
+  /** Returns the reason why a local service's call cannot reach its target in a peer or another partition, or undefined if none is known. */
   obstacle?: ((entries: EntrySet, call: CallEnds, target: ServiceName) => string | undefined) | undefined
 }
 
@@ -41,15 +41,15 @@ export interface CallEnds {
 
 export interface OutcomeCall extends CallEnds {
   request: RouteFacts
-  /** Reads the claims of a request. Without it no token is valid. */
+  /** Reads the JWT claims of the request. If it is absent, no token is valid. */
   tokens?: TokenReader | undefined
 }
 
 export interface TargetOutcome {
-  /** `api`, `api (v2)`, `api@west`. */
+  /** Name of the target, such as `api`, `api (v2)` or `api@west`. */
   target: string
   verdict: Verdict
-  /** `web => api`; empty if no intention decided. */
+  /** The deciding intention, such as `web => api`; empty if none decided. */
   rule: string
   permission?: number
   text: string
@@ -58,7 +58,7 @@ export interface TargetOutcome {
 export interface Outcome {
   verdict: Verdict
   text: string
-  /** `service-router/api[0]`; empty if no route was taken. */
+  /** The route taken, such as `service-router/api[0]`; empty if there is none. */
   route: string
   targets: TargetOutcome[]
 }
@@ -155,7 +155,7 @@ export class Outcomes {
     return { target: name, ...outcomeOf(decision, source) }
   }
 
-  /** Proxies fail over from such a target. */
+  /** True for a remote target that is not imported or cannot be reached. Proxies fail over from such a target. */
   #isCutOff(id: string, chain: DiscoveryChain, call: CallEnds): boolean {
     const target = chain.targets[id]
     const remote = target && remoteName(target, chain)
@@ -220,7 +220,7 @@ export class Outcomes {
   }
 }
 
-/** Undefined for a target in the partition of its chain. */
+/** Returns the name of a target in a peer or another partition, or undefined for a target in the chain's own partition. */
 export function remoteName({ service, peer = '', partition: named }: ChainTarget, chain: DiscoveryChain): ServiceName | undefined {
   const partition = peer === '' ? otherPartition(named, chain.partition) : undefined
   return peer !== '' || partition ? { service, peer, partition } : undefined

@@ -1,4 +1,7 @@
-/** The part of `whatif` about clients of ingress and API gateways: requests at the boundaries of hosts and rules, and their outcome by a set of entries. */
+/**
+ * The part of `whatif` for clients of ingress and API gateways. It generates requests at the boundaries of hosts and rules, and computes
+ * their outcome under a set of entries.
+ */
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import { routeMatchOf } from '../edge/edge-routes.ts'
 import { providersOfListeners, tokenRefusal } from '../edge/edge-tokens.ts'
@@ -14,10 +17,10 @@ import type { EntrySet } from '../validation/entry-set.ts'
 import { settled, unreachable, type Outcome, type OutcomeCall, type Outcomes, type TargetOutcome } from './outcome.ts'
 import { backendNamed } from '../edge/sources.ts'
 
-/** Its destination is the text of `origin`. */
+/** A boundary case at a gateway. Its `destination` is `origin` as text. */
 export type EdgeCase = BoundaryCase & { origin: Origin }
 
-/** One gateway by one set of entries. Without its entry it has no listener. */
+/** Computes the outcomes at one gateway under one set of entries. If the set lacks the gateway's entry, the gateway has no listeners. */
 export class EdgeOutcomes {
   readonly entries: EntrySet
   readonly listeners: readonly EdgeListener[]
@@ -77,14 +80,14 @@ export class EdgeOutcomes {
   }
 }
 
-/** Whether its listeners differ, or lead to one of the services with these `nameKey`s. */
+/** True if the gateway's listeners differ between the versions, or lead to one of the services in `names` (by `nameKey`). */
 export function isAffected(versions: readonly [EdgeOutcomes, EdgeOutcomes], names: ReadonlySet<string>): boolean {
   const reaches = ({ entries, listeners }: EdgeOutcomes) =>
     servicesBehind(listeners).some(service => [...reachedFrom(entries, service).names].some(name => names.has(nameKey(name))))
   return JSON.stringify(versions[0].listeners) !== JSON.stringify(versions[1].listeners) || versions.some(reaches)
 }
 
-/** May repeat a case. */
+/** Generates the boundary cases of a gateway. The same case may be yielded more than once. */
 export function* edgeCases(gateway: string, versions: readonly EdgeOutcomes[], unsampled: Set<string>): Iterable<EdgeCase> {
   const sets = versions.map(each => each.entries)
   const all = versions.flatMap(each => each.listeners)
@@ -105,7 +108,7 @@ function exampleOf(host: string): string {
   return host === '*' ? 'any-host' : host.replace(/:\d+$/, '').replace(/^\*/, 'any').replace(/\*$/, 'consul')
 }
 
-/** The rule itself, and within it each route and permission of its services, with the path as a client sends it. */
+/** Returns the gateway rule itself, and its combination with each route and permission of its services. Paths are as a client sends them. */
 function boundariesOf({ match, targets, jwt = [] }: EdgeRule, sets: readonly EntrySet[]): Rule[] {
   const withTokens = (more?: JwtRequirement) => {
     const providers = [...jwt, more].flatMap(each => each?.providers ?? [])
@@ -131,7 +134,7 @@ function boundariesOf({ match, targets, jwt = [] }: EdgeRule, sets: readonly Ent
   return [own, ...within]
 }
 
-/** Config entries do not tell for which hosts a certificate is. */
+/** Reports replaced or removed certificates as not tested, because config entries do not say which hosts a certificate covers. */
 export function certificateGaps(gateway: string, [before, after]: readonly [EdgeOutcomes, EdgeOutcomes]): string[] {
   return after.listeners.flatMap(({ port, tls }) => {
     const former = before.listeners.find(each => each.port === port)?.tls?.certificates ?? []

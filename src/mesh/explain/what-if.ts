@@ -24,12 +24,15 @@ export interface WhatIf {
   tried: number
   unsampled: string[]
   cut: boolean
-  /** What else was not tested. */
+  /** Descriptions of other things that were not tested. */
   gaps: string[]
 }
 
 export interface WhatIfContext extends OutcomeContext {
-  /** The registered services with a sidecar or native support, and the others. Without it, links of terminating gateways are ignored. */
+  /**
+   * The registered services: `inMesh` have a sidecar or native support, `outside` have neither. If this is absent, the links of terminating
+   * gateways are ignored.
+   */
   registered?: { inMesh: readonly string[]; outside: readonly string[] } | undefined
 }
 
@@ -99,7 +102,7 @@ function linkNames(entries: readonly (TerminatingGateway | undefined)[]): string
 
 const routingKinds = ['service-router', 'service-splitter', 'service-resolver'] as const
 
-/** These decide only about the clients of ingress and API gateways. */
+/** The kinds of entries that affect only the clients of ingress and API gateways. */
 export const edgeEntryKinds = [
   'ingress-gateway',
   'api-gateway',
@@ -109,7 +112,7 @@ export const edgeEntryKinds = [
   'file-system-certificate',
 ] as const
 
-/** The services whose calls these entries decide about, by `nameKey`; undefined if that may be any. */
+/** Returns the services whose calls the changed entries affect, by `nameKey`; undefined if any service may be affected. */
 export function affectedNames(before: EntrySet, after: EntrySet, changed: readonly EntryName[]): Set<string> | undefined {
   const rowsOf = (set: EntrySet) => new Map((set.exports?.services ?? []).map(row => [JSON.stringify(row), row.name]))
   const [then, now] = [rowsOf(before), rowsOf(after)]
@@ -125,8 +128,9 @@ export function affectedNames(before: EntrySet, after: EntrySet, changed: readon
 }
 
 /**
- * Whether the call may pass now, and would fail at one of its targets or more. The caller that stands for all others counts only if it is known to
- * pass: otherwise every change of a share that a peer or another partition decides about would seem to break it.
+ * True if the call may succeed before the change, and would fail at one or more targets after it. The placeholder caller (`otherService`)
+ * counts only if it is known to be allowed. Otherwise, every change of a share that a peer or another partition authorizes would seem to
+ * break it.
  */
 export function breaks({ call, before, after }: ChangedCase): boolean {
   const isRefusal = (verdict: Verdict) => verdict === 'deny' || verdict === 'unreachable'
@@ -141,7 +145,7 @@ export function requestText({ call: { method, target, headers, claims } }: Chang
   return `${method} ${target}${more.length === 0 ? '' : ` with ${more.join(', ')}`}`
 }
 
-/** What was not tested, a line for each reason. */
+/** Returns one line for each reason why something was not tested. */
 export function gapsOf({ unsampled, cut, gaps }: WhatIf): string[] {
   const lines = [...unsampled.map(pattern => `not tested: found no text that matches the regex ${pattern}`), ...gaps]
   return cut ? [...lines, 'incomplete: the rules need more test calls than the maximum'] : lines
@@ -151,7 +155,7 @@ function claimsReader(claims: Record<string, Claims>): TokenReader {
   return { claims: provider => (Object.hasOwn(claims, provider) ? claims[provider] : undefined) }
 }
 
-/** What a caller notices: verdict and targets, but not which rule decided. */
+/** Summarizes the part of an outcome that a caller notices: the verdict and the targets, but not the rule that decided. */
 function visibleOutcome({ verdict, targets }: Outcome): string {
   return `${verdict} ${targets.map(each => `${each.target}=${each.verdict}`).join()}`
 }

@@ -1,17 +1,17 @@
-/** The step of `why` about the imports of this cluster: whether they allow the caller a peer's service. */
+/** The step of `why` that checks whether this cluster's imports allow the caller to call a peer's service. */
 import { importCommand } from '../authorization/imports.ts'
 import type { UpstreamPlan } from '../plan/plan.ts'
 import { shown } from '../names/service-name.ts'
 import type { WhyStep } from './why-report.ts'
 import { provenanceOf, type WhyScene } from './why-scene.ts'
 
-/** For a target that its peer no longer exports. */
+/** Returns the failed step for a target that its peer no longer exports. */
 export function endedStep({ resource: { service, peer, shareEnd = '' } }: UpstreamPlan): WhyStep {
   const [cause, next] = shareEnd.split('; ')
   return { step: 'import', state: 'failed', code: 'not-exported', text: `${peer} does not export ${service} to us: ${cause}`, next }
 }
 
-/** Undefined for a local target, and for a peer to which no entry applies. */
+/** Returns undefined for a local target, and for a peer to which no `imported-services` entry applies. */
 export function consentStep(caller: string, plan: UpstreamPlan, scene: WhyScene): WhyStep | undefined {
   const { resource, problem } = plan
   if (problem?.code === 'share-ended') return endedStep(plan)

@@ -8,19 +8,19 @@ import type { ServiceName, WhyCertificate, WhyStep } from './why-report.ts'
 import { dialledName } from '../edge/sources.ts'
 
 export interface EdgeFacts {
-  /** Its config entry, as in `api-gateway/edge`. */
+  /** The gateway's config entry, such as `api-gateway/edge`. */
   entry: string
   listeners: readonly EdgeListener[]
-  /** The names that a listener gives, and that no entry has. */
+  /** Returns the certificate names that a listener refers to, but that no entry has. */
   missingCertificates(port: number): string[]
   inspect(certificate: EdgeCertificate, host: string): CertificateFit
-  /** `assumingSigned` also accepts those whose keys only the gateway has. */
+  /** Reads the JWTs of a request. `assumingSigned` also accepts tokens whose verification keys only the gateway has. */
   tokens(request: RouteFacts): TokenExplainer & { assumingSigned: TokenReader }
   passTokens: PassTokens
 }
 
 export interface CertificateFit {
-  /** How the certificate names the host. Only the gateway can read one in files. */
+  /** How the certificate matches the host. It is `unknown` for a certificate in files, which only the gateway can read. */
   fit: 'exact' | 'wildcard' | 'unknown' | 'none'
   facts?: WhyCertificate
 }

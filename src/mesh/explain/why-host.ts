@@ -12,7 +12,7 @@ export interface DialledName {
   importedHost: string | undefined
   /** The app uses TLS of its own. */
   isTls: boolean
-  /** Whether this sidecar is an Envoy. */
+  /** Returns whether a sidecar is an Envoy. */
   isEnvoy: (node: string, proxyId: string) => boolean
 }
 

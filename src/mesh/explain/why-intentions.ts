@@ -25,13 +25,13 @@ import { afterNormalization } from '../routing/forwarded.ts'
 export interface CalledSidecar {
   plan: SidecarPlan
   intentions: Intentions
-  /** Reads the tokens of a request. `assumingSigned` also accepts those whose keys only the sidecar has. */
+  /** Reads the JWTs of a request. `assumingSigned` also accepts tokens whose verification keys only the sidecar has. */
   tokens(request: RouteFacts): TokenExplainer & { assumingSigned?: TokenReader }
 }
 
 export interface AuthorizedCall {
   caller: ServiceName
-  /** The URI in its certificate. */
+  /** The SPIFFE ID in the caller's certificate. */
   uri: string
   request: RouteFacts
 }
@@ -124,7 +124,7 @@ function ruleView(source: Source, { caller, decision, view, facts, entries }: Ru
   return { ...common, why: view.unmet ?? (none ? 'no permission matches' : ''), permissions }
 }
 
-/** Why a source does not apply. */
+/** Explains why an intention source does not apply to the caller. */
 function whyNotApplied(source: Source, caller: ServiceName): string {
   const peer = source.peer ?? ''
   if (peer !== (caller.partition ? names.partitionSource(caller.partition) : caller.peer)) {
@@ -165,13 +165,13 @@ function allowByResource({ service: name, peer, partition }: ServiceName, servic
   return `add { name: ${name}${place}, action: allow } to the sources of a ServiceIntentions for ${service} in the namespace ${namespace}`
 }
 
-/** What happened, and what the operator can do about it. */
+/** Describes the decision, and the operator's next step. */
 function describeDecision(
   decision: Decision,
   { caller, service, decides, view, plan, entry }: DecisionContext,
 ): { text: string; next: string } {
   const callerText = shown(caller)
-  // The whole entry, because writing it replaces the previous one: callers that have access now must keep it.
+  // The advice shows the whole entry, because a write replaces the previous one, and callers that have access now must keep it.
   const source = { Name: caller.service, ...(caller.peer === '' ? {} : { Peer: caller.peer }), Action: 'allow' }
   const called = shown({ service, peer: '', partition: partitionOf(plan.self.partition) })
   const { pod, defaultAction } = plan.self

@@ -1,4 +1,4 @@
-/** The question of `why` about the URL of a call from a pod, and the answer of the Kubernetes cluster (kubernetes/locate.ts). */
+/** Types with which `why` asks where a pod's call to a URL leads, and with which kubernetes/locate.ts answers. */
 import type { WhyStep } from './why-report.ts'
 
 export interface PodCall {
@@ -7,12 +7,12 @@ export interface PodCall {
   /** False if the app calls through the sidecar's HTTP proxy. */
   isCaptured: boolean
   host: string
-  /** Undefined for a scheme other than http and https, without a port. The Service's first port applies then. */
+  /** Undefined if the URL has no port and its scheme is neither http nor https. The Service's first port then applies. */
   port: number | undefined
 }
 
 export interface Located {
-  /** Without `mesh`, it is the whole explanation. */
+  /** The step that describes the lookup. If `mesh` is absent, it is the whole explanation. */
   step: WhyStep
   mesh?: MeshPort
   /** The host that an ExternalName Service stands for. */
@@ -27,7 +27,7 @@ export interface MeshPort {
   isFurther: boolean | undefined
 }
 
-/** For a caller that is not the mesh name of any pod. */
+/** Returns the failed step for a caller that is not the mesh name of any pod. */
 export function noPod(service: string): Located {
   const text = `no pod has the mesh name ${service}, and only pods reach Kubernetes Services through the mesh`
   return {

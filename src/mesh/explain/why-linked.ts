@@ -8,9 +8,9 @@ import { endpointViews } from './why-target.ts'
 /** One terminating-gateway entry that links the service. */
 export interface LinkFacts {
   gateway: string
-  /** Of the entry. */
+  /** Index of the entry's last change. */
   index: number
-  /** That of one instance of the gateway, with this service only; undefined if none is registered. */
+  /** Plan of one instance of the gateway, reduced to this service; undefined if no instance is registered. */
   plan: SidecarPlan | undefined
 }
 

@@ -1,6 +1,7 @@
 /**
- * The steps of `why` for calls between admin partitions. A reader without rights in the other partition is told what a peer would be told: whether
- * the name is exported to it, and how to reach it. Entries, checks and intentions of that partition are shown only with `inside`.
+ * The steps of `why` for calls between admin partitions. A reader without permissions in the other partition learns only what a peer would:
+ * whether the name is exported to it, and how to reach it. Entries, checks and intentions of that partition are shown only if
+ * `PartitionFacts.inside` is set.
  */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { dialledName } from '../edge/sources.ts'
@@ -20,7 +21,7 @@ function exportCommand(service: string, from: string, to: string): string {
   return `isthmus services export --name ${shellWord(service)} --consumer-partitions ${shellWord(to)} --partition ${shellWord(from)}`
 }
 
-/** Whether this partition exports a name to that of a caller. */
+/** Returns the step that says whether this partition exports the service to the partition `caller`. */
 export function exportStep(service: string, caller: string, scene: WhyScene): WhyStep {
   const from = provenanceOf(`exported-services/${scene.partition}`, scene)
   if (scene.partitionConsumers(service).includes(caller))
@@ -40,7 +41,7 @@ function importStep(service: string, partition: string, scene: WhyScene): WhySte
   return { step: 'import', state: 'failed', code: 'not-exported', text, ...from, next }
 }
 
-/** The route of a call to a service of this cluster. One in another partition has the chain of that partition. */
+/** Explains the route of a call to a service of this cluster. A service in another partition is routed by that partition's chain. */
 export function explainWay(
   { service, partition }: ServiceName,
   plan: SidecarPlan,
@@ -105,7 +106,7 @@ function gatewayStep(plan: UpstreamPlan, scene: WhyScene): WhyStep {
   const healthy = endpoints.filter(each => each.healthy).length
   const text = `${endpoints.length} gateway${endpoints.length === 1 ? '' : 's'} towards the partition ${partition}, ${healthy} usable`
   if (healthy > 0) return { step: 'gateway', state: 'ok', text: `${text}; healthy instances behind them: ${plan.instances}`, endpoints }
-  // With a gateway there, the number of instances is left out only if it is 0.
+  // If that partition has a gateway, the plan omits the number of instances only when it is 0.
   if (hasGateway() && plan.instances === undefined) {
     const next = `in the partition ${partition}, find the failing checks with GET /v1/health/connect/${service}`
     return {

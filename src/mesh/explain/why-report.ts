@@ -46,7 +46,7 @@ export type WhyEndpoint = z.infer<typeof WhyEndpoint>
 
 export const WhyCertificate = z.object({
   subject: z.string(),
-  /** RFC 3339. */
+  /** Start and end of the validity, in RFC 3339. */
   notBefore: z.string(),
   notAfter: z.string(),
   expired: z.boolean().default(false),
@@ -55,7 +55,7 @@ export type WhyCertificate = z.infer<typeof WhyCertificate>
 
 /** An intention that was considered. */
 export const WhyRule = z.object({
-  /** `web => api`. */
+  /** The intention, such as `web => api`. */
   rule: z.string(),
   entry: z.string(),
   index: z.number().default(0),
@@ -115,7 +115,7 @@ export const WhyProbe = z.object({
         endpoints: z.array(WhyEndpoint).default([]),
         /** The endpoints are gateways of a peer, so the egress proxy applies. */
         leavesCluster: z.boolean().optional(),
-        /** Where its sidecar dials the app, if there is a single one. */
+        /** The address at which the target's sidecar dials the app, if there is only one. */
         app: z.string().optional(),
       }),
     )
@@ -132,11 +132,11 @@ export type Verdict = (typeof verdicts)[number]
 
 export const WhyReport = z.object({
   source: z.string(),
-  /** For a URL: the service of its rule, or `origin` unless there is exactly one. */
+  /** The called service. For a URL at a gateway, it is the service of the matching rule, or `origin` if there is not exactly one. */
   destination: z.string(),
   /** Scheme, host and port of a URL at a gateway. */
   origin: z.string().optional(),
-  /** Only the names of the headers. */
+  /** The request in question. It has only the names of the headers, not their values. */
   request: z.object({ method: z.string(), path: z.string(), headers: z.array(z.string()).optional() }),
   verdict: z.enum(verdicts),
   /** The problem of the step that decided. */
@@ -152,11 +152,14 @@ export type WhyReport = z.infer<typeof WhyReport>
 export interface ServiceName {
   service: string
   peer: string
-  /** Set for one in another admin partition. */
+  /** Set for a service in another admin partition. */
   partition?: string | undefined
 }
 
-/** Parses `api`, `api@west` or `team-b/default/api`; undefined if the text is none of them. The partition may be the own one: see `relativeTo`. */
+/**
+ * Parses `api`, `api@west` or `team-b/default/api`; undefined if the text is none of them. The result may name the local partition: see
+ * `relativeTo`.
+ */
 export function parseServiceName(text: string): ServiceName | undefined {
   const [, partition, name] = /^([^/@]+)\/default\/([^/]+)$/.exec(text) ?? []
   if (name !== undefined) return name.includes('@') ? undefined : { service: name, peer: '', partition: partition!.toLowerCase() }
@@ -170,7 +173,7 @@ function verdictOf(steps: readonly WhyStep[]): { verdict: Verdict; decisive: Why
   const failed = steps.find(({ state }) => state === 'failed')
   if (failed !== undefined) return { verdict: failureReasons.get(failed.code!)?.denial ? 'deny' : 'unreachable', decisive: failed }
   const unknown = steps.find(({ state }) => state === 'unknown')
-  // A fault that is known here comes before what only the other side knows.
+  // A fault that is known here takes precedence over a step that only the other side can decide.
   const down = steps.find(
     ({ step, code }) =>
       code === 'sidecar-down' ||
@@ -182,7 +185,7 @@ function verdictOf(steps: readonly WhyStep[]): { verdict: Verdict; decisive: Why
   return { verdict: 'allow', decisive: steps.find(({ state }) => state === 'warning') ?? steps.at(-1) }
 }
 
-/** The verdict on the steps: the first failed one decides. With several targets, each is judged separately. */
+/** Builds the report from the steps: the first failed step decides the verdict. With several targets, each gets its own verdict. */
 export function settle(
   question: Pick<WhyReport, 'source' | 'destination' | 'origin' | 'request'>,
   steps: WhyStep[],

@@ -28,9 +28,9 @@ export interface EdgeRequest {
   origin: Origin
   request: RouteFacts
   from: From
-  /** Undefined if its chain is invalid. */
+  /** Returns the protocol of a service, or undefined if its chain is invalid. */
   protocolOf: (service: string) => string | undefined
-  /** The steps of the call to a service. */
+  /** Returns the steps of the gateway's call to a service. */
   follow: (service: string, request: RouteFacts) => WhyStep[]
 }
 
@@ -52,7 +52,10 @@ export function explainRequest(edge: EdgeFacts, asked: EdgeRequest): { steps: Wh
   return { steps, services: [...new Set(services)] }
 }
 
-/** A URL without a port may reach another one, behind NAT or a balancer: the only listener of its scheme is taken. */
+/**
+ * Chooses the listener for a URL. Behind NAT or a load balancer, a URL without a port may reach any port, so the only listener for its
+ * scheme is assumed if none has the default port.
+ */
 function chooseListener({ entry, listeners }: EdgeFacts, { origin, from }: EdgeRequest): { listener?: EdgeListener; step: WhyStep } {
   const { scheme } = origin
   const port = origin.port ?? defaultPorts[scheme]
@@ -72,7 +75,7 @@ function chooseListener({ entry, listeners }: EdgeFacts, { origin, from }: EdgeR
   return { step: { ...about, state: 'failed', code: 'no-listener', text, details, next } }
 }
 
-/** Chooses as proxy/edge/edge-tls.ts does: by the very name, then by a wildcard, otherwise the first. */
+/** Chooses the certificate as proxy/edge/edge-tls.ts does: an exact name, then a wildcard, otherwise the first. */
 function certificateStep({ port, tls }: EdgeListener, edge: EdgeFacts, { origin: { host }, from }: EdgeRequest): WhyStep {
   const { certificates } = tls!
   const missing = edge.missingCertificates(port)
@@ -128,7 +131,7 @@ function ruleStep(admission: Admission, listener: EdgeListener, { entry }: EdgeF
           text: 'the listener leads to no service: the connection is closed',
           next: `name one in ${addTo}`,
         }
-      // The value of a Host header is not repeated.
+      // The report must not contain header values, so a Host header's value is not shown.
       const host = sent.headers.some((name, i) => i % 2 === 0 && name === 'host') ? 'the Host header' : admission.authority
       const details = listener.hosts.slice(0, maxShown).map(({ name }) => `it has the host ${name}`)
       const text = `no host of the listener matches ${host}: the answer is 404`
@@ -213,7 +216,10 @@ function targetSteps({ service, percent, request, refusal }: AdmittedTarget, lis
   return [{ step: 'upstream', state: 'ok', text: `${goes} to ${service}${as}` }, ...asked.follow(service, request)]
 }
 
-/** Marks the steps of one of several services. If its own splitter has several targets, each gets the steps that they share. */
+/**
+ * Labels the steps of one of several services with their target. If the service's splitter has several targets, the common steps are
+ * repeated for each.
+ */
 function inLane(steps: readonly WhyStep[], lane: string): WhyStep[] {
   const targets = [...new Set(steps.flatMap(({ target }) => target ?? []))]
   if (targets.length === 0) return steps.map(step => ({ ...step, target: lane }))

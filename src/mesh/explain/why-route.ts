@@ -22,7 +22,7 @@ export interface RoutePlans {
 export interface ReachedTarget {
   name: string
   plan: UpstreamPlan | undefined
-  /** The request as it arrives there. */
+  /** The request as it arrives at this target. */
   request: RouteFacts
 }
 
@@ -111,7 +111,7 @@ function retryText({ retries, statuses }: RetryLimits, asked: number): string {
   return `retries ${times}${capped}${statuses.length === 0 ? '' : `, also on status ${statusText(statuses)}`}`
 }
 
-/** `500-599, 409`. */
+/** Formats statuses as ranges, such as `500-599, 409`. */
 function statusText(statuses: readonly number[]): string {
   const runs: [number, number][] = []
   for (const status of statuses) {
@@ -136,7 +136,7 @@ interface Chosen extends ReachedTarget {
   current: number
 }
 
-/** The choice of a newly started proxy. A running one returns to a better target only after a delay. */
+/** Chooses the target as a newly started proxy would. A running proxy returns to a preferred target only after a delay. */
 function chooseTarget(
   { targets, name }: ResolverPlan,
   { resource }: ChainPlan,
@@ -178,7 +178,7 @@ function targetNames(chain: DiscoveryChain): string[] {
   return Object.keys(chain.targets).map(id => targetName(chain, id))
 }
 
-/** `api`, `api (v2)`, `api@west`, `team-b/default/api`. */
+/** Formats a target as `api`, `api (v2)`, `api@west` or `team-b/default/api`. */
 export function targetName(chain: DiscoveryChain, id: string): string {
   const { service = id, serviceSubset = '', peer = '', partition = chain.partition } = chain.targets[id] ?? {}
   if (partition !== chain.partition) return shown({ service, peer, partition })

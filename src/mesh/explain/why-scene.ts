@@ -1,4 +1,4 @@
-/** What the agent passes to `why`: all data about one call. */
+/** The data about one call that the agent passes to `why`. */
 import type { ConfigEntryKind } from '../config/config-entry.ts'
 import type { Freshness } from '../peering/freshness.ts'
 import type { Peering, PeeringState } from '../peering/peering.ts'
@@ -16,13 +16,13 @@ import type { Guest } from '../peering/guest.ts'
 
 /** The sidecar of a local caller. */
 export interface CallerFacts {
-  /** Number of plain instances. */
+  /** Number of the service's instances, without its proxies. */
   instances: number
   proxies: readonly string[]
-  /** The proxy with this plan. */
+  /** ID of the proxy that `plan` belongs to. */
   proxyId: string
   node: string
-  /** Its checks are critical, and so are those of the others. */
+  /** True if the checks of this proxy, and of all others in `proxies`, are critical. */
   isDown: boolean
   index: number
   /** Index of the upstream in the registration; undefined if the registration lacks it. */
@@ -30,7 +30,10 @@ export interface CallerFacts {
   /** The services to which the registration has upstreams. */
   dialled: readonly ServiceName[]
   plan: SidecarPlan
-  /** Set if the caller is an ingress or API gateway. For a question without `origin`, `plan` is then that of a sidecar in its place. */
+  /**
+   * Set if the caller is an ingress or API gateway. For a question without `origin`, `plan` is then the plan that a sidecar would have in
+   * the gateway's place.
+   */
   edge?: EdgeFacts
 }
 
@@ -44,19 +47,19 @@ export interface PeerFacts {
   freshness: Freshness
   /** Names that the peer says it exports to us, with or without instances. */
   exports: readonly string[]
-  /** Undefined until the peer has sent one. */
+  /** The peer's trust bundle; undefined until the peer has sent one. */
   bundle: { trustDomain: string; exportedPartition: string; pems: readonly string[] } | undefined
 }
 
 /** Another admin partition. One that does not exist exports nothing. */
 export interface PartitionFacts {
   isExported: (service: string) => boolean
-  /** As the proxies here get it; not ok for a name that is not exported. */
+  /** Returns a service's chain as the proxies of the asking partition get it. The result is not ok for a name that is not exported. */
   chain: (service: string) => CompiledChain
   hasGateway: () => boolean
-  /** Of a service that is open to this partition. */
+  /** Counts the instances of a service that is open to the asking partition. */
   instances: (service: string) => ServingInstances
-  /** Set if the reader may see that partition, too. */
+  /** The other partition's own scene; set if the reader has permission to see it. */
   inside: WhyScene | undefined
 }
 
@@ -86,10 +89,10 @@ export interface WhyScene {
   unknownConsumers(service: string): readonly string[]
   /** Partitions to which a name is exported. */
   partitionConsumers(service: string): readonly string[]
-  /** The upstreams and chains that a proxy in such a partition has for a name. */
+  /** Returns the upstreams and chains that a proxy in a consuming partition has for an exported name. */
   exportedPlan(service: string): { chain: CompiledChain; plan: SidecarPlan }
   foreign(partition: string): PartitionFacts
-  /** Without a sidecar: a terminating gateway, as far as it serves the service. */
+  /** Returns the sidecar of the called service. For a service without one, a terminating gateway that serves it takes that role. */
   calledSidecar(service: string): CalledSidecar | undefined
   links(service: string): readonly LinkFacts[]
   gateways(): readonly { proxyId: string; isDown: boolean; plan: GatewayPlan }[]

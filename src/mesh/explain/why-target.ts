@@ -11,13 +11,13 @@ import type { WhyCertificate, WhyEndpoint, WhyStep } from './why-report.ts'
 
 export interface ServingInstances {
   healthy: number
-  /** Those of the healthy ones whose agent no server hears. They still get calls. */
+  /** Number of healthy instances whose agent has lost contact with all servers. They still get calls. */
   lost: number
 }
 
-/** What is known of a service of a peer. */
+/** The instances of a peer's service, and the age of that data. */
 export interface ImportedFacts extends ServingInstances {
-  /** Number of plain instances. */
+  /** Number of the service's instances, without its proxies. */
   instances: number
   freshness: Freshness
 }
@@ -25,7 +25,7 @@ export interface ImportedFacts extends ServingInstances {
 export interface TargetFacts {
   /** The target's name in the steps; absent if there is only one. */
   target: string | undefined
-  /** By endpoint: `passing`, or what is wrong. */
+  /** Returns `passing`, or a description of the endpoint's problem. */
   health: (endpoint: Endpoint) => string
   imported: ImportedFacts | undefined
   /** The protocol configured for the called service; undefined if unknown here. */
@@ -34,7 +34,7 @@ export interface TargetFacts {
   nowMs: number
 }
 
-/** Warn about certificates that expire sooner. */
+/** A certificate that expires within this time causes a warning. */
 const soonMs = 3 * 86_400_000
 
 export function explainTarget(plan: UpstreamPlan, facts: TargetFacts): WhyStep[] {
@@ -47,7 +47,10 @@ export function explainTarget(plan: UpstreamPlan, facts: TargetFacts): WhyStep[]
   return facts.target === undefined ? steps : steps.map(step => ({ ...step, target: facts.target }))
 }
 
-/** For a service of a peer or of another partition, whose checks the reader does not see. */
+/**
+ * Warns about instances whose agent does not respond. Used for a service of a peer or another partition, whose checks the reader cannot
+ * see.
+ */
 export function lostSteps({ resource: { service, peer, partition } }: UpstreamPlan, instances: ServingInstances | undefined): WhyStep[] {
   if (!instances?.lost) return []
   const text = `the agent of ${instances.lost} of ${instances.healthy} instances of ${service} does not answer; they count as healthy, but calls to them time out if their host is down`
@@ -155,7 +158,7 @@ function tlsStep(plan: UpstreamPlan): WhyStep {
   }
 }
 
-/** The roots that certificates of a cluster are verified with. */
+/** Returns the step about the CA roots that verify the certificates of `owner`. */
 export function trustStep(
   pems: readonly string[],
   owner: string,

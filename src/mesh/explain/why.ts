@@ -34,15 +34,15 @@ import { guestCredentialStep, guestGatewayStep } from './why-guest.ts'
 export interface Question {
   source: ServiceName
   destination: ServiceName
-  /** Used only if the protocol has requests. */
+  /** The request to explain; used only for HTTP protocols. */
   request: RouteFacts
   /** Set for a client's request to the gateway `source`. Its rules choose the service, and `destination` is not used. */
   origin?: Origin
   /** The destination was given as a URL, so the source needs no upstream, nor a registration. */
   isByName?: boolean | undefined
-  /** With `isByName`: what the URL says beyond the service. */
+  /** With `isByName`: the URL's imported host and whether it uses TLS. */
   dialled?: DialledName | undefined
-  /** With `isByName`: where Kubernetes leads the URL. */
+  /** With `isByName`: the destination to which Kubernetes resolves the URL. */
   located?: Located | undefined
 }
 
@@ -73,7 +73,7 @@ function requestView({ method, target, headers }: RouteFacts) {
   return { method, path: target.split('?')[0]!, ...(named.length > 0 ? { headers: named } : {}) }
 }
 
-/** The upstream with the same service in another cluster, or with a similar name. */
+/** Finds the upstream that the user probably meant: the same service in another cluster, or one with a similar name. */
 function probablyMeant({ service }: ServiceName, dialled: readonly ServiceName[]): ServiceName | undefined {
   const near = nearName(
     service,
@@ -101,7 +101,7 @@ const flowing = new Set<PeeringState>(['ACTIVE'])
 class Explanation {
   readonly steps: WhyStep[] = []
   probe: WhyProbe | undefined
-  /** Those that the rule of a gateway leads to. */
+  /** The services that the gateway's matching rule leads to. */
   services: string[] = []
   readonly #question: Question
   readonly #scene: WhyScene
@@ -217,7 +217,7 @@ class Explanation {
   }
 
   #fromClient(edge: EdgeFacts, origin: Origin, plan: SidecarPlan): void {
-    // Identities and intentions have the registered spelling.
+    // Use the name as it was registered, because identities and intentions have that spelling.
     const source = { service: plan.self.service, peer: '' }
     const { steps, services } = explainRequest(edge, {
       gateway: source.service,
@@ -231,7 +231,10 @@ class Explanation {
     this.services = services.map(each => shown(backendAt(each)))
   }
 
-  /** A gateway reaches a peer only by a chain. The steps about that peer come before a target that cannot be reached, because they have the cause. */
+  /**
+   * Explains a gateway's call after its rule has matched. A gateway reaches a peer only through a discovery chain. The steps about that
+   * peer come before the step of an unreachable target, because they show the cause.
+   */
   #pastRule(plan: SidecarPlan): WhyStep[] {
     const { destination, request } = this.#question
     const { steps, targets } = explainWay(destination, plan, request, this.#scene)
@@ -399,7 +402,7 @@ class Explanation {
     return false
   }
 
-  /** Where the local gateways route a caller of a peer. */
+  /** Explains how this cluster's mesh gateways route a peer's call, and returns the targets that it reaches. */
   #atGateway(isGuest: boolean): ReachedTarget[] {
     const { source, destination } = this.#question
     const sni = externalSni(destination.service, source.peer, this.#scene.trustDomain, this.#scene.partition)
@@ -498,14 +501,14 @@ class Explanation {
     if (step !== undefined) this.#add(this.#withExpiry(target === undefined ? step : { ...step, target }, service))
   }
 
-  /** If an expired share explains the refusal, the next step is its renewal: a write of the export or the intention would not renew it. */
+  /** If an expired share caused the refusal, the advice is to renew it: rewriting the export or the intention would not. */
   #withExpiry(step: WhyStep, service: string): WhyStep {
     const { service: name, peer } = this.#question.source
     const expired = peer !== '' && step.state === 'failed' && this.#scene.expiredShare(service, { name, peer })
     return expired ? { ...step, text: `${step.text}; ${expired.text}`, next: expired.next } : step
   }
 
-  /** Without `plan`, a mesh gateway has passed the call of a peer through. */
+  /** Explains the terminating gateways that link the service. `plan` is undefined if a mesh gateway has passed a peer's call through. */
   #linkSteps(service: string, plan: UpstreamPlan | undefined, called: CalledSidecar | undefined, target: string | undefined): WhyStep[] {
     const { source, destination } = this.#question
     if (plan === undefined && source.peer === '') return []
@@ -524,7 +527,7 @@ class Explanation {
     return explainIntentions(called, { caller: this.#question.source, uri, request }, this.#scene)
   }
 
-  /** A peer's decision is not known here. */
+  /** Returns the step for a call that a peer authorizes, whose decision is not known here. */
   #decidedByPeer(service: ServiceName, { resource: { sni, shareEnd } }: UpstreamPlan, request: RouteFacts): WhyStep {
     const { source } = this.#question
     // An external server name contains the owner's name for this cluster.

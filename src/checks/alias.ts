@@ -7,7 +7,7 @@ export interface AliasTarget {
   checks(): Iterable<HealthCheck>
   exists(): boolean
   subscribe(onChange: () => void): { close(): void }
-  /** Used in the output when the target does not exist. */
+  /** Name of the target, for the output when it does not exist. */
   name: string
 }
 

@@ -1,7 +1,7 @@
 /**
- * Runs the checks of one node and keeps their state. A subclass is the sink: an agent writes to its catalog, an agentless proxy reports to a
- * server. A new status is published at once. A new output alone waits for the update interval, so that it does not trigger blocking queries;
- * the first reason of a failure does not wait.
+ * Runs the checks of one node and stores their state. A subclass publishes the results: an agent writes them to its catalog, and an
+ * agentless proxy reports them to a server. A new status is published at once. A change of only the output waits for the update interval,
+ * so that it does not wake blocking queries. The first output that explains a failure does not wait.
  */
 import type { Clock, Timer } from '../lib/clock.ts'
 import { formatDuration } from '../lib/duration.ts'
@@ -25,9 +25,9 @@ export interface CheckEntry {
   /** TTL checks: when the last report expires, in wall-clock ms. */
   expiresAtMs?: number
   runner?: CheckRunner
-  /** Publishes a changed output after the update interval. */
+  /** Timer that publishes a changed output after the update interval. */
   deferred?: Timer
-  /** Monotonic ms; set while critical. */
+  /** Time at which the check became critical, in monotonic milliseconds; unset while it is not critical. */
   criticalSince?: number
   removed?: boolean
   /** The first reason of a failure was published without waiting for the update interval. */
@@ -52,9 +52,9 @@ export interface CheckSetOptions {
 export abstract class CheckSet<Entry extends CheckEntry> {
   readonly #options: CheckSetOptions
   protected readonly entries = new Map<string, Entry>()
-  /** Check ids by service; the empty id stands for the node. */
+  /** Check IDs by service ID. The empty ID stands for the node. */
   readonly #byService = new Map<string, Set<string>>()
-  /** Aliases of a service of this node, by service id. */
+  /** Change listeners of the alias checks, by the ID of the local service that they follow. */
   readonly #followers = new Map<string, Set<() => void>>()
   #output: OutputRule = { maxBytes: defaultOutputSize, discard: false }
   #shortageLoggedMs = -Infinity
@@ -73,7 +73,7 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     entry.runner.start()
   }
 
-  /** Applies from the next output of each check. */
+  /** Sets the output limits. They apply from the next output of each check. */
   limitOutput(rule: OutputRule): void {
     this.#output = rule
   }
@@ -99,7 +99,7 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     for (const id of this.#byService.get(serviceId) ?? []) this.entries.get(id)?.runner?.runNow?.()
   }
 
-  /** Runs a new polled check once. Undefined for other checks, and if there is no result within a second. */
+  /** Runs a new polled check once. Returns undefined for other kinds of checks, and if there is no result within a second. */
   async firstResult(definition: CheckDefinition, mayRunProgram: boolean): Promise<{ status: CheckStatus; output: string } | undefined> {
     const probe = probeOf(definition)
     if (!probe || (isScriptCheck(definition) && !mayRunProgram)) return undefined

@@ -1,4 +1,4 @@
-/** Keeps a check that another host registered from connecting to anything but that host. Every probe asks here before each connection. */
+/** Restricts a check that another host registered to connections to that host. Every probe must call `permittedHost` before it connects. */
 import { once } from 'node:events'
 import { systemResolver } from '../lib/dial/resolver.ts'
 import { isOwnAddress, isSameAddress } from '../lib/net/own-addresses.ts'
@@ -8,7 +8,8 @@ import type { CheckDefinition } from '../mesh/catalog/check.ts'
 /** Returns the host to connect to. For a confined check that is an IP address, so that a second lookup cannot lead elsewhere. */
 export async function permittedHost({ confinedTo }: CheckDefinition, host: string, over: AbortSignal): Promise<string> {
   if (confinedTo === undefined) return host
-  // A name that does not resolve gets the same output, which would otherwise tell the names of this host's network.
+  // A name that does not resolve gets the same error as a forbidden one. Otherwise the output would reveal which names exist in this host's
+  // network.
   const resolved = systemResolver.resolve(host).catch((error: unknown) => {
     if (shortageOf(error) !== undefined) throw error
     return []

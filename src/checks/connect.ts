@@ -11,7 +11,7 @@ import type { CheckDefinition } from '../mesh/catalog/check.ts'
 import { permittedHost } from './confinement.ts'
 import { timeoutOf } from './poll.ts'
 
-/** `host:port`, with brackets around an IPv6 address. */
+/** Parses `host:port`, with brackets around an IPv6 address. */
 export function parseAddress(address: string): { host: string; port: number } | undefined {
   const match = /^(?:\[([^\]]+)\]|([^:[\]]*)):(\d{1,5})$/.exec(address)
   if (!match) return undefined
@@ -57,7 +57,7 @@ export async function dial(
   try {
     socket = (await dialer.connect({ ...target, host: await permittedHost(definition, target.host, over) }, over)).socket
     if (!secure) return socket
-    // An error on the open connection must not be thrown.
+    // The empty listener keeps a later error on the open connection from being thrown.
     socket = tls.connect(withTrust({ ...secure, ...target, socket })).on('error', () => {})
     await once(socket, 'secureConnect', { signal: over })
     return socket

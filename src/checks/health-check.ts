@@ -3,7 +3,7 @@ import { formatDuration } from '../lib/duration.ts'
 import type { CheckDefinition, HealthCheck } from '../mesh/catalog/check.ts'
 import { typeOf } from './probes.ts'
 
-/** Builds the check of a definition. For checks within a service, absent members are not printed. */
+/** For a check that is defined within a service (`inService`), an unset interval or timeout is shown as an empty string, not as zero. */
 export function healthCheckOf(
   definition: CheckDefinition,
   place: { node: string; checkId: string; name: string; service?: { id: string; service: string; tags: string[] } },

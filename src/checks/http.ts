@@ -80,7 +80,7 @@ async function request({ url, method, headers, body }: Exchange, definition: Che
     const options: https.RequestOptions = {
       method,
       hostname,
-      // Node takes the server name for TLS from Host.
+      // Node derives the TLS server name from the Host header.
       headers: { Host: url.host, 'User-Agent': 'Consul Health Check', Accept: 'text/plain, text/*, */*', ...singly(headers) },
       agent: httpAgent(url.protocol === 'https:'),
       // Health endpoints may be shell scripts. Lenient parsing is safe here: the connection has one response, which is not forwarded.
@@ -104,7 +104,7 @@ async function request({ url, method, headers, body }: Exchange, definition: Che
       )
     })
     sent.on('error', error => {
-      // Bytes after a complete response do not count.
+      // Ignore errors that are caused by bytes after a complete response.
       if (!received?.complete) reject(error)
     })
     sent.end(body)

@@ -54,7 +54,7 @@ async function overHttp2<T>(
     session.once('close', () => reject(new Error('the connection was closed')))
     over.addEventListener('abort', () => reject(new Error('context deadline exceeded')), { once: true })
   })
-  // It also rejects after the answer, when nothing awaits it any more.
+  // `broken` also rejects after the response, when nothing awaits it any more.
   broken.catch(() => {})
   try {
     return await Promise.race([ask(session), broken])
@@ -70,7 +70,7 @@ function ping(session: ClientHttp2Session): Promise<void> {
   })
 }
 
-/** Of grpc.health.v1.HealthCheckResponse. */
+/** The values of the status enum in grpc.health.v1.HealthCheckResponse, by number. */
 const servingStatuses = ['UNKNOWN', 'SERVING', 'NOT_SERVING', 'SERVICE_UNKNOWN']
 const maxAnswerBytes = 4096
 

@@ -31,9 +31,12 @@ export interface CheckRunner {
 /** Shorter intervals are raised to this, as in Consul, to protect the machine and the target. */
 export const minIntervalMs = 1000
 const maxFirstDelayMs = 1000
-/** A service that was just registered is often still starting. Until its check first passes, run it this often, for this long. */
+/**
+ * A service that was just registered is often still starting. Until its check first passes, the check runs every `intervalMs`, for at most
+ * `forMs`.
+ */
 const eager = { intervalMs: minIntervalMs, forMs: 30_000 } as const
-/** The sockets of a killed process are closed one after another, so an immediate check could still connect. */
+/** Delay of a requested run. The sockets of a killed process close one after another, so an immediate check could still connect. */
 const soonMs = 50
 export const defaultTimeoutMs = 10_000
 export const defaultOutputSize = 4096
@@ -122,7 +125,10 @@ export class Poll implements CheckRunner {
   }
 }
 
-/** Default: the interval, so that runs do not overlap. Whole ms, as timers and signals need. */
+/**
+ * Returns a check's timeout in whole milliseconds, as timers and signals need. The default is the interval, between 1 s and 10 s, so that
+ * runs do not overlap.
+ */
 export function timeoutOf({ timeoutMs = 0, intervalMs = 0 }: CheckDefinition): number {
   if (timeoutMs > 0) return timerDelay(timeoutMs)
   return intervalMs > 0 ? Math.min(defaultTimeoutMs, Math.max(minIntervalMs, timerDelay(intervalMs))) : defaultTimeoutMs

@@ -18,7 +18,10 @@ interface Kind {
   probe: (definition: CheckDefinition, stop: AbortSignal, loopback?: Loopback) => Promise<Outcome>
 }
 
-/** Adds to a refusal that the port is open on another address. A confined check must not tell of this host's listeners. */
+/**
+ * Wraps a probe. If the connection is refused while the port is open on another address, the output says so. A confined check gets no such
+ * note, because it must not reveal this host's listeners.
+ */
 function notingListener(probe: Kind['probe']): Kind['probe'] {
   return async (definition, stop, loopback) => {
     const outcome = await probe(definition, stop, loopback)
@@ -39,7 +42,7 @@ const kinds: Kind[] = [
   { type: 'script', asks: commandOf, probe: checkScript },
 ]
 
-/** Undefined for checks that are not polled: TTL and aliases. */
+/** Returns undefined for TTL and alias checks, which are not polled. */
 export function probeOf(definition: CheckDefinition): Kind['probe'] | undefined {
   return kinds.find(({ asks }) => asks(definition))?.probe
 }

@@ -34,7 +34,7 @@ class DescriptorWatch {
   #timer: NodeJS.Timeout | undefined
   #last: { code: string; atMs: number } | undefined
 
-  /** Samples until the last user is deleted. */
+  /** Starts sampling for `user`. Sampling continues until the last user is deleted. */
   add(user: object): void {
     this.#users.add(user)
     this.#timer ??= setInterval(() => this.#sample(), sampleEveryMs).unref()

@@ -1,4 +1,7 @@
-/** A TTL check: its status is reported from outside. Without a report for the time-to-live it becomes critical, unless this process had no descriptor to accept one. */
+/**
+ * A TTL check: its status is reported from outside. It becomes critical if no report arrives within the TTL, unless this process had no
+ * free file descriptor to accept one.
+ */
 import type { Clock, Timer } from '../lib/clock.ts'
 import { afterRunningFor } from '../lib/time/process-pause.ts'
 import { descriptorWatch } from './resource-shortage.ts'

@@ -46,7 +46,7 @@ function ask(address: string, target: { host: string; port: number }, over: Abor
       isSent = true
       socket.send('')
     })
-    // Without a callback, which would get the error of a failed lookup, that error is an event like the others.
+    // Pass no callback: it would receive the error of a failed lookup, which should be an `error` event like the others.
     socket.connect(target.port, target.host)
   })
 }

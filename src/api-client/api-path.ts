@@ -1,7 +1,7 @@
 /** Builds paths of the agent's API. A name from the user is always a single path segment, whatever characters it has. */
 import { UserError } from '../lib/user-error.ts'
 
-/** `` apiPath`/v1/peering/${name}` `` */
+/** Template tag that escapes each name as one path segment: `` apiPath`/v1/peering/${name}` ``. */
 export function apiPath(texts: TemplateStringsArray, ...names: string[]): string {
   return texts.map((text, i) => (i < names.length ? `${text}${segment(names[i]!)}` : text)).join('')
 }
@@ -17,7 +17,7 @@ export function escaped(name: string): string {
   return /^\.\.?$/.test(name) ? name.replaceAll('.', '%2E') : encodeURIComponent(name)
 }
 
-/** Node converts arguments to text and replaces bytes that are not UTF-8, so these are refused. */
+/** Refuses an argument that was not valid UTF-8, because Node has replaced its invalid bytes. */
 export function checkText(text: string, what: string): void {
   if (text.includes('\uFFFD') || Buffer.from(text).toString() !== text)
     throw new UserError(`${what} has bytes that are not UTF-8: ${JSON.stringify(text)}`)

@@ -17,7 +17,7 @@ import { readToken, currentToken } from './token.ts'
 
 export interface Call {
   query?: Record<string, string | number | readonly string[] | undefined>
-  /** Sent as JSON; a Buffer as it is. */
+  /** The request body. A Buffer is sent unchanged, and anything else as JSON. */
   body?: unknown
   signal?: AbortSignal | undefined
 }
@@ -28,25 +28,25 @@ export interface Answer {
   body: Buffer
 }
 
-/** How a command gets a token. */
+/** Advice on how to pass a token to a command. */
 export const giveToken = 'add --token-file FILE, or set CONSUL_HTTP_TOKEN_FILE'
 
 const maxAnswerBytes = 256 * 1024 * 1024
-/** Commands of a partition read these, too. They are the same for all partitions. */
+/** Endpoints that are the same for all partitions, so requests to them name no partition. */
 const clusterPath = /^\/v1\/(?:agent\/self|acl\/(?:mode|token\/self)|catalog\/datacenters|connect\/ca\/roots|partitions)$/
 
 export class AgentClient {
-  /** As the flag or the environment names it. Without one, the agent takes the partition of the token, or its own. */
+  /** The partition from the flag or the environment. Without one, the agent uses the token's partition, or its own. */
   readonly partition: string | undefined
-  /** The values of `X-Isthmus-Access` in the responses so far, also in those to `inPartition` (wire/access-report.ts). */
+  /** The values of `X-Isthmus-Access` in all responses so far, including those of clients from `inPartition` (wire/access-report.ts). */
   accessHeaders: string[] = []
   readonly #flags: HttpFlags
   readonly #context: Environment
   #target!: Target
   #token: string | undefined
-  /** A proxy reads the file again, because the token may be replaced while it runs. */
+  /** Path of the token file. A proxy rereads it, because the token may be replaced while the proxy runs. */
   #tokenFile: string | undefined
-  /** Proxies read it for each request, so they follow when the agent is found later. */
+  /** The address object given to proxies. They read it for each request, so it is updated in place if the agent is found later. */
   #endpoint: AgentAddress | undefined
   #hasAnswer = false
   #isAwaiting = false
@@ -55,7 +55,7 @@ export class AgentClient {
   readonly #query: Record<string, string | undefined>
   readonly #timeoutMs: number
   #wasFiltered = false
-  /** The agent has refused `?partition=default`: it is of an earlier release, or Consul's community edition. */
+  /** True once the agent has refused `?partition=default`: it is an earlier release, or Consul's community edition. */
   #lacksPartitions = false
 
   /** `timeoutMs`: the longest time without data in a request or response. */
@@ -81,7 +81,7 @@ export class AgentClient {
     return Boolean(this.token)
   }
 
-  /** Whether an answer said that ACLs left records out of it. */
+  /** Whether any response reported that ACLs filtered its results. */
   get wasFiltered(): boolean {
     return this.#wasFiltered
   }
@@ -110,14 +110,17 @@ export class AgentClient {
     if (this.#endpoint) Object.assign(this.#endpoint, this.#presentEndpoint())
   }
 
-  /** Ends with the first answer: a client never goes over from one agent to another. */
+  /**
+   * Waits in the background for this user's secure agent to start. The wait ends with the first response, so that a client never switches
+   * from one agent to another.
+   */
   #awaitAgent(): void {
     const needsNothing = this.#target.authority !== undefined && this.hasToken
     if (this.#hasAnswer || this.#isAwaiting || needsNothing) return
     this.#isAwaiting = true
     awaitOwnAgent(this.#flags, this.#context, () => this.#hasAnswer)
       .then(flags => flags && !this.#hasAnswer && this.#aimAt(flags))
-      // A file was being replaced: the next request that fails waits again.
+      // A file may have been replaced at that moment. The next failed request starts the wait again.
       .catch(() => (this.#isAwaiting = false))
   }
 
@@ -235,7 +238,7 @@ async function forward(incoming: IncomingMessage, write: (chunk: Buffer) => void
   return Buffer.alloc(0)
 }
 
-/** Writes which settings of a request have no effect to stderr, if the agent's answer names any. */
+/** If the response lists settings of the request that have no effect, writes that warning to stderr. */
 export function warnOf(
   { headers }: Pick<Answer, 'headers'>,
   label: string,

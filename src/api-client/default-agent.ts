@@ -1,6 +1,7 @@
 /**
- * The agent of a command without an address: that on 127.0.0.1:8500; where nothing listens there, the one of this user on port 8501, which runs
- * with `secure = true`. Agents on other ports have to be named, so that no command reaches another cluster by accident.
+ * Finds the agent for a command without an address. The default is 127.0.0.1:8500. If nothing listens there, this user's agent on port
+ * 8501, which runs with `secure = true`, is used. Agents on other ports must be named, so that no command reaches another cluster by
+ * accident.
  */
 import { connect } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -13,7 +14,7 @@ const usualPorts = { http: 8500, https: 8501 }
 const connectTimeoutMs = 1000
 const pollMs = 500
 
-/** The flags, with the address of the agent on port 8501 if that is the one to ask. */
+/** Returns the flags, with the address of the agent on port 8501 added if that agent is the default. */
 export async function withDefaultAgent(flags: HttpFlags, context: Environment, ports = usualPorts): Promise<HttpFlags> {
   if (namesAgent(flags, context)) return flags
   const secure = ownAgents(context.env['HOME']).find(each => portOf(each.url) === ports.https)
@@ -21,8 +22,9 @@ export async function withDefaultAgent(flags: HttpFlags, context: Environment, p
 }
 
 /**
- * For a proxy that may have started before its agent, which leaves its address and CA only while it runs. Resolves with the flags for a secure agent of this user
- * once that runs. Undefined if there is nothing to wait for: the address needs no such agent, another one has the usual port, or `isOver` says so.
+ * Waits for a secure agent of this user, and resolves with the flags for it. A proxy may start before its agent, whose address and CA are
+ * on disk only while it runs. Resolves with undefined if there is nothing to wait for: the address needs no such agent, another agent has
+ * the default port, or `isOver` returns true.
  */
 export async function awaitOwnAgent(
   flags: HttpFlags,
@@ -43,7 +45,7 @@ export async function awaitOwnAgent(
   }
 }
 
-/** Adds to the error of a command without an address, if nothing listens at the usual one, which agents there are instead. */
+/** If a command without an address finds nothing on the default port, adds the other running agents to its error. */
 export async function withOtherAgents(error: unknown, flags: HttpFlags, context: Environment, ports = usualPorts): Promise<unknown> {
   if (!(error instanceof UserError) || namesAgent(flags, context) || !isRefused(error)) return error
   const own = ownAgents(context.env['HOME']).map(each => `  --http-addr ${each.url}`)

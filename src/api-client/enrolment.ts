@@ -1,6 +1,6 @@
 /**
- * Enrols a workload with a join token, once, and keeps its ACL token and the cluster's CA in a directory. Later starts, and other processes with the same
- * join token and directory, need no server for that.
+ * Enrols a workload once with a join token, and stores its ACL token and the cluster's CA in a directory. Later starts, and other processes
+ * with the same join token and directory, reuse them without contacting a server.
  */
 import { randomUUID, X509Certificate } from 'node:crypto'
 import { existsSync, linkSync, mkdirSync, readFileSync, rmSync } from 'node:fs'
@@ -18,7 +18,7 @@ import { readToken } from './token.ts'
 
 type ProxyFlags = HttpFlags & { cacheDir?: string; as?: string; port?: number }
 
-/** Returns the flags that lead to the cluster. Those that were given win. */
+/** Returns the flags for connecting to the cluster. Flags in `given` take precedence. */
 export async function enrol(text: string, given: ProxyFlags, context: Environment): Promise<ProxyFlags> {
   const { secret, addresses, roots, partition = '', services } = decodeJoinToken(text, 'workload')
   if (given.as !== undefined && !services!.includes(given.as))
@@ -27,7 +27,8 @@ export async function enrol(text: string, given: ProxyFlags, context: Environmen
   const [tokenFile, caFile, accessorFile] = [join(directory, 'token'), join(directory, 'ca.pem'), join(directory, 'accessor')]
   const flags = { httpAddr: `https://${addresses[0]}`, ...(given.caPath === undefined && { caFile }), tokenFile, partition, ...given }
   if (!existsSync(accessorFile)) {
-    // Of processes that start together, one wins, and none reads a half-written secret.
+    // The token is written to a private file and then linked: if several processes start together, one wins, and none reads a half-written
+    // secret.
     const own = `${tokenFile}.${randomUUID()}`
     try {
       mkdirSync(directory, { recursive: true, mode: 0o700 })
@@ -45,11 +46,12 @@ export async function enrol(text: string, given: ProxyFlags, context: Environmen
   }
   if (flags.tokenFile === tokenFile && !/^[\da-f-]{36}$/i.test(textOf(tokenFile).trim()))
     throw new UserError(`${tokenFile} is missing or damaged; remove ${directory}, and start with a new enrolment file`)
-  // The roots of the enrolment file serve until the current ones are fetched.
+  // Use the roots from the enrolment file until the current ones are fetched.
   if (!hasCertificate(textOf(caFile))) replaceFile(caFile, roots.join('\n'), 0o644)
   const client = new AgentClient(flags, context)
   void followRoots(() => client.endpoint, caFile, 0o644)
-  // So that it restarts during an outage. A program that only makes calls needs the current names.
+  // A proxy gets a cache directory, so that it can restart during an outage. A program that only makes calls gets none, because it needs
+  // the current names.
   return given.as !== undefined && given.port === undefined ? flags : { cacheDir: directory, ...flags }
 }
 

@@ -1,14 +1,14 @@
-/** What a command says when it cannot talk to an agent: Go's wording, which scripts look for, then the next step. */
+/** The errors of a command that cannot talk to an agent. Each starts with Go's wording, which scripts look for, and ends with the next step. */
 import type { PeerCertificate } from 'node:tls'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
 import { withNextStep } from './next-steps.ts'
 
-/** What the command was told of the agent. */
+/** The agent that a command tried to reach. */
 export interface Dialled {
-  /** As messages show it. */
+  /** The agent's address as messages show it. */
   shown: string
-  /** Where the CA came from: a file or directory. */
+  /** The file or directory that the CA was read from. */
   authority: string | undefined
 }
 
@@ -24,19 +24,19 @@ export function unreachable(method: string, url: string, dialled: Dialled, error
   return new UserError(`${verbs[method] ?? method} "${url}": ${cause}\n${next}`, 1, { cause: error })
 }
 
-/** True if the error, or one that it was made from, says that no agent is at the address. */
+/** True if the error, or one that it wraps, says that no agent is at the address. */
 export function isNothingAnswers(error: unknown): boolean {
   return messageOf(error).includes(`\n${nothingAnswers} `)
 }
 
-/** True if the error, or one that it was made from, says that the agent's certificate is expired or not yet valid. A corrected clock may end that. */
+/** True if the error or one of its causes says that the agent's certificate is expired or not yet valid. Correcting a clock may fix that. */
 export function isOutOfDate(error: unknown): boolean {
   if (!(error instanceof Error)) return false
   const { code } = error as NodeJS.ErrnoException
   return code === 'CERT_HAS_EXPIRED' || code === 'CERT_NOT_YET_VALID' || isOutOfDate(error.cause)
 }
 
-/** An HTTPS port answers plain HTTP with this; so does Consul's. */
+/** True for the response that an HTTPS port gives to plain HTTP, in isthmus and in Consul. */
 export function isForHttps(status: number, body: Buffer): boolean {
   return status === 400 && body.includes('HTTP request to an HTTPS server')
 }
@@ -119,7 +119,7 @@ function nextStep(code: string, shown: string): string {
   return `${shown} responds, but is not an agent. Check that --http-addr is the HTTP address of an agent, and check its log.`
 }
 
-/** An answer of the agent that a command cannot use. */
+/** A response of the agent with a status that the command did not expect. */
 export class AnswerError extends UserError {
   readonly status: number
 
@@ -129,7 +129,7 @@ export class AnswerError extends UserError {
   }
 }
 
-/** The status of the answer that an error was made from; undefined if there was none. */
+/** Returns the HTTP status behind an error or its causes, or undefined if there was no response. */
 export function statusOf(error: unknown): number | undefined {
   return error instanceof AnswerError ? error.status : error instanceof Error ? statusOf(error.cause) : undefined
 }

@@ -1,6 +1,6 @@
 /**
- * Keeps a file equal to the cluster's roots, for proxies that verify the servers by it. It uses a blocking query, because only a connection that is
- * already open can bring a root that no former one cross-signs.
+ * Keeps a file in sync with the cluster's CA roots, for proxies that verify the servers with it. It uses a blocking query, because a new
+ * root that no earlier root cross-signs can arrive only over a connection that is already open.
  */
 import { readFileSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -20,7 +20,7 @@ export async function followRoots(server: () => AgentAddress, caFile: string, mo
   const backoff = new Backoff({ firstMs: 250, maxMs: 5000, jitter: 0.5 })
   for (let index = '0'; ;) {
     try {
-      // The roots are public, and a refused token must not keep them from a proxy that will get another one.
+      // Send no token. The roots are public, and a proxy whose token is refused still needs them once it gets a new one.
       const request = requestAgent(
         { ...server(), token: '', tokenFile: undefined },
         {
@@ -37,7 +37,7 @@ export async function followRoots(server: () => AgentAddress, caFile: string, mo
       index = String(Number(response.headers['x-consul-index']) || 0)
       if (index !== '0') backoff.reset()
     } catch {
-      // The proxy reports an unreachable server. One that was restored may have a lower index.
+      // The proxy reports an unreachable server itself. Reset the index, because a restored server may have a lower one.
       index = '0'
     }
     if (index === '0') await delay(backoff.nextMs(), undefined, { ref: false })

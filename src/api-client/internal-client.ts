@@ -13,16 +13,16 @@ import { requestAgent } from './request.ts'
 
 const answerLimits = { maxBytes: 1024 * 1024, timeoutMs: 10_000 } as const
 
-/** Refusals that a caller may want to tell apart. */
+/** Error codes for the HTTP statuses that a caller may want to distinguish. */
 const codes: Partial<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'permission-denied', 404: 'not-found', 409: 'conflict' }
 
 export class InternalClient {
   readonly #address: AgentAddress
-  /** One of each kind, because the address may become one with TLS (api-client/client.ts). */
+  /** Connection pools for both schemes, because the address may change to one with TLS (api-client/client.ts). */
   readonly #connections: { http: HttpConnections; https: HttpConnections } | undefined
   readonly #connect: (() => Duplex) | undefined
 
-  /** `keepAlive`: for a client that calls again and again. `connect`: for one inside the agent. */
+  /** Set `keepAlive` for a client that makes frequent calls. A client inside the agent passes `connect` to open its connections. */
   constructor(address: AgentAddress, { keepAlive = false, connect }: { keepAlive?: boolean; connect?: () => Duplex } = {}) {
     this.#connect = connect
     this.#address = address
@@ -33,7 +33,7 @@ export class InternalClient {
     if (keepAlive) this.#connections = { http: httpAgent(false, options), https: httpAgent(true, options) }
   }
 
-  /** Closes connections that were kept. */
+  /** Closes the keep-alive connections. */
   close(): void {
     this.#connections?.http.destroy()
     this.#connections?.https.destroy()
@@ -108,7 +108,7 @@ export class InternalClient {
         signal,
       })
     } catch (error) {
-      // A TLS file may be being replaced. That fails this request, like an agent that cannot be reached.
+      // A TLS file may be unreadable while it is replaced. Fail only this request, as if the agent were unreachable.
       return ownRequest({ createConnection: () => new Socket() }).destroy(error as Error)
     }
   }

@@ -1,4 +1,4 @@
-/** Next steps for errors whose text the API shares with Consul, where it has none. The command line prints them on a line of their own. */
+/** Advice for API errors that must have Consul's text, which gives none. The command line prints the advice on a separate line. */
 
 const steps: readonly [error: RegExp, next: string][] = [
   [/\(No cluster leader\)$/, 'the cluster has no leader, usually because etcd is unavailable; check the server logs'],

@@ -16,7 +16,7 @@ export function fromEnvironment(context: Environment, name: string): string | un
   return context.env[`ISTHMUS_${name}`] || context.env[`CONSUL_${name}`] || undefined
 }
 
-/** The flags that every command of the API has, as commander gives them. */
+/** The flags of every command that calls the API, as commander parses them. */
 export interface HttpFlags {
   httpAddr?: string
   token?: string
@@ -27,12 +27,12 @@ export interface HttpFlags {
   clientKey?: string
   tlsServerName?: string
   datacenter?: string
-  /** Empty for none, whatever the environment says. */
+  /** An empty string selects no partition, and overrides the environment. */
   partition?: string
   stale?: boolean
 }
 
-/** The flags that lead to the agent at this address. */
+/** Converts an agent's address into the equivalent flags. */
 export function flagsFor({ url, token, tokenFile, partition, tls = {} }: AgentAddress): HttpFlags {
   const { caFile, caPath, certFile, keyFile, serverName } = tls
   const flags = {
@@ -119,7 +119,7 @@ function switchOf(context: Environment, name: string): boolean | undefined {
   throw new UserError(`CONSUL_${name} is ${JSON.stringify(text)}; write true or false`)
 }
 
-/** In this order, as in Consul: --token, --token-file, the token file of the environment, its token. */
+/** The order of precedence is Consul's: --token, --token-file, the environment's token file, the environment's token. */
 export function tokenOf(flags: HttpFlags, context: Environment): { token?: string; file?: string } {
   if (flags.token !== undefined) return { token: checkToken(flags.token) }
   const file = flags.tokenFile ?? fromEnvironment(context, 'HTTP_TOKEN_FILE')

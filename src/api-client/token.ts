@@ -23,7 +23,7 @@ function secretIn(text: string): string {
   return /(?:^SecretID: +|"SecretID": *")([^\s"]+)["\r\n]/m.exec(text)?.[1] ?? text.trim()
 }
 
-/** While the file is missing, empty or half written, this is its last token. */
+/** Returns the current token. While the token file is missing, empty or half written, returns the last token read from it. */
 export function currentToken({ token, tokenFile }: Pick<AgentAddress, 'token' | 'tokenFile'>): string | undefined {
   try {
     return tokenFile === undefined ? token : readToken(tokenFile)

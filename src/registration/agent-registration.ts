@@ -18,15 +18,15 @@ export interface AgentRegistrationOptions {
   serviceId: string
   proxyId: string
   app: HostPort | undefined
-  /** Of `PUT /v1/agent/service/register`. */
+  /** Body of `PUT /v1/agent/service/register`. */
   body: object
-  /** The proxy can start without the agent, from its cache. */
+  /** True if the proxy has a cached plan, so that it can start without the agent. */
   isKept: boolean
-  /** Told once which settings have no effect. */
+  /** Receives a warning about settings that have no effect, at the first registration. */
   context?: UserStreams
 }
 
-/** The longest pause between attempts while no agent listens. They cost it nothing, and the service is away until one succeeds. */
+/** Longest pause between attempts while no agent listens. Such attempts are cheap, and the service is unavailable until one succeeds. */
 const absentAgentMs = 1000
 
 export class AgentRegistration implements Registration {
@@ -65,7 +65,7 @@ export class AgentRegistration implements Registration {
       if (context) warnOf(answer, serviceId, context)
     } catch (error) {
       if (!isKept && !awaitsServer(error) && !isOutOfDate(error)) throw error
-      // It can serve from its cache, or from the plan that the agent has kept; register it once that is possible.
+      // The proxy can serve from its cache, or from the plan that the agent has stored. Keep trying to register in the background.
       this.again()
     }
   }
@@ -114,18 +114,18 @@ export class AgentRegistration implements Registration {
   }
 
   #register(): Promise<Answer> {
-    // A version that crashed may have left checks that this one would never pass.
+    // Replace existing checks: an earlier version that crashed may have left checks that this one would never pass.
     const query = { 'replace-existing-checks': 'true' }
     return this.#options.client.call('PUT', '/v1/agent/service/register', { query, body: this.#body })
   }
 }
 
-/** The agent answers, but no server has told it about the token. */
+/** True if the agent responds, but could not resolve the token at a server. */
 function awaitsServer(error: unknown): boolean {
   return statusOf(error) === 503
 }
 
-/** Refuses a proxy that runs: it would lose its registration to this one. */
+/** Throws if a proxy with this ID is already running, because it would lose its registration to the new one. */
 export async function refuseRunning(
   proxyId: string,
   client: AgentClient,
@@ -148,7 +148,7 @@ export async function refuseRunning(
   }
 }
 
-/** A registration of a service file. */
+/** Creates the registration for the definition in a service file. */
 export function registrationOf(
   definition: ServiceDefinition,
   client: AgentClient,
@@ -166,7 +166,7 @@ export function registrationOf(
   })
 }
 
-/** Otherwise `isthmus sidecar --all` would race this process for the ports. */
+/** Marks the sidecar as dedicated. Otherwise `isthmus sidecar --all` would race this process for the ports. */
 function dedicated(definition: ServiceDefinition): ServiceDefinition {
   const sidecar = definition.connect?.sidecarService
   if (!sidecar) return definition

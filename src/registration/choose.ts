@@ -20,7 +20,7 @@ export function hasOwnNode({ httpAddr, node, address }: PlaceFlags, client: Agen
   return httpAddr !== undefined || node !== undefined || address !== undefined || isElsewhere(client)
 }
 
-/** Needs agent:read where ACLs are enforced. */
+/** Returns the agent's address, or undefined if it cannot be read. The request needs `agent:read` where ACLs are enforced. */
 async function addressOf(client: AgentClient): Promise<string | undefined> {
   const self = await client.json<{ Member?: { Addr?: string } }>('GET', '/v1/agent/self').catch(() => undefined)
   return self?.Member?.Addr || undefined
@@ -35,7 +35,7 @@ function problemOf({ name, kind = '' }: ServiceDefinition, wanted: ProxyKind): s
   return wanted === kind ? undefined : `${name} is ${/^[ai]/.test(short) ? 'an' : 'a'} ${short} gateway; run it with ${command}`
 }
 
-/** What an agent would do for its checks. */
+/** Reports checks that an agentless proxy cannot run: an alias of another node, or a TTL check without an admin address. */
 function problemOfChecks(definition: ServiceDefinition, { admin }: PlaceFlags): string | undefined {
   const checks = [definition, definition.connect?.sidecarService ?? {}].flatMap(definedChecks)
   if (checks.some(each => each.aliasNode)) return 'an alias check for another node needs an agent; leave alias_node out'
@@ -48,7 +48,7 @@ export function isElsewhere({ address }: Pick<AgentClient, 'address'>): boolean 
   return !address.startsWith('unix://') && !isLoopbackHost(hostOfUrl(address))
 }
 
-/** `inherits`: the process takes over the sockets of the proxy that runs. */
+/** Set `inherits` if this process takes over the sockets of a running proxy. */
 export async function chooseRegistration(
   { file: source, kind, inherits = false }: { file: ServiceSource; kind: ProxyKind; inherits?: boolean },
   flags: PlaceFlags,
@@ -66,7 +66,7 @@ export async function chooseRegistration(
   if (isOwn) {
     for (const note of registrationNotes(definition)) context.stderr.write(`${definition.name}: ${note}\n`)
     const { node, address } = flags
-    // Only a node of its own needs the code of checks.
+    // Imported lazily, because only an agentless proxy runs checks itself.
     const { NodeRegistration } = await import('./node-registration.ts')
     return new NodeRegistration({
       definition,

@@ -17,7 +17,7 @@ export function clientOnly(service: string, client: AgentClient): Registration {
     agent: client.endpoint,
     begin: nothing,
 
-    // The client explains a wrong address or CA.
+    // Make any request, so that the client's error explains a wrong address or CA.
     problem: () => client.call('GET', '/v1/agent/version', {}, [403, 500, 503]).then(nothing, messageOf),
     again() {},
     end: nothing,

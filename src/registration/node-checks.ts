@@ -38,7 +38,7 @@ export class NodeChecks extends CheckSet<NodeCheck> {
         const checkId = serviceCheckId(service.id, checks, i)
         const name = definition.name || `Service '${service.service}' check`
         const check = healthCheckOf(definition, { node: '', checkId, name, service }, true)
-        // The server applies it once this process is gone.
+        // The server gets this setting, because it must deregister the service if this process is gone.
         const { deregisterCriticalServiceAfterMs } = definition
         if (deregisterCriticalServiceAfterMs) check.definition = { deregisterCriticalServiceAfterMs }
         this.insert({ definition, check, published: check })
@@ -50,7 +50,10 @@ export class NodeChecks extends CheckSet<NodeCheck> {
     return [...this.entries.values()].map(({ published }) => published)
   }
 
-  /** In a hot restart, a service that works must not seem to fail: runs each polled check once, and adopts the last TTL reports. */
+  /**
+   * Initializes the checks in a hot restart, so that a healthy service does not appear to fail. It runs each polled check once, and adopts
+   * the last TTL reports.
+   */
   async takeOver(reports: Readonly<Record<string, TtlReport>>): Promise<void> {
     await Promise.all(
       [...this.entries].map(async ([id, entry]) => {
@@ -66,7 +69,7 @@ export class NodeChecks extends CheckSet<NodeCheck> {
     for (const id of this.entries.keys()) this.run(id)
   }
 
-  /** The checks of a service run at once, and again until they pass. Programs cost more, and run at their interval. */
+  /** Runs the failing checks of a service now, and every `everyMs` until they pass. Script checks cost more, so they keep their interval. */
   hurry(serviceId: string, everyMs: number, until: AbortSignal): void {
     const failing = [...this.entries.values()].filter(
       ({ check, definition }) => check.serviceId === serviceId && check.status === 'critical' && !isScriptCheck(definition),
@@ -76,7 +79,7 @@ export class NodeChecks extends CheckSet<NodeCheck> {
     this.#hurry = systemClock.after(everyMs, () => this.hurry(serviceId, everyMs, until))
   }
 
-  /** A report of the app about one of its TTL checks. Returns it as a successor needs it. */
+  /** Records the app's update of a TTL check. Returns it in the form that a successor process needs after a hot restart. */
   report(checkId: string, status: CheckStatus, output: string): TtlReport {
     const entry = this.entries.get(checkId)
     if (!entry) {
@@ -93,7 +96,7 @@ export class NodeChecks extends CheckSet<NodeCheck> {
     for (const entry of this.entries.values()) this.stop(entry)
   }
 
-  /** A check and its aliases make one change. */
+  /** Changes are batched in a microtask, so that a check and its aliases cause a single report. */
   protected publish(entry: NodeCheck): void {
     this.cancelDeferred(entry)
     entry.published = entry.check

@@ -26,29 +26,29 @@ import { addressTowards, knock } from './way-to-server.ts'
 export interface NodeOptions {
   definition: ServiceDefinition
   server: AgentAddress
-  /** Default: after the service and the host. */
+  /** Name of the node. By default, it is derived from the service and the host name. */
   node: string | undefined
-  /** Under which others reach the proxy. Default: that of this host on the way to the server. */
+  /** Address at which others reach the proxy. The default is this host's source address towards the server. */
   address: string | undefined
-  /** Where the sidecar listens by its cached plan until a server answers. */
+  /** Address from the cached plan, at which the sidecar listens until a server responds. */
   former?: { address: string; port: number } | undefined
-  /** The address of the agent's host for others, if it may be asked. */
+  /** Returns the address that the agent advertises, or undefined if the agent may not be asked. */
   addressOfAgent: () => Promise<string | undefined>
 }
 
-/** What the processes of one proxy share. */
+/** The node's identity and address, which all processes of one proxy have in common. */
 interface Place {
   id: string
   name: string
   address: string
   listensAt?: string
-  /** Of the sidecar, if its definition has none. */
+  /** Port chosen for the sidecar, if its definition has none. */
   port: number
   /** The last reports of the app about its TTL checks, by check. */
   reports?: Record<string, TtlReport>
 }
 
-/** Tells successors and workers the place. */
+/** Environment variable that passes the `Place` to successor processes and workers. */
 export const proxyNodeVariable = 'ISTHMUS_PROXY_NODE'
 const maxNames = 1000
 /** How often checks run while their service starts. A proxy waits for its own check before it is ready. */
@@ -69,7 +69,7 @@ export class NodeRegistration implements Registration {
   #reports: NodeReports | undefined
   #reserved: ReservedPort | undefined
   #number = 1
-  /** Why the address or the port is not known yet. */
+  /** The reason why the address or the port is not known yet. */
   #awaited: string | undefined
   readonly #hurried = new Map<Hurried, AbortSignal>()
   #meta: Record<string, string> | undefined
@@ -98,11 +98,11 @@ export class NodeRegistration implements Registration {
     const { definition, node, former } = this.#options
     this.#place = { id: randomUUID(), name: node ?? this.#nextName(), address: '', port: 0 }
     this.#share()
-    // At once, because the proxy listens by its cached plan before a server answers.
+    // Reserve the port at once, because the proxy listens according to its cached plan before a server responds.
     if (former && this.#choosesPort) this.#reserved = await reserveSidecarPort(await bindable(former.address), former.port)
     const problem = await this.#settle()
     if (problem !== undefined) {
-      // A wrong definition fails the start, whatever the address will be.
+      // Validate the definition now with a placeholder address, so that an invalid one fails the start.
       expandService(definition, { address: '127.0.0.1', listensAt: undefined, port: 1 })
       logger.warn({ problem }, notYet)
       void this.#beginLater(logger, problem).catch((error: unknown) => logger.error({ error: messageOf(error) }, 'cannot register'))
@@ -131,10 +131,10 @@ export class NodeRegistration implements Registration {
 
   hurry(what: Hurried, until: AbortSignal): void {
     const isOver = () => {
-      // With another port than the cached one, the proxy may be ready before it listens at the reserved one.
+      // If the reserved port differs from the cached one, keep the reservation: the proxy may be ready before it listens on the new port.
       const { former } = this.#options
       if (former === undefined || former.port === this.#reserved?.port) this.#reserved?.release()
-      // Until a successor serves, its predecessor reports.
+      // Start reporting only now: until a successor serves, its predecessor sends the reports.
       this.#reports?.start()
     }
     if (what === 'proxy') until.addEventListener('abort', isOver, { once: true })
@@ -167,7 +167,7 @@ export class NodeRegistration implements Registration {
     this.#following?.close()
     this.#checks?.close()
     await this.#reports?.stop()
-    // A server that is away notices later that this proxy is gone.
+    // Ignore a failure: an unreachable server notices later that this proxy is gone.
     await this.#reports?.remove().catch(() => undefined)
     this.#reports?.close()
   }
@@ -186,20 +186,20 @@ export class NodeRegistration implements Registration {
     return !kind && !connect?.sidecarService?.port
   }
 
-  /** Finds the address and the port. Returns why that has to wait, as on a host whose network is not up yet. */
+  /** Determines the address and the port. Returns the reason if that is not possible yet, as on a host whose network is not up. */
   async #settle(): Promise<string | undefined> {
     const { definition, server } = this.#options
     const needsPort = this.#choosesPort && this.#reserved === undefined
     let address: string
     try {
       address = this.#options.address ?? (await this.#ownAddress())
-      // Until a server answers, the ports are left to sidecars that serve from their cache: callers know them there.
+      // Choose no port until a server responds. Sidecars that serve from their cache need their old ports, where callers expect them.
       if (needsPort) await knock(server)
     } catch (error) {
       if (error instanceof MeshError && error.code === 'unavailable') return error.message
       throw error
     }
-    // Behind a port that a container host forwards, for instance.
+    // The address that callers dial may not be local, for example behind a port that a container host forwards.
     const dialled = definition.connect?.sidecarService?.address || definition.address || address
     const at = await bindable(dialled)
     if (needsPort) this.#reserved = await reserveSidecarPort(at)
@@ -224,7 +224,10 @@ export class NodeRegistration implements Registration {
     for (const [what, until] of this.#hurried) if (!until.aborted) this.#hurryChecks(what, until)
   }
 
-  /** A server on this host is reached over loopback, where others do not reach this proxy. */
+  /**
+   * Returns this host's address for others. If the server is reached over loopback, which others cannot use, the agent's address is
+   * preferred.
+   */
   async #ownAddress(): Promise<string> {
     const { server, addressOfAgent } = this.#options
     const found = await addressTowards(server)
@@ -252,10 +255,10 @@ export class NodeRegistration implements Registration {
           checks: this.#checks!.all,
         },
       }),
-      // The server came back, and another process has the name by now.
+      // Called if another process has taken the node's name, for example while the server was unreachable.
       onTaken: () => this.#rename(),
     })
-    // An address that is given, is translated, or stays on this host does not depend on the host's network.
+    // Follow changes of the host's network only for a derived local address, not for a configured, translated or loopback one.
     if (this.#options.address !== undefined || isLoopbackHost(place.address) || !isOwnAddress(place.address)) return
     const derive = () => this.#ownAddress().catch(() => undefined)
     this.#following = followAddress({
@@ -273,7 +276,10 @@ export class NodeRegistration implements Registration {
     return [services.map(each => each.service), new NodeChecks(services, { logger, onChange: () => this.#reports?.changed() })]
   }
 
-  /** The default checks dial the address, so they are replaced. The proxy listens at the new address once the server has sent its plan. */
+  /**
+   * Moves the node to a new address. The checks are replaced, because the default ones dial the address. The proxy listens at the new
+   * address once the server has sent its plan.
+   */
   async #move(address: string, logger: Logger): Promise<void> {
     const [services, checks] = this.#expand(address, logger)
     await checks.takeOver(this.#known.reports ?? {})
@@ -314,7 +320,7 @@ export class NodeRegistration implements Registration {
     process.env[proxyNodeVariable] = JSON.stringify(this.#place)
   }
 
-  /** False if the name was given. */
+  /** Switches to the next node name. Returns false if the name was configured, or if too many were tried. */
   #rename(): boolean {
     if (this.#options.node !== undefined || this.#number > maxNames) return false
     this.#known.name = this.#nextName()
@@ -330,12 +336,12 @@ export class NodeRegistration implements Registration {
   }
 }
 
-/** The address itself if this host has it, else all of its family. */
+/** Returns the address itself if this host has it, and otherwise the wildcard address of its family. */
 async function bindable(address: string): Promise<string> {
   return (await canListen(address, 0)) ? address : address.includes(':') ? '::' : '0.0.0.0'
 }
 
-/** A certificate does not become valid by waiting. */
+/** True for a certificate error, which retrying does not fix. */
 function isUntrusted(error: unknown): boolean {
   return /CERT|SIGNATURE|SELF_SIGNED/.test((error as NodeJS.ErrnoException).code ?? '')
 }

@@ -1,6 +1,6 @@
 /**
- * Reports a node without an agent to the server: at once after a change, and every few seconds, so that the server knows that the proxy runs. While
- * no server answers, it keeps trying; the first report after that registers everything again.
+ * Reports an agentless node to the server: at once after a change, and every few seconds as a heartbeat. While no server responds, it keeps
+ * trying; the first successful report registers everything again.
  */
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { Backoff } from '../lib/time/backoff.ts'
@@ -16,9 +16,9 @@ const timeoutMs = 5000
 export interface NodeReportsOptions {
   server: AgentAddress
   logger: Logger
-  /** What the node is now. */
+  /** Returns the node's current name and state. */
   current: () => { name: string; report: ProxyNodeReport }
-  /** Another node has the name. True if the report has a new one. */
+  /** Called if another node has the name. Return true if `current` now has a new name. */
   onTaken: () => boolean
 }
 
@@ -56,20 +56,20 @@ export class NodeReports {
     }
   }
 
-  /** Reports from now on. */
+  /** Starts the periodic reports. */
   start(firstMs = proxyReportMs): void {
     this.#schedule(firstMs)
   }
 
-  /** Something has changed. */
+  /** Sends a report soon, because the node has changed. */
   changed(): void {
     if (this.#timer === undefined && this.#sending === undefined) return
     if (this.#sending) this.#again = true
-    // After a failure, the next attempt is due soon.
+    // After a failure, leave the backoff timer alone: the next attempt is due soon.
     else if (this.problem === '') this.#schedule(0)
   }
 
-  /** Resolves when no report is under way any more; none follows. */
+  /** Stops reporting. Resolves when no report is in flight any more. */
   async stop(): Promise<void> {
     this.#stopped = true
     this.#request.abort()

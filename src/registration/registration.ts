@@ -1,6 +1,6 @@
 /**
- * The registration of a proxy by its own process: with the agent of this host, or on a node of its own at a server. Of several processes that serve in
- * turn, the first registers and the last deregisters.
+ * The registration of a proxy by its own process: with the agent of this host, or on a node of its own at a server. If several processes
+ * succeed each other, the first registers and the last deregisters.
  */
 import type { HttpFlags } from '../api-client/settings.ts'
 import type { HostPort } from '../lib/net/address.ts'
@@ -9,24 +9,24 @@ import type { Logger } from '../lib/log.ts'
 import type { CheckStatus } from '../mesh/catalog/check.ts'
 
 export interface Registration {
-  /** Where it is registered, for messages. */
+  /** Describes where the proxy is registered, for messages. */
   readonly place: string
   readonly proxyId: string
   /** Where the proxy reaches its app; undefined for a unix socket or a gateway. */
   readonly app: HostPort | undefined
-  /** For the proxy. */
+  /** Address and credentials with which the proxy calls the control plane. */
   readonly agent: AgentAddress
-  /** Registers the service. Throws if it is refused. If nothing answers, it goes on trying. */
+  /** Registers the service. Throws if the registration is refused. If nothing responds, it keeps trying. */
   begin(logger: Logger): Promise<void>
   /** Called in a process that takes over from another. */
   takeOver?(logger: Logger): Promise<void>
-  /** Another process has taken over. */
+  /** Called when another process has taken over. */
   handedOver?(): Promise<void>
-  /** Runs the checks of the proxy or the app again and again until they pass, because it is starting. */
+  /** Runs the checks of a starting proxy or app at short intervals, until they pass or `until` is aborted. */
   hurry?(what: 'proxy' | 'app', until: AbortSignal): void
-  /** Why the service gets no calls yet; undefined if it does. */
+  /** Returns the reason why the service gets no calls yet, or undefined if it does. */
   problem(): Promise<string | undefined>
-  /** The agent does not know the proxy (any more). */
+  /** Registers again. Call this when the agent does not know the proxy. */
   again(): void
   /** Adds to the meta of the service, and registers it again in the background. */
   addMeta?(meta: Record<string, string>): void
@@ -36,13 +36,13 @@ export interface Registration {
   end(): Promise<void>
   /** True while the app fails a check that this process runs, and no server accepts the report. */
   isAppDownUnreported?: (() => boolean) | undefined
-  /** Takes a report of the app about a TTL check. */
+  /** Records the app's update of a TTL check. */
   report?: ((checkId: string, status: CheckStatus, output: string) => void) | undefined
 }
 
 export interface PlaceFlags extends Pick<HttpFlags, 'httpAddr'> {
   node?: string
-  /** Under which others reach the proxy. */
+  /** Address at which others reach the proxy. */
   address?: string
   cacheDir?: string
   admin?: HostPort

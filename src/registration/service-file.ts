@@ -1,4 +1,7 @@
-/** Reads the one service that a proxy is for, from a file as `isthmus services register` takes it, and expands it to what runs on its node. */
+/**
+ * Reads a proxy's service from a file in the format of `isthmus services register`, and expands it into the services and checks of its
+ * node.
+ */
 import { createSocket } from 'node:dgram'
 import { createServer } from 'node:net'
 import { field, parseDocument } from '../lib/text/document.ts'
@@ -16,7 +19,7 @@ import { asksNothing, describeIssue } from '../mesh/config/newer-features.ts'
 import { appCheckName } from '../lib/dial/loopback.ts'
 import { sourceAddressOf } from '../mesh/catalog/source-address.ts'
 
-/** A file, or the definition itself. */
+/** The path of a file, or the definition itself. */
 export type ServiceSource = string | { name: string; port: number; meta?: object; connect?: object }
 
 export function sourceName(source: ServiceSource): string {
@@ -37,7 +40,7 @@ export async function readService(source: ServiceSource, context: UserStreams, s
 const checkInterval = 10_000
 const gatewayInterval = 2000
 
-/** The service has a sidecar, and is healthy only while its port accepts connections, unless it says something else. */
+/** Adds the defaults: a sidecar and, if the definition has no checks, a TCP check of the app's port. */
 function withDefaults(definition: ServiceDefinition): ServiceDefinition {
   const { kind, connect } = definition
   if (!isTypical(kind)) return definition
@@ -67,7 +70,10 @@ export function proxyIdOf(definition: ServiceDefinition): string {
   return isTypical(definition.kind) ? sidecarId(serviceId) : serviceId
 }
 
-/** What the definition puts on the node. `listensAt`: for proxies behind an address that is not one of this host. */
+/**
+ * Returns the services and checks that a definition puts on the node. `listensAt` is the bind address for a proxy whose advertised address
+ * does not belong to this host.
+ */
 export function expandService(
   definition: ServiceDefinition,
   { address, listensAt, port }: { address: string; listensAt: string | undefined; port: number },
@@ -92,18 +98,18 @@ export function expandService(
   return [{ service, checks }, sidecar]
 }
 
-/** Ports for sidecars without one. An agent gives the lowest that is free, so these begin at the other end. */
+/** Port range for sidecars without a configured port. An agent assigns the lowest free port, so this file starts at the highest. */
 const sidecarPorts = { min: 21_000, max: 21_255 }
 
 export interface ReservedPort {
   port: number
-  /** Call when the proxy listens. */
+  /** Releases the reservation. Call it once the proxy listens. */
   release(): void
 }
 
 /**
- * The `former` port if it is free, or else the highest free one. Proxies that start at the same time must not choose the same one, so each holds the UDP port of that number until it
- * listens.
+ * Reserves the `former` port if it is free, or else the highest free one. Proxies that start at the same time must not choose the same
+ * port, so each holds the UDP port of that number until it listens.
  */
 export async function reserveSidecarPort(address: string, former?: number): Promise<ReservedPort> {
   const ports = Array.from({ length: sidecarPorts.max - sidecarPorts.min + 1 }, (_, i) => sidecarPorts.max - i)
@@ -138,7 +144,7 @@ function once(work: () => void): () => void {
   }
 }
 
-/** Port 0: whether the address is one of this host. */
+/** Whether this process can listen at the address. With port 0, it tests whether the address belongs to this host. */
 export function canListen(host: string, port: number): Promise<boolean> {
   const server = createServer()
   return new Promise(resolve => {

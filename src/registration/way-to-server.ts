@@ -1,4 +1,4 @@
-/** What a proxy without an agent has to know of the way to its server before it can register. */
+/** Network checks that an agentless proxy makes before it registers: its own address, and whether the server is reachable. */
 import { createSocket } from 'node:dgram'
 import { lookup } from 'node:dns/promises'
 import { once } from 'node:events'
@@ -12,8 +12,8 @@ import { unrefInApp } from '../lib/net/unref-sockets.ts'
 const connectTimeoutMs = 3000
 
 /**
- * The address of this host on the way to the server, under which the server's network reaches it. A UDP socket that is connected sends nothing, and needs no
- * server that answers.
+ * Returns this host's source address towards the server, at which the server's network reaches it. It connects a UDP socket, which sends
+ * nothing and needs no running server.
  */
 export async function addressTowards({ url }: AgentAddress): Promise<string> {
   if (url.startsWith('unix://')) return '127.0.0.1'
@@ -25,7 +25,7 @@ export async function addressTowards({ url }: AgentAddress): Promise<string> {
   try {
     await new Promise<void>((resolve, reject) => {
       socket.once('error', reject)
-      // As a callback of `connect`, it would also get the error.
+      // Use the event: a callback of `connect` would also be called with an error.
       socket.once('connect', resolve)
       socket.connect(9, address)
     })

@@ -1,11 +1,11 @@
 /**
- * Lets the callers of an app leave before the app ends. The app learns of SIGTERM and SIGINT only after that, so its own handlers may close its
- * server or exit at once. Without handlers, the signal then ends the process as it would have.
+ * Drains an app's callers before the app exits. The app receives SIGTERM and SIGINT only after the drain, so its own handlers may close its
+ * server or exit at once. If it has no handlers, the signal then terminates the process as usual.
  */
 import type { RunningMesh } from './running-mesh.ts'
 
 const endSignals: readonly unknown[] = ['SIGTERM', 'SIGINT'] satisfies NodeJS.Signals[]
-/** A signal to a group of processes comes twice if a launcher passes it on. */
+/** Signals within this time count as one. A signal to a process group arrives twice if a launcher also forwards it. */
 const sameSignalMs = 500
 
 /** tsx kills its child unless a listener of this name tells it within 30 ms that the signal has come. Beside other listeners, it does nothing else. */
@@ -42,7 +42,7 @@ export function drainAtExit(mesh: Pick<RunningMesh, 'drain'>): void {
     }
     return true
   }) as typeof process.emit
-  // Node binds `process.emit` when a signal gets its first listener, so those of earlier preloads are added anew.
+  // Node binds `process.emit` when a signal gets its first listener, so the listeners of earlier preloads must be added again.
   for (const signal of endSignals as NodeJS.Signals[]) {
     const earlier = process.rawListeners(signal) as NodeJS.SignalsListener[]
     process.removeAllListeners(signal)

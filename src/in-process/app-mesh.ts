@@ -1,6 +1,6 @@
 /**
- * Starts and ends the mesh inside an app: finds or registers its service, and runs its sidecar. Settings that are wrong fail the start. An agent that
- * is away or refuses the service only delays it, and the mesh keeps trying.
+ * Starts and stops the mesh inside an app: finds or registers its service, and runs its sidecar. Invalid settings fail the start. An agent
+ * that is unreachable or refuses the service only delays it, and the mesh keeps trying.
  */
 import type { Socket } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -30,7 +30,7 @@ import type { MeshSettings } from './settings.ts'
 import { standInFor } from './stand-ins.ts'
 import { takeConnection, type Destination, type Taken, type UpstreamPorts } from './upstream-ports.ts'
 
-/** An agent that is away must not use up the time to start, or that to end. */
+/** Timeout of requests to the agent. It is short, so that an unreachable agent does not use up the time for startup or shutdown. */
 const askMs = 2000
 /** How long the checks of an app that has begun to listen are repeated until they pass. */
 const hurryMs = 15_000
@@ -57,19 +57,19 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
   async start(): Promise<void> {
     const { waitMs, required, service } = this.#settings
     leaveProcessToApp()
-    // It also keeps the process alive until the app runs.
+    // The timer also keeps the process alive until the app runs.
     const waiting = new AbortController()
     const timeUp = delay(waitMs, false, waiting).catch(() => false)
     const opened = (this.#opened = whileAlive(this.#open()))
     try {
       const sidecar = await opened
-      // `ready` fails at once where waiting does not help.
+      // `ready` rejects at once if waiting would not help.
       const refused = sidecar.ready().then(
         () => true,
         (error: MeshError) => (required || error.code === 'unavailable' ? timeUp : false),
       )
       if (await Promise.race([sidecar.canCall.then(() => true), refused, timeUp])) return
-      // Before anything is awaited: it would remove the ports of a plan that came meanwhile.
+      // Call this before awaiting anything: later, it would remove the ports of a plan that arrived in the meantime.
       if (this.#hasHook && !required) promisePorts()
       const problem = (await sidecar.status.notReady()).join('; ')
       if (required)
@@ -177,7 +177,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
 
   async #register(client: AgentClient, context: Environment & UserStreams): Promise<Registration> {
     const { service: file, node, address, admin, cacheDir } = this.#settings
-    // Only a service from a file needs the parsers and the checks.
+    // Imported lazily, because only a service from a file needs the parsers and the checks.
     const { chooseRegistration } = await import('../registration/choose.ts')
     const flags = { node, address, admin, cacheDir }
     const registration = await chooseRegistration({ file, kind: 'sidecar' }, flags, client, context)
@@ -197,7 +197,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
   }
 }
 
-/** The id of the sidecar of a registered service. Without an answer, that in the cache, or that which the agent gives by default. */
+/** Returns the ID of a registered service's sidecar. If the agent names none, returns the cached ID, or else the default ID. */
 async function findProxy(serviceId: string, client: AgentClient, cacheDir: string | undefined): Promise<string> {
   const services = await client.json<Record<string, ServiceView>>('GET', '/v1/agent/services').catch(() => ({}))
   const found = sidecarsOf(serviceId, services)

@@ -1,6 +1,6 @@
 /**
- * Connects the inbound side to the app. An HTTP server of this process gets its connections in memory; every other server gets them at its port. Knows
- * which connections of the app are those of the mesh, because only on them can the name of a caller be believed.
+ * Connects the inbound side to the app. An HTTP server of this process gets its connections in memory; every other server gets them at its
+ * port. This file also tracks which of the app's connections come from the mesh, because a caller's identity can be trusted only on those.
  */
 import { Server as HttpServer } from 'node:http'
 import { isIPv4, type AddressInfo, type Server, type Socket } from 'node:net'
@@ -12,7 +12,7 @@ import { dialPlain } from '../proxy/upstream/dial.ts'
 import { connectToApp } from './memory-socket.ts'
 import { reaches } from './upstream-ports.ts'
 
-/** A connection of the mesh to the app. `callerUri`: only for protocol tcp; requests of the other protocols name their callers. */
+/** A connection from the mesh to the app. `callerUri` is set only for the protocol tcp; with other protocols, each request names its caller. */
 export interface MeshConnection {
   callerUri: string | undefined
 }
@@ -46,9 +46,9 @@ export function serverOf({ address, port, socketPath }: App): Server | undefined
 
 export class AppConnections {
   readonly #counts: (via: 'memory' | 'socket') => Tally
-  /** By the socket of the app. */
+  /** In-memory connections, by the app's socket. */
   readonly #inMemory = new WeakMap<object, MeshConnection>()
-  /** By the socket of the proxy. */
+  /** Connections to the app's real port, by the proxy's socket. */
   readonly #dialed = new Map<Socket, MeshConnection>()
 
   constructor(counts: (via: 'memory' | 'socket') => Tally) {
@@ -70,7 +70,7 @@ export class AppConnections {
     return Promise.resolve({ ok: true, stream: sockets.proxy.on('error', () => {}) })
   }
 
-  /** Undefined if this socket of the app is not connected to the mesh. */
+  /** Returns the mesh connection behind a socket of the app, or undefined if the socket is not connected to the mesh. */
   of(socket: Pick<Socket, 'remoteAddress' | 'remotePort'>): MeshConnection | undefined {
     const known = this.#inMemory.get(socket)
     const { remoteAddress, remotePort } = socket
@@ -83,7 +83,10 @@ export class AppConnections {
   }
 }
 
-/** Node applies `maxConnections` and `blockList` when it accepts from the port. */
+/**
+ * Whether a server can get in-memory connections. One with `maxConnections` or `blockList` cannot, because Node applies those only when it
+ * accepts from the port.
+ */
 function takesMemory(server: Server | undefined): server is HttpServer {
   return server instanceof HttpServer && !('maxConnections' in server) && !(server as { blockList?: unknown }).blockList
 }

@@ -17,7 +17,7 @@ import { AppConnections, serverOf, watchServers } from './app-servers.ts'
 import type { Caller } from './running-mesh.ts'
 import { reaches, type UpstreamPorts } from './upstream-ports.ts'
 
-/** The time that the app has to listen, from the first plan on, before a warning. */
+/** How long after the first plan the app may take to listen before a warning is logged. */
 const patienceMs = 10_000
 
 export class AppSidecar extends Sidecar implements UpstreamPorts {
@@ -39,7 +39,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     this.#connections = connections
     this.#unwatch = watchServers(() => {
       if (!this.#findApp()) return
-      // The checks of the service have failed while the app was starting. This runs them now, and not at their next interval.
+      // The service's checks failed while the app was starting. This reruns them now instead of at their next interval.
       void this.control.announceReady()
     })
     let resolve!: () => void
@@ -54,7 +54,10 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     return undefined
   }
 
-  /** Only once it is bound: before that, its listener connects to the file to learn whether another process has it. */
+  /**
+   * Matches only a bound socket path. Before it binds, the upstream's listener connects to the path to learn whether another process uses
+   * it.
+   */
   atPath(path: string): UpstreamPort | undefined {
     for (const each of this.upstreamPorts) if (each.listen.socketPath === path && each.isBound()) return each
     return undefined
@@ -79,7 +82,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
   /** `socket` is the app's end of a connection, and `xfcc` the header of a request on it. */
   callerOf(socket: Pick<Socket, 'remoteAddress' | 'remotePort'>, xfcc: string | undefined): Caller | undefined {
     const connection = this.#connections.of(socket)
-    // With protocol tcp the caller has written the headers itself.
+    // With the protocol tcp, the caller wrote any headers itself, so only the connection's identity is trusted.
     const uri = connection?.callerUri ?? (connection && xfcc && forwardedUri(xfcc))
     const { plan } = this.control
     const principal = uri && plan?.kind === 'sidecar' ? plan.authorizer.identify(uri) : undefined
@@ -94,7 +97,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     this.control.retryNow()
   }
 
-  /** Lets the callers of this service leave, and writes what is still to be logged. The app can make calls afterwards. */
+  /** Drains the callers of this service, and flushes pending logs. The app can still make calls afterwards. */
   async leave(limitMs: number): Promise<void> {
     const hasCallers = this.connections.size('inbound') > 0
     await this.endInbound(hasCallers ? limitMs : 0)
@@ -123,7 +126,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     if (app && this.#appServer === undefined && !this.closed) void warnOfAbsentApp(app, this.logger)
   }
 
-  /** True if the app has a server that was not known yet. */
+  /** Looks for the app's server. Returns true if it finds one that was not known before. */
   #findApp(): boolean {
     const self = this.control.plan?.self
     const server = self?.app && serverOf(self.app)

@@ -1,11 +1,14 @@
-/** Keeps a socket in the state `connecting` until its destination is known. What the app does with it meanwhile is replayed afterwards. */
+/**
+ * Keeps a socket in the state `connecting` until its destination is known. The app's calls on the socket are queued meanwhile, and replayed
+ * afterwards.
+ */
 import type { Socket } from 'node:net'
 
 const held = ['_read', '_write', '_writev', '_final', 'ref', 'unref'] as const
 
 export function deferConnect<T>(socket: Socket, destination: Promise<T>, connect: (found: T) => void): void {
   if (socket.destroyed) (socket as unknown as { _undestroy(): void })._undestroy()
-  // After its end, Node makes a socket refuse writes by a member of its own.
+  // After a socket has ended, Node gives it an own `write` property that refuses writes. Remove it, because the socket is reused.
   Reflect.deleteProperty(socket, 'write')
   const calls: [string, unknown[]][] = []
   for (const name of held) Reflect.set(socket, name, (...args: unknown[]) => calls.push([name, args]) && socket)

@@ -1,11 +1,11 @@
 /**
- * Hides the `https_proxy` of `isthmus run` from a Node program, but not from its children. The hooks lead its calls to the mesh anyway, and clients such as
- * axios would leave TLS to the proxy, without their own CA or client certificate.
+ * Hides the `https_proxy` of `isthmus run` from a Node program, but not from its children. The hooks already route the program's calls to
+ * the mesh. Clients such as axios would leave TLS to the proxy, and so ignore their own CA or client certificate.
  */
 import childProcess from 'node:child_process'
 import { wrap } from './node-hooks.ts'
 
-/** Has the value of `https_proxy` if the program would have had none without `isthmus run`. */
+/** This variable holds the value of `https_proxy` if `isthmus run` added it, and the program would otherwise have had none. */
 export const addedProxyVariable = 'ISTHMUS_MESH_HTTPS_PROXY'
 const variables = ['https_proxy', 'HTTPS_PROXY']
 

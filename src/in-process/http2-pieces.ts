@@ -1,6 +1,7 @@
 /**
- * Cuts what a server of HTTP/2 sends after each header block. On a socket of the system, `node:http2` runs its pending callbacks between frames; on any
- * other stream it does not, and would emit the `data` of a response before its `response`. So the pieces are delivered one by one.
+ * Splits the bytes that an HTTP/2 server sends after each header block, so that the pieces can be delivered one by one. On an OS socket,
+ * `node:http2` runs its pending callbacks between frames. On any other stream it does not, and would emit a response's `data` before its
+ * `response` event.
  */
 import { flag, frame, headerBytes, preface } from '../proxy/http2/wire/frames.ts'
 

@@ -1,6 +1,7 @@
 /**
- * The ports of listed upstreams, passed on in the environment: child processes and worker threads reach mesh names through them. An app that starts without the
- * mesh passes on the name of a file instead, which is written when the plan has come. For other names they ask the port broker.
+ * Passes the ports of listed upstreams to child processes and worker threads in the environment, so that they can reach mesh names. An app
+ * that starts before its plan passes the name of a file instead, which is written when the plan arrives. For other names, children ask the
+ * port broker.
  */
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { connect, type Socket } from 'node:net'
@@ -18,16 +19,16 @@ import { reaches, type NamedPort, type UpstreamPorts } from './upstream-ports.ts
 const variable = 'ISTHMUS_MESH_PORTS'
 const placeVariable = 'ISTHMUS_MESH_PLACE'
 const fileVariable = 'ISTHMUS_MESH_PORTS_FILE'
-/** `PORT SECRET` of port-broker.ts. */
+/** This variable holds `PORT SECRET` of the port broker (port-broker.ts). */
 export const brokerVariable = 'ISTHMUS_MESH_BROKER'
-/** Asks the broker for the imported hosts, now and after each change. */
+/** Broker request for the imported hosts, now and after each change. */
 export const hostsKey = '?hosts'
-/** The system starts no program with a variable of more than 128 KiB. */
+/** Longest value to put into a variable. The system refuses to start a program with a variable of more than 128 KiB. */
 const maxLength = 65_536
-/** The hosts have come in one line of a snapshot. */
+/** Longest line from the broker. The hosts arrived in one line of a snapshot, so the same limit is enough. */
 const snapshotLineLength = 4 * 1024 * 1024
 
-/** `spare` is there if the mesh does not listen at the address; null if it has no spare one either. */
+/** One upstream. `spare` is present if the mesh could not listen at the address: it is the fallback address, or null if there is none. */
 type Row = [name: string, protocol: string, address: string, port: number, socketPath: string, spare?: ListenAddress | null]
 
 interface Passed {
@@ -37,9 +38,9 @@ interface Passed {
 
 let promisedFile: string | undefined
 
-/** For an app that starts before its plan. */
+/** Announces a file that will hold the ports. Call this for an app that starts before its plan has arrived. */
 export function promisePorts(): void {
-  // Those of a parent that runs another service.
+  // Remove variables that were inherited from a parent that runs another service.
   for (const name of [variable, placeVariable, fileVariable]) delete process.env[name]
   promisedFile = makeFile()
   if (promisedFile) process.env[fileVariable] = promisedFile
@@ -51,12 +52,15 @@ function makeFile(): string | undefined {
     process.once('exit', () => rmSync(directory, { recursive: true, force: true }))
     return join(directory, 'ports.json')
   } catch {
-    // Without a place for the file, its workers reach upstreams only by their ports.
+    // Without a temporary directory, the app's workers can reach upstreams only by their ports.
     return undefined
   }
 }
 
-/** For a child that must ask the broker for every name, and not use the ports of an ancestor that runs another service. */
+/**
+ * Returns variables without any ports. A child that gets them asks the broker for every name, and does not use the ports of an ancestor
+ * that runs another service.
+ */
 export function placeOnly(place: Place): Record<string, string> {
   return variablesOf([], place)
 }
@@ -71,7 +75,10 @@ export function passPortsOn(upstreams: Iterable<NamedPort & { name: string }>, p
   Object.assign(process.env, variablesOf([...upstreams].map(rowOf), place))
 }
 
-/** Imported hosts that are too many for a variable go into the file: without them, a child would call the public hosts of these names. */
+/**
+ * If the imported hosts do not fit into a variable, they go into the file. Without them, a child would call the public hosts of these
+ * names.
+ */
 function variablesOf(rows: Row[], { partition, datacenter, importedHosts, localHosts }: Place): Record<string, string> {
   const place = { partition, datacenter, importedHosts, localHosts }
   const fits = (value: object) => JSON.stringify(value).length <= maxLength
@@ -80,7 +87,7 @@ function variablesOf(rows: Row[], { partition, datacenter, importedHosts, localH
     if (promisedFile && (rows.length > 0 || importedHosts))
       replaceFile(promisedFile, JSON.stringify({ rows, place } satisfies Passed), 0o600, { durable: false })
   } catch {
-    // The disk is full, or the directory was cleaned away: tried again with the next plan.
+    // The disk is full, or the directory was removed. The write is tried again with the next plan.
   }
   return {
     [variable]: JSON.stringify(fits(rows) && fits(place) ? rows : []),
@@ -89,7 +96,7 @@ function variablesOf(rows: Row[], { partition, datacenter, importedHosts, localH
   }
 }
 
-/** `absence` says who has the mesh. */
+/** `absence` is a text for error messages that says where the mesh runs. */
 export function inheritedPorts(absence: string): UpstreamPorts {
   const place = process.env[placeVariable]
   const rows = JSON.parse(process.env[variable] ?? '[]') as Row[]
@@ -115,7 +122,10 @@ export function inheritedPorts(absence: string): UpstreamPorts {
   }
 }
 
-/** A child may run for long, and must not send its calls to the public host of a name that is imported meanwhile. */
+/**
+ * Subscribes to the imported hosts. A long-running child must not send calls to the public host of a name that was imported after its
+ * start.
+ */
 function followHosts(broker: string, onHosts: (hosts: HostNames) => void): void {
   const socket = dialBroker(broker, hostsKey)
   const lines = new LineReader(snapshotLineLength, line => onHosts(JSON.parse(line) as HostNames))
@@ -136,7 +146,7 @@ function dialBroker(broker: string, key: string): Socket {
   return socket
 }
 
-/** For each connection: a cached port might be closed, and then be bound by another program. */
+/** Asks the broker again for each connection, because a cached port might have been closed and then bound by another program. */
 async function askBroker(broker: string, key: string): Promise<NamedPort | string> {
   const response = (await json(dialBroker(broker, key))) as Row | string
   return typeof response === 'string' ? response : portOf(response)

@@ -1,16 +1,19 @@
 /**
  * One end of a connection within the process, with the behaviour of a TCP connection: bytes are copied into a bounded buffer, an end can be
- * half-closed, and closing it with unread bytes resets the other one. A socket gets its events from a callback of its own, never from within a call
- * on the other socket, so an exception in the app cannot interrupt the proxy.
+ * half-closed, and closing it with unread bytes resets the other one. A socket's events are emitted from a separate callback, never from
+ * within a call on the other socket, so an exception in the app cannot interrupt the proxy.
  */
 import { AsyncResource } from 'node:async_hooks'
 import type { AddressInfo, Socket } from 'node:net'
 import { constants } from 'node:os'
 import { beginsHttp2, Http2Pieces } from './http2-pieces.ts'
 
-/** `pieceBytes`: the most that one `data` event has, as with a socket. `bufferBytes`: a writer waits while the other end has so many unread. */
+/** `pieceBytes` is the maximum size of one `data` event, as on a real socket. A writer waits while the other end has `bufferBytes` unread. */
 export const memoryLimits = { pieceBytes: 64 * 1024, bufferBytes: 256 * 1024 } as const
-/** Every so many deliveries, one waits for the event loop. An app that repeats a request which the proxy itself answers would starve it otherwise. */
+/**
+ * One in this many deliveries yields to the event loop. Otherwise, an app that repeats a request which the proxy itself answers would
+ * starve the loop.
+ */
 const deliveriesInTurn = 64
 
 /** The proxy needs up to five turns of the event loop to write what it has read (proxy/io/frame-batcher.ts). */
@@ -19,7 +22,7 @@ const turnsToSend = 8
 type Done = (error?: Error) => void
 
 let deliveries = 0
-/** Keeps the process alive as long as a socket would. */
+/** A timer that keeps the process alive as long as a real socket would. */
 let keeper: NodeJS.Timeout | undefined
 let holders = 0
 
@@ -36,7 +39,7 @@ export class MemoryEnd {
   private receivedBytes = 0
   /** A write that waits for room at the other end. */
   private unsent: { parts: Buffer[]; done: Done } | undefined
-  /** Set for a client of HTTP/2. */
+  /** Set if this end is an HTTP/2 client. */
   private http2: Http2Pieces | undefined
   private isOpen = false
   private isClosed = false
@@ -59,7 +62,7 @@ export class MemoryEnd {
     return this.other.isClosed
   }
 
-  /** Begins to deliver. */
+  /** Starts delivering received bytes to the socket. */
   open(): void {
     this.isOpen = true
     this.schedule()
@@ -70,14 +73,14 @@ export class MemoryEnd {
     this.updateHold()
   }
 
-  /** The socket has room again. */
+  /** Called when the socket can accept more data. */
   read(): void {
     this.wantsData = true
     if (this.received.length > 0 || (this.ending !== undefined && !this.hasEnded)) this.schedule()
     this.updateHold()
   }
 
-  /** `isCopy`: the bytes of the only part belong to nobody else. */
+  /** Set `isCopy` if `parts` is a single buffer that nobody else holds, so that it need not be copied. */
   write(parts: Buffer[], isCopy: boolean, done: Done): void {
     const { other } = this
     let length = 0
@@ -101,7 +104,7 @@ export class MemoryEnd {
     this.other.schedule()
   }
 
-  /** Calls back when the other end has read all that was written, is not held up in passing it on, and has had the time for that. */
+  /** Calls `done` when the other end has read everything, is not paused, and has had enough event loop turns to forward it. */
   afterPassedOn(done: () => void, turns = 0): void {
     const { isClosed, receivedBytes, socket } = this.other
     if (this.isClosed || turns === turnsToSend) done()
@@ -166,7 +169,7 @@ export class MemoryEnd {
     else process.nextTick(this.run)
   }
 
-  /** After the ticks and the promises that the last delivery has caused. */
+  /** Schedules the next delivery after the ticks and promises that the last delivery has caused. */
   private scheduleAfterCallbacks(): void {
     if (this.isScheduled) return
     this.isScheduled = true
@@ -235,7 +238,7 @@ export function noteActivity(socket: Socket): void {
   ;(socket as unknown as { _unrefTimer(): void })._unrefTimer()
 }
 
-/** An error with the members that Node's own have. */
+/** Creates an error with the same fields as Node's own system errors. */
 export function systemError(code: keyof typeof constants.errno, syscall: string): NodeJS.ErrnoException {
   return Object.assign(new Error(`${syscall} ${code}`), { code, syscall, errno: -constants.errno[code] })
 }

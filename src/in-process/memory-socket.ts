@@ -1,6 +1,6 @@
 /**
- * Turns a `net.Socket` that was never connected into one end of a connection within the process (memory-connection.ts). The object stays the same,
- * because its owner may hold it already. It has no handle of the system: what Node does with one is replaced here.
+ * Turns a `net.Socket` that was never connected into one end of an in-process connection (memory-connection.ts). The object stays the same,
+ * because its owner may already hold it. It has no OS handle, so the methods that would use one are replaced here.
  */
 import { Socket, type AddressInfo, type Server } from 'node:net'
 import { Duplex } from 'node:stream'
@@ -9,7 +9,7 @@ import { MemoryEnd, noteActivity, systemError } from './memory-connection.ts'
 
 const slot = Symbol('isthmus.memory')
 const loopback = { address: '127.0.0.1', family: 'IPv4' } as const
-/** Ports of clients are made up, from the range that systems use. */
+/** Client ports are invented, from the usual ephemeral range. */
 const clientPorts = { first: 32_768, count: 28_232 } as const
 
 type Done = (error?: Error | null) => void
@@ -23,8 +23,8 @@ const appEnds = new WeakSet<MemoryEnd>()
 let isAppEnding = false
 
 /**
- * The system sends what a process has written, also after its exit; the proxy ends with the process. So from now on, a write of the app is complete only
- * when the proxy has passed it on.
+ * From this call on, a write of the app completes only when the proxy has forwarded it. The OS would send written bytes even after the
+ * process exits, but the in-process proxy exits with the app.
  */
 export function completeWritesWhenSent(): void {
   isAppEnding = true
@@ -36,7 +36,7 @@ function completion(end: MemoryEnd, done: Done): Done {
   return error => (error ? done(error) : end.afterPassedOn(done))
 }
 
-/** As with Node, no write is complete before `connect`: got starts its timeout for sending then. */
+/** As in Node, no write completes before `connect`. The library got starts its send timeout at that event. */
 function afterConnect(end: MemoryEnd, done: Done): void {
   const { socket } = end
   if (!socket.connecting) return completion(end, done)()
@@ -109,8 +109,9 @@ const members: ThisType<MemorySocket> & object = {
 const descriptors = Object.getOwnPropertyDescriptors(members)
 const asSocket = Object.create(Socket.prototype, descriptors) as object
 /**
- * The same members for an object that is no `instanceof net.Socket`. A protocol may start TLS on its connection, as those of databases do. Node then
- * takes the handle of a socket, but reads any other stream.
+ * A prototype with the members above, for an object that is not an `instanceof net.Socket`. It is used for protocols that may start
+ * TLS on their connection, as database protocols do. Node's TLS would use the OS handle of a socket, but reads any other stream through its
+ * methods.
  */
 const asStream = Object.create(Duplex.prototype, { ...Object.getOwnPropertyDescriptors(Socket.prototype), ...descriptors }) as object
 
@@ -126,15 +127,15 @@ function join(client: Socket, clientPrototype: object, server: Socket, at: Addre
   return ends
 }
 
-/** The socket of the proxy. */
+/** Creates the proxy's end of a connection. */
 function proxySocket(): Socket {
   return new Socket({ allowHalfOpen: true })
 }
 
 export interface AppConnect {
-  /** The port that the app has asked for. */
+  /** The port that the app dialed. */
   port: number
-  /** The name that it has asked for, if it is no address. */
+  /** The host name that the app dialed; undefined if it dialed an IP address or a path. */
   hostName: string | undefined
   /** The app may start TLS on the connection. */
   isAnyProtocol: boolean
@@ -143,7 +144,7 @@ export interface AppConnect {
 /** Connects a socket of the app, with the events of `socket.connect`. Returns the other end, for the proxy. */
 export function connectFromApp(socket: Socket, { port, hostName, isAnyProtocol }: AppConnect): Socket {
   if (socket.destroyed) (socket as unknown as { _undestroy(): void })._undestroy()
-  // After its end, Node makes a socket refuse writes by a member of its own.
+  // After a socket has ended, Node gives it an own `write` property that refuses writes. Remove it, because the socket is reused.
   Reflect.deleteProperty(socket, 'write')
   const [own, proxy] = join(socket, isAnyProtocol ? asStream : asSocket, proxySocket(), { ...loopback, port })
   Object.assign(socket, { connecting: true })
@@ -161,12 +162,12 @@ export function connectFromApp(socket: Socket, { port, hostName, isAnyProtocol }
   return proxy.socket
 }
 
-/** Makes a connection to a server of the app, which accepts it as it does one from its port. Returns the ends of the proxy and of the app. */
+/** Connects to a server of the app, which accepts the connection like one from its port. Returns the proxy's and the app's socket. */
 export function connectToApp(server: Server, at: AddressInfo): { proxy: Socket; app: Socket } {
   const { allowHalfOpen, highWaterMark } = server as Server & { allowHalfOpen: boolean; highWaterMark: number | undefined }
   const app = new Socket({ allowHalfOpen, highWaterMark } as object)
   const [proxy, own] = join(proxySocket(), asSocket, app, at)
-  // `server.close()` waits for the connections that are counted, and the socket takes itself off when it is destroyed.
+  // Count the connection, so that `server.close()` waits for it. The socket decrements the count when it is destroyed.
   Object.assign(app, { server, _server: server })
   ;(server as Server & { _connections: number })._connections += 1
   appEnds.add(own)
@@ -179,7 +180,7 @@ export function connectToApp(server: Server, at: AddressInfo): { proxy: Socket; 
   return { proxy: proxy.socket, app }
 }
 
-/** The end behind a socket, also behind the wrappers in which `node:http2` and `node:tls` put a stream. */
+/** Returns the `MemoryEnd` behind a socket, looking through the wrappers that `node:http2` and `node:tls` put around a stream. */
 export function memoryEndOf(socket: object): MemoryEnd | undefined {
   const inner = (wrappedStream(socket) ?? socket) as Partial<MemorySocket>
   return inner[slot]

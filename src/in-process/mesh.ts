@@ -1,6 +1,6 @@
 /**
- * `import { mesh } from 'isthmus/mesh'`: the mesh inside an app, for those who want it in their code. It changes nothing in Node, but for what
- * `mesh.grpc` says. With `isthmus/register`, the mesh is started already.
+ * `import { mesh } from 'isthmus/mesh'`: the explicit API of the mesh inside an app. It patches nothing in Node, except as described at
+ * `mesh.grpc`. With `isthmus/register`, the mesh is already started.
  */
 import { Agent as HttpAgent, type ClientRequestArgs } from 'node:http'
 import { createRequire } from 'node:module'
@@ -16,7 +16,10 @@ export { MeshError, type ErrorCode } from '../lib/errors.ts'
 export type { Caller, MeshOptions }
 
 const xfccHeader = 'x-forwarded-client-cert'
-/** Stands in for it where the mesh entry hides it. A caller can write this one while the other is sent, so the other goes first. */
+/**
+ * Replaces X-Forwarded-Client-Cert where the mesh entry hides that header. A caller can forge this header whenever the other is sent, so
+ * the other takes precedence.
+ */
 const callerHeader = 'x-isthmus-caller'
 
 type Connection = Pick<Socket, 'remoteAddress' | 'remotePort'>
@@ -32,22 +35,22 @@ export interface Mesh {
   start(options?: MeshOptions): Promise<void>
   /** Resolves when callers can reach this service, too. Rejects with the reason if they cannot; the mesh keeps trying. */
   ready(): Promise<void>
-  /** Deregisters a service from a file, and lets its callers leave. The app can still make calls. */
+  /** Drains the service's callers, and deregisters the service if it came from a file. The app can still make calls. */
   drain(): Promise<void>
   /** Ends the mesh and its connections at once. */
   close(): Promise<void>
-  /** `fetch` with `dispatcher`. */
+  /** The global `fetch`, using `dispatcher`. */
   readonly fetch: typeof fetch
-  /** For undici. Calls to upstreams go through the mesh, and all others their usual way. */
+  /** A dispatcher for undici. Calls to upstreams go through the mesh; all other calls are made as usual. */
   readonly dispatcher: Undici.Dispatcher
-  /** The same for node:http, and for axios, got and ws. */
+  /** An agent for node:http, axios, got and ws. Calls to upstreams go through the mesh; all other calls are made as usual. */
   readonly httpAgent: HttpAgent
   /**
    * The arguments for a client of grpc-js, to be used with insecure credentials. `upstream` is `api`, `api@west` or `team-b/default/api`.
-   * grpc-js takes no sockets from its user, so this changes `socket.connect` for the one address in `target`.
+   * grpc-js does not accept custom sockets, so this patches `socket.connect` for the one address in `target`.
    */
   grpc(upstream: string): { target: string; options: Record<string, string | number> }
-  /** Who is calling. Undefined if the request has not come through the mesh, whatever its headers say. */
+  /** Returns the caller's identity, or undefined if the request did not come through the mesh, whatever its headers say. */
   caller(request: Incoming): Caller | undefined
 }
 
@@ -57,7 +60,7 @@ function running(): RunningMesh {
   throw new MeshError('unavailable', current.absence ? `${current.absence}: use fetch or another client without this API` : next)
 }
 
-/** Undefined if the connection is not for the mesh. */
+/** Returns a socket that is connected through the mesh, or undefined if the destination is not in the mesh. */
 function connect({
   host,
   port,
@@ -81,7 +84,7 @@ class MeshHttpAgent extends HttpAgent {
     try {
       return connect({ ...options, path: options.socketPath }) ?? super.createConnection(options, done)
     } catch (error) {
-      // The request emits it.
+      // The request emits the error as an event.
       process.nextTick(done!, error)
       return undefined
     }
@@ -89,7 +92,7 @@ class MeshHttpAgent extends HttpAgent {
 }
 
 function createDispatcher(): Undici.Dispatcher {
-  // Loaded at its first use, because it takes 5 MiB.
+  // undici is loaded at its first use, because it takes 5 MiB.
   const { Agent, buildConnector } = createRequire(import.meta.url)('undici') as typeof Undici
   const usual = buildConnector({})
   return new Agent({
@@ -104,7 +107,7 @@ function createDispatcher(): Undici.Dispatcher {
       const failed = (error: Error) => done(error, null)
       socket.once('error', failed).once('connect', () => {
         socket.off('error', failed)
-        // The app's own TLS runs inside that of the mesh.
+        // The app's own TLS runs inside the mesh's mTLS.
         if (isTls) usual({ ...options, httpSocket: socket }, done)
         else done(null, socket)
       })

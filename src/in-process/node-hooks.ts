@@ -1,6 +1,6 @@
 /**
- * All changes to Node's own modules by which calls of an unchanged app reach the mesh. Every client library ends in `socket.connect`, so none of them
- * is patched. A call that is not for the mesh reaches Node's function with its arguments unchanged.
+ * All patches of Node's own modules that route the calls of an unchanged app to the mesh. Every client library ends in `socket.connect`, so
+ * no library is patched. A call that is not for the mesh reaches Node's function with its arguments unchanged.
  */
 import dns from 'node:dns'
 import { syncBuiltinESMExports } from 'node:module'
@@ -18,7 +18,7 @@ export function wrap(owner: object, name: string, call: (original: AnyFunction, 
   Reflect.set(owner, name, new Proxy(Reflect.get(owner, name) as AnyFunction, { apply }))
 }
 
-/** `standInsOnly`: ports and names are left alone. */
+/** With `standInsOnly`, only connections to stand-in addresses (stand-ins.ts) are intercepted, not those to ports or names. */
 export function hookConnections(ports: UpstreamPorts, { standInsOnly = false } = {}): void {
   wrap(Socket.prototype, 'connect', (connect, socket: Socket, args) => {
     const [options, onConnect] = connectArguments(args)
@@ -28,7 +28,8 @@ export function hookConnections(ports: UpstreamPorts, { standInsOnly = false } =
     if (onConnect) socket.once('connect', onConnect)
     return taken === 'taken' ? socket : connect.call(socket, { ...options, host: undefined, port: undefined, ...taken })
   })
-  // The wrappers of `node:http2` and `node:tls` do not pass these on to their stream. An idle gRPC channel would keep the process alive.
+  // The wrappers of `node:http2` and `node:tls` do not forward `ref` and `unref` to their stream, so an idle gRPC channel would keep the
+  // process alive.
   for (const name of ['ref', 'unref']) {
     wrap(Socket.prototype, name, (original, socket: Socket, args) => {
       const end = memoryEndOf(socket)
@@ -39,7 +40,7 @@ export function hookConnections(ports: UpstreamPorts, { standInsOnly = false } =
   }
 }
 
-/** The forms of `socket.connect`, and the list in which `net.connect` passes its arguments on. */
+/** Parses all argument forms of `socket.connect`, including the array in which `net.connect` passes its arguments. */
 function connectArguments(args: unknown[]): [Destination | undefined, (() => void) | undefined] {
   const given = Array.isArray(args[0]) ? (args[0] as unknown[]) : args
   const [first, second] = given
@@ -81,7 +82,7 @@ export function hookLookups(ports: UpstreamPorts): void {
     if (nameIn(args) === undefined) return resolve.apply(self, args)
     return Promise.reject(Object.assign(new Error(`queryTxt ENODATA ${String(args[0])}`), { code: dns.NODATA, syscall: 'queryTxt' }))
   })
-  // HTTP clients with a DNS cache, such as got, ask the name server themselves. It would lead an imported host out of the mesh.
+  // HTTP clients with a DNS cache, such as got, query the name server directly. Its answer for an imported host would lead out of the mesh.
   const records = async (method: string, name: UpstreamName, [host, options]: unknown[]) => {
     const { address } = await addressOf(name)
     if (method === 'resolve6')

@@ -1,6 +1,6 @@
 /**
- * Decides whether this process runs the mesh. Worker threads and child processes inherit `--import` and the environment, and one service has one
- * sidecar: they leave it to the process that has it, and call through its ports (inherited-ports.ts).
+ * Decides whether this process runs the mesh. Worker threads and child processes inherit `--import` and the environment, but a service has
+ * only one sidecar. They therefore leave the mesh to the process that runs it, and call through its ports (inherited-ports.ts).
  */
 import cluster from 'node:cluster'
 import { isMainThread } from 'node:worker_threads'

@@ -1,3 +1,6 @@
-/** In the bundle, these take the place of the globals: the fake timers of an app's tests must not stop the mesh, or date its certificates. */
+/**
+ * In the bundle, these references replace the globals. Fake timers in an app's tests must not stop the mesh, or give it a wrong time for its
+ * certificates.
+ */
 export const { Date, performance, queueMicrotask, setImmediate, clearImmediate, setTimeout, clearTimeout, setInterval, clearInterval } =
   globalThis

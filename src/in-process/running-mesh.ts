@@ -20,20 +20,20 @@ export interface Caller {
 export interface RunningMesh {
   /** Undefined until the plan is known. */
   readonly place: Place | undefined
-  /** Connects a socket that is for an upstream. */
+  /** Connects the socket if its destination is an upstream. */
   take(socket: Socket, destination: Destination): Taken
   /** An address that leads to the upstream of this mesh name, for a client that opens its own sockets. */
   addressFor(host: string): string
   callerOf(socket: Pick<Socket, 'remoteAddress' | 'remotePort'>, xfcc: string | undefined): Caller | undefined
   ready(): Promise<void>
-  /** Deregisters what the mesh has registered, and lets the callers of this service leave. */
+  /** Deregisters what the mesh has registered, and drains the callers of this service. */
   drain(): Promise<void>
   close(): Promise<void>
 }
 
 interface Slot {
   mesh?: RunningMesh | undefined
-  /** Why there is none here, although `isthmus/register` was imported. */
+  /** The reason why this process or thread runs no mesh, although `isthmus/register` was imported. */
   absence?: string
 }
 

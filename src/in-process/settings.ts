@@ -10,25 +10,28 @@ import { partitionNameProblem, partitionOf } from '../mesh/names/partition-name.
 export interface MeshOptions {
   /** The id of a registered service, or a file that defines one (ISTHMUS_SERVICE). */
   service?: string | undefined
-  /** Default: as for commands, by ISTHMUS_HTTP_ADDR, ISTHMUS_HTTP_TOKEN_FILE and the like. */
+  /** Address and credentials of the agent. The defaults come from ISTHMUS_HTTP_ADDR, ISTHMUS_HTTP_TOKEN_FILE and the like, as for commands. */
   agent?: AgentAddress | undefined
-  /** The admin partition of the service (ISTHMUS_PARTITION or CONSUL_PARTITION). Default: that of the token, or else that of the agent. */
+  /** The admin partition of the service (ISTHMUS_PARTITION or CONSUL_PARTITION). Default: the token's partition, or else the agent's. */
   partition?: string | undefined
   /** How long the start waits for the plan and the certificate (ISTHMUS_WAIT). Default: 3 s. */
   waitMs?: number | undefined
-  /** Fail the start if they have not come by then (ISTHMUS_REQUIRED). */
+  /** Fail the start if the plan and the certificate have not arrived within `waitMs` (ISTHMUS_REQUIRED). */
   required?: boolean | undefined
-  /** The longest time for callers to leave (ISTHMUS_DRAIN_TIME). Default: 5 s. */
+  /** The longest time to wait for callers to drain (ISTHMUS_DRAIN_TIME). Default: 5 s. */
   drainMs?: number | undefined
   /** Loopback `host:port` for readiness, metrics and the plan (ISTHMUS_ADMIN). */
   admin?: string | undefined
-  /** Stores the last plan, the certificate and its key, to start while the agent is down (ISTHMUS_CACHE_DIR). */
+  /**
+   * Directory that caches the last plan, the certificate and its key, so that the app can start while the agent is down
+   * (ISTHMUS_CACHE_DIR).
+   */
   cacheDir?: string | undefined
-  /** With a file: the name of a node of its own at the server (ISTHMUS_NODE). */
+  /** If `service` is a file: the name of a separate node to register at the server (ISTHMUS_NODE). */
   node?: string | undefined
-  /** With a file: the address under which others reach that node (ISTHMUS_ADDRESS). */
+  /** If `service` is a file: the address at which others reach that node (ISTHMUS_ADDRESS). */
   address?: string | undefined
-  /** Default: lines of JSON on standard error, from the level ISTHMUS_LOG_LEVEL (warn). */
+  /** The logger. By default, JSON lines go to standard error, at the level in ISTHMUS_LOG_LEVEL (warn). */
   logger?: Logger | undefined
 }
 

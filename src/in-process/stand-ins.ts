@@ -2,12 +2,12 @@
 import { hostOf } from '../mesh/plan/mesh-names.ts'
 import type { UpstreamName } from '../mesh/snapshot/snapshot.ts'
 
-/** In the reserved range 240.0.0.0/4, which no network routes, and far from the virtual addresses of the catalog. */
+/** Stand-in addresses lie in the reserved range 240.0.0.0/4, which no network routes, and far from the virtual addresses of the catalog. */
 const standInPrefix = '250.'
 const standIns = new Map<string, string>()
 const namesByStandIn = new Map<string, UpstreamName>()
 
-/** For clients that look a name up before they connect. */
+/** Returns the stand-in address of a name, for clients that resolve a name before they connect. */
 export function standInFor(name: UpstreamName): string {
   let address = standIns.get(hostOf(name))
   if (address === undefined) {

@@ -1,6 +1,6 @@
 /**
- * Decides whether a connection of the app is for an upstream, and if so makes it in memory. A socket that needs a handle of the system goes to the
- * upstream's real port instead.
+ * Decides whether a connection of the app is for an upstream, and if so connects it in memory. A socket that needs an OS handle connects to
+ * the upstream's real port instead.
  */
 import { isIP, Socket, type SocketConnectOpts } from 'node:net'
 import { TLSSocket } from 'node:tls'
@@ -15,33 +15,36 @@ import { deferConnect } from './deferred-connect.ts'
 import { connectFromApp } from './memory-socket.ts'
 import { nameOfStandIn } from './stand-ins.ts'
 
-/** The members of the options of `net.connect` that say where to. */
+/** The options of `net.connect` that name the destination. */
 export interface Destination {
   host?: string | null | undefined
   port?: number | string | null | undefined
   path?: string | null | undefined
 }
 
-/** Without `serve`, another process or thread has the mesh. */
+/** An upstream's port. It lacks `serve` if another process or thread runs the mesh. */
 export type NamedPort = Pick<UpstreamPort, 'listen' | 'protocol' | 'port' | 'isBound' | 'spare'> &
   Partial<Pick<UpstreamPort, 'serve' | 'bind' | 'isOnDemand'>>
 
-/** The mesh of this process, or what stands for it where another process or thread has the mesh. */
+/** Finds upstreams, either in this process's mesh or through the ports inherited from the process or thread that runs it. */
 export interface UpstreamPorts {
   /** Undefined until the plan is known. */
   readonly place?: Place | undefined
-  /** By its local address. */
+  /** Finds an upstream by the local address that it listens on. */
   at(host: string, port: number): NamedPort | undefined
   atPath(path: string): NamedPort | undefined
   named(name: UpstreamName): NamedPort | undefined
-  /** For a name that `named` has not found. A text says why it cannot be called, with the next step. */
+  /** Resolves a name that `named` did not find. A string result says why it cannot be called, with the next step. */
   resolve(name: UpstreamName): Promise<NamedPort | string>
 }
 
-/** What has become of a connection: undefined if it is none for the mesh, or the address that the socket has to connect to by itself. */
+/**
+ * The result of `takeConnection`: undefined if the connection is not for the mesh, 'taken' if the mesh handles it, or the address to which
+ * the socket must connect itself.
+ */
 export type Taken = undefined | 'taken' | Destination
 
-/** A `.service.` name is one of the mesh only if it is that of an upstream in another partition. Otherwise DNS answers it. */
+/** A `.service.` name counts as a mesh name only if it names a listed upstream in another partition. Otherwise DNS resolves it. */
 export function meshNameIn(host: string, ports: UpstreamPorts): UpstreamName | undefined {
   const foreign = parseForeignServiceName(host, ports.place)
   const listed = foreign && ports.named(foreign)
@@ -78,7 +81,7 @@ function connectTo(upstream: NamedPort, name: UpstreamName | undefined, socket: 
     upstream.serve(connectFromApp(socket, { port: path ? 0 : Number(destination.port), hostName, isAnyProtocol }))
     return 'taken'
   }
-  // Another process has the upstream's own address, and would make the call as another service.
+  // If another process holds the upstream's address, use the spare one: that process would make the call as another service.
   const spare = upstream.isBound() ? undefined : upstream.spare()
   if (name === undefined) return spare && destinationOf(spare)
   if (!upstream.isBound() && spare === undefined) {
@@ -96,7 +99,7 @@ function destinationOf({ address, port, socketPath }: ListenAddress): Destinatio
   return socketPath ? { path: socketPath } : { host: isWildcard(address) ? '127.0.0.1' : address, port }
 }
 
-/** The error of a failed lookup, which clients treat as they do that of any unknown name. */
+/** Creates the error of a failed DNS lookup, so that clients handle it like any unknown name. */
 export function unknownName(name: UpstreamName, reason: string): NodeJS.ErrnoException {
   const hostname = hostOf(name)
   return Object.assign(new Error(`${hostname}: ${reason}`), { code: 'ENOTFOUND', syscall: 'getaddrinfo', hostname })
@@ -113,7 +116,7 @@ function isWildcard(address: string): boolean {
   return address === '' || address === '0.0.0.0' || address === '::'
 }
 
-/** TLS sockets and other subclasses, sockets with the option `onread`, and those that have a handle already. */
+/** True for sockets that need an OS handle: TLS sockets and other subclasses, sockets with `onread`, and sockets that already have one. */
 function needsHandle(socket: Socket): boolean {
   return Object.getPrototypeOf(socket) !== Socket.prototype || handleOf(socket) !== undefined || hasOnread(socket)
 }

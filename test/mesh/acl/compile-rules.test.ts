@@ -150,10 +150,9 @@ t.test('access control itself needs a rule, whatever the default', async t => {
 
 t.test('intentions of every service are read with any of them, and written with all', async t => {
   const one = authorizer('service "web" { policy = "write" intentions = "write" }')
-  t.same(
-    [one.allows('intention', 'read', '*'), one.allows('intention', 'write', '*'), one.allows('intention', 'write', 'web')],
-    [true, false, true],
-  )
+  t.same(one.allows('intention', 'read', '*'), true, 'one readable intention allows reading *')
+  t.same(one.allows('intention', 'write', '*'), false, 'one writable intention does not allow writing *')
+  t.same(one.allows('intention', 'write', 'web'), true, 'the intentions of web may be written')
   const all = authorizer('service_prefix "" { policy = "read" intentions = "write" }')
   t.ok(all.allows('intention', 'write', '*'))
 })

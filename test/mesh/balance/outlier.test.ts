@@ -23,8 +23,10 @@ function scene(count: number, limits?: Partial<OutlierLimits>) {
 t.test('an address that failed is tried by one caller at a time once its time is up, and longer each time', t => {
   const { sources, outlier, picks } = scene(2)
   const [a, b] = endpoints(2)
-  t.same([outlier.failed('127.0.0.1:1'), outlier.failed('127.0.0.1:1')], [true, false])
-  t.same([outlier.ejected, picks(4)], [1, [2, 2, 2, 2]])
+  t.same(outlier.failed('127.0.0.1:1'), true, 'the first failure ejects the address')
+  t.same(outlier.failed('127.0.0.1:1'), false, 'a failure during the ejection does not extend it')
+  t.same(outlier.ejected, 1, 'one address is ejected')
+  t.same(picks(4), [2, 2, 2, 2], 'only the other address is picked')
   sources.atMs += 5000
   t.same(picks(4), [1, 2, 2, 2], 'one of them probes')
   t.same([outlier.doubts(a!), outlier.doubts(b!)], [true, false], 'and does so on a new connection')
@@ -58,7 +60,8 @@ t.test('half way through, whoever asks is told to probe, once; a probe that succ
   t.equal(outlier.nextProbeMs, sources.atMs + 2500)
   t.same(outlier.takeProbes(1000), [])
   sources.atMs += 2500
-  t.same([outlier.takeProbes(1000), outlier.takeProbes(1000)], [['127.0.0.1:1'], []])
+  t.same(outlier.takeProbes(1000), ['127.0.0.1:1'], 'the address is due for a probe')
+  t.same(outlier.takeProbes(1000), [], 'the probe is handed out only once')
   t.equal(outlier.nextProbeMs, undefined)
   t.same(picks(2), [2, 2], 'callers still go elsewhere')
   t.equal(outlier.failed('127.0.0.1:1'), true, 'a probe that fails makes it longer')
@@ -89,7 +92,10 @@ t.test('where connecting timed out repeatedly nobody waits for the next time-out
 t.test('an address whose connections are silent comes after others, and before none', t => {
   const { outlier, picks } = scene(2)
   outlier.silent('127.0.0.1:1', true)
-  t.same([picks(4), outlier.ejected, outlier.reaches(endpoints(1)), outlier.reaches(endpoints(2))], [[2, 2, 2, 2], 0, false, true])
+  t.same(picks(4), [2, 2, 2, 2], 'the silent address is not picked')
+  t.same(outlier.ejected, 0, 'the silent address is not ejected')
+  t.same(outlier.reaches(endpoints(1)), false, 'the silent address alone does not count as reachable')
+  t.same(outlier.reaches(endpoints(2)), true, 'the other address counts as reachable')
   outlier.silent('127.0.0.1:2', true)
   t.not(picks(1)[0], 0)
   outlier.silent('127.0.0.1:2', false)
@@ -101,14 +107,19 @@ t.test('an address whose connections are silent comes after others, and before n
 t.test('an address whose app cannot be reached is passed over, and nothing but an answer or time brings it back', t => {
   const { sources, outlier, picks } = scene(2)
   const [a, b] = endpoints(2)
-  t.same([outlier.unreached('127.0.0.1:1', 1), outlier.unreached('127.0.0.1:1', 1)], [true, false])
-  t.same([outlier.ejected, picks(4)], [1, [2, 2, 2, 2]])
+  t.same(outlier.unreached('127.0.0.1:1', 1), true, 'the first report ejects the address')
+  t.same(outlier.unreached('127.0.0.1:1', 1), false, 'a report during the ejection does not extend it')
+  t.same(outlier.ejected, 1, 'one address is ejected')
+  t.same(picks(4), [2, 2, 2, 2], 'only the other address is picked')
   t.same([outlier.doubts(a!), outlier.reaches([a!]), outlier.reaches([a!, b!])], [false, false, true], 'its connections are good')
   outlier.reached('127.0.0.1:1')
   t.same(picks(2), [2, 2], 'that it can be reached is known')
-  t.same([outlier.nextProbeMs, outlier.takeProbes(1000)], [undefined, []])
+  t.same(outlier.nextProbeMs, undefined, 'no probe is scheduled')
+  t.same(outlier.takeProbes(1000), [], 'no probe is due')
   sources.atMs += 5000
-  t.same([outlier.ejected, outlier.reaches([a!]), picks(4)], [0, true, [1, 1, 2, 2]])
+  t.same(outlier.ejected, 0, 'the ejection has expired')
+  t.same(outlier.reaches([a!]), true, 'the address counts as reachable again')
+  t.same(picks(4), [1, 1, 2, 2], 'both addresses are picked again')
   t.equal(outlier.unreached('127.0.0.1:1', 1), true)
   sources.atMs += 9999
   t.same(picks(2), [2, 2], 'twice as long')
@@ -139,8 +150,10 @@ t.test('an address whose app cannot be reached is passed over, and nothing but a
 t.test('a gateway is passed over when every app behind it may be gone, and not for one of them', t => {
   const { outlier, picks } = scene(2)
   const said = (ways: number) => outlier.unreached('127.0.0.1:1', ways)
-  t.same([said(3), said(3)], [false, false])
-  t.same([picks(2), outlier.ejected], [[1, 2], 0])
+  t.same(said(3), false, 'the first of three reports does not eject the gateway')
+  t.same(said(3), false, 'the second of three reports does not eject it')
+  t.same(picks(2), [1, 2], 'both gateways are still picked')
+  t.same(outlier.ejected, 0, 'no gateway is ejected')
   outlier.answered(endpoint(1))
   t.same([said(3), said(3), said(3), picks(2)], [false, false, true, [2, 2]], 'in a row')
   outlier.answered(endpoint(1))
@@ -182,7 +195,9 @@ t.test('no more than the cap are ejected for what they answer, and never the las
   const one = scene(1, { maxEjectionPercent: 100 })
   t.same([one.err(1, 50), one.picks(2)], [0, [1, 1]], 'a lone gateway stays, whatever the app behind it answers')
   const two = scene(2, { maxEjectionPercent: 100, panicPercent: 0 })
-  t.same([two.err(1, 50), two.err(2, 50), two.picks(2)], [1, 0, [2, 2]])
+  t.same(two.err(1, 50), 1, 'the first failing endpoint is ejected')
+  t.same(two.err(2, 50), 0, 'the last endpoint is not ejected')
+  t.same(two.picks(2), [2, 2], 'the last endpoint gets all requests')
   t.end()
 })
 
@@ -203,7 +218,8 @@ t.test('what was under way at the ejection does not count: after it as many fail
   const { sources, err } = scene(4, {})
   t.equal(err(1, 25), 1)
   sources.atMs += defaultOutlierLimits.baseEjectionMs
-  t.same([err(1, defaultOutlierLimits.maxFailures - 1), err(1, 1)], [0, 1])
+  t.same(err(1, defaultOutlierLimits.maxFailures - 1), 0, 'fewer failures than the limit do not eject it again')
+  t.same(err(1, 1), 1, 'the failure that reaches the limit ejects it')
   t.end()
 })
 

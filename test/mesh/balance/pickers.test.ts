@@ -150,7 +150,7 @@ t.test('peak_ewma: one that fails fast is not taken for a fast one, and one that
   }
   once(a, 1, true)
   once(b, 20, false)
-  t.same([...countsOf(picker, 50).keys()], [2])
+  t.same([...countsOf(picker, 50).keys()], [2], 'only the slower endpoint that succeeds is picked')
   sources.atMs += 60_000
   once(b, 20, false)
   t.same([...countsOf(picker, 50).keys()], [1], 'a minute later what happened to it hardly counts')

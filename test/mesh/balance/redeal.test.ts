@@ -43,7 +43,7 @@ t.test('after an instance ended its connections the others are due ever more sel
   redeal.lost()
   for (; sources.atMs < began + 1_000_000; sources.atMs += 100)
     if (redeal.beforeMs > 0) moments.add(Math.round((redeal.beforeMs - began) / 1000))
-  t.same([...moments], [3, 8, 13, 20, 29, 44, 66, 99, 149, 223, 334])
+  t.same([...moments], [3, 8, 13, 20, 29, 44, 66, 99, 149, 223, 334], 'the connections are due at growing intervals, in seconds')
   redeal.update(1)
   redeal.lost()
   sources.atMs += 1_000_000

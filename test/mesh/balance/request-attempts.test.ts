@@ -77,10 +77,14 @@ t.test('every count is ended once, and a failure is told of its endpoint once', 
   const { share, erred } = upstream({ statuses: [503], budgetMinimum: 1 })
   const attempts = begun(share)
   t.ok(attempts.retryAfter('status', true, true))
-  t.same([share.circuit.requests, share.budget.retrying], [1, 1])
+  t.same(share.circuit.requests, 1, 'a retried request counts once')
+  t.same(share.budget.retrying, 1, 'its retry is charged to the budget')
   attempts.end({ ...ok, status: 503, source: 'upstream' })
   attempts.end(ok)
-  t.same([share.circuit.requests, share.budget.retrying, share.retries.failed.count, erred], [0, 0, 1, ['e']])
+  t.same(share.circuit.requests, 0, 'the request is released')
+  t.same(share.budget.retrying, 0, 'the retry budget is released')
+  t.same(share.retries.failed.count, 1, 'one retry has failed')
+  t.same(erred, ['e'], "the endpoint's error is reported once")
 })
 
 t.test('a gRPC status that stands for a server error counts as one', async t => {

@@ -30,7 +30,10 @@ function entry(
 const print = (intentions: Intention[]) => intentions.map(each => encode(Intention, each))
 
 t.test('precedence is 9, 8, 6 and 5', async t => {
-  t.same([precedenceOf('a', 'b'), precedenceOf('*', 'b'), precedenceOf('a', '*'), precedenceOf('*', '*')], [9, 8, 6, 5])
+  t.same(precedenceOf('a', 'b'), 9, 'exact to exact is 9')
+  t.same(precedenceOf('*', 'b'), 8, '* to exact is 8')
+  t.same(precedenceOf('a', '*'), 6, 'exact to * is 6')
+  t.same(precedenceOf('*', '*'), 5, '* to * is 5')
 })
 
 t.test('lists and matches are those of Consul', async t => {

@@ -86,7 +86,11 @@ void t.test('broken base64 names the byte that Go names', async t => {
     const result = decodeToken(text)
     return result.ok ? undefined : Number(/input byte (\d+)$/.exec(result.message)?.[1])
   }
-  t.same([at('@@@@'), at('ab@@'), at('abcdab'), at('abcda==='), at('ab='), at('ab=x'), at('ab==x'), at('abc=de')], [0, 2, 4, 5, 3, 2, 4, 4])
+  t.same(
+    [at('@@@@'), at('ab@@'), at('abcdab'), at('abcda==='), at('ab='), at('ab=x'), at('ab==x'), at('abc=de')],
+    [0, 2, 4, 5, 3, 2, 4, 4],
+    'each broken token names the offset of its first invalid byte',
+  )
 })
 
 void t.test('broken JSON gets words in the manner of Go', async t => {

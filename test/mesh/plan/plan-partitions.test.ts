@@ -39,7 +39,9 @@ t.test('a peer has one partition of its trust domain', async t => {
     const value = { ...upstream, peer: 'a', spiffeIds: [serviceId(eastDomain, 'east', 'db', idOf)] }
     return planOf(sidecar, roots('a', 'a'), ['upstream', 'db', value]).upstreams.get('db')!.problem?.code
   }
-  t.same([problemOf('a', 'a'), problemOf('b', 'a'), problemOf('a', 'default')], [undefined, 'wrong-sni', 'wrong-identity'])
+  t.same(problemOf('a', 'a'), undefined, "a name and an identity in the peer's partition are accepted")
+  t.same(problemOf('b', 'a'), 'wrong-sni', 'a server name in another partition is refused')
+  t.same(problemOf('a', 'default'), 'wrong-identity', 'an identity in another partition is refused')
 })
 
 t.test('a gateway serves the names of its own partition, and each imported one for its owner only', async t => {
@@ -66,7 +68,7 @@ t.test('a gateway serves the names of its own partition, and each imported one f
   ) as GatewayPlan
   const wan = [internal('own'), `v2.${internal('own')}`, toPeer]
   t.same([...plan.wan.keys()], wan)
-  t.same([...plan.lan.keys()], [...wan, internal('other'), ofA])
+  t.same([...plan.lan.keys()], [...wan, internal('other'), ofA], 'the LAN address also serves the names imported for their owners')
   t.equal(plan.lan.get(ofA)!.peer, 'a')
 })
 

@@ -92,11 +92,11 @@ t.test('a sidecar plan holds who may come in and where to go', t => {
   t.same(plan.problems, [])
   t.equal(plan.revision, 7)
   t.equal(plan.l7, true)
-  t.same([...plan.inboundRoots.keys()], [own, east])
+  t.same([...plan.inboundRoots.keys()], [own, east], 'callers of this cluster and of east are trusted')
   t.same([...plan.roots.keys()].sort(), [own, east, west])
   const one = plan.upstreams.get('api?peer=east')!
   t.equal(one.trustDomain, east)
-  t.same([...one.spiffeIds], [serviceId(east, 'dc1', 'api')])
+  t.same([...one.spiffeIds], [serviceId(east, 'dc1', 'api')], 'the upstream accepts only the identity of api in east')
   t.same(one.rootPems, ['east pem'])
   t.equal(one.picker.pick()?.port, 8443)
   const decide = (trustDomain: string) => {
@@ -150,7 +150,7 @@ t.test('a change of who may come in makes new rules', t => {
   const first = sidecar(compile(set(self(), ...base)))
   const closed = sidecar(compile(set(self({ inboundPeers: [] }, '2'), ...base), first))
   t.equal(closed.authorizer.identify(serviceId(east, 'dc1', 'app')), undefined)
-  t.same([...closed.inboundRoots.keys()], [own])
+  t.same([...closed.inboundRoots.keys()], [own], 'only callers of this cluster are trusted')
   const denied = sidecar(compile(set(self({ defaultAction: 'deny' }, '3'), ...base), closed))
   const stranger = denied.authorizer.identify(serviceId(own, 'dc1', 'stranger'))!
   t.equal(denied.authorizer.authorize(stranger, undefined).allow, false)
@@ -209,7 +209,7 @@ t.test('a bundle that claims our trust domain, or that of another peer, is refus
   )
   t.equal(twice.problems.length, 2)
   t.equal(twice.roots.get(east), undefined)
-  t.same([...twice.inboundRoots.keys()], [own])
+  t.same([...twice.inboundRoots.keys()], [own], 'neither of the conflicting peers is trusted')
   t.end()
 })
 
@@ -243,27 +243,22 @@ t.test('a gateway serves each name where it belongs', t => {
   const all = (change: Partial<Self>) => set(gatewaySelf(change), localRoots, roots('east', east), endpoints('e', 5), ...rows)
   const plan = gateway(compile(all({})))
   t.same(plan.problems, [])
-  t.same([...plan.wan.keys()], [exported, server])
-  t.same([...plan.lan.keys()], [exported, server, internal, imported])
+  t.same([...plan.wan.keys()], [exported, server], 'the WAN address serves only the exported and the server name')
+  t.same([...plan.lan.keys()], [exported, server, internal, imported], 'the LAN address serves all names')
   t.match(plan.lan.get(imported), { scope: 'imported', peer: 'east', service: 'api', sni: imported })
   t.equal(plan.wan.get(exported)!.picker.pick()?.port, 5)
 
   const single = gateway(compile(all({ wan: { address: '127.0.0.1', port: 8443 } })))
   t.same([...single.lan.keys()], [exported, server], 'one address: every caller is a stranger')
   const none = gateway(compile(all({ wan: undefined })))
-  t.same([...none.lan.keys()], [exported, server])
+  t.same([...none.lan.keys()], [exported, server], 'without a WAN address, only the exported and the server name are served')
   const asked = gateway(compile(all({ wan: undefined, lanNamesOnWan: true })))
   t.equal(asked.wan.size, 4, 'unless asked for')
   const passing = gateway(compile(all({ wan: undefined, passesToPeers: true })))
   t.same([...passing.lan.keys()], [exported, server, imported], 'or callers of this cluster need it to reach a peer')
   const apart = gateway(compile(all({ passesToPeers: true })))
-  t.same(
-    [[...apart.wan.keys()], [...apart.shared.keys()]],
-    [
-      [exported, server],
-      [exported, server, imported],
-    ],
-  )
+  t.same([...apart.wan.keys()], [exported, server], 'a separate WAN address does not serve the imported name')
+  t.same([...apart.shared.keys()], [exported, server, imported], 'the shared routes include the imported name')
   t.end()
 })
 
@@ -310,7 +305,7 @@ t.test('a conflict takes nothing else with it', t => {
   const other = externalSni('db', 'us', east)
   const rows = [row('imported', imported, 'east', 'a'), row('imported', imported, 'east', 'b'), row('imported', other, 'east', 'c')]
   const plan = gateway(compile(set(gatewaySelf(), localRoots, roots('east', east), endpoints('e', 5), ...rows)))
-  t.same([...plan.lan.keys()], [other])
+  t.same([...plan.lan.keys()], [other], 'the name without a conflict is still served')
   t.end()
 })
 

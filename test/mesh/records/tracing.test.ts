@@ -23,7 +23,8 @@ t.test('traceparent and B3 are read by their specifications', async t => {
   const b3 = (headers: Record<string, string>) => readB3(new Map(Object.entries(headers)))
   t.same(b3({ b3: `${spanId}-${spanId}-d-${spanId}` }), { traceId: spanId, spanId, isSampled: true })
   t.same(b3({ 'x-b3-traceid': traceId, 'x-b3-spanid': spanId }), { traceId, spanId, isSampled: undefined })
-  t.same([b3({ 'x-b3-sampled': 'false' })?.isSampled, b3({})], [false, undefined])
+  t.same(b3({ 'x-b3-sampled': 'false' })?.isSampled, false, 'a B3 sampling flag is read without IDs')
+  t.same(b3({}), undefined, 'a request without B3 headers has no trace')
 })
 
 t.test('a damaged header gives valid ids or none', async t => {
@@ -44,7 +45,8 @@ t.test('zipkin and OTLP are understood, other tracers are refused by name', asyn
     listeners.map(each => zipkin({ envoy_listener_tracing_json: each })?.percent),
     [100, 0, 0.1],
   )
-  t.same([zipkin({ isthmus_trace_percent: '5' })?.percent, zipkin({ isthmus_trace_endpoint: '' })], [5, undefined])
+  t.same(zipkin({ isthmus_trace_percent: '5' })?.percent, 5, 'isthmus_trace_percent sets the sampling rate')
+  t.same(zipkin({ isthmus_trace_endpoint: '' }), undefined, 'an empty endpoint turns tracing off')
   t.same(tracingOf(envoy('opentelemetry', { grpc_service: { envoy_grpc: { cluster_name: 'c' } }, service_name: 's' })).tracing, {
     protocol: 'otlp-grpc',
     url: `${url}/`,

@@ -177,7 +177,8 @@ t.test('an intention counts for the next request of an open connection', async t
   )
   await says(app, /for web/)
   await allow('api', [{ Name: 'web', Action: 'deny' }])
-  t.same([await app.ended(), app.lines()], [0, ['for web', 'RBAC: access denied']])
+  t.same(await app.ended(), 0, 'the app exits with 0')
+  t.same(app.lines(), ['for web', 'RBAC: access denied'], 'the call is allowed first, and denied after the change')
   await allow('api')
 })
 
@@ -277,7 +278,8 @@ t.test('the API changes nothing in Node, and loads nothing of the agent', async 
 t.test('an app in CommonJS has the mesh and the API', async t => {
   const text = `require('isthmus/mesh').mesh.fetch('http://api.virtual.consul').then(answer => answer.text()).then(console.log)`
   const app = await apps.start(apps.write('app.cjs', text), web)
-  t.same([await app.ended(), app.log()], [0, 'for web\n'])
+  t.same(await app.ended(), 0, 'the app exits with 0')
+  t.same(app.log(), 'for web\n', 'the call through the API is answered')
 })
 
 t.test('an app that survives an exception in a listener keeps its mesh', async t => {

@@ -128,7 +128,8 @@ t.test('a response that outlasts the drain time arrives if the app waits for it'
   })
   await says(app, /asked/)
   app.child.kill('SIGTERM')
-  t.same([await answer, await app.ended()], ['late', 0])
+  t.same(await answer, 'late', 'the late response arrives')
+  t.same(await app.ended(), 0, 'the app exits with 0')
 })
 
 t.test('a second signal does not wait for callers', async t => {
@@ -164,7 +165,9 @@ t.test('a job ends by itself with its exit code, and has written its access log'
     process.exitCode = 3`,
     { service: 'job', env: { ISTHMUS_ACCESS_LOG_DIRS: cluster.directory } },
   )
-  t.same([await app.ended(), app.log(), readFileSync(path, 'utf8')], [3, 'stays\nbeforeExit\n', '200\n'])
+  t.same(await app.ended(), 3, 'the job keeps its exit code')
+  t.same(app.log(), 'stays\nbeforeExit\n', 'the call is answered, and beforeExit is emitted once')
+  t.same(readFileSync(path, 'utf8'), '200\n', 'the access log has the call')
   await cluster.api('PUT', '/v1/config', defaults)
   await cluster.api('PUT', '/v1/agent/service/register', job)
 })
@@ -180,7 +183,8 @@ t.test('with NODE_OPTIONS, npm leaves the mesh to the app, and the workers of a 
     else cluster.worker.disconnect()`,
   )
   const app = await apps.start('start', { service: 'job', node: 'npm', flags: ['--silent'], env: { NODE_OPTIONS: withMesh.join(' ') } })
-  t.same([await app.ended(), app.log()], [0, 'stays\nstays\n'])
+  t.same(await app.ended(), 0, 'the app exits with 0')
+  t.same(app.log(), 'stays\nstays\n', 'the calls of the primary and of the worker are answered')
 })
 
 t.test('workers call as their own app, also if another one has the port of the upstream, and after it has ended', async t => {
@@ -204,7 +208,8 @@ t.test('workers call as their own app, also if another one has the port of the u
   t.equal(await says(second, /^\w+ /), 'stays stays')
   await first.stop('SIGTERM')
   second.child.kill('SIGHUP')
-  t.same([await second.ended(), second.lines()], [0, ['stays stays', 'stays stays']])
+  t.same(await second.ended(), 0, 'the second app exits with 0')
+  t.same(second.lines(), ['stays stays', 'stays stays'], 'its calls are answered before and after the first app has ended')
 })
 
 t.test('what cannot work is refused before the app runs', async t => {
@@ -229,7 +234,8 @@ t.test('what cannot work is refused before the app runs', async t => {
   ]
   for (const [env, message, flags, text = `console.log('ran')`] of cases) {
     const app = await apps.run(text, { service: 'job', env, ...(flags && { flags }) })
-    t.same([await app.ended(), app.lines()], [1, []])
+    t.same(await app.ended(), 1, 'the process exits with 1')
+    t.same(app.lines(), [], 'the app does not run')
     t.match(app.log(), message)
   }
   t.ok((await registered()).includes('stays'), 'the app that runs keeps its registration')
@@ -267,6 +273,9 @@ t.test('an app starts while the agent is away: from its cache, or without the me
   }
   t.match(await says(primary, /^api/), /^api.virtual.consul: .* the agent is unavailable .*ECONNREFUSED/)
   await cluster.restartAgent()
-  for (const app of [...late, primary]) t.same([await app.ended(), app.lines().at(-1)], [0, 'reached'])
+  for (const app of [...late, primary]) {
+    t.same(await app.ended(), 0, 'the app exits with 0')
+    t.same(app.lines().at(-1), 'reached', 'the app reaches its upstream once the agent is back')
+  }
   t.equal(stays.child.exitCode, null)
 })

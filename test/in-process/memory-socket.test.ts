@@ -147,13 +147,20 @@ t.test('a reader that stands still stops its writer, and gets pieces no longer t
   let isWritten = false
   client.end(Buffer.alloc(32 * 1024 * 1024), () => (isWritten = true))
   await delay(50)
-  t.same([isWritten, server.readableLength <= 2 * memoryLimits.pieceBytes], [false, true])
+  t.same(isWritten, false, 'the write does not complete while the reader is paused')
+  t.same(server.readableLength <= 2 * memoryLimits.pieceBytes, true, 'the reader buffers at most two pieces')
   const sizes: number[] = []
   await once(
     server.on('data', (chunk: Buffer) => sizes.push(chunk.length)),
     'end',
   )
-  t.same([isWritten, Math.max(...sizes), sizes.reduce((sum, each) => sum + each)], [true, memoryLimits.pieceBytes, 32 * 1024 * 1024])
+  t.same(isWritten, true, 'the write completes once the reader resumes')
+  t.same(Math.max(...sizes), memoryLimits.pieceBytes, 'the largest piece has the maximum size')
+  t.same(
+    sizes.reduce((sum, each) => sum + each),
+    32 * 1024 * 1024,
+    'all bytes arrive',
+  )
   server.end()
 })
 

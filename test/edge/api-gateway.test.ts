@@ -100,7 +100,8 @@ t.test('routes choose by host, path, method, header and query, and edit the requ
     'x-forwarded-proto': 'http',
     host: 'shop.example.com',
   })
-  t.same([headers['x-c'], /admin/.test(String(headers['x-forwarded-client-cert']))], [undefined, false])
+  t.same(headers['x-c'], undefined, 'the header x-c does not reach the app')
+  t.same(/admin/.test(String(headers['x-forwarded-client-cert'])), false, 'a forged client certificate header does not reach the app')
   t.match(headers['x-forwarded-client-cert'], /URI=spiffe:[^;]*\/svc\/edge$/)
 
   const apps = await Promise.all(
@@ -160,7 +161,8 @@ t.test('TLS by name, with certificates from entries and from files that change',
     return socket
   }
   const shown = async (name: string) => (await dial(secure, name)).getPeerX509Certificate()!.toString()
-  t.same([await shown('shop.example.com'), await shown('a.example.com')], [shop!.certPem, wild!.certPem])
+  t.same(await shown('shop.example.com'), shop!.certPem, 'an exact name gets its own certificate')
+  t.same(await shown('a.example.com'), wild!.certPem, 'another name gets the wildcard certificate')
   const session = scene.http2(`https://127.0.0.1:${secure}`, { ca: ca.certPem, servername: 'shop.example.com' })
   t.has((await ask2(session, { ':path': '/' })).seen, { version: '1.1', headers: { 'x-forwarded-proto': 'https' } })
   t.has(await ask1(plain, 'shop.example.com:80', '/a?b'), { status: 308, headers: { location: 'https://shop.example.com:8443/a?b' } })
@@ -186,14 +188,21 @@ t.test('TLS by name, with certificates from entries and from files that change',
     `inline-certificate?filter=${encodeURIComponent('PrivateKey matches "KEY"')}`,
   ]
   const texts = await Promise.all(reads.map(async each => (await scene.api('GET', `/v1/config/${each}`)).text))
-  t.same([texts.map(text => text.includes(secret)), texts[3]], [[false, false, false, false], '[]'])
+  t.same(
+    texts.map(text => text.includes(secret)),
+    [false, false, false, false],
+    'no read returns the private key',
+  )
+  t.same(texts[3], '[]', 'a filter cannot match the private key')
   for (const view of ['entries', 'entry?kind=inline-certificate&name=shop']) {
     const { text } = await scene.api('GET', `${viewsPath}?view=${encodeURIComponent(`:${view}`)}`)
     t.same([text.includes('BEGIN CERTIFICATE'), text.includes('PRIVATE KEY')], [true, false], view)
   }
   t.notMatch(JSON.stringify(scene.agent.parts.snapshots.snapshot('edge')!.value), 'PRIVATE KEY')
   const keyOf = async (proxy: string, Name: string) => (await scene.api('PUT', `/v1/internal/isthmus/edge-key/${proxy}`, { Name })).status
-  t.same([await keyOf('edge', 'shop'), await keyOf('edge', 'unused'), await keyOf('api-sidecar-proxy', 'shop')], [200, 404, 404])
+  t.same(await keyOf('edge', 'shop'), 200, 'the gateway gets the key of a certificate that it uses')
+  t.same(await keyOf('edge', 'unused'), 404, 'it gets no key of an unused certificate')
+  t.same(await keyOf('api-sidecar-proxy', 'shop'), 404, 'a sidecar gets no key')
 
   const limits = { ...retireLimits }
   t.teardown(() => void Object.assign(retireLimits, limits))

@@ -157,7 +157,11 @@ t.test('whatif lists the requests of clients that begin or stop working', async 
     [],
     [site].map(({ Kind, Name }) => ({ Kind, Name })),
   )
-  t.same([...new Set(withoutSite.map(line => line.replace(/:\/\/.* /, ' ')))], ['edge https unreachable'])
+  t.same(
+    [...new Set(withoutSite.map(line => line.replace(/:\/\/.* /, ' ')))],
+    ['edge https unreachable'],
+    'without the certificate, only HTTPS requests change, and become unreachable',
+  )
   has(await whatif([{ ...edge, Meta: { isthmus_redirect_to_https: '443' } }]), 'edge http://shop.test GET /api: allow unreachable')
   t.same(await whatif([{ ...shop, Name: 'a-younger-one', Rules: [rule('/api', 'web')] }]), [])
   const Sources = [{ Name: 'edge', Permissions: [{ Action: 'deny', HTTP: { PathExact: '/items' } }, ...Permissions] }]

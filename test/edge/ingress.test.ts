@@ -45,7 +45,9 @@ t.test('hosts, the wildcard, headers, the routers of services, and TCP', async t
   t.same(await Promise.all(hosts.map(host => outcome(host))), ['web /', 'web /', 'web /', 404, 'api /', 404, 503])
   t.equal(await outcome('shop.example.com', '/api/x'), 'api /x')
   const answer = await ask2(scene.http2(`http://127.0.0.1:${port}`), { ':authority': 'shop.example.com', ':path': '/' })
-  t.same([answer.seen.headers['x-in'], answer.headers['x-out'], answer.headers['x-app']], ['1', '2', undefined])
+  t.same(answer.seen.headers['x-in'], '1', 'the app gets the added request header')
+  t.same(answer.headers['x-out'], '2', 'the client gets the added response header')
+  t.same(answer.headers['x-app'], undefined, 'the removed response header does not reach the client')
   await scene.app('late')
   await until('the wildcard has a new service', async () => (await outcome('late.ingress.consul')) === 'late /')
 
@@ -130,10 +132,10 @@ t.test("the variable for the client's address is filled in, in the headers of a 
   await scene.write({ Kind: 'service-router', Name: 'web', Routes: [{ Destination }] })
   await scene.gateway('ingress-gateway')
   const { seen, headers } = await ask1(port, 'web', '/', { 'x-real-ip': 'forged' })
-  t.same(
-    [seen.headers['x-real-ip'], seen.headers.forwarded, headers['x-you'], seen.headers['x-other']],
-    ['127.0.0.1', 'for=127.0.0.1', '127.0.0.1', '%HOSTNAME%'],
-  )
+  t.same(seen.headers['x-real-ip'], '127.0.0.1', "the client's address replaces a forged header")
+  t.same(seen.headers.forwarded, 'for=127.0.0.1', "the router's header has the client's address")
+  t.same(headers['x-you'], '127.0.0.1', "the response header has the client's address")
+  t.same(seen.headers['x-other'], '%HOSTNAME%', 'other variables are not expanded')
 })
 
 t.test('settings for TLS that do not hold are named to their writer', async t => {

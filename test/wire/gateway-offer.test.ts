@@ -10,7 +10,8 @@ const sent = (offer: unknown) => PeeringServerAddresses.encode(withOffer({ Addre
 t.test('it arrives beside the addresses', async t => {
   const offer = { gateways: ['198.51.100.1:8443', '[2001:db8::1]:443', 'gateway.example:443'], way: 'reverse' }
   const decoded = PeeringServerAddresses.decode(sent(offer))
-  t.same([decoded.Addresses, offerOf(decoded)], [Addresses, offer])
+  t.same(decoded.Addresses, Addresses, 'the addresses are unchanged')
+  t.same(offerOf(decoded), offer, 'the offer is decoded')
   t.equal(offerOf({ Addresses }), undefined)
 })
 

@@ -57,7 +57,9 @@ void t.test('every kind of record is written so that another implementation read
   const plain = writeReply(query, reply(parts), { compress: false })!
   const { answers, authorities, additionals } = decode(plain)
   const read = decode(packed)
-  t.same([read.answers, read.authorities, read.additionals], [answers, authorities, additionals])
+  t.same(read.answers, answers, 'compression does not change the answers')
+  t.same(read.authorities, authorities, 'compression does not change the authorities')
+  t.same(read.additionals, additionals, 'compression does not change the additional records')
   t.match(answers, [
     { type: 'A', name: 'web.service.consul', ttl: 1, data: '127.0.0.10' },
     { type: 'AAAA', data: '2001:db8::5' },

@@ -54,7 +54,8 @@ t.test('the Python client registers, watches and locks', { skip: loudly(noPython
   t.teardown(() => agent.close())
   const args = [join('test', 'interop', 'clients.py'), '127.0.0.1', String(agent.server.port)]
   const { stdout, stderr } = await run(python, args, { timeout: 60_000 }).catch((error: { stdout: string; stderr: string }) => error)
-  t.same([stdout.trim(), stderr.trim()], ['ok', ''])
+  t.same(stdout.trim(), 'ok', 'the client reports success')
+  t.same(stderr.trim(), '', 'the client prints no error')
 })
 
 /** What its own types do not know, or know otherwise than its documentation says. */

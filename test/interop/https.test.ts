@@ -51,7 +51,8 @@ t.test('the Python client registers and locks with its token, and writes nothing
   const { port, token } = await startSecure(t)
   const args = [join('test', 'interop', 'https_client.py'), 'localhost', String(port), ca, clientCert, clientKey, token]
   const { stdout, stderr } = await run(python, args, { timeout: 60_000 }).catch((error: { stdout: string; stderr: string }) => error)
-  t.same([stdout.trim(), stderr.trim()], ['ok', ''])
+  t.same(stdout.trim(), 'ok', 'the client reports success')
+  t.same(stderr.trim(), '', 'the client prints no error')
 })
 
 t.test('the npm client writes with its token, and reads nothing without', async t => {

@@ -72,7 +72,9 @@ t.test('it runs a sidecar with metrics and an access log, and ends with it', { s
   const { config_path: file } = ((await call(admin, '/server_info')).json as any).command_line_options
   const [envoy] = readFileSync(`/proc/${running.child.pid}/task/${running.child.pid}/children`, 'utf8').split(' ').map(Number)
   await running.stop()
-  t.same([running.child.exitCode, isAlive(envoy!), existsSync(file)], [0, false, false])
+  t.same(running.child.exitCode, 0, 'the command exits with 0')
+  t.same(isAlive(envoy!), false, 'the Envoy has ended')
+  t.same(existsSync(file), false, 'the bootstrap file is removed')
 })
 
 t.test('a statsd sink may have a host name', { skip }, async t => {

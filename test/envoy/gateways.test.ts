@@ -167,7 +167,8 @@ t.test('an API gateway answers as ours does', { skip }, async t => {
   t.equal(await exchange(tcp, 'x'), 'X')
   const shown = async (servername: string) =>
     (await send({ port: secure, servername, ca: ca.certPem, headers: { host: servername } })).shown
-  t.same([await shown('shop.example.com'), await shown('a.example.com')], [named!.certPem, wild!.certPem])
+  t.same(await shown('shop.example.com'), named!.certPem, 'an exact name gets its own certificate')
+  t.same(await shown('a.example.com'), wild!.certPem, 'another name gets the wildcard certificate')
 
   const listeners = await envoy.count('listener_manager.listener_(modified|removed)')
   await cluster.restartAgent()

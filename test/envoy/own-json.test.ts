@@ -155,7 +155,8 @@ t.test('they get the TLS of the mesh and the intentions', { skip }, async t => {
   t.ok(await until('permissions for requests allow no connection', async () => (await status()) === 0))
   await intend({ Action: 'allow' })
   await until('a connection is allowed', async () => (await status()) === 200)
-  t.same([await api.count('update_rejected'), await web.count('update_rejected')], [0, 0])
+  t.same(await api.count('update_rejected'), 0, 'the Envoy of api rejected no update')
+  t.same(await web.count('update_rejected'), 0, 'the Envoy of web rejected no update')
 
   const problems = async () =>
     /isthmus_xds_problems\{proxy="api-proxy".*\} (\d+)/.exec((await cluster.api('GET', '/v1/agent/metrics?format=prometheus')).text)?.[1]

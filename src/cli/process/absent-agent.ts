@@ -1,21 +1,27 @@
-/** What a proxy does at its start when no agent answers and it has no cached plan: it waits a little, then fails and names `--cache-dir`. */
+/**
+ * Handles the start of a proxy whose agent is unreachable and which has no cached configuration: retries for a short time, then fails with
+ * advice about `--cache-dir`.
+ */
 import { setTimeout as delay } from 'node:timers/promises'
 import { isNothingAnswers } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
 
-/** Enough for an agent that starts at the same time. And supervisors give up on a program that fails at once, again and again. */
+/**
+ * How long to retry. This covers an agent that starts at the same time, and keeps the proxy from failing so fast that a process supervisor
+ * stops restarting it.
+ */
 const patienceMs = 10_000
 const pauseMs = 250
 
 export interface Waiting {
-  /** The value of the flag. */
+  /** The value of --cache-dir, which selects the advice in the error. */
   cacheDir: string | undefined
-  /** Told once that the proxy waits. */
+  /** Called once, with a message that the proxy is waiting for its agent. */
   say: (text: string) => void
   isEnding?: () => boolean
 }
 
-/** Repeats `ask` while nothing answers. */
+/** Retries `ask` for up to `patienceMs` while the agent is unreachable. Other errors are thrown at once. */
 export async function withStartingAgent<T>(ask: () => Promise<T>, { cacheDir, say, isEnding }: Waiting): Promise<T> {
   const endMs = performance.now() + patienceMs
   for (let isFirst = true; ; isFirst = false) {

@@ -1,4 +1,7 @@
-/** The environment in which the program of `isthmus run` calls services by name. Its calls to other hosts must take the same way as without it. */
+/**
+ * Builds the environment variables that send the HTTP and gRPC calls of the program of `isthmus run` through its sidecar. Calls to hosts
+ * outside the mesh must take the same route as without `isthmus run`, such as through a corporate proxy.
+ */
 import { existsSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { addedProxyVariable } from '../../in-process/hidden-proxy.ts'
@@ -11,11 +14,11 @@ import { readFormerProxy, type FormerProxy } from '../../proxy/by-name/pass-thro
 
 type Environment = Record<string, string | undefined>
 
-/** A kind of client, by the settings that it reads. */
+/** A kind of client library. Each kind reads different proxy settings. */
 type Client = 'http' | 'https' | 'grpc' | 'Java http' | 'Java https'
 
 const loopback = ['localhost', '127.0.0.1', '::1']
-/** The kinds of names in the agent's DNS, which are not for the sidecar. */
+/** DNS domains that the agent resolves, such as service.consul. Calls to them need not go through the sidecar. */
 const catalogDomains = ['service', 'node', 'query'].map(kind => `${kind}.consul`)
 
 /** The proxy that each kind of client uses without `isthmus run`. */
@@ -51,7 +54,10 @@ function javaProxy(scheme: 'http' | 'https', env: Environment): FormerProxy | un
   return readFormerProxy({ JAVA_TOOL_OPTIONS: url, no_proxy: bypassed }, ['JAVA_TOOL_OPTIONS'])
 }
 
-/** A request does not say which setting has led it to the sidecar, so each kind of client gets its own port, unless one way out serves them all. */
+/**
+ * Names the HTTP proxy ports that the sidecar must open, each with the proxy that its clients used before. A request does not show which
+ * setting sent it to the sidecar, so each kind of client gets its own port. If no client had a proxy, one port serves all.
+ */
 export function proxyPorts(env: Environment): Map<string, FormerProxy | undefined> {
   const all = Object.entries(formerProxiesOf(env))
   return new Map(
@@ -59,7 +65,7 @@ export function proxyPorts(env: Environment): Map<string, FormerProxy | undefine
   )
 }
 
-/** `portOf` knows the ports that `proxyPorts` has named. */
+/** Returns the variables to add to the program's environment. `portOf` returns the sidecar's port for a name from `proxyPorts`. */
 export function proxyEnvironment(
   host: string,
   portOf: (name: string) => number | undefined,
@@ -69,7 +75,7 @@ export function proxyEnvironment(
   const former = formerProxiesOf(env)
   const port = (client: Client) => portOf(`${client} proxy`) ?? portOf('http proxy')!
   const url = (client: Client) => `http://${hostPort(host, port(client))}`
-  // The sidecar could not pass calls on to a proxy of another protocol.
+  // A client keeps its former proxy if the sidecar cannot forward to it because of its protocol.
   const keeps = (client: Client) => former[client] !== undefined && former[client].server === undefined
   const bypassed = (list = '') => [...new Set([...withoutMeshNames(list.split(/[\s,|]+/), place), ...loopback])]
   const noProxy = bypassed(env['no_proxy'] || env['NO_PROXY']).join(',')
@@ -97,7 +103,10 @@ export function proxyEnvironment(
   }
 }
 
-/** Removes the entries of `no_proxy` that would keep a name of the mesh from the sidecar. The sidecar applies them to the other hosts. */
+/**
+ * Removes the `no_proxy` entries that would make calls to mesh names bypass the sidecar. The sidecar still applies these entries to hosts
+ * outside the mesh.
+ */
 function withoutMeshNames(entries: readonly string[], place: Place): string[] {
   return entries.flatMap(entry => {
     const domain = hostKey(entry.replace(/^\*?\.?|:\d+$/g, ''))
@@ -108,14 +117,14 @@ function withoutMeshNames(entries: readonly string[], place: Place): string[] {
   })
 }
 
-/** From the bundled program, or from dist/src. */
+/** Finds the script that Node programs preload. Its relative path depends on whether this code runs from the bundle or from dist/src. */
 function hookFile(): string | undefined {
   return ['../in-process/', '../../../bin/in-process/']
     .map(folder => fileURLToPath(new URL(`${folder}child-hook.cjs`, import.meta.url)))
     .find(file => existsSync(file))
 }
 
-/** `DB_WEST_PORT` for db@west. */
+/** Returns the name of the environment variable that holds an upstream's port, such as `DB_WEST_PORT` for db@west. */
 export function portVariable(upstream: string): string {
   const { service, peer, partition } = names.parse(upstream)
   return [service, peer || partition || [], 'port'].flat().join('_').toUpperCase().replaceAll(/\W/g, '_')

@@ -1,6 +1,6 @@
 /**
- * A program run by a command: through a shell by default, in a process group of its own, with the standard output of this process. To stop it, the
- * whole group gets SIGTERM, and SIGKILL after 5 s.
+ * Runs a program for a command, optionally through a shell. By default the program gets its own process group and shares this process's
+ * standard output. To stop it, the whole group gets SIGTERM, and SIGKILL after 5 s.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { closeSync, openSync, readdirSync, readFileSync, readSync } from 'node:fs'
@@ -10,33 +10,36 @@ import { setTimeout as delay } from 'node:timers/promises'
 import type { CliContext } from '../context.ts'
 
 export interface ChildOptions {
-  /** False: the first argument is the program, the others are its arguments. */
+  /** Whether to run the arguments as a shell command. If false, the first argument is the program and the others are its arguments. */
   shell: boolean
-  /** Added to the environment of this process. */
+  /** Variables that the program gets in addition to the environment of this process. */
   env: Record<string, string>
-  /** Standard input: none, that of this process, or this text. */
+  /** The program's standard input: none, the standard input of this process, or the given text. */
   stdin: 'ignore' | 'inherit' | { text: string }
-  /** False: it stays in the group of this process, and so can read from its terminal. Default: true. */
+  /** Whether the program gets its own process group (default: true). If false, it stays in this process's group and can read the terminal. */
   ownGroup?: boolean
-  /** A file descriptor for its output and errors. Default: those of this process. */
+  /** A file descriptor for the program's standard output and error. By default, the program shares both with this process. */
   output?: number
-  /** Further file descriptors that it gets under the same numbers. They are closed in this process, so that a reader sees when the program closes them. */
+  /**
+   * Additional file descriptors that the program inherits under the same numbers. This process closes its copies, so that a reader sees
+   * when the program closes them.
+   */
   descriptors?: readonly number[] | undefined
 }
 
 /** How the program ended. */
 export interface ChildEnd {
-  /** As in a shell: 128 plus the signal number, or 127 if the program could not be started. */
+  /** The exit code as a shell reports it: 128 plus the signal number after a signal, or 127 if the program could not be started. */
   code: number
-  /** Undefined on success, otherwise a description as Go gives it. */
+  /** Undefined on success, otherwise a description in Go's wording, such as "exit status 1". */
   problem: string | undefined
 }
 
 const graceMs = 5000
 const groupPollMs = 50
-/** A zombie remains until its parent or init reaps it. Some init processes do so every 2 s, some never. */
+/** How long to wait for zombies in the process group to be reaped. Some init processes reap them every 2 s, and some never do. */
 const collectedMs = 3000
-/** Windows has no process groups: only the program itself is ended there. */
+/** Windows has no process groups, so only the program itself is stopped there. */
 const hasGroups = process.platform !== 'win32'
 
 export class Child {
@@ -78,17 +81,20 @@ export class Child {
     child.stdin?.end(stdin.text)
   }
 
-  /** Undefined if it could not be started. */
+  /** The program's process ID, or undefined if it could not be started. */
   get pid(): number | undefined {
     return this.#process.pid
   }
 
-  /** Call it after the program has exited. Without a group of its own, this is unknown, and false. */
+  /** Whether processes remain in the program's group. Read this after the program has exited. Always false without a separate group. */
   get hasLeftProcesses(): boolean {
     return this.#hasGroup && groupRuns(this.pid)
   }
 
-  /** Ends the program, with its group if it has one, if this process is killed: a shell waits for the end of its input, which only this process can write. */
+  /**
+   * Makes sure that the program, and its group if it has one, gets SIGTERM if this process is killed. A helper shell reads from a pipe that
+   * only this process can write, and sends the signal when the pipe closes.
+   */
   guard(): void {
     const { pid } = this.#process
     if (!hasGroups || pid === undefined) return
@@ -104,8 +110,8 @@ export class Child {
   }
 
   /**
-   * Passes a signal on as if it had been sent to the program, which decides what its workers get. The signals of a keyboard go to the whole group, as from a
-   * terminal: a shell ignores them while it waits. So do all signals if this class has put a shell in between.
+   * Forwards a signal to the program only, which decides what its workers get. SIGINT and SIGQUIT go to the whole group, as they would from
+   * a terminal, because a shell ignores them while it waits. With the `shell` option, all signals go to the whole group.
    */
   forward(signal: NodeJS.Signals): void {
     if (this.#isInShell || signal === 'SIGINT' || signal === 'SIGQUIT') this.kill(signal)
@@ -115,7 +121,7 @@ export class Child {
   /** Sends the signal to all processes of the group. */
   kill(signal: NodeJS.Signals): void {
     const { pid, exitCode, signalCode } = this.#process
-    // /proc may be that of another PID namespace, and not show the program.
+    // Check the child's own state first, because /proc may belong to another PID namespace and not show the program.
     const runs = pid !== undefined && exitCode === null && signalCode === null
     if (!this.#hasGroup) this.#process.kill(signal)
     else if (runs || groupRuns(pid)) signalGroup(pid!, signal)
@@ -177,7 +183,7 @@ function inShell(script: string, { env }: CliContext): [string, ...string[]] {
   return [env['SHELL'] || '/bin/sh', '-c', script]
 }
 
-/** The system reports ENOENT also for a script whose interpreter is missing. */
+/** Describes why the program could not start. The system also reports ENOENT for an existing script whose interpreter is missing. */
 function startProblem(program: string, error: NodeJS.ErrnoException, path = ''): string {
   if (error.code !== 'ENOENT') return error.message
   const isPath = program.includes('/')

@@ -1,6 +1,6 @@
 /**
- * Tells a signal of the keyboard, which the whole process group gets, from one that was sent to this process alone. Only the second kind must be passed on to
- * a program in the same group: many programs take a second SIGINT for an order to quit at once.
+ * Distinguishes a keyboard signal, which the whole process group gets, from a signal sent to this process alone. Only the latter may be
+ * forwarded to a program in the same group, because many programs quit at once on a second SIGINT.
  */
 import { spawn } from 'node:child_process'
 import { closeSync, constants, openSync } from 'node:fs'
@@ -15,13 +15,19 @@ export function hasTerminal(): boolean {
   }
 }
 
-/** The witness is a shell in this group that echoes lines until it gets such a signal. It ends with its input, and so with this process. */
+/**
+ * Script of a helper shell in this process group. It echoes lines until SIGINT or SIGQUIT kills it, so its death shows that the whole group
+ * got the signal. It also exits when this process exits and so closes its input.
+ */
 const witness = "ulimit -c 0; trap '' HUP TERM USR1 USR2 ALRM; while read -r _; do echo; done"
 
 export class GroupSignals {
   #ask = startWitness()
 
-  /** Call it for each SIGINT and SIGQUIT. Without a shell, as on Windows, every signal counts as one of the keyboard. */
+  /**
+   * Returns true if the whole process group got the signal. Call this for each SIGINT and SIGQUIT. Without /bin/sh, as on Windows, it
+   * always returns true.
+   */
   async reachedGroup(): Promise<boolean> {
     const ask = this.#ask
     if (await ask()) return false
@@ -30,7 +36,7 @@ export class GroupSignals {
   }
 }
 
-/** Returns a function that resolves with whether the witness still runs. */
+/** Starts the helper shell. The returned function resolves with whether that shell is still running. */
 function startWitness(): () => Promise<boolean> {
   const shell = spawn('/bin/sh', ['-c', witness], { stdio: ['pipe', 'pipe', 'ignore'] })
   const ended = new Promise<boolean>(resolve => shell.once('error', () => resolve(false)).once('exit', () => resolve(false)))

@@ -1,12 +1,13 @@
 /**
- * Finds the file descriptors above 2 that this process was started with, so that a command such as `isthmus run` can pass them to its program. Node marks them close-on-exec
- * like its own, so they are told apart by what they are. Only Linux shows that.
+ * Finds the file descriptors above 2 that this process inherited, so that a command such as `isthmus run` can pass them to its program.
+ * Node marks them close-on-exec like its own descriptors, so they are recognized by what they refer to. This works only on Linux, which
+ * shows that in /proc.
  */
 import { constants, fstatSync, readdirSync, readFileSync, readlinkSync } from 'node:fs'
 
 interface Open {
   fd: number
-  /** A path, or a text such as `pipe:[1234]`. */
+  /** What the descriptor refers to: a path, or a text such as `pipe:[1234]`. */
   target: string
   isBlocking: boolean
   /** Close-on-exec is set. */
@@ -14,16 +15,16 @@ interface Open {
 }
 
 const closeOnExec = 0o2_000_000
-/** Above it, Node marks inherited descriptors only up to the first gap. */
+/** At start-up, Node marks all descriptors up to this number close-on-exec, and higher ones only up to the first unused number. */
 const lastAlwaysMarked = 15
 
 /** Must be called before this process opens a file, a socket or a standard stream. */
 export function inheritedDescriptors(): number[] {
   const all = openDescriptors()
   const own = new Set(ownPipes(all))
-  // The channel to a parent such as pm2 is Node's, too.
+  // The IPC channel to a parent such as pm2 also belongs to Node.
   const channel = (process.channel as { fd?: number } | undefined)?.fd
-  // A descriptor above those of Node's start has the mark only if this process has opened it, for example in a preloaded module.
+  // A descriptor above those that Node opened at start-up is close-on-exec only if this process opened it, such as in a preloaded module.
   const lastOfStart = Math.max(lastAlwaysMarked, ...all.filter(isOfEventLoop).map(({ fd }) => fd))
   const isOwn = (each: Open) =>
     each.fd === channel || isOfEventLoop(each) || own.has(each.target) || (each.isMarked && each.fd > lastOfStart)
@@ -39,7 +40,7 @@ function openDescriptors(): Open[] {
     try {
       return read()
     } catch {
-      // There is no /proc, or the descriptor was that of the listing itself.
+      // Either there is no /proc, or the descriptor belonged to the directory listing and is already closed.
       return []
     }
   }
@@ -53,8 +54,9 @@ function openDescriptors(): Open[] {
 }
 
 /**
- * libuv has both ends of a non-blocking pipe for each event loop, and of one blocking pipe as a lock. A parent can pass both ends of a pipe, too, as make does
- * for its job server. That pipe is older than the lock.
+ * Returns the pipes that libuv created. libuv holds both ends of a non-blocking pipe for each event loop, and of one blocking pipe that
+ * serves as a lock. A parent can also pass both ends of a pipe, as make does for its job server. Such a pipe is older than libuv's lock, so
+ * the newest blocking pipe is the lock.
  */
 function ownPipes(all: readonly Open[]): string[] {
   const pairs = all.flatMap((end, i) => {

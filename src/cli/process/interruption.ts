@@ -4,7 +4,7 @@
 export const endSignals = ['SIGINT', 'SIGTERM', 'SIGQUIT', 'SIGHUP'] as const
 
 export interface Interruption {
-  /** Aborted by the first of these signals. */
+  /** Aborted when the process receives one of `endSignals`. */
   signal: AbortSignal
   /** Removes the signal handlers. */
   close: () => void

@@ -1,6 +1,6 @@
 /**
- * The pid file of a service. It is replaced atomically, and removed only by the process that it names. Only a regular file is replaced, never a device or
- * a directory; a link to a file stays a link.
+ * Writes and removes the pid file of a service. The file is replaced atomically, and removed only by the process that it names. Only a
+ * regular file is replaced, never a device or a directory; a symbolic link to a file stays a link.
  */
 import { existsSync, readFileSync, rmSync, realpathSync, statSync } from 'node:fs'
 import { messageOf } from '../../lib/errors.ts'
@@ -45,7 +45,7 @@ export class PidFile {
     try {
       if (readFileSync(this.#path, 'utf8').trim() === String(process.pid)) work(targetOf(this.#path))
     } catch {
-      // Another process removed it.
+      // Another process has already removed the file.
     }
   }
 }

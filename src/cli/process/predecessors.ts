@@ -1,6 +1,7 @@
 /**
- * Stops the processes that still drain after hot restarts. Each gives its successor a pipe, which is passed on with the listening sockets until its owner
- * exits. A signal would not do: process ids are reused, and the second one after that of systemd would cut the drain short.
+ * Stops the old processes that are still draining after hot restarts. Each old process gives its successor a pipe on which it can be told
+ * to stop. The pipe is passed on with the listening sockets until that process exits. A signal would not work: process IDs are reused, and
+ * a second signal after systemd's would cut the drain short.
  */
 import { randomUUID } from 'node:crypto'
 import { Socket } from 'node:net'
@@ -14,13 +15,13 @@ export function stopPipeName(): string {
 export class Predecessors {
   readonly #pipes: { name: string; fd: number; socket: Socket }[] = []
 
-  /** Removes the pipes from `inherited`. */
+  /** Takes over the predecessors' pipes, and removes them from `inherited`. */
   constructor(inherited: Map<string, number>) {
     for (const [name, fd] of inherited) {
       if (!name.startsWith(prefix)) continue
       inherited.delete(name)
       const socket = new Socket({ fd }).on('error', () => {})
-      // Reading closes the pipe when its owner exits.
+      // Keep reading, so that the socket closes when the predecessor exits.
       socket.resume().unref()
       this.#pipes.push({ name, fd, socket })
     }

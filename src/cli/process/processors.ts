@@ -1,17 +1,17 @@
 /**
- * The number of processors that this process may use: those of the system, or fewer if a control group limits CPU time, as for containers
- * (cpu.max in version 2, cpu.cfs_quota_us in version 1). Node only counts processors.
+ * Counts the processors that this process may use. Node reports only the number of processors, so this file also applies the CPU quota of
+ * the cgroup, which containers use (cpu.max in cgroup v2, cpu.cfs_quota_us in v1).
  */
 import { readFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
 
-/** Rounded down, at least 1: with a worker more than the quota allows, all of them would be throttled. */
+/** Returns at least 1. The quota is rounded down, because one worker more than it allows would get all workers throttled. */
 export function usableProcessors(root = '/', processors = availableParallelism()): number {
   return Math.max(1, Math.min(processors, Math.floor(quotaOf(root))))
 }
 
-/** The quota in processors; Infinity without a limit. */
+/** Returns the cgroup's CPU quota as a number of processors, or Infinity if there is no limit. */
 function quotaOf(root: string): number {
   const groups = read(join(root, 'proc/self/cgroup')) ?? ''
   const mounts = read(join(root, 'proc/self/mountinfo')) ?? ''
@@ -35,7 +35,7 @@ function limitIn(folder: string, isV2: boolean): number {
     ? (read(join(folder, 'cpu.max')) ?? '').trim().split(' ')
     : [read(join(folder, 'cpu.cfs_quota_us')), read(join(folder, 'cpu.cfs_period_us'))]
   const share = Number(quota ?? NaN) / Number(period ?? NaN)
-  // "max", -1 and a missing file are no limit.
+  // "max", -1 and a missing file all mean that there is no limit.
   return share > 0 ? share : Infinity
 }
 
@@ -50,7 +50,7 @@ function mountsOf(mountinfo: string, isV2: boolean): { at: string; from: string 
   })
 }
 
-/** A group and all its parents, each of which may have a limit. */
+/** Returns the path of a cgroup and of all its ancestors, because each of them may have a limit. */
 function upwards(path: string): string[] {
   return path === '/' || path === '' || path === '.' ? ['/'] : [path, ...upwards(dirname(path))]
 }

@@ -1,6 +1,7 @@
 /**
- * Runs a proxy process in one of its roles: alone, as the successor of another process, as a supervisor with workers, or as a worker. Each takes over
- * listening sockets from its predecessor by name. Only the first process registers the service, and only the last deregisters it.
+ * Runs a proxy process in one of its roles: alone, as the successor of another process in a hot restart, as a supervisor with workers, or
+ * as a worker. A successor takes over the listening sockets of its predecessor by name. Across hot restarts, only the first process
+ * registers the service, and only the last deregisters it.
  */
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import type { HostPort } from '../../lib/net/address.ts'
@@ -39,11 +40,11 @@ export interface ProxyFlags {
 }
 
 export interface ProxyJob {
-  /** Such as `sidecar web-sidecar-proxy`. */
+  /** The proxy's name in status messages, such as `sidecar web-sidecar-proxy`. */
   name: string
-  /** Of a proxy that registers itself. */
+  /** Set if the proxy registers its own service. */
   registration?: Registration | undefined
-  /** Called before the first process registers it. `inherited`: names of sockets that it was given. */
+  /** Called in the first process before it registers the service. `inherited` has the names of the listening sockets that it inherited. */
   begin?(inherited: ReadonlySet<string>): Promise<void>
   /** Called in a successor once its predecessor has been told to stop accepting. */
   tookOver?(): void
@@ -52,10 +53,10 @@ export interface ProxyJob {
 
 const maxWorkers = 128
 const maxDrainMs = 86_400_000
-/** Time for ending the process after its drain time. */
+/** Time that the service manager is asked to allow for the exit, in addition to the drain time. */
 const endingMs = 10_000
 
-/** Flags of both kinds of proxy. */
+/** Adds the flags that `isthmus sidecar` and `isthmus gateway` share. */
 export function withProxyFlags(command: Command): Command {
   return command
     .option('--admin <address>', 'loopback host:port for /ready, /metrics and /plan', parseLoopback)
@@ -72,7 +73,10 @@ export function withProxyFlags(command: Command): Command {
     .option('--log-level <level>', 'trace, debug, info, warn or err', 'info')
 }
 
-/** True if this process gets listening sockets from a predecessor, a supervisor or systemd: then it is no mistake that its port is in use. */
+/**
+ * Returns true if this process gets listening sockets from a predecessor, a supervisor or systemd. Its ports are then expected to be in
+ * use.
+ */
 export function inheritsSockets(): boolean {
   return takeRole({ ...process.env }, process.connected) !== 'first' || process.env['LISTEN_PID'] === String(process.pid)
 }
@@ -122,9 +126,9 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
       serving.abort()
       ownsRegistration = true
       pidFile.write()
-      // Dropped like a log line if the reader has stalled: in a queue it would keep the process from ending.
+      // Write this like a log line, which is dropped if the reader has stalled. A queued write would keep the process from exiting.
       new LogOutput(1).write(visibleLines(`==> ${job.name} is running${proxy.admin ? `, admin on port ${proxy.admin.port}` : ''}\n`))
-      // Before the replaced process may end: the service manager would take the end of the main process for the end of the service.
+      // Notify the service manager before the predecessor may exit. Otherwise it would treat that exit as the end of the service.
       await manager.ready(`${job.name} is ready`)
       reportReady(isSuccessor)
       if (isSuccessor) job.tookOver?.()
@@ -149,14 +153,14 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
         successor?.cancel()
         void manager.stopping(flags.drainTime + endingMs)
         serving.abort()
-        // First, so that callers here and in peers stop using it before its connections are drained.
+        // Deregister before draining, so that local and peered callers stop using this proxy first.
         if (!ownsRegistration) await registration?.handedOver?.()
         else if (!replaced) await registration?.end()
         if (ownsRegistration && !replaced) predecessors.stop()
         await proxy.drain(flags.drainTime)
         await close()
       },
-      // Nothing to reload: it logs to standard error, and its configuration comes from the agent.
+      // There is nothing to reload: a proxy logs to standard error, and gets its configuration from the agent.
       reload: () => Promise.resolve(),
       async replace() {
         if (endsWithContainer()) {

@@ -5,7 +5,7 @@
 import { endSignals } from './interruption.ts'
 
 export interface RunningCommand {
-  /** Shuts down gracefully. `signal` is the one that asked for it, if any. */
+  /** Shuts down gracefully. `signal` is the signal that requested the shutdown, if any. */
   stop(signal?: NodeJS.Signals): Promise<void>
   /** Resolves when the command ends for another reason than a signal. */
   left?: Promise<void>
@@ -22,14 +22,17 @@ export interface RunOptions {
 
 type Leave = () => Promise<void>
 
-/** The first signal ends it gracefully, a second one at once. During the start, it aborts the signal that `start` gets. */
+/**
+ * Starts the command and runs it until it ends. The first signal stops it gracefully, and a second signal exits at once. A signal during
+ * start-up aborts the AbortSignal that `start` receives.
+ */
 export async function untilSignal(
   start: (stopped: AbortSignal) => Promise<RunningCommand>,
   { isService = false }: RunOptions = {},
 ): Promise<void> {
   // On Windows, SIGHUP means that the console was closed, and the process is killed a few seconds later.
   const reloads = isService && process.platform !== 'win32'
-  // Installed before the start, so that a signal during the start is not lost.
+  // Install the handlers before the start, so that a signal during the start is not lost.
   let first: NodeJS.Signals | undefined
   const starting = new AbortController()
   const asked = new Promise<undefined>(resolve => {
@@ -45,7 +48,7 @@ export async function untilSignal(
   })
   let staying: RunningCommand | undefined
   const replaced = reloads ? onServiceSignals(() => staying) : new Promise<Leave>(() => {})
-  // Sockets and timers of the parts may be unref'ed: this timer keeps the process alive.
+  // This timer keeps the process alive, because all sockets and timers of the command may be unref'ed.
   const awake = setInterval(() => undefined, 2 ** 30)
   try {
     staying = await start(starting.signal)
@@ -54,7 +57,7 @@ export async function untilSignal(
     const left = leave?.().then(() => 'left' as const)
     if (left === undefined || (await Promise.race([left, stopped])) !== 'left') await staying.stop(first)
   } catch (error) {
-    // A start that was given up is no failure.
+    // Ignore the error if a signal interrupted the start.
     if (staying !== undefined || first === undefined) throw error
   } finally {
     clearInterval(awake)
@@ -62,8 +65,8 @@ export async function untilSignal(
 }
 
 /**
- * Resolves once a successor has taken over. SIGHUP and SIGUSR2 are ignored before the start is complete. A SIGHUP during a reload causes another one
- * afterwards; a SIGUSR2 during a replacement is ignored.
+ * Handles SIGHUP (reload) and SIGUSR2 (hot restart), and resolves once a successor has taken over. Both are ignored until the start is
+ * complete. A SIGHUP during a reload causes another reload afterwards; a SIGUSR2 during a hot restart is ignored.
  */
 function onServiceSignals(staying: () => RunningCommand | undefined): Promise<Leave> {
   process.on('SIGUSR1', () => undefined)

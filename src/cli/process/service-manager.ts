@@ -1,6 +1,7 @@
 /**
- * Notifies the service manager (systemd, or podman for a container) about the state of the process, as in sd_notify(3). Node cannot open the unix datagram
- * socket for that, so another program sends the message: systemd-notify, or perl where that is not installed. The unit therefore needs NotifyAccess=all.
+ * Notifies the service manager (systemd, or podman for a container) about the state of the process, as in sd_notify(3). Node cannot open
+ * the required unix datagram socket, so another program sends the message: systemd-notify, or perl if systemd-notify is not installed. The
+ * unit therefore needs NotifyAccess=all.
  */
 import { execFile } from 'node:child_process'
 import { messageOf } from '../../lib/errors.ts'
@@ -8,7 +9,7 @@ import type { Logger } from '../../lib/log.ts'
 
 type Environment = Record<string, string | undefined>
 
-/** A `$NOTIFY_SOCKET` that begins with @ is an abstract socket. */
+/** Perl script that sends its argument to `$NOTIFY_SOCKET`. A name that begins with @ is an abstract socket. */
 const perlSends =
   'my $to = $ENV{NOTIFY_SOCKET}; $to =~ s/^@/\\0/; socket(my $s, AF_UNIX, SOCK_DGRAM, 0) || die "$!\\n"; send($s, $ARGV[0], 0, sockaddr_un($to)) || die "$!\\n"'
 
@@ -27,7 +28,7 @@ export class ServiceManager {
   #sending: Promise<void> = Promise.resolve()
   #disabled: boolean
 
-  /** `isSuccessor`: this process replaces the one that the manager started. */
+  /** Set `isSuccessor` if this process was started by a hot restart, and not by the service manager. */
   constructor(env: Environment, options: { logger?: Logger; isSuccessor?: boolean } = {}) {
     this.#env = env
     this.#logger = options.logger
@@ -43,10 +44,10 @@ export class ServiceManager {
     return !this.#disabled
   }
 
-  /** The process is ready. A successor also becomes the main process. Resolves when the message is sent. */
+  /** Reports that the process is ready. A successor also reports itself as the main process. Resolves when the message is sent. */
   ready(status: string): Promise<void> {
     if (this.#watchdogMs > 0 && !this.#disabled && this.#watchdog === undefined) {
-      // Twice per interval, as sd_watchdog_enabled(3) recommends. If the event loop is blocked, no message is sent.
+      // Notify the watchdog twice per interval, as sd_watchdog_enabled(3) recommends. If the event loop is blocked, no message is sent.
       this.#watchdog = setInterval(() => void this.#notify(['WATCHDOG=1']), this.#watchdogMs / 2)
       this.#watchdog.unref()
     }
@@ -54,17 +55,17 @@ export class ServiceManager {
     return this.#notify([...isMain, 'READY=1', `STATUS=${status.replace(/\s+/g, ' ')}`])
   }
 
-  /** The process reloads, or starts a successor. Call `ready` when that is done. */
+  /** Reports that a reload or hot restart has begun. Call `ready` when it is done. */
   reloading(): Promise<void> {
     return this.#notify(['RELOADING=1', `MONOTONIC_USEC=${process.hrtime.bigint() / 1000n}`])
   }
 
-  /** The process is shutting down, which takes at most `withinMs`. */
+  /** Reports that the process is shutting down, and extends the manager's timeout to `withinMs`. */
   stopping(withinMs: number): Promise<void> {
     return this.#notify(['STOPPING=1', `EXTEND_TIMEOUT_USEC=${Math.round(withinMs * 1000)}`])
   }
 
-  /** Stop notifying: the successor does it from now on. */
+  /** Stops all notifications. Call this after a hot restart, when the successor sends them. */
   leave(): void {
     this.#disabled = true
     clearInterval(this.#watchdog)
@@ -91,7 +92,10 @@ export class ServiceManager {
 
 type Failure = Error & { code?: unknown }
 
-/** Never rejects. Node throws some errors of starting a program, and passes others to the callback. */
+/**
+ * Runs a program and resolves with its error, if any. Never rejects, although Node throws some spawn errors instead of passing them to the
+ * callback.
+ */
 function run(program: string, args: string[], env: Environment): Promise<Failure | undefined> {
   const ended = new Promise<Failure | undefined>(resolve => {
     execFile(program, args, { env, timeout: sendTimeoutMs }, error => resolve(error ?? undefined))

@@ -1,17 +1,23 @@
-/** Gives the program of `isthmus run` the inherited state that Node cannot pass on. A shell sets it, and then replaces itself with the program. */
+/**
+ * Passes inherited state that Node cannot pass on, LISTEN_PID and an ignored SIGHUP, to the program of `isthmus run`. A shell sets that
+ * state and then execs the program.
+ */
 import { constants, readFileSync, readlinkSync } from 'node:fs'
 import type { CliContext } from '../context.ts'
 
 export function withShellSetUp(args: readonly string[], { env }: CliContext): readonly string[] {
   const steps = [
-    // A program accepts the sockets of systemd only under its own process id.
+    // A program accepts sockets from systemd only if LISTEN_PID is its own process ID.
     ...(env['LISTEN_PID'] === String(process.pid) ? ['export LISTEN_PID=$$'] : []),
     ...(isUnderNohup() ? ["trap '' HUP"] : []),
   ]
   return steps.length === 0 ? args : ['/bin/sh', '-c', `${steps.join('; ')}; exec "$@"`, 'isthmus', ...args]
 }
 
-/** Node forgets which signals were ignored. But nohup also replaces a terminal as the input with /dev/null, opened for writing only. */
+/**
+ * Node does not reveal that SIGHUP was ignored at its start, so this looks for another trace of nohup: it replaces a terminal on standard
+ * input with /dev/null, opened write-only.
+ */
 function isUnderNohup(): boolean {
   try {
     const flags = Number.parseInt(/^flags:\s*(\d+)/m.exec(readFileSync('/proc/self/fdinfo/0', 'latin1'))![1]!, 8)

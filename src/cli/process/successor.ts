@@ -1,7 +1,7 @@
 /**
- * Starts this program again as a child process that gets the listening sockets: as successor of this process, or as worker. The child learns its role from
- * an environment variable, which only counts together with an IPC channel. This process continues unchanged until the successor reports that it is ready;
- * a successor that fails or takes too long is killed.
+ * Starts this program again as a child process that gets the listening sockets: as the successor in a hot restart, or as a worker. The
+ * child learns its role from an environment variable, which is valid only together with an IPC channel. This process keeps serving until
+ * the successor reports that it is ready; a successor that fails or takes too long is killed.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { readFileSync } from 'node:fs'
@@ -15,7 +15,7 @@ export type Role = 'first' | 'successor' | 'worker' | 'orphan'
 
 export const successorLimits = {
   readyMs: 30_000,
-  /** Extends `readyMs` for a process with many sidecars. */
+  /** Time allowed per listening socket. This raises the limit above `readyMs` for a process with many sidecars. */
   readyPerSocketMs: 500,
   /** Time between SIGTERM and SIGKILL for a failed successor. */
   endMs: 5000,
@@ -24,8 +24,8 @@ export const successorLimits = {
 const roleVariable = 'ISTHMUS_PROCESS'
 
 /**
- * Reads the role of this process and removes it from the environment. `orphan`: a worker whose supervisor ended during its start. It must exit, because as
- * `first` it would start workers of its own.
+ * Reads the role of this process and removes it from the environment. An `orphan` is a worker whose supervisor exited while the worker was
+ * starting. It must exit, because in the role `first` it would start workers of its own.
  */
 export function takeRole(env: Record<string, string | undefined>, hasParent: boolean): Role {
   const role = env[roleVariable]
@@ -35,8 +35,8 @@ export function takeRole(env: Record<string, string | undefined>, hasParent: boo
 }
 
 /**
- * Runs the same command line again, with the program that is now on disk. With `orphaned`, a shell starts it and exits, so that init becomes its parent; the
- * IPC channel remains.
+ * Runs the same command line again, with the program that is now on disk. With `orphaned`, a shell starts the new process and exits, so
+ * that init becomes its parent; the IPC channel stays open.
  */
 export function spawnSelf(
   role: 'successor' | 'worker',
@@ -51,16 +51,16 @@ export function spawnSelf(
 }
 
 export interface Successor {
-  /** True once it is ready, false if it failed. */
+  /** Resolves with true once the successor is ready, or with false if it failed. */
   ready: Promise<boolean>
   /** Kills the successor unless it is ready. */
   cancel(): void
 }
 
-/** Init programs of containers. They exit with the program that they started. */
+/** Init programs of containers, which exit when the program that they started exits. */
 const inits = new Set(['tini', 'docker-init', 'dumb-init', 'catatonit'])
 
-/** True if the container ends with this process, which would also kill a successor. */
+/** Returns true if this is the main process of a container. Its exit would stop the container, and so kill a successor. */
 export function endsWithContainer(
   pid = process.pid,
   parent = process.ppid,
@@ -75,8 +75,9 @@ export function endsWithContainer(
 }
 
 /**
- * `isManaged`: started by systemd. When the main process changes, systemd waits for the old one to end only if the new one is its own child; hence the
- * successor is orphaned. Otherwise systemd would kill it. `onStop` is called when the successor, or a later one, is stopped.
+ * Starts the successor of a hot restart. Set `isManaged` under systemd: the successor is then orphaned, so that it becomes systemd's own
+ * child. Only then does systemd wait for the old main process to exit, instead of killing it. `onStop` is called when the successor, or a
+ * later one, is stopped.
  */
 export function startSuccessor(
   sockets: ReadonlyMap<string, number>,
@@ -92,11 +93,11 @@ export function startSuccessor(
   try {
     child = spawnSelf('successor', new Map<string, number | 'pipe'>([[stopPipeName(), 'pipe'], ...sockets]), isManaged)
   } catch (error) {
-    // Node throws some errors, for example if the program file is being written.
+    // Node throws some spawn errors synchronously, for example if the program file is being written.
     logger.error({ problem: messageOf(error) }, 'hot restart could not start a new process; this process continues')
     return { ready: Promise.resolve(false), cancel: () => undefined }
   }
-  // Without free descriptors, a child has no `stdio`.
+  // `child.stdio` is missing if this process has run out of file descriptors.
   const stopPipe = child.stdio?.[3] as Socket | undefined
   stopPipe?.on('error', () => {}).unref()
   let pid = isManaged ? undefined : child.pid
@@ -137,7 +138,10 @@ export function reportStarted(): void {
   if (process.connected) process.send!({ started: process.pid }, () => undefined)
 }
 
-/** Tells the predecessor that this process is ready, so that it can end. Any other parent keeps its channel, and gets the message of pm2's `wait_ready`. */
+/**
+ * Tells the predecessor that this process is ready, so that the predecessor can drain and exit. If this process is not a successor, its
+ * parent gets the message that pm2's `wait_ready` expects, and the IPC channel stays open.
+ */
 export function reportReady(isSuccessor: boolean): void {
   if (!process.connected) return
   if (!isSuccessor) return void process.send!('ready', () => undefined)

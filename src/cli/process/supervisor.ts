@@ -1,6 +1,7 @@
 /**
- * Supervises the workers of a proxy: holds all listening sockets by name without accepting connections, restarts workers that end, and runs the admin server
- * for all of them. A socket stays open while any worker uses it, even if that worker is restarted, so that waiting connections are not lost.
+ * Supervises the workers of a proxy: holds all listening sockets by name without accepting connections, restarts workers that exit, and
+ * runs the admin server for all of them. A socket stays open while any worker uses it, even if that worker is restarted, so that waiting
+ * connections are not lost.
  */
 import type { ChildProcess } from 'node:child_process'
 import type { Socket } from 'node:net'
@@ -21,13 +22,13 @@ import { workerVariable, type FromWorker, type Passed, type Question, type ToWor
 
 export const supervisorLimits = {
   restart: { firstMs: 100, maxMs: 10_000, jitter: 0.5 },
-  /** A worker that ran longer than this is restarted without a growing delay. */
+  /** The restart backoff is reset if the worker ran longer than this. */
   longMs: 30_000,
   answerMs: 1000,
-  /** For workers with several sidecars, which may have thousands of series. */
+  /** Replaces the timeout `answerMs` if the workers run several sidecars, which may have thousands of metric series to report. */
   sharedAnswerMs: 5000,
   healthWatchMs: 250,
-  /** Connections that wait for the first worker. One more closes the oldest. */
+  /** Maximum number of connections queued for the first worker. Beyond that, the oldest is closed. */
   maxPassed: 1024,
 } as const
 
@@ -38,7 +39,7 @@ interface Worker {
   ready: boolean
   open: readonly OpenSocket[]
   asked: Map<number, (value: unknown) => void>
-  /** The metrics that it reported last. */
+  /** The metrics that the worker last reported. */
   metrics: MetricsJson
 }
 
@@ -50,7 +51,10 @@ export interface SupervisorOptions {
   sockets: SocketSource
   admin: HostPort | undefined
   report?: AdminSource['report']
-  /** Relayed to the workers, because only this process runs the checks of the app. */
+  /**
+   * Returns true while inbound calls must be refused. The result is relayed to the workers, because only the supervisor runs the app's
+   * health checks.
+   */
   refusesCallers?: (() => boolean) | undefined
   logger: Logger
 }
@@ -64,14 +68,14 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
   readonly #binding = new Map<string, { by: Worker; waiting: Worker[] }>()
   readonly #workers = new Map<number, Worker>()
   readonly #backoffs = new Map<number, Backoff>()
-  /** Connections that wait for the first worker to become ready. */
+  /** Connections that other workers have passed on for the first worker, queued until it is ready. */
   readonly #passed: [Passed, Handle][] = []
   readonly #own: ListeningSockets
-  /** By proxy id, if the workers serve several sidecars. */
+  /** Metrics exporters, keyed by proxy ID if the workers serve several sidecars, and otherwise by undefined. */
   readonly #outlets = new Map<string | undefined, MetricsOutlets>()
   readonly #inherited = new Set<string>()
   readonly #registry = createRegistry('supervisor')
-  /** Last reported counters of ended workers, so that sums never decrease. */
+  /** The last reported counters of workers that have exited, kept so that totals never decrease. */
   #endedCounters: Promise<MetricsJson> = Promise.resolve([])
   #adminServer: AdminServer | undefined
   #ending: 'drain' | 'handOver' | undefined
@@ -123,7 +127,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     for (const worker of this.#workers.values()) send(worker, { isRestarting })
   }
 
-  /** The workers have the drain time from their flags. */
+  /** Needs no drain time, because each worker reads that from its own flags. */
   async drain(): Promise<void> {
     await this.#end('drain')
   }
@@ -151,7 +155,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     this.#ending = how
     const others = [...this.#workers.values()].filter(({ index }) => index !== 1)
     for (const worker of others) send(worker, { end: how })
-    // Messages arrive in order, so after these answers the first worker has every connection that the others have passed to it.
+    // Messages arrive in order, so once the other workers have responded, the first worker has every connection that they passed to it.
     await Promise.all(others.map(worker => this.#ask(worker, 'notReady', undefined)))
     const first = this.#workers.get(1)
     if (first) send(first, { end: how })
@@ -202,7 +206,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     this.#options.logger.warn({ worker: index, pid: worker.child.pid, how, waitMs }, 'worker exited; restarting it')
   }
 
-  /** Returns the wait in ms, which grows with each failure. `livedMs` is how long the last worker ran. */
+  /** Schedules the restart of a worker and returns the delay in ms, which grows with each failure. `livedMs` is how long the worker ran. */
   #spawnLater(index: number, livedMs = 0): number {
     let backoff = this.#backoffs.get(index)
     if (!backoff) this.#backoffs.set(index, (backoff = new Backoff(supervisorLimits.restart)))
@@ -213,12 +217,12 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
       try {
         this.#spawn(index)
       } catch (error) {
-        // Node throws some errors, for example if the program file is being written.
+        // Node throws some spawn errors synchronously, for example if the program file is being written.
         const nextMs = this.#spawnLater(index)
         this.#options.logger.error({ worker: index, error: messageOf(error), waitMs: nextMs }, 'starting a worker failed; retrying')
       }
     }, waitMs)
-    // Does not keep an ended supervisor alive.
+    // A pending restart must not keep a stopped supervisor alive.
     again.unref()
     return waitMs
   }
@@ -228,7 +232,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     else if ('usage' in message) {
       for (const other of this.#workers.values()) if (other !== worker) send(other, message)
     } else if ('bound' in message) {
-      // The worker reports the socket as open only later. Until then, a sweep must not close it.
+      // The worker reports the socket as open only later. Record it now, or `#sweep` would close it as unused.
       if (handle) worker.open = [...worker.open, { name: message.bound }]
       this.#bound(message.bound, handle)
     } else if ('failed' in message) this.#bound(message.failed, undefined)
@@ -249,7 +253,10 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     }
   }
 
-  /** In a hot restart, the first worker gets its reverse sessions only when all workers are ready, so connections wait for that. */
+  /**
+   * Sends the queued connections to the first worker once all workers are ready. In a hot restart, the first worker gets its reverse
+   * sessions (the connections that gateways behind NAT open) only then.
+   */
   #relayPassed(): void {
     const first = this.#workers.get(1)
     if (this.#isReady && first?.ready)
@@ -268,9 +275,12 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     void outlets.close()
   }
 
-  /** Passes the socket to the worker. If it is not bound yet, one worker at a time binds it. */
+  /**
+   * Handles a worker's request for a listening socket by sending it the socket. If the socket is not bound yet, one worker at a time is
+   * asked to bind it.
+   */
   #claimed(worker: Worker, name: string): void {
-    // A restarted worker must know this before it accepts a connection.
+    // A restarted worker must learn that callers are refused before it accepts a connection.
     if (this.#refusesCallers) send(worker, { refusesCallers: true })
     const handle = this.#handles.get(name)
     const binding = this.#binding.get(name)
@@ -282,7 +292,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     }
   }
 
-  /** The socket is bound; or binding failed, and the next waiting worker tries. */
+  /** Handles the result of a bind. The waiting workers get the socket; without a `handle` the bind failed, and the next of them tries. */
   #bound(name: string, handle: Handle | undefined): void {
     if (handle) {
       this.#drop(name)
@@ -300,7 +310,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     if (path !== undefined && this.#ending !== 'handOver') rmSync(path, { force: true })
   }
 
-  /** Closes sockets that no worker uses. Only while all workers are ready, because a starting worker may still request them. */
+  /** Closes sockets that no worker uses. Does nothing while a worker is starting, because that worker may still request them. */
   #sweep(): void {
     if (!this.#ending && !this.#allReady()) return
     const open = new Set([...this.#workers.values()].flatMap(worker => worker.open.map(each => each.name)))
@@ -353,7 +363,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     }
   }
 
-  /** Undefined if the worker does not answer in time. */
+  /** Sends a question to a worker. Resolves with undefined if the worker does not respond in time. */
   #ask(worker: Worker, question: Question, scope: string | undefined): Promise<unknown> {
     const id = (this.#lastId += 1)
     return new Promise(resolve => {
@@ -370,7 +380,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
 }
 
 function send({ child }: Worker, message: ToWorker, handle?: Handle, onSent: () => void = () => {}): void {
-  // If the worker has just ended, its exit event follows.
+  // A worker that has just exited is skipped here, and handled by its exit event.
   if (child.connected) child.send(message, handle as unknown as Socket | undefined, {}, onSent)
   else onSent()
 }

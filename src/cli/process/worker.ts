@@ -1,6 +1,7 @@
 /**
- * A worker process of a proxy with --workers: a proxy without an admin server. It requests all listening sockets from its supervisor, binds those that are not
- * bound yet, and reports which it uses. It ends on request, or when the supervisor has ended.
+ * Runs a worker process of a proxy with --workers. A worker is a proxy without an admin server. It requests all listening sockets from its
+ * supervisor, binds those that are not bound yet, and reports which ones it uses. It exits when the supervisor asks it to, or when the
+ * supervisor has exited.
  */
 import type { AddressInfo, Server } from 'node:net'
 import { handleOf, type Handle } from '../../lib/node-internals/handles.ts'
@@ -11,16 +12,16 @@ import type { OutletSettings } from '../../proxy/sockets/listening-sockets.ts'
 import type { ProcessProxy } from '../../proxy/proxy-base.ts'
 import type { Siblings, UsageReport } from '../../proxy/sockets/siblings.ts'
 
-/** What the supervisor's admin server can request from a worker. */
+/** The data that the supervisor's admin server can request from a worker. */
 export type Question = 'metrics' | 'notReady' | 'plan' | 'certs'
 
 type Asked = { question: Question; id: number; scope?: string | undefined }
-/** `isInherited`: a predecessor still accepts on the socket. */
+/** The supervisor's response to a request for a socket. `isInherited` means that a predecessor still accepts on the socket. */
 type Grant = { granted: string; isInherited?: boolean }
-/** Comes with the handle of a connection, which the supervisor relays to the first worker. */
+/** A message that is sent with the handle of a connection, which the supervisor relays to the first worker. */
 export type Passed = { passed: PassedState; client: AddressInfo }
 
-/** Has the number of a worker, from 1. */
+/** Environment variable with the worker's number, starting at 1. */
 export const workerVariable = 'ISTHMUS_WORKER'
 
 /** Messages from a worker. `bound` comes with the socket's handle. */
@@ -52,7 +53,7 @@ export async function runWorker(
   const sockets = new SupervisedSockets()
   let proxy: ProcessProxy | undefined
   let refusesCallers = false
-  // Signals to the whole process group are meant for the supervisor, which then decides.
+  // Ignore these signals: they reach the whole process group, and the supervisor decides what the workers do.
   for (const signal of ['SIGINT', 'SIGQUIT', 'SIGHUP', 'SIGUSR1', 'SIGUSR2'] as const) process.on(signal, () => undefined)
   let onHandOver!: () => void
   const handOver = new Promise<void>(resolve => (onHandOver = resolve))
@@ -75,10 +76,10 @@ export async function runWorker(
   proxy = await start(sockets, () => refusesCallers)
   proxy.serving().then(
     () => send({ ready: true }),
-    // Closed before it was ready.
+    // The proxy was closed before it became ready.
     () => undefined,
   )
-  // A stop shortens the drain of a hot restart.
+  // A stop request shortens the longer drain of a hot restart.
   await Promise.race([leave.then(drain => drain()), handOver.then(() => proxy.handOver(handOverMs))])
   await proxy.close()
   // The IPC channel would keep the process alive.
@@ -96,7 +97,7 @@ class SupervisedSockets implements SocketSource {
   readonly shared = true
   readonly succeeds = false
   readonly siblings: Siblings = { send: usage => send({ usage }) }
-  /** The supervisor of an earlier release sets no number, and relays no connections. */
+  /** Undefined under a supervisor of an earlier release, which sets no worker number and relays no connections. */
   readonly firstWorker = process.env[workerVariable] === undefined ? undefined : firstWorkerLink()
   readonly #outlets = new Map<string | undefined, OutletSettings>()
   readonly #waiting = new Map<string, ((granted: Granted) => void)[]>()
@@ -163,7 +164,7 @@ function firstWorkerLink(): FirstWorker {
 }
 
 function send(message: FromWorker, handle?: unknown, onSent: () => void = () => {}): void {
-  // Without a supervisor, this process is about to end.
+  // If the supervisor is gone, drop the message: this worker is about to exit.
   if (process.connected) process.send!(message, handle as Server | undefined, {}, onSent)
   else onSent()
 }

@@ -21,7 +21,7 @@ export function registerAudit(program: Command, context: CliContext): void {
     const isJson = checkFormat(flags.format) === 'json'
     const query = { kind, name, after: flags.after, limit: flags.limit ?? (isJson ? 0 : shownRecords) }
     const records = await doing('reading the audit log', client.json<AuditRecord[]>('GET', auditPath, { query }))
-    // The escapes of `visible` are those of JSON.
+    // `visible` writes control characters as JSON escapes, so JSON lines stay valid.
     for (const record of records) say(context, (isJson ? [JSON.stringify(record)] : linesOf(record)).map(visible).join('\n'))
     if (isJson) return
     if (records.length === 0) say(context, 'No recorded change matches.')

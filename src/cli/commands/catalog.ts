@@ -11,7 +11,7 @@ interface NodeView {
   Node: string
   Address: string
   Datacenter: string
-  /** Absent in `default`. */
+  /** Absent in the `default` partition. */
   Partition?: string
   TaggedAddresses?: Record<string, string> | null
   Meta?: Record<string, string> | null

@@ -56,14 +56,15 @@ export function registerGateway(program: Command, context: CliContext): void {
       name: `gateway ${registration.proxyId}${address ? ` on ${hostPort(address.host, address.port)}` : ''}`,
       registration,
       async begin(inherited) {
-        // Checked before registering: a second gateway with this name would replace the registration of the first, and remove it on exit.
+        // Check the port before registering. A second gateway with this name would replace the first one's registration, and remove it on
+        // exit.
         if (address && !inherited.has('gateway lan')) await checkListenable(address, '--address')
       },
       tookOver() {
         if (kind === 'mesh-gateway') registration.addMeta?.({ [restartMetaKey]: randomUUID() })
       },
       async start(sockets, admin, logger) {
-        // Loaded only here, so that other commands start faster.
+        // The data plane is imported only in this function, so that other commands start faster.
         const { proxyId, agent, report } = registration
         const options = { proxyId, agent, admin, cacheDir: flags.cacheDir, sockets, logger, report, onUnknown: () => registration.again() }
         if (isEdgeKind(kind)) return (await import('../../proxy/edge-gateway.ts')).startEdgeGateway({ ...options, kind, proxyProtocolFrom })
@@ -125,7 +126,7 @@ export function gatewayDefinition(
 ): ServiceDefinition {
   const kind = `${of}-gateway` as const
   const lan = { address: host, port }
-  // Reports the gateway's health to others. A gateway that disappeared without deregistering is removed after 6 hours.
+  // This check reports the gateway's health to the catalog. A gateway that disappeared without deregistering is removed after 6 hours.
   const check: CheckDefinition = {
     name: `${checkNames[of]} Gateway Listening`,
     tcp: hostPort(host, port),

@@ -1,4 +1,7 @@
-/** Shows the imports with the terms of the peers: as the list of `isthmus import`, and as findings of `isthmus check`. */
+/**
+ * Shows the imported services with the terms on which each peer shares them (access, limits and expiry): as the list of `isthmus import`,
+ * and as findings of `isthmus check`.
+ */
 import type { AgentClient } from '../../api-client/client.ts'
 import { doing } from '../../api-client/errors.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
@@ -54,7 +57,7 @@ export async function listImports({ client, flags, args, context }: AgentCall<{ 
   ])
 }
 
-/** For services that were just imported. The peer may share them later, so a mistyped name is no error. */
+/** Returns a note for each newly imported service that the peer does not share. This is not an error, because the peer may share it later. */
 export async function unsharedNotes(client: AgentClient, peer: string, services: readonly string[]): Promise<string[]> {
   const rows = (await readImports(client)).filter(row => row.Peer === peer)
   const shared = rows.flatMap(row => (row.Share === 'active' || row.Share === 'unknown' ? row.Service : []))
@@ -65,12 +68,12 @@ export async function unsharedNotes(client: AgentClient, peer: string, services:
   })
 }
 
-/** Empty if the server is of an earlier release, or the token may not read them. */
+/** Returns an empty list if the server is of an earlier release, or the token may not read the imports. */
 export function readImports(client: AgentClient): Promise<ImportRow[]> {
   return client.json<ImportRow[]>('GET', importsPath).catch(() => [])
 }
 
-/** A caller that may call the service: `usual` if possible. Undefined if the imports allow none. */
+/** Returns a local service that may call `service`, preferring `usual`. Returns undefined if the imports allow no caller. */
 export function allowedCaller(rows: readonly ImportRow[], service: string, usual: string): string | undefined {
   const own = rows.filter(row => row.Service === nameKey(service))
   if (own.every(row => row.Consent === 'open')) return usual
@@ -78,7 +81,10 @@ export function allowedCaller(rows: readonly ImportRow[], service: string, usual
   return caller === '*' ? usual : caller
 }
 
-/** For the rows of one peer. Shares that end together, such as the members of a cluster, are one finding. */
+/**
+ * Reports shares that have ended, expire soon or are missing. `rows` must belong to one peer. Shares that end together, such as the members
+ * of a clustered service, are one finding.
+ */
 export function checkTerms(rows: readonly ImportRow[], nowMs: number): Result[] {
   const allowed = rows.filter(each => each.Consent !== 'refused')
   return groupsOf(allowed, row => `${row.Consent === 'listed'} ${row.Share} ${row.EndsAt}`).flatMap(group => {
@@ -93,7 +99,7 @@ export function checkTerms(rows: readonly ImportRow[], nowMs: number): Result[] 
     const text = `${names}: ${endText({ how: Share, at: EndsAt }, Peer)}`
     const advice = endAdvice({ how: Share }, Peer)
     if (Consent === 'listed') return warning(text, `${advice}, ${remove}`)
-    // Without an import of its own, no command could end the warning, so it ends by itself.
+    // This share has no import of its own, so the operator cannot clear the warning by removing one. The warning therefore stops after `warnsMs`.
     return nowMs - Date.parse(EndsAt) < warnsMs ? warning(text, advice) : ok(text)
   })
 }

@@ -28,7 +28,10 @@ interface Item {
   Hosts: string[]
 }
 
-/** Gets the items of one entry, or undefined if it does not exist, and the services that the command names. */
+/**
+ * Computes the new items of one peer's imported-services entry. `items` is undefined if the entry does not exist, and `services` are the
+ * services that the command names.
+ */
 type Edit = (items: Item[] | undefined, services: string[], peer: string) => Item[]
 
 const dryRun = ['--dry-run', 'show the changes without making them'] as const
@@ -67,10 +70,10 @@ export function registerImport(program: Command, context: CliContext): void {
     .option(...dryRun)
 }
 
-/** Never deletes an entry: without one, every local service may call the peer. */
+/** Never deletes an imported-services entry, because without one, every local service may call the peer. */
 async function unimport(call: AgentCall<Flags>): Promise<void> {
   const { flags, args, client } = call
-  // An empty value, as from an unset variable, would remove more than was meant.
+  // Reject an empty flag value, as from an unset shell variable, because it would remove more than was meant.
   if (args.length > 0 === (flags.peer !== undefined) || [flags.for, flags.host, flags.peer].some(each => each?.length === 0))
     throw new UserError('Write it as: isthmus unimport SERVICE@PEER... [--for SERVICE] [--host HOST], or: isthmus unimport --peer PEER')
   const targets = flags.peer ? new Map(flags.peer.map(peer => [nameKey(peer), []])) : byPeer(args)
@@ -103,7 +106,7 @@ async function unimport(call: AgentCall<Flags>): Promise<void> {
   throw new UserError('The change is stored, but a proxy named above does not enforce it, so its calls may still pass. Stop that proxy.')
 }
 
-/** The removed pairs of a caller and a service that the kept items still allow. */
+/** Lists the calls that were removed, but that a remaining item, such as a wildcard, still allows. */
 function coveredBy(kept: readonly Item[], changed: readonly Item[], peer: string): string[] {
   const entries = [entryOf(peer, kept)]
   return changed.flatMap(({ Name, Callers }) =>
@@ -118,7 +121,7 @@ function entryOf(name: string, items: readonly Partial<Item>[] | null): Imported
   return { kind: 'imported-services', name, services, createIndex: 0, modifyIndex: 0 }
 }
 
-/** A mistyped name must not look like a revocation. */
+/** Throws if the command names a service, caller or host that the imports do not list, so that a typo does not look like a revocation. */
 function demandListed(chosen: readonly Item[], services: readonly string[], peer: string, flags: Flags): void {
   const [missing] = [
     ...services.filter(name => !chosen.some(item => isSameName(item.Name, name))).map(name => `service ${name}`),
@@ -148,7 +151,10 @@ function withItem(items: Item[], Name: string, flags: Flags): Item[] {
   return before ? items.map(each => (each === before ? item : each)) : [...items, item]
 }
 
-/** Hosts stay unless `--host` names them, or an app would send its next call to whatever DNS answers for them. */
+/**
+ * Removes callers and hosts from an item. A host stays unless `--host` names it, because the app would otherwise send its next call to
+ * whatever address DNS returns for that host.
+ */
 function withoutParts(item: Item, flags: Flags): Item[] {
   const Callers = item.Callers.filter(each => (flags.for ? !flags.for.includes(each) : flags.host))
   const Hosts = item.Hosts.filter(each => !flags.host?.map(hostKey).includes(each))
@@ -166,7 +172,7 @@ async function change({ client, flags, context }: AgentCall<Flags>, targets: Map
       const stored = (entry.Services ?? []).map(({ Name = '', Callers, Hosts }) => ({ Name, Callers: Callers ?? [], Hosts: Hosts ?? [] }))
       const before = 'ModifyIndex' in entry ? stored : undefined
       const Services = edit(before, services, peer)
-      // The agent checks the same, but a dry run never reaches it.
+      // The agent validates the entry too, but a dry run never sends it to the agent.
       const next = entryOf(peer, Services)
       const problem = checkImportedServices(next) ?? hostConflict([...entries.filter(each => each.name !== peer), next], [])
       if (problem !== undefined) throw new UserError(`Nothing was changed: ${problem.replace(/^Services\[\d+\]\./, '')}`)

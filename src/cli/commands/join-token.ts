@@ -12,14 +12,14 @@ import { printNotes } from '../known-names.ts'
 /** A row of GET /v1/operator/join-tokens. */
 export interface TokenView {
   ID: string
-  /** The only node that may use it; empty for any. */
+  /** The only node that may use the token, or empty for any node. */
   Node: string
   Services?: string[]
   Uses: number
   Used: number
   CreateTime: string
   ExpirationTime: string
-  /** A clock that was ahead has expired it. */
+  /** True if the token expired early because a server's clock was ahead. */
   ExpiredEarly?: boolean
 }
 
@@ -90,7 +90,7 @@ export function registerJoinToken(program: Command, context: CliContext): void {
   })
 }
 
-/** Also accepts the token itself, whose secret must not reach a path or a message. */
+/** Returns the ID of a join token. If the user passed the whole token, extracts the ID, so that the secret reaches no URL or message. */
 function idOf(text: string): string {
   if (!text.startsWith('eyJ')) return text
   return /"JoinSecret":"([\w-]+)\./.exec(Buffer.from(text, 'base64').toString())?.[1] ?? ''

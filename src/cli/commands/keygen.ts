@@ -1,4 +1,4 @@
-/** `isthmus keygen`: makes a key for the setting `encrypt`, by which agents of other hosts join. */
+/** `isthmus keygen`: generates a key for the `encrypt` setting, with which agents on other hosts join the cluster. */
 import type { Command } from 'commander'
 import { randomBytes } from 'node:crypto'
 import { say } from '../command.ts'

@@ -25,14 +25,14 @@ export function registerLifecycle(program: Command, context: CliContext): void {
   registerMaint(program, context)
 }
 
-/** Names the definitions that the catalog did not take. */
+/** Formats the service and check definitions that the catalog rejected during a reload. */
 function notRegistered({ NotRegistered: refused = {} }: { NotRegistered?: Record<string, string> }): string {
   const lines = entriesByName(refused).map(([what, reason]) => `  ${what}: ${reason}\n`)
   if (lines.length === 0) return ''
   return `Not in the catalog:\n${lines.join('')}Where a permission is missing, register the service again with another token; for files, set acl.tokens.config_file_service_registration, or token in the definition.\n`
 }
 
-/** Commands for clusters with several servers. An agent here has no other members, and answers with an error. */
+/** Declares `join` and `force-leave`. Agents do not gossip, so `join` fails for any address but the agent's own. */
 function registerMembership(program: Command, context: CliContext): void {
   agentCommand<{ wan?: boolean }>(
     program,

@@ -58,7 +58,7 @@ function stateOf(member: MemberView): string {
   return states[member.Status] ?? 'none'
 }
 
-/** Agents of other hosts listen on no port. */
+/** Omits port 0, which client agents report because they listen on no port for other agents. */
 function addressOf({ Addr, Port }: MemberView): string {
   return Port === 0 ? Addr : hostPort(Addr, Port)
 }

@@ -17,7 +17,7 @@ interface PartitionView {
   DeletedAt?: string
   CreateIndex?: number
   ModifyIndex?: number
-  /** Counts by kind; only with `?contents`. */
+  /** The number of records of each kind in the partition. Present only if the request has `?contents`. */
   Contents?: Record<string, number>
 }
 
@@ -98,7 +98,7 @@ async function write(call: AgentCall<Flags>): Promise<void> {
   if (file === undefined) throw new UserError('give the file with the definition of the partition, or - for standard input')
   const definition = parseDocument(await readText(file, call.context), file)
   const [name, description = ''] = [field(definition, 'name'), field(definition, 'description')]
-  // The output of `read --format json` can be written again.
+  // Accept the index fields, so that the output of `read --format json` is valid input.
   const unknown = Object.keys(definition).find(key => !/^(?:name|description|(?:create|modify)_?index)$/i.test(key))
   if (unknown !== undefined) throw new UserError(`a partition has no ${JSON.stringify(unknown)}; write only Name and Description`)
   if (typeof name !== 'string' || name === '' || typeof description !== 'string')
@@ -118,7 +118,7 @@ async function remove({ client, args, flags, context, sameAgent }: AgentCall<{ f
     )
   }
   const deadline = performance.now() + deletion.waitMs
-  // Another partition of this name may be created meanwhile.
+  // Compare CreateIndex, because a new partition with this name may be created meanwhile.
   while ((await find(client, name))?.CreateIndex === index) {
     if (performance.now() > deadline)
       throw new UserError(`Partition ${name} is still being deleted after ${deletion.waitMs / 1000}s; read the log of the leading server`)

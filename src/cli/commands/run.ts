@@ -1,6 +1,7 @@
 /**
- * `isthmus run`: runs a program with its sidecar, for containers and single programs. The program starts when its upstreams can be reached. At the end, callers leave
- * first, then the program ends, which can make calls until then, and the sidecar last.
+ * `isthmus run`: runs a program with its sidecar, for containers and single programs. The program starts once its upstreams are reachable.
+ * Shutdown first drains inbound calls, then stops the program, and stops the sidecar last, so that the program can make calls until it
+ * exits.
  */
 import type { Command } from 'commander'
 import { constants } from 'node:os'
@@ -39,15 +40,15 @@ interface RunFlags extends PlaceFlags, NameFlags, ServiceFlags {
   logLevel: string
 }
 
-/** They end the program once its callers have left. */
+/** Signals that stop the program, after inbound calls have drained. */
 const endSignals = ['SIGTERM', 'SIGINT', 'SIGQUIT'] as const
-/** They mean something to the program only. */
+/** Signals that are only forwarded to the program. */
 const otherSignals = ['SIGHUP', 'SIGUSR1', 'SIGUSR2', 'SIGWINCH', 'SIGALRM', 'SIGCONT'] as const
-/** A server that is away must not use up the time that is left to end. */
+/** Time limit for deregistering, so that an unreachable server does not use up the time left for the shutdown. */
 const deregisterMs = 2000
-/** Container hosts kill after 10 s, and the program needs time to end, too. */
+/** The default drain time. Container runtimes kill after 10 s, and the program also needs time to exit. */
 const drainMs = 5000
-/** After the program ended by itself, its sidecar refuses calls so that callers repeat them elsewhere. */
+/** After the program exits by itself, its sidecar refuses calls for up to this long, so that callers retry them at another instance. */
 const refusingMs = 2000
 const patienceMs = 10_000
 const pollMs = 200
@@ -60,7 +61,7 @@ export function registerRun(program: Command, context: CliContext): void {
         'Write it as: isthmus run --service FILE -- PROGRAM ARGUMENTS; or with --as NAME, and --port PORT if the program also serves',
       )
     const service = serviceSource(flags)
-    // From here on, only for a program that registers nothing.
+    // From here on, `as` is set only for a client-only program, which makes calls but registers no instance.
     const as = service === undefined ? flags.as : undefined
     if (as !== undefined && (flags.node ?? flags.address) !== undefined)
       throw new UserError('--node and --address need --service FILE or --port PORT')
@@ -75,7 +76,7 @@ export function registerRun(program: Command, context: CliContext): void {
     if (app !== undefined && !(await canListen('::1', app.port))) noteForeignListener(app.port)
     await applyServiceDefaults(call)
     const code = await whileAlive(new Run(registration, { ...flags, as }, args, context).end())
-    // A shell stops its loop or script only if the command itself has died of the signal.
+    // Re-raise SIGINT, because a shell stops its loop or script only if the command itself was killed by the signal.
     if (as !== undefined && code === exitCode('SIGINT')) process.removeAllListeners('SIGINT').kill(process.pid, 'SIGINT')
     if (code !== 0) throw new UserError('', code)
   })
@@ -101,12 +102,12 @@ class Run {
   readonly #flags: RunFlags
   readonly #args: readonly string[]
   readonly #context: CliContext
-  /** Not the stream of the context, which blocks once the program shares it. */
+  /** Log output to standard error. The context's stream is not used, because its writes block once the program shares it. */
   readonly #output = new LogOutput(2, readable)
   readonly #logger: Logger
   readonly #asked: Promise<NodeJS.Signals>
   #child: Child | undefined
-  /** Set if a program without callers shares the process group, and so the terminal, of this process. */
+  /** Set if a client-only program shares the process group, and so the terminal, of this process. */
   #groupSignals: GroupSignals | undefined
   #signal: NodeJS.Signals | undefined
   #wasSignalled = false
@@ -123,10 +124,10 @@ class Run {
         process.on(signal, () => {
           if (flags.as !== undefined && this.#child) {
             this.#wasSignalled = true
-            // There are no callers to wait for.
+            // A client-only program has no inbound calls to drain.
             return void this.#forwardOnce(signal, this.#child)
           }
-          // The second one does not wait for callers.
+          // A second signal goes to the program at once, without waiting for the drain.
           if (this.#signal !== undefined) this.#child?.kill(signal)
           this.#signal ??= signal
           resolve(signal)
@@ -141,7 +142,7 @@ class Run {
       )
   }
 
-  /** A terminal sends the keyboard's signals to the program itself, which may go on, as psql does. */
+  /** Forwards a signal unless the terminal has already sent it to the program. The program may keep running after it, as psql does. */
   async #forwardOnce(signal: NodeJS.Signals, child: Child): Promise<void> {
     if (signal === 'SIGTERM' || !(await this.#groupSignals?.reachedGroup())) child.forward(signal)
   }
@@ -152,7 +153,7 @@ class Run {
     const registration = this.#registration
     const isEnding = () => this.#signal !== undefined
     await withStartingAgent(() => registration.begin(this.#logger), { cacheDir, say: text => this.#say(text), isEnding })
-    // Loaded only here, so that other commands start faster.
+    // The sidecar is imported only here, so that other commands start faster.
     const proxy = await import('../../proxy/sidecar.ts')
     const { proxyId, agent, report, isAppDownUnreported: refusesCallers } = registration
     const onUnknown = () => registration.again()
@@ -192,11 +193,12 @@ class Run {
     const early = await Promise.race([this.#asked, this.#ready(sidecar)])
     ready.abort()
     if (early !== undefined) return exitCode(early)
-    // For processes that serve in turn, which this one has none of.
+    // This variable passes the proxy's node to workers and hot restarts. `isthmus run` has neither, and the program must not inherit it.
     delete process.env[proxyNodeVariable]
     const env = await this.#environment(sidecar)
     if (this.#signal !== undefined) return exitCode(this.#signal)
-    // A group of its own costs the program its terminal. A service needs that group to outlast Ctrl-C until its callers have left.
+    // A program in its own process group loses the terminal. But a service needs its own group, so that Ctrl-C does not kill it before its
+    // inbound calls have drained.
     const ownGroup = this.#flags.as === undefined ? !process.stdin.isTTY : !hasTerminal()
     const options = { shell: false, env, stdin: 'inherit', ownGroup, descriptors: this.#context.descriptors } as const
     const child = (this.#child = new Child(withShellSetUp(this.#args, this.#context), options, this.#context))
@@ -204,7 +206,8 @@ class Run {
     child.guard()
     if (this.#flags.as === undefined) await this.#serve(sidecar, child)
     const end = await child.exited
-    // A script's background jobs outlive it, unless a signal has ended it. Those of a service would keep its port.
+    // Stop the background processes of a service, which would keep its port. The background jobs of a client-only script keep running,
+    // unless a signal ended the script.
     if (this.#flags.as === undefined || this.#wasSignalled) await child.stop()
     else if (child.hasLeftProcesses)
       this.#say(
@@ -223,7 +226,7 @@ class Run {
       env[portVariable(name)] = String(sidecar.port(name))
       const found = await resolver.resolve(name)
       if (!('reason' in found)) return
-      // A service may start before its upstreams.
+      // A service may start before its upstreams, so an unresolved upstream is an error only for a client-only program.
       if (as === undefined) this.#say(found.text)
       else throw new UserError(`isthmus: ${found.text}`)
     }
@@ -233,7 +236,7 @@ class Run {
     return { ...env, ...proxies, ...(await startPortBroker(resolver)).env }
   }
 
-  /** Resolves when the callers of the service have left, and the program was asked to exit. */
+  /** Waits until the program exits or a signal arrives. Then deregisters the service, drains inbound calls, and forwards the signal. */
   async #serve(sidecar: RunningSidecar, child: Child): Promise<void> {
     const over = new AbortController()
     void this.#tellWhenServing(sidecar, over.signal)
@@ -242,14 +245,15 @@ class Run {
     await this.#deregister()
     if (typeof first === 'string') {
       await Promise.race([sidecar.drainInbound(this.#flags.drainTime), child.exited])
-      // While no server answers, callers have not heard of the end, and would keep the program busy.
+      // Close the remaining inbound connections. If no server is reachable, callers have not learned of the deregistration, and would keep
+      // the program busy.
       await sidecar.endInbound(0)
-      // With a terminal, the program has got the signal of the keyboard itself.
+      // On a terminal, the program has already received the keyboard's SIGINT, so send SIGTERM instead of a second one.
       child.forward(first === 'SIGINT' && process.stdin.isTTY ? 'SIGTERM' : first)
     } else await sidecar.drainInbound(Math.min(refusingMs, this.#flags.drainTime))
   }
 
-  /** Resolves when the sidecar serves; says why it does not yet. */
+  /** Resolves when the sidecar is serving. If it is not ready in time, prints why and keeps waiting, or throws for a client-only program. */
   async #ready(sidecar: RunningSidecar): Promise<undefined> {
     await sidecar.ready().catch(async (error: unknown) => {
       if (this.#signal !== undefined) return
@@ -294,7 +298,7 @@ function exitCode(signal: NodeJS.Signals): number {
   return 128 + constants.signals[signal]
 }
 
-/** A line of the log beside the output of the program. */
+/** Formats a log line of the sidecar as plain text, to appear among the program's own output. */
 function readable(line: string): string {
   const parsed = parseLogLine(line)
   if (!parsed) return line

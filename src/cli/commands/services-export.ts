@@ -1,4 +1,7 @@
-/** `isthmus services export` and `unexport`: edit the consumers of a service in the exported-services entry, which has the name of its partition. `exported-services` lists them. */
+/**
+ * `isthmus services export` and `unexport` edit the consumers of a service in the exported-services entry, which is named after its
+ * partition. `isthmus services exported-services` lists the exports.
+ */
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'

@@ -92,7 +92,7 @@ function fromFlags(flags: RegisterFlags): Definition {
 function refuseInvalid(definition: Definition, file: string): void {
   const decoded = decode(FileService, definition, { blocks: true, ignores: asksNothing })
   const problem = decoded.ok
-    ? // Only the agent knows whether it takes checks that run a program.
+    ? // Allow script checks here, because only the agent knows whether it accepts them.
       checkServiceDefinition(decoded.value, 'api')?.trimEnd()
     : decoded.issues.map(describeIssue).join('; ')
   if (problem === undefined) return

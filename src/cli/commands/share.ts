@@ -66,7 +66,8 @@ export function registerShare(program: Command, context: CliContext): void {
       return list(call)
     if (args.length === 0 || flags.with === undefined) throw new UserError('Write it as: isthmus share SERVICE... --with SERVICE@PEER')
     await change(call, 'PUT', { ...terms, Limits }).catch((error: unknown) => {
-      // A refused renewal ends with a command, which a closing parenthesis would break.
+      // The error for a refused renewal ends with a command to run. Remove the parentheses around the error, so that the command can be
+      // pasted.
       if (error instanceof UserError)
         error.message = withFlags(error.message.replace(/Unexpected response code: 400 \((.*: isthmus share .*)\)$/, '$1'), call.sameAgent)
       throw error
@@ -96,7 +97,7 @@ export function registerShare(program: Command, context: CliContext): void {
 
   const unshare = agentCommand<Flags>(program, 'unshare', 'Revoke shares, also on open connections', context, async call => {
     const { flags, args } = call
-    // An empty value, as from an unset variable, would revoke every peer's shares.
+    // Reject an empty flag value, as from an unset shell variable, because it would revoke every peer's shares.
     if ((args.length === 0 && (flags.with ?? flags.peer) === undefined) || flags.with?.length === 0 || flags.peer?.length === 0)
       throw new UserError('Write it as: isthmus unshare SERVICE... [--with SERVICE@PEER], or: isthmus unshare --peer PEER')
     await change(call, 'DELETE', { Peers: flags.peer })
@@ -127,17 +128,17 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   for (const warning of Warnings) context.stderr.write(`Warning: ${warning}\n`)
   if (result.Access) printAccess(call, [result.Access])
   if (method === 'DELETE') return demandRevoked(call, Services, result)
-  // A server of an earlier release has no report.
+  // A server of an earlier release sends no access report, so look for sidecars with outdated rules separately.
   if (!result.Access && !flags.dryRun && !flags.resume && Diff.length > 0) await warnOfDetached(call, Services)
 }
 
-/** A mistyped name must not look like a revocation. */
+/** Throws if nothing was revoked, or if the revocation is incomplete or not enforced. A mistyped name must not look like a revocation. */
 async function demandRevoked(call: AgentCall<Flags>, services: string[], { Diff, Unmatched = [], Access }: ShareResult): Promise<void> {
   const doubt = Access?.IsEnforced === false ? '. A proxy named above may not enforce an earlier revocation.' : ''
   if (Diff.length === 0) throw new UserError(`No such share, so nothing was revoked; "isthmus share" lists them${doubt}`)
   if (Unmatched.length > 0) {
     const text = `nothing was revoked for ${Unmatched.join(', ')}; "isthmus share" lists the shares`
-    // The rest of a list may have been revoked before.
+    // Unmatched names may have been revoked earlier, so they are an error only if some access is still open.
     if (Access?.Open.length) throw new UserError(`The revocation is incomplete: ${text}`)
     call.context.stderr.write(`Warning: ${text}\n`)
   }

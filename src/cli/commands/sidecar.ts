@@ -1,4 +1,4 @@
-/** `isthmus sidecar`: runs the registered sidecar proxy of a service or those of a whole host, or registers a service and runs its sidecar. */
+/** `isthmus sidecar`: runs the sidecar of a registered service, runs all sidecars of a host, or registers a service and runs its sidecar. */
 import { readdirSync } from 'node:fs'
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
@@ -36,7 +36,7 @@ export function registerSidecar(program: Command, context: CliContext): void {
     if (service === undefined && (flags.node ?? flags.address) !== undefined)
       throw new UserError('--node and --address need --service FILE')
     const register = async (file: ServiceSource) => {
-      // Only a service from a file needs the parsers and the checks.
+      // This module is imported on demand, because only a sidecar that registers its service needs the file parsers and health checks.
       const { chooseRegistration } = await import('../../registration/choose.ts')
       return chooseRegistration({ file, kind: 'sidecar', inherits: inheritsSockets() }, oneOf(flags), client, context)
     }
@@ -44,13 +44,13 @@ export function registerSidecar(program: Command, context: CliContext): void {
     const proxyId =
       registration?.proxyId ??
       (await withStartingAgent(() => proxyIdOf(client, flags), { cacheDir, say: text => context.stderr.write(`${text}\n`) }))
-    // Workers and successors leave that to the first process.
+    // Only the first process writes the service-defaults. Workers and successors of a hot restart skip that.
     if (!process.connected || !inheritsSockets()) await applyServiceDefaults(call)
     await runProxy(flags, {
       name: `sidecar ${proxyId}`,
       registration,
       async start(sockets, admin, logger, refusesCallers) {
-        // Loaded only here, so that other commands start faster.
+        // The sidecar is imported only here, so that other commands start faster.
         const { startSidecar } = await import('../../proxy/sidecar.ts')
         const agent = registration?.agent ?? client.endpoint
         const onUnknown = registration && (() => registration.again())
@@ -132,10 +132,10 @@ function oneOf(flags: SidecarFlags): SidecarFlags {
   return flags
 }
 
-/** Timeout for asking the agent, if the answer is also in the cache. */
+/** Timeout for looking up the proxy ID at the agent. It applies only if --cache-dir has the ID as a fallback. */
 const agentTimeoutMs = 5000
 
-/** The proxy with this --id, or the only one whose destination is the service of --for, like `connect envoy -sidecar-for`. */
+/** Returns the value of --id, or else the ID of the only sidecar of the service of --for, like `connect envoy -sidecar-for`. */
 export async function proxyIdOf(client: AgentClient, flags: Pick<SidecarFlags, 'for' | 'id' | 'cacheDir'>): Promise<string> {
   if ((flags.for === undefined) === (flags.id === undefined))
     throw new UserError('give either --for SERVICE_ID, --id PROXY_ID or --service FILE')
@@ -149,7 +149,8 @@ export async function proxyIdOf(client: AgentClient, flags: Pick<SidecarFlags, '
       'retrieving the services of the agent',
       client.call('GET', '/v1/agent/services', signal && { signal }, [503]),
     )
-    // No server says what this token may do, but the agent may have kept the plan for it, under the id that it gives to sidecars.
+    // 503 means that no server is available to resolve the token. The agent may still have the proxy's configuration cached for this token,
+    // so use the cached ID or the default ID of a sidecar.
     if (status === 503) return kept?.proxyId ?? sidecarId(flags.for!)
     services = client.parse(body) as Record<string, ServiceView>
   } catch (error) {
@@ -171,7 +172,7 @@ export async function proxyIdOf(client: AgentClient, flags: Pick<SidecarFlags, '
   )
 }
 
-/** Agents of Consul do not have this endpoint. */
+/** Returns false for a Consul agent, which has no /v1/acl/mode. */
 async function isEnforcing(client: AgentClient): Promise<boolean> {
   const found = await client.json<{ Mode?: string }>('GET', '/v1/acl/mode').catch(() => undefined)
   return found?.Mode === 'enforce'

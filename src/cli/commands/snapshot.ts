@@ -1,6 +1,7 @@
 /**
- * `isthmus snapshot`: saves all data of a cluster to a file and restores it. An existing file is replaced only once the new one is complete.
- * With a management token both are complete. If the user can read the cluster key, `save` adds it to the file, and `restore` may replace the CA.
+ * `isthmus snapshot`: saves all data of a cluster to a file, and restores it. An existing file is replaced only once the new one is
+ * complete. With a management token, saving and restoring include all secrets. If the user can read the cluster key, `save` adds it to the
+ * file, and `restore` may replace the CA.
  */
 import type { Command } from 'commander'
 import { createHash } from 'node:crypto'
@@ -48,7 +49,7 @@ export function registerSnapshot(program: Command, context: CliContext): void {
     else if (!(await keyOf(archive))) say(context, 'It contains all secrets of the cluster: keep it like a key')
     else if (found) {
       const why = call.flags.withoutKey ? '' : ` (${found.problem})`
-      // Unless it was asked for, it must also reach those who discard the output of a timer.
+      // Unless the user asked to omit the key, warn on standard error, because a scheduled backup often discards standard output.
       const to = call.flags.withoutKey ? context.stdout : context.stderr
       to.write(
         `It does not contain the cluster key ${found.id}${why}, which a restore of the CA and the peerings on another host needs: keep a copy of ${found.file}\n`,
@@ -77,7 +78,7 @@ export function registerSnapshot(program: Command, context: CliContext): void {
   )
 }
 
-/** `backup.snap` becomes `backup-1.16.4-dc1.snap`. */
+/** Applies --append-filename: `backup.snap` becomes `backup-1.16.4-dc1.snap`, for example. */
 async function withFacts(file: string, asked: readonly string[], client: AgentClient): Promise<string> {
   const other = asked.find(each => each !== 'version' && each !== 'dc')
   if (other !== undefined) throw new UserError(`-append-filename takes version and dc, not ${JSON.stringify(other)}`)
@@ -116,7 +117,10 @@ async function inspect(file: string, format: string, context: CliContext): Promi
   say(context, `${table(rows)}\n\n${table([[' Type', 'Count', 'Size'], line, ...counted, line, [' Total', '', String(total)]])}`)
 }
 
-/** The cluster key that opens the secrets in an archive. Undefined for one without sealed secrets. */
+/**
+ * Returns the IDs of the cluster keys that decrypt the archive's secrets, and whether it includes the key. Returns undefined if the archive
+ * has no encrypted secrets.
+ */
 async function keyOf({ meta, saved }: ReadArchive): Promise<{ IDs: string[]; Included: boolean } | undefined> {
   const { parseKeys } = await import('../../agent/store/cluster-key.ts')
   const { keyIdsOf } = await import('../../agent/store/sealed-records.ts')
@@ -133,7 +137,7 @@ async function keyOf({ meta, saved }: ReadArchive): Promise<{ IDs: string[]; Inc
   return ids.size === 0 ? undefined : { IDs: [...ids], Included: false }
 }
 
-/** Imports the module here, so that other commands do not wait for it. */
+/** Parses an archive. The parser is imported on demand, so that other commands start faster. */
 async function opened(archive: Buffer): Promise<ReadArchive> {
   const { readArchive } = await import('../../agent/backup/archive-with-key.ts')
   return readArchive(archive)

@@ -1,4 +1,7 @@
-/** `isthmus tap`: prints the requests of a service as they end, with decision and target. Requests go to stdout, all else to stderr. */
+/**
+ * `isthmus tap`: prints each request of a service when it completes, with its authorization decision and its target. Requests go to
+ * standard output, and everything else to standard error.
+ */
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { timerDelay } from '../../lib/duration.ts'
@@ -21,7 +24,7 @@ interface Flags {
 }
 
 const maxLineLength = 65_536
-/** The server sends a line at least every 2 s. */
+/** The tap fails after this long without data. A working server sends a line at least every 2 s. */
 const silentMs = 20_000
 
 export function registerTap(program: Command, context: CliContext): void {
@@ -118,7 +121,7 @@ class Notes {
   }
 }
 
-/** The path comes last, so that letters of a right-to-left script in it cannot move the status. */
+/** Formats a request as one line. The path comes last, so that right-to-left characters in it cannot visually reorder the status. */
 function requestText(request: TapEvent): string {
   const { time, caller, destination, method, path, status, grpcStatus, decision, intention, reason, detail, target, endpoint } = request
   const words = (...all: string[]) => all.filter(each => each !== '').join(' ')

@@ -45,7 +45,7 @@ function registerCa(ca: Command, context: CliContext): void {
       if (more && !nameConstraint) throw new UserError('Must specify -name-constraint to use -additional-name-constraint')
       const files = [`${domain}-agent-ca.pem`, `${domain}-agent-ca-key.pem`] as const
       for (const file of files) if (existsSync(file)) throw new UserError(`${file} already exists.`)
-      // Loaded here, so that a command of the API does not wait for it.
+      // The certificate code is imported only here, so that other commands start faster.
       const { newPrivateKey, privateKeyPem } = await import('../../agent/ca/certificate.ts')
       const { agentCaCertificate } = await import('../../agent/ca/agent-certificate.ts')
       const key = await newPrivateKey({ type: 'ec', bits: 256 })
@@ -144,7 +144,7 @@ function signerOf<Ca>(caFile: string, keyFile: string, read: (certPem: string, k
   }
 }
 
-/** Adds the first number for which no files exist. */
+/** Appends the lowest number to `prefix` for which neither a certificate file nor a key file exists. */
 function freeName(prefix: string): string {
   for (let i = 0; ; i++) {
     const name = `${prefix}-${i}`
@@ -152,7 +152,7 @@ function freeName(prefix: string): string {
   }
 }
 
-/** Both files or none, so that a repeated command does not find half a pair. */
+/** Writes both files or neither, so that a repeated command does not find a certificate without its key. */
 function savePair(
   [certificateFile, keyFile]: readonly [string, string],
   { certificate, key }: { certificate: string; key: string },
@@ -174,7 +174,7 @@ function fromNow(days: number): { notBeforeMs: number; notAfterMs: number } {
   return { notBeforeMs: now, notAfterMs: now + days * dayMs }
 }
 
-/** Checked because it becomes part of a file name. */
+/** Validates a DNS name from a flag, because the name becomes part of a file name. */
 function domainName(text: string): string {
   if (!/^[A-Za-z0-9](?:[A-Za-z0-9._-]*[A-Za-z0-9])?$/.test(text)) throw new InvalidArgumentError('write it as a DNS name.')
   return text

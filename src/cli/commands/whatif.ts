@@ -44,7 +44,7 @@ export function registerWhatif(program: Command, context: CliContext): void {
   withFormat(command).argument('[file]', 'a config entry, or write: [ENTRY...] and delete: [{Kind, Name}...]; - for standard input')
 }
 
-/** The partition that the entries or the flag name. */
+/** Returns the partition that the entries or --partition name. Throws if they name different partitions. */
 function partitionIn(document: Record<string, unknown>, flag: string | undefined, name: string): string | undefined {
   const entries = [document, document['write'], document['delete']].flat()
   const [only, other] = new Set([flag, ...entries.map(partitionOfEntry)].filter(Boolean))

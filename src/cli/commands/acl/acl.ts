@@ -11,7 +11,7 @@ import { registerAclTokens } from './token.ts'
 import { agentCommand, checkFormat, readTextValue, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 
-/** Names of agent tokens on the command line, and in the API. */
+/** Maps the names of agent tokens on the command line to their names in the HTTP API. */
 const agentTokens: Record<string, string> = {
   default: 'default',
   agent: 'agent',
@@ -28,11 +28,11 @@ export function registerAcl(program: Command, context: CliContext): void {
   const bootstrap = agentCommand<{ format: string }>(acl, 'bootstrap', 'Create the first management token', context, async call => {
     const format = checkFormat(call.flags.format)
     const [secret] = call.args
-    // Anything but a secret is a file, as in Consul.
+    // An argument that does not look like a UUID is a file name, as in Consul.
     const source = secret === undefined || /^(?:[-@]|[0-9a-f-]{36}$)/i.test(secret) ? secret : `@${secret}`
     const body = source === undefined ? undefined : { BootstrapSecret: (await readTextValue(source, 'the secret', context)).trim() }
     const token = await call.client.json<TokenView>('PUT', '/v1/acl/bootstrap', { body }).catch((error: Error) => {
-      // On the same line, because scripts cut the number out of the whole output.
+      // Keep the advice on the same line, because scripts extract the reset index from the whole output.
       const next = error.message.includes('no longer allowed (reset index')
         ? '; if the management token is lost, write that number into the file acl-bootstrap-reset in the data_dir of this server, and try again (docs/acl.md)'
         : ''

@@ -1,4 +1,4 @@
-/** Shared by the acl commands: flags that give policies, roles and identities to tokens and roles, and abbreviated ids. */
+/** Helpers for the acl commands: the flags that attach policies, roles and identities to tokens and roles, and lookup of IDs by prefix. */
 import type { Command } from 'commander'
 import { UserError } from '../../../lib/user-error.ts'
 import { anonymousAccessorId } from '../../../mesh/acl/authorizer.ts'
@@ -46,7 +46,7 @@ export function withGrants(command: Command, { roles, prefix = '' }: { roles: bo
   return prefix === '' ? command.option('--var <name:value>', 'variable of the templated policy, such as name:web') : command
 }
 
-/** Reads the grants from the flags. Kinds without any are absent from the result. */
+/** Reads the policies, roles and identities from the flags. Empty lists are left out of the result. */
 export async function grantsOf(client: AgentClient, flags: GrantFlags): Promise<Grants> {
   const links = async (kind: Kind, ids: string[] = [], names: string[] = []): Promise<Link[]> => [
     ...names.map(Name => ({ Name })),
@@ -96,7 +96,7 @@ const lists: Record<Kind, { path: string; what: string }> = {
   'binding-rule': { path: '/v1/acl/binding-rules', what: 'rule' },
 }
 
-/** The only id that begins with these characters; fails if there is none or several. */
+/** Expands an ID prefix to the full ID. Throws if no ID, or more than one, begins with it. */
 export async function wholeId(client: AgentClient, kind: Kind, begin: string): Promise<string> {
   if (begin.length === 36) return begin
   if (kind === 'token' && begin === 'anonymous') return anonymousAccessorId

@@ -10,7 +10,7 @@ import { agentCommand, checkFormat, durationText, readTextValue, say, withFormat
 import type { CliContext } from '../../context.ts'
 
 interface Stored {
-  /** Absent in `default`. */
+  /** Absent in the `default` partition. */
   Partition?: string
   CreateIndex?: number
   ModifyIndex?: number
@@ -89,7 +89,7 @@ function withMethod(command: Command): Command {
     )
 }
 
-/** Undefined if no flag of the configuration is given. */
+/** Builds the auth method's Config from --config and the --kubernetes-* flags. Returns undefined if none of them is given. */
 async function configOf(flags: Flags, context: CliContext): Promise<Record<string, unknown> | undefined> {
   const text = async (value: string | undefined, what: string) => (value === undefined ? undefined : readTextValue(value, what, context))
   const given = await text(flags.config, 'the configuration')
@@ -175,7 +175,7 @@ async function methodNamed(client: Parameters<typeof wholeId>[0], flags: Flags):
   return client.parse(answer.body) as MethodView
 }
 
-/** The settings that are given as flags. */
+/** Returns only the settings whose flags were given, so that an update keeps the others. */
 function methodOf({ displayName, description, maxTokenTtl, tokenLocality }: Flags): Partial<MethodView> {
   const given = { DisplayName: displayName, Description: description, MaxTokenTTL: maxTokenTtl, TokenLocality: tokenLocality }
   return Object.fromEntries(Object.entries(given).filter(([, value]) => value !== undefined))

@@ -32,7 +32,7 @@ export function registerAclMode(acl: Command, context: CliContext): void {
       const [wanted] = args
       if (wanted !== undefined && !Object.hasOwn(meanings, wanted))
         throw new UserError(`Unknown mode; it is one of: ${Object.keys(meanings).join(', ')}`)
-      // Read before the change: the report begins anew with each mode.
+      // Read the report before the change, because changing the mode clears it.
       const before = wanted === 'enforce' ? await client.json<ReportView>('GET', '/v1/acl/report').catch(() => undefined) : undefined
       const found = await (wanted === undefined
         ? doing('reading the ACL mode', client.json<ModeView>('GET', '/v1/acl/mode'))
@@ -60,7 +60,7 @@ export function registerAclMode(acl: Command, context: CliContext): void {
   withFormat(report).option('--since <duration>', 'only what was denied within this time, such as 10m', durationMs)
 }
 
-/** Without ACLs, no token can be made. */
+/** No token can be created while ACLs are off, so in that mode the advice begins with switching to `report`. */
 const bootstrapSteps = (mode: ModeView['Mode']) => `${mode === 'off' ? 'isthmus acl mode report, then ' : ''}isthmus acl bootstrap`
 const lostText = 'none any more; isthmus acl bootstrap names the number to write to DATA_DIR/acl-bootstrap-reset, and then makes one'
 

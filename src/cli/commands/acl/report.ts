@@ -1,4 +1,6 @@
-/** Text of `isthmus acl report`: what ACLs deny or would deny, by client, with the rules and intentions that allow it. */
+/**
+ * Formats `isthmus acl report`: the requests that ACLs deny or would deny, by client, with the rules and intentions that would allow them.
+ */
 import { formatDuration } from '../../../lib/duration.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 
@@ -23,7 +25,7 @@ export interface ReportView {
 
 const anonymous = '00000000-0000-0000-0000-000000000002'
 
-/** Without what was last denied before `sinceMs`. */
+/** Returns the report without the denials that last occurred before the time `sinceMs`. */
 export function reportSince(report: ReportView, sinceMs: number): ReportView {
   const isLater = ({ Last }: { Last?: string }) => Last === undefined || Date.parse(Last) >= sinceMs
   return {
@@ -36,7 +38,7 @@ export function reportSince(report: ReportView, sinceMs: number): ReportView {
   }
 }
 
-/** `withinMs`: the report has only what was denied within this time. */
+/** Pass `withinMs` if the report was filtered to that recent period, so that the text says so. */
 export function reportText(
   { Mode, DefaultPolicy, Tokens, CallsWithoutIntention: calls }: ReportView,
   nowMs: number,
@@ -60,10 +62,10 @@ export function reportText(
   return parts.join('\n\n')
 }
 
-/** A server notes what a running proxy lacks once a minute. */
+/** A proxy with a denial within this time counts as running, because a server records a running proxy's missing permissions once a minute. */
 const runningMs = 90_000
 
-/** A warning about the proxies that lose their agent when ACLs are enforced; empty if there are none. */
+/** Returns a warning about the proxies that their agent refuses once ACLs are enforced, or '' if there are none. */
 export function refusedProxiesText(report: ReportView, nowMs: number): string {
   const denials = reportSince(report, nowMs - runningMs).Tokens.flatMap(({ Denials }) => Denials)
   const isRefusal = ({ Request, Resource, Access }: DenialView) =>
@@ -101,7 +103,7 @@ function tokenText({ AccessorID, Description, Denials, Rules }: ReportView['Toke
 const proxyAdvice =
   'A proxy needs more than it has asked for so far: give a sidecar a token with --service-identity SERVICE, and a gateway the policy in docs/acl.md#tokens.'
 
-/** `40s`, `10m`, `3h5m`. */
+/** Formats a duration such as `40s`, `10m` or `3h5m`. */
 function ageText(ms: number): string {
   const seconds = Math.max(0, Math.round(ms / 1000))
   return formatDuration(1000 * (seconds < 60 ? seconds : seconds - (seconds % 60))).replace(/(?<=m)0s$/, '')

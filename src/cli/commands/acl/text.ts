@@ -21,7 +21,7 @@ export interface TemplatedPolicy {
 }
 
 export interface Holder {
-  /** Absent in `default`. */
+  /** Absent in the `default` partition. */
   Partition?: string
   Description: string
   Policies?: Link[]
@@ -79,7 +79,7 @@ const templatedLines = ({ TemplateName, TemplateVariables, Datacenters = [] }: T
   `   Datacenters: ${Datacenters.join(', ') || 'all'}`,
 ]
 
-/** The linked policies and roles, and the identities. */
+/** Formats the policies, roles and identities of a token or role. */
 function grants(holder: Holder & { Roles?: Link[] }, indent = ''): string[] {
   return [
     ...listed('Policies', holder.Policies?.map(linkText), indent),

@@ -8,7 +8,7 @@ import { apiPath } from '../../../api-client/api-path.ts'
 import { agentCommand, checkFormat, durationText, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 
-/** Former flags of `update`: they make the flags of a kind add to the present grants, like `--append-`. */
+/** The deprecated --merge-* flags of `update`. Each makes the listed flags add to the token instead of replacing, like --append-*. */
 const merges = {
   mergePolicies: ['policyId', 'policyName'],
   mergeRoles: ['roleId', 'roleName'],
@@ -110,7 +110,7 @@ async function accessorOf(client: Parameters<typeof wholeId>[0], { id, accessorI
   return wholeId(client, 'token', accessorId)
 }
 
-/** The rules of all policies. Those of an identity are named by what they are for: their names are digests. */
+/** Formats the rules of all policies. The synthetic policy of an identity is headed by its description, because its name is only a hash. */
 function rulesText(policies: readonly PolicyView[]): string[] {
   return policies.flatMap(({ Name, Description, Rules = '' }) => [
     Name.startsWith('synthetic-policy-') ? `${Description}:` : `${Name}: ${Description}`,
@@ -176,7 +176,7 @@ function registerUpdate(token: Command, context: CliContext): void {
       }
     }
     const more = await grantsOf(client, appended)
-    // Without flags of a kind, the present grants stay.
+    // The token keeps its current policies, roles or identities unless a flag of that kind replaces them.
     const next = { ...current, ...(await grantsOf(client, replacing)) }
     const added = Object.fromEntries(
       Object.entries(more).map(([kind, list]) => [

@@ -1,4 +1,4 @@
-/** `isthmus agent`: runs an agent until it is stopped. Flags override environment variables, and these override files. */
+/** `isthmus agent`: runs an agent until it is stopped. Flags override environment variables, which override configuration files. */
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { settingsOf, withSettingFlags } from './flags.ts'
 import { collectTexts, parseConfigFormat, say, wholeNumber } from '../../command.ts'
@@ -63,7 +63,7 @@ export function registerAgent(program: Command, context: CliContext): void {
     .option('--hcl <text>', 'configuration as text, in HCL; repeatable', collectTexts)
     .option('--node-meta <key:value>', 'metadata of this node; repeatable', collectMeta)
     .option('--recursor <ip>', 'DNS server for names outside the mesh; repeatable', collectTexts)
-    // Accepted for compatibility with command lines of Consul.
+    // --ui is accepted for compatibility with Consul's command lines.
     .option('--ui', 'serve the web UI at /ui/ of the HTTP API; on with --dev')
   for (const [flag, , what] of textFlags) command.option(flag, what)
   command
@@ -91,7 +91,7 @@ export function registerAgent(program: Command, context: CliContext): void {
     if (flags.saveSnapshot !== undefined) return (await import('./offline-snapshot.ts')).saveSnapshot(sources, flags.saveSnapshot, context)
     if (flags.restoreSnapshot !== undefined)
       return (await import('./offline-snapshot.ts')).restoreSnapshot(sources, flags.restoreSnapshot, context)
-    // Loaded only here, so that other commands start faster.
+    // The agent is imported only here, so that other commands start faster.
     const { startAgent } = await import('../../../agent/agent.ts')
     const extension =
       flags.kubernetes === undefined
@@ -105,7 +105,8 @@ export function registerAgent(program: Command, context: CliContext): void {
       }
       const agent = await startAgent(sources, { onConfig, signal, extension })
       const { config, logger } = agent
-      // Written only after the agent has opened its data: a second agent with the same data fails before it could replace the file of the first.
+      // Write the pid file only after the agent has opened its data. A second agent on the same data then fails before it can replace the
+      // first agent's pid file.
       const pidFile = new PidFile(flags.pidFile ?? (config.pidFile || undefined))
       try {
         pidFile.write()
@@ -178,7 +179,7 @@ function portNumber(text: string): number {
   return text === '-1' ? -1 : wholeNumber(text)
 }
 
-/** Repeatable `KEY:VALUE`. */
+/** Parses a repeatable `KEY:VALUE` flag. */
 function collectMeta(text: string, before: Record<string, string> = {}): Record<string, string> {
   const at = text.indexOf(':')
   if (at < 1) throw new InvalidArgumentError('write key:value.')

@@ -1,6 +1,6 @@
 /**
- * The `watches` of an agent's configuration. Each runs a program or sends an HTTP request with the data at the start and after each change. If a
- * handler fails, this is logged and the watch continues.
+ * Runs the `watches` of an agent's configuration. Each watch passes its data to a program or an HTTP endpoint, at the start and after each
+ * change. If a handler fails, the failure is logged and the watch continues.
  */
 import { request as httpRequest } from 'node:http'
 import { request as httpsRequest } from 'node:https'
@@ -73,7 +73,7 @@ export function readWatches(given: readonly Record<string, unknown>[]): Watch[] 
 export class ConfiguredWatches {
   readonly #logger: Logger
   readonly #context: CliContext
-  /** By their JSON definition. */
+  /** The running watches, keyed by their definition as JSON. */
   readonly #running = new Map<string, { ending: AbortController; ended: Promise<void> }>()
 
   constructor(logger: Logger, context: CliContext) {
@@ -112,14 +112,14 @@ export class ConfiguredWatches {
     const facts = { watch: type, path: view.path }
     const flags = { token, datacenter, stale }
     const given = { ...flagsFor(address), ...Object.fromEntries(Object.entries(flags).filter(([, value]) => value !== undefined)) }
-    // Not the environment: its token and CA are for commands, not for the watches of the agent.
+    // Ignore the environment: a token or CA set there is meant for commands, not for the agent's watches.
     const client = new AgentClient(given, { ...this.#context, env: {} })
     await watchView({
       client,
       view,
       filter,
       signal,
-      // Servers keep events while this agent restarts, and their handlers must not run twice.
+      // Skip past events: servers keep them while this agent restarts, and their handlers must not run twice.
       skipsPast: true,
       handle: async (text, index) => {
         const problem = await this.#handle(definition, text, index, signal).catch((error: unknown) => messageOf(error))
@@ -129,7 +129,7 @@ export class ConfiguredWatches {
     })
   }
 
-  /** Runs the handler; returns what went wrong. */
+  /** Runs the handler. Returns a description of its failure, or undefined on success. */
   async #handle(definition: WatchDefinition, text: string, index: string, signal: AbortSignal): Promise<string | undefined> {
     const { args, handler, httpHandlerConfig } = definition
     if (!args?.length && !handler) return send(httpHandlerConfig!, text, index, signal)

@@ -1,13 +1,13 @@
-/** Flags of `consul agent` that set a configuration key. The configuration checks their values. */
+/** Declares the flags of `consul agent` that each set a configuration key. Their values are validated when the configuration is loaded. */
 import { Option, type Command } from 'commander'
 import { collectTexts, wholeNumber } from '../../command.ts'
 
-/** A key of a block is written `block.key`. */
+/** A flag and the configuration key that it sets. A key inside a block is written `block.key`. */
 interface SettingFlag {
   flag: string
   key: string
   read?: (text: string, before?: never) => unknown
-  /** Description in the help. Without one the flag is hidden: it has no effect here, and the agent logs a warning. */
+  /** Description in the help. A flag without one is hidden: isthmus ignores it, and the agent logs a warning. */
   what?: string
 }
 
@@ -104,14 +104,17 @@ export function settingsOf(flags: Readonly<Record<string, unknown>>): Record<str
   return fragment
 }
 
-/** `--join` takes a join token, and as Consul's flag the addresses of servers. */
+/** `--join` accepts a join token and, like Consul's flag of that name, server addresses. */
 function joinFragment(values: readonly string[]): Record<string, unknown> {
   const token = values.findLast(isJoinToken)
   const addresses = values.filter(each => !isJoinToken(each))
   return { ...(token !== undefined && { join_token: token }), ...(addresses.length > 0 && { start_join: addresses }) }
 }
 
-/** Tells a join token, or `@FILE`, from the address of a server: a name has a dot after 63 characters at most. */
+/**
+ * Distinguishes a join token, or `@FILE`, from a server address. A token is longer than the 63 characters that a host name may have without
+ * a dot.
+ */
 function isJoinToken(text: string): boolean {
   return text.startsWith('@') || /^[\w+/=\s-]{64,}$/.test(text)
 }

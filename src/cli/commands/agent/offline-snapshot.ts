@@ -1,4 +1,4 @@
-/** `isthmus agent --save-snapshot` and `--restore-snapshot`: work on the data of a stopped server, and end. */
+/** `isthmus agent --save-snapshot` and `--restore-snapshot`: back up or restore the data of a stopped server, and exit. */
 import type { ConfigSources } from '../../../agent/config/load.ts'
 import { restoreOffline, saveOffline } from '../../../agent/offline-backup.ts'
 import { replaceFile } from '../../../lib/host/replace-file.ts'

@@ -15,7 +15,7 @@ export function registerValidate(program: Command, context: CliContext): void {
     .option('--quiet', 'print only errors')
     .action(async (files: string[], flags: { configFormat?: 'hcl' | 'json' | 'yaml'; quiet?: boolean }) => {
       if (files.length === 0) throw new UserError('Must specify at least one config file or directory')
-      // Loaded only here, so that other commands start faster.
+      // The configuration loader is imported only here, so that other commands start faster.
       const { judgeConfig } = await import('../../../agent/config/load.ts')
       let warnings: string[]
       try {

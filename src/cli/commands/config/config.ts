@@ -74,7 +74,7 @@ function registerWrite(config: Command, context: CliContext): void {
   withCas(command.argument('[files...]', 'HCL, JSON or YAML, or a JSON list of entries; - for standard input'))
 }
 
-/** The `Partition` of an entry. It wins over the environment, but must not contradict the flag. */
+/** Returns the entry's `Partition` field. That field overrides the environment, but must not contradict --partition. */
 function partitionOfFile(entry: Record<string, unknown>, flags: Pick<CasFlags, 'partition'>): string | undefined {
   const named = partitionOfEntry(entry)
   if (named === undefined || !flags.partition || flags.partition === named) return named

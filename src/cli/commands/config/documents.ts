@@ -7,7 +7,7 @@ import { field, parseDocument } from '../../../lib/text/document.ts'
 
 type Document = Record<string, unknown>
 
-/** Entries refer to those of earlier kinds. Kinds that are not listed come last. */
+/** Kinds are written in this order, because an entry may refer to entries of earlier kinds. Kinds that are not listed come last. */
 const order = [
   'proxy-defaults',
   'mesh',
@@ -30,7 +30,10 @@ function rank(entry: Document): number {
   return at < 0 ? order.length : at
 }
 
-/** One document; a JSON list, as `GET /v1/config/KIND` returns; or JSON objects one after another, as `config read` prints in a loop. */
+/**
+ * Parses one of three forms: a single document; a JSON list, as `GET /v1/config/KIND` returns; or consecutive JSON objects, as
+ * `config read` prints in a loop.
+ */
 function documentsOf(text: string, name: string): Document[] {
   if (text.trimStart().startsWith('[')) return listOf(text, name)
   const parts = text.trimStart().startsWith('{') ? text.split(/(?<=^\})\s+(?=^\{)/m) : [text]

@@ -1,4 +1,4 @@
-/** Notes of `isthmus config write` for intentions and exports: the rules that the new entry has removed, and names that may be mistyped. */
+/** Builds the notes that `isthmus config write` prints for intentions and exports: the rules that the write removed, and likely typos. */
 import { nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
@@ -12,17 +12,17 @@ interface EntryView {
 
 /** An intention, or the export of a service to one peer or partition. */
 interface Rule {
-  /** The same for a rule and the one that replaces it. */
+  /** Identifies the rule across writes. An intention keeps its key when only its action changes. */
   key: string
   text: string
-  /** Of this cluster. */
+  /** The local services that the rule names. */
   services: string[]
   peer: string | undefined
 }
 
 const maxListed = 20
 
-/** The rules of the stored entry. None for other kinds, and if the entry cannot be read. */
+/** Reads the rules of a stored service-intentions or exported-services entry. Returns undefined for other kinds, or if the read fails. */
 export async function storedRules(client: AgentClient, kind: string, name: string): Promise<Rule[] | undefined> {
   if (kind !== 'service-intentions' && kind !== 'exported-services') return undefined
   const entry = await client.json<EntryView>('GET', apiPath`/v1/config/${kind}/${name}`).catch(() => undefined)

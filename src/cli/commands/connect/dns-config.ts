@@ -18,7 +18,7 @@ import { parseHostPort } from '../../address.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 
-/** By the name of their systemd unit. */
+/** The supported resolvers, keyed by the name of their systemd unit. */
 const resolvers = {
   'systemd-resolved': {
     file: '/etc/systemd/resolved.conf.d/isthmus.conf',
@@ -71,7 +71,10 @@ export function registerDnsConfig(connect: Command, context: CliContext): void {
     .option('--install', 'write the file and restart the resolver, instead of printing it')
 }
 
-/** The command also runs before the agent does, for example while an image is built. */
+/**
+ * Returns the domains of the imported hosts. An unreachable agent causes only a warning, because this command may run before the agent
+ * does, for example during an image build.
+ */
 async function importedDomains(client: AgentClient, context: CliContext): Promise<string[]> {
   try {
     const entries = (await client.json<unknown[]>('GET', '/v1/config/imported-services')).flatMap(each => {
@@ -86,7 +89,10 @@ async function importedDomains(client: AgentClient, context: CliContext): Promis
   }
 }
 
-/** It takes all global servers for equivalent, so the snippet works only where the other servers belong to network links. */
+/**
+ * Returns why the snippet would not work, if so. systemd-resolved treats all global DNS servers as equivalent, so the host's other servers
+ * must be configured on network links.
+ */
 function conflictInResolved(file: string, snippet: string): string | undefined {
   const { status, stdout } = spawnSync('resolvectl', ['dns'], { encoding: 'utf8', timeout: 5000 })
   if (status !== 0) return undefined

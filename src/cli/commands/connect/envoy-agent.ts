@@ -1,4 +1,4 @@
-/** What `connect envoy` and `connect grpc` share: where the agent serves xDS, and running the program that follows it. */
+/** Helpers for `connect envoy` and `connect grpc`: find the agent's xDS address, and run the program that is the xDS client. */
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Command } from 'commander'
@@ -34,7 +34,7 @@ export function withGrpcFlags(command: Command, hasTls: boolean): void {
     .option('--grpc-ca-path <directory>', 'directory of such CA files; default: $CONSUL_GRPC_CAPATH, or the --ca-path of an HTTPS agent')
 }
 
-/** `caPem` is set for TLS. `self` is undefined if the token may not read the agent. */
+/** Returns the agent's xDS address, with `caPem` if it uses TLS. Pass undefined for `self` if the token may not read /v1/agent/self. */
 export function agentPlace(
   flags: GrpcFlags,
   self: AgentSelf | undefined,
@@ -88,7 +88,10 @@ export function authorities(path: string | undefined): string {
 
 const passedOn = ['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGUSR1'] as const
 
-/** Passes signals on, and fails with the exit code of the program. `ifMissing` is the next step for one that cannot be started. */
+/**
+ * Forwards signals to the program until it exits, and throws with its exit code if it fails. `ifMissing` is advice to append to the error
+ * if the program cannot be started.
+ */
 export async function runToItsEnd(child: Child, name: string, ifMissing = ''): Promise<void> {
   child.guard()
   const passOn = (signal: NodeJS.Signals) => child.kill(signal)

@@ -1,4 +1,4 @@
-/** The flags of `connect envoy` for gateways, and the registration that they stand for. */
+/** Declares the gateway flags of `connect envoy`, and registers the gateway that they describe. */
 import { Option, type Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { hostPort, splitHostPort, type HostPort } from '../../../lib/net/address.ts'
@@ -24,7 +24,7 @@ export interface EnvoyGatewayFlags {
   exposeServers?: boolean
 }
 
-/** As in Consul. */
+/** The default port of a gateway, as in Consul. */
 const usualPort = 8443
 
 export function withGatewayFlags(command: Command): void {
@@ -49,7 +49,7 @@ export function gatewayKindOf({ gateway, meshGateway, exposeServers }: EnvoyGate
   return meshGateway ? 'mesh' : gateway
 }
 
-/** Returns its id. */
+/** Registers the gateway with the agent, and returns its service ID. */
 export async function registerEnvoyGateway(
   kind: Kind,
   proxyId: string | undefined,
@@ -69,7 +69,7 @@ export async function registerEnvoyGateway(
   const wan = flags.wanAddress === undefined ? undefined : await addressOf(flags.wanAddress, '--wan-address')
   const binds = await Promise.all(bindAddress.map(bindOf))
   const definition = gatewayDefinition(kind, name, lan, wan && { ...wan, host: wan.host || lan.host })
-  // The check dials where the gateway listens, which behind NAT is not its address.
+  // The health check dials the gateway's bind address, which behind NAT differs from its advertised address.
   const own = binds.length === 1 && (kind === 'mesh' || kind === 'terminating') ? binds[0]![1] : undefined
   const tcp = own ? hostPort(isAnyAddress(own.address) ? '127.0.0.1' : own.address, own.port) : definition.check!.tcp!
   const check = { ...definition.check, tcp, deregisterCriticalServiceAfterMs: afterMs }
@@ -89,7 +89,7 @@ async function bindOf(text: string): Promise<[name: string, place: { address: st
   return [name, { address: host || '0.0.0.0', port }]
 }
 
-/** Host and port may each be left out. */
+/** Parses `HOST:PORT` or an address template. The host and the port may each be left out. */
 async function addressOf(given: string, flag: string): Promise<HostPort> {
   const text = given.includes('{{') ? await filledIn(given, flag) : given
   const found = splitHostPort(text) ?? (/^[\w.-]*$/.test(text) ? { host: text, port: usualPort } : undefined)

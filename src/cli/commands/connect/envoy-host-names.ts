@@ -1,4 +1,7 @@
-/** Envoy resolves host names only in clusters. It exits or crashes on one in any other address of its bootstrap, so these are resolved before it starts. */
+/**
+ * Resolves the host names in an Envoy bootstrap before Envoy starts. Envoy itself resolves names only in clusters, and exits or crashes on
+ * a name in any other address.
+ */
 import { isIP, isIPv4 } from 'node:net'
 import { systemResolver } from '../../../lib/dial/resolver.ts'
 import { messageOf } from '../../../lib/errors.ts'

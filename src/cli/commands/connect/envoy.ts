@@ -38,7 +38,7 @@ interface EnvoyFlags extends GrpcFlags, EnvoyGatewayFlags {
 
 interface Registered {
   ID: string
-  /** Absent in `default`. */
+  /** Absent in the `default` partition. */
   Partition?: string
   Kind?: string
   Service: string
@@ -133,7 +133,7 @@ async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentCli
   const kind = gatewayKindOf(flags)
   if (kind !== undefined && registered.Kind !== `${kind}-gateway`)
     throw new UserError(`${proxyId} is no ${kind} gateway, but a ${registered.Kind}; correct --gateway or --proxy-id`)
-  // The token of a service may not read the agent.
+  // A service's token may lack permission for /v1/agent/self.
   const self = await client.json<AgentSelf>('GET', '/v1/agent/self').catch(() => undefined)
   const [datacenter = ''] = self ? [self.Config.Datacenter] : await client.json<string[]>('GET', '/v1/catalog/datacenters')
   const { host, port } = flags.adminBind
@@ -157,7 +157,10 @@ async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentCli
   return bootstrap
 }
 
-/** An ingress or API gateway has no listener at its registered port, and its check dials that. */
+/**
+ * Returns the address of Envoy's /ready listener. For an ingress or API gateway it defaults to the registered port, which the health check
+ * dials and where nothing else listens.
+ */
 function readyAddress(
   { envoyReadyBindAddress: host, envoyReadyBindPort: port }: EnvoyFlags,
   { Kind, Address, Port }: Registered,
@@ -182,13 +185,13 @@ function portOf(text: string, flag: string): number {
   return Number(text)
 }
 
-/** The bootstrap has the token, so it is in a file that only this user can read, and not among the arguments. */
+/** Passes the bootstrap in a file that only this user can read, and not as an argument, because it contains the ACL token. */
 async function runEnvoy(bootstrap: string, [program, ...more]: readonly string[], context: CliContext): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'isthmus-envoy-'))
   const file = join(folder, 'bootstrap.json')
   writeFileSync(file, bootstrap, { mode: 0o600 })
   const restartsHot = more.some(each => /^--(?:disable-hot-restart|restart-epoch|base-id|parent-shutdown-time-s)/.test(each))
-  // By default, Envoy takes minutes to ask the callers of a replaced listener to connect again.
+  // Drain immediately unless told otherwise. By default, Envoy takes minutes to make the clients of a replaced listener reconnect.
   const drains = more.some(each => each.startsWith('--drain-strategy')) ? [] : ['--drain-strategy', 'immediate']
   const args = [program!, '--config-path', file, ...(restartsHot ? [] : ['--disable-hot-restart']), ...drains, ...more]
   try {

@@ -1,6 +1,6 @@
 /**
- * The files from which a gRPC client takes its xDS server, its certificate and the roots of each cluster. Each cluster has a file of its own, so that none can
- * vouch for the services of another.
+ * Writes and refreshes the files from which a gRPC client reads its xDS server, its certificate and the CA roots of each cluster. Each
+ * cluster's roots are in a separate file, so that one cluster's CA cannot authenticate the services of another.
  */
 import { join } from 'node:path'
 import { hostPort } from '../../../lib/net/address.ts'
@@ -18,9 +18,12 @@ import { joinedPems } from '../../../lib/tls/pem.ts'
 export interface GrpcFilesOptions {
   directory: string
   proxyId: string
-  /** Those that the registration names. A client cannot learn of a peer later, so these count even before they are peered. */
+  /**
+   * The peers that the registration's upstreams name. A gRPC client cannot learn of a peer after it starts, so these get a roots file even
+   * before the peering exists.
+   */
   peers: readonly string[]
-  /** The gRPC port. */
+  /** The address of the agent's gRPC port, which serves xDS. */
   agent: { address: string; port: number; socketPath?: string }
   endpoint: AgentAddress
   token: string
@@ -32,7 +35,7 @@ const firstWriteMs = 15_000
 const refresh_interval = '5s'
 
 export class GrpcFiles {
-  /** Resolves with the path of the bootstrap. */
+  /** Resolves with the path of the bootstrap file once all files have been written. */
   readonly written: Promise<string>
   readonly #options: GrpcFilesOptions
   readonly #snapshots: SnapshotClient
@@ -58,7 +61,7 @@ export class GrpcFiles {
       },
       onSync: () => {
         this.#leaf.checkExpiry()
-        // Repeats a write that has failed.
+        // Retry a write that has failed.
         this.#write()
       },
       onServersReturned: () => this.#leaf.serversReturned(),
@@ -81,7 +84,7 @@ export class GrpcFiles {
     const roots = new Map([...this.#plan.roots.values()].map(({ peer, pems }) => [peer, joinedPems(pems)]))
     const peers = [...new Set([...roots.keys(), ...this.#options.peers])].sort()
     try {
-      // One file, so that a certificate is not read with the key of another.
+      // The certificate and its key share one file, so that the client never reads a mismatched pair.
       const leaf = this.#file('leaf.pem', `${identity.certPem.trim()}\n${identity.keyPem}`)
       const watched = (config: object) => ({ plugin_name: 'file_watcher', config: { ...config, refresh_interval } })
       const ofPeer = (peer: string) =>

@@ -1,6 +1,6 @@
 /**
- * `isthmus connect grpc`: lets a gRPC client dial `xds:///NAME` without a proxy. It writes the bootstrap, the certificate and the roots that gRPC reads, and
- * keeps them valid. It carries no calls.
+ * `isthmus connect grpc`: lets a gRPC client dial `xds:///NAME` without a proxy. The command writes the bootstrap, the certificate and the
+ * CA roots that gRPC reads, and keeps them valid. No traffic passes through it.
  */
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'

@@ -1,20 +1,23 @@
 /**
- * The nftables rules of `connect redirect-traffic`. Each set is one table, which is replaced or deleted in one transaction, so no other rule is touched.
- * All values were parsed as numbers or addresses.
+ * Generates the nftables rules of `connect redirect-traffic`. Each set of rules is one table, which is replaced or deleted in one
+ * transaction, so no other rule is touched. Values are not escaped, because the caller has parsed them as numbers or addresses.
  */
 import { hostPort, type HostPort } from '../../../lib/net/address.ts'
 import { capturePorts, virtualNetwork } from '../../../mesh/plan/transparent.ts'
 
 export interface Redirection {
-  /** On a shared host: only this user's connections are captured, at `address`. Otherwise all TCP of the network namespace. */
+  /**
+   * Set on a shared host: only this user's connections are captured, and sent to `address`. If unset, all TCP of the network namespace is
+   * captured.
+   */
   app?: { uid: number; address: string } | undefined
   outboundPort: number
   inboundPort: number
-  /** `changesOnlyPort`: only queries that are already addressed to `host` are redirected. */
+  /** Where DNS queries are redirected. With `changesOnlyPort`, only queries that are already addressed to `host` are redirected. */
   dns: (HostPort & { changesOnlyPort?: boolean }) | undefined
-  /** With the proxy's, unless `proxyIds` is set. */
+  /** Users whose connections are not captured. The list includes the proxy's user unless `proxyIds` is set. */
   excludedUids: number[]
-  /** The proxy's user is excluded only with this group, so an app with the same user is still captured. */
+  /** If set, the proxy is excluded by user and group together, so an app with the same user but another group is still captured. */
   proxyIds?: { uid: number; gid: number } | undefined
   /** If set, other hosts reach only these UDP ports. */
   openUdpPorts?: string[] | undefined
@@ -26,7 +29,7 @@ export interface Redirection {
 
 const tableOf = (appUid: number | undefined) => `table inet isthmus${appUid === undefined ? '' : `_uid_${appUid}`}`
 
-/** Deleting fails without the table, so it is declared first. */
+/** Returns the rules that delete the table. They declare the table first, because deleting a missing table fails. */
 export function undoRules(appUid: number | undefined): string {
   return `${tableOf(appUid)}\ndelete ${tableOf(appUid)}\n`
 }
@@ -49,7 +52,7 @@ function exemptions({ excludedUids, proxyIds }: Redirection): string[] {
   return [...ofProxy, ...excludedUids.map(uid => `meta skuid ${uid} return`)]
 }
 
-/** No intention applies to UDP. Responses to the app's own datagrams pass. */
+/** Drops inbound UDP except to the open ports, because intentions do not apply to UDP. Responses to the app's own datagrams pass. */
 function udpFilter({ openUdpPorts }: Redirection): string {
   if (!openUdpPorts) return ''
   const rules = [...openUdpPorts.map(port => `udp dport ${port} return`), 'iifname != "lo" meta l4proto udp ct direction original drop']
@@ -58,7 +61,7 @@ function udpFilter({ openUdpPorts }: Redirection): string {
 
 function outboundRules(redirection: Redirection): string[] {
   const { app, outboundPort, dns, excludedOutboundPorts, excludedNetworks } = redirection
-  // A positive match: packets of the kernel have no user.
+  // Match the app's user in each rule instead of exempting all others, because packets that the kernel sends have no user.
   const ofApp = (rule: string) => (app ? `meta skuid ${app.uid} ${rule}` : rule)
   const capture = `meta l4proto tcp ${app ? `dnat ip to ${app.address}` : 'redirect to '}:${outboundPort}`
   return [
@@ -69,23 +72,28 @@ function outboundRules(redirection: Redirection): string[] {
     ...(dns ? dnsRules(dns).map(ofApp) : []),
     'oifname "lo" return',
     ofApp(capture),
-    // IPv6 has one loopback address, at which the sidecar of another service may listen. Nothing listens at port 1, so clients fall back to IPv4.
+    // On a shared host, refuse the app's IPv6 connections: IPv6 has only one loopback address, where the sidecar of another service may
+    // listen. Nothing listens on port 1, so clients fall back to IPv4.
     ...(app ? [ofApp('meta l4proto tcp redirect to :1')] : []),
   ]
 }
 
-/** A query to a name server of the other IP version goes to that version's loopback address. */
+/** Redirects DNS queries to `host`. If that is an IPv4 loopback address, queries to IPv6 name servers go to the IPv6 loopback address. */
 function dnsRules({ host, port, changesOnlyPort }: NonNullable<Redirection['dns']>): string[] {
   const query = 'meta l4proto { tcp, udp } th dport 53'
   const toHost = `${query} dnat ${familyOf(host)} to ${hostPort(host, port)}`
   if (changesOnlyPort) return [`${familyOf(host)} daddr ${host} ${toHost}`]
   if (!host.startsWith('127.')) return [toHost]
-  // The sidecar would not learn the interface of a link-local server, so it asks the servers of resolv.conf instead.
+  // The sidecar cannot learn the interface of a link-local name server. Such queries go to the port at which it uses the servers of
+  // resolv.conf instead.
   const linkLocal = port === capturePorts.dnsRelay ? [`ip6 daddr fe80::/10 ${query} redirect to :${capturePorts.dns}`] : []
   return [toHost, ...linkLocal, `${query} redirect to :${port}`]
 }
 
-/** Linux does not report the original destination of a datagram, so a query reaches the sidecar with the address of its name server as the source. */
+/**
+ * Rewrites the source of a redirected query to the name server that it was sent to. This tells the sidecar where to relay the query,
+ * because Linux does not report the original destination of a datagram.
+ */
 function dnsSource({ dns }: Redirection): string {
   if (dns?.port !== capturePorts.dnsRelay || dns.changesOnlyPort) return ''
   const rule = (host: string, family = familyOf(host)) =>
@@ -94,8 +102,9 @@ function dnsSource({ dns }: Redirection): string {
 }
 
 /**
- * The app and the sidecar query the same name server from the same address. In one conntrack zone, a query whose source port the other has used recently
- * would inherit that flow's translation: the app's would bypass the sidecar, and the sidecar's would loop.
+ * Puts the app's DNS queries in a separate conntrack zone. The app and the sidecar query the same name server from the same address. In one
+ * zone, a query from a source port that the other process used recently would inherit that flow's NAT: the app's query would bypass the
+ * sidecar, and the sidecar's would loop.
  */
 function dnsZone(redirection: Redirection): string {
   const { app, dns } = redirection
@@ -109,7 +118,7 @@ function familyOf(address: string): string {
   return address.includes(':') ? 'ip6' : 'ip'
 }
 
-/** The default priority is before the usual -100, at which Docker and kube-proxy translate addresses. */
+/** With the default priority of -101, the chain runs before Docker and kube-proxy translate addresses at the usual -100. */
 function chain(hook: string, rules: string[], type = 'nat', priority: number | string = -101, name = hook): string {
   return `  chain ${name} {\n${[`type ${type} hook ${hook} priority ${priority}; policy accept;`, ...rules].map(rule => `    ${rule}\n`).join('')}  }\n`
 }

@@ -1,4 +1,7 @@
-/** `isthmus connect redirect-traffic`: installs, prints or removes the firewall rules that lead an app's connections to its transparent sidecar. */
+/**
+ * `isthmus connect redirect-traffic`: installs, prints or removes the nftables rules that redirect an app's connections to its transparent
+ * sidecar.
+ */
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
@@ -134,7 +137,10 @@ async function redirectionOf(flags: Flags, client: AgentClient, context: CliCont
   }
 }
 
-/** A running sidecar of an earlier release has no relay. */
+/**
+ * Returns the sidecar's address for DNS queries: the relay port, or the older DNS port if a running sidecar of an earlier release listens
+ * only there.
+ */
 function sidecarDns(host: string, flags: Flags, context: CliContext): HostPort {
   const listens = (port: number) => isListening({ host, port }, flags, context) === true
   return {
@@ -143,13 +149,13 @@ function sidecarDns(host: string, flags: Flags, context: CliContext): HostPort {
   }
 }
 
-/** Undefined if `ss` cannot tell. */
+/** Returns undefined if the `ss` program is missing or fails. */
 function isListening({ host, port }: HostPort, flags: Flags, context: CliContext): boolean | undefined {
   const { status, stdout } = run(['ss', '-Hltn', 'src', `${host}:${port}`], '', flags, context)
   return status === 0 ? stdout !== '' : undefined
 }
 
-/** Where the sidecar serves checks and metrics. */
+/** Returns the ports on which the sidecar serves exposed paths, checks and metrics. They are excluded from inbound capture. */
 function ownPorts({ expose, exposedChecks, metrics }: Self): string[] {
   return [...[...expose, ...(exposedChecks?.paths ?? [])].map(each => each.listenerPort), metrics?.scrape?.port].filter(Boolean).map(String)
 }

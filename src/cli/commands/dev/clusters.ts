@@ -15,7 +15,7 @@ import { AgentClient } from '../../../api-client/client.ts'
 import type { CliContext } from '../../context.ts'
 import { startApi, startWeb } from './apps.ts'
 
-/** The name of west in east, and of east in west. */
+/** The peering names: east calls its peer `westOfEast`, and west calls its peer `eastOfWest`. */
 export const westOfEast = 'west'
 export const eastOfWest = 'east'
 
@@ -29,11 +29,11 @@ export interface DevCluster {
 export interface DevClusters {
   east: DevCluster
   west: DevCluster
-  /** The app to call: web, which calls api across the peering. */
+  /** The port of the web app, which calls api across the peering. */
   webPort: number
   /** The local port on which the sidecar of web accepts calls to api. */
   upstreamPort: number
-  /** The admin addresses of the proxies, for metrics, readiness and the plan. */
+  /** The admin ports of the proxies, which serve /metrics, /ready and /plan. */
   adminPorts: { web: number; api: number; gateway: number }
   close(): Promise<void>
 }
@@ -128,7 +128,7 @@ async function startCluster(
       { logger: logger.child({ cluster: name }) },
     ),
   )
-  // Ignore the environment: its token is for another agent.
+  // Ignore the environment, because a token set there belongs to another agent.
   const client = new AgentClient(flagsFor(agent.address), { ...context, env: {} })
   const cluster: DevCluster = {
     datacenter: name,
@@ -149,7 +149,7 @@ async function openDiscovery({ api }: DevCluster): Promise<void> {
   await api('PUT', `/v1/acl/token/${anonymousAccessorId}`, { Policies: [{ Name: 'discovery' }] })
 }
 
-/** `wanted`, or any free port if that one is in use. */
+/** Returns the port `wanted`, or any free port if that one is in use. */
 export async function freePort(wanted: number): Promise<number> {
   return (await probe(wanted)) ?? (await probe(0))!
 }

@@ -1,6 +1,6 @@
 /**
- * `isthmus dev`: two peered clusters in one process, ready in seconds, or one cluster with several servers. `--demo` walks through the steps, `--once` ends after
- * them.
+ * `isthmus dev`: runs two peered clusters in one process, ready in seconds, or one cluster with several servers. `--demo` walks through the
+ * steps of peering or failover, and `--once` exits afterwards.
  */
 import { InvalidArgumentError, type Command } from 'commander'
 import { createLogger } from '../../../lib/log.ts'
@@ -29,7 +29,7 @@ export function registerDev(program: Command, context: CliContext): void {
     .option('--log-level <level>', 'trace, debug, info, warn or err', 'err')
     .action(async (flags: DevFlags) => {
       if (flags.servers !== undefined) return runServers(flags.servers, flags, context)
-      // Loaded here, so that a command of the API does not wait for both planes.
+      // These modules are imported only here, so that other commands do not load the control plane and the data plane.
       const { startDevClusters } = await import('./clusters.ts')
       const { peerQuietly, walkThrough, whatToTry } = await import('./walkthrough.ts')
       const isthmus = startedAs(process.argv[1] ?? 'isthmus', process.cwd(), context.env['PATH'])

@@ -1,8 +1,11 @@
-/** What `isthmus dev --servers` prints: which server leads, what to try, and with `--demo` how the others go on when that one is killed. */
+/**
+ * Prints the output of `isthmus dev --servers`: the current leader, commands to try, and with `--demo` a failover after the leader is
+ * killed.
+ */
 import { setTimeout as delay } from 'node:timers/promises'
 import { awayMs, type DevServer, type DevServers } from './servers.ts'
 
-/** Kills the server that leads, between a write and a read at others. */
+/** Demonstrates failover: writes and reads a key, kills the leader, and writes again at another server. */
 export async function showFailover(cluster: DevServers, say: (line: string) => void, isthmus: string): Promise<void> {
   const { servers } = cluster
   const [first, last] = [servers[0]!, servers.at(-1)!]

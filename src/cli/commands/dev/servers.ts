@@ -1,6 +1,6 @@
 /**
- * `isthmus dev --servers 3`: one cluster of several servers, each a process of its own, with a real etcd for their store. One that is killed starts again
- * after a while, so that one can watch the others go on. Everything lies in a temporary directory.
+ * `isthmus dev --servers 3`: runs one cluster of several server processes, with a real etcd as their store. A killed server restarts after
+ * a delay, so that the user can watch the others continue. All files are in a temporary directory.
  */
 import { randomBytes, randomUUID } from 'node:crypto'
 import { closeSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -14,9 +14,9 @@ import { freePort } from './clusters.ts'
 
 export interface DevServer {
   name: string
-  /** `127.0.0.1:PORT` of its HTTP API. */
+  /** The address of the server's HTTP API, as `127.0.0.1:PORT`. */
   address: string
-  /** Undefined while it is away. */
+  /** Undefined while the server is not running. */
   pid: number | undefined
 }
 
@@ -41,7 +41,7 @@ export async function startDevServers(count: number, context: CliContext, say: (
     await Promise.all([...children].map(child => child.stop()))
     rmSync(directory, { recursive: true, force: true })
   }
-  /** Its output goes to NAME.log. */
+  /** Starts a program, with its output appended to NAME.log. */
   const run = (name: string, args: readonly string[]): Child => {
     const output = openSync(join(directory, `${name}.log`), 'a')
     try {
@@ -73,7 +73,8 @@ export async function startDevServers(count: number, context: CliContext, say: (
         say(`${server.name} is back, with process ${server.pid}`)
       })
     }
-    // Another program may take a port between the choice and the start, and may be an agent that answers there.
+    // Another program, even another agent, may take a port between its choice and the server's start. So check the node ID of whoever
+    // responds, and retry once with other ports.
     const launch = async (i: number, isRetry = false): Promise<DevServer> => {
       const nodeId = nodeIds[i]!
       const server = await configure(`server-${i + 1}`, nodeId, port => freePort(isRetry ? 0 : port + 10 * i), shared)
@@ -103,7 +104,7 @@ export async function startDevServers(count: number, context: CliContext, say: (
   }
 }
 
-/** Writes the file of a server. `choose` turns a usual port into a free one. */
+/** Writes the configuration file of a server. `choose` returns a free port for a default port. */
 async function configure(
   name: string,
   nodeId: string,
@@ -158,7 +159,7 @@ async function startEtcd(directory: string, run: (name: string, args: readonly s
   return endpoint
 }
 
-/** Waits until a program answers. Fails with the end of its log. */
+/** Waits until a program responds. Throws with the end of its log if it exits or takes too long. */
 async function ready(log: string, isRunning: () => boolean, answers: () => Promise<boolean>): Promise<void> {
   const end = Date.now() + startMs
   while (!(await answers().catch(() => false))) {

@@ -1,8 +1,8 @@
-/** How the user started this program: printed commands have to work when they are pasted into the same shell. */
+/** Works out how the user invoked this program, such as `npx isthmus`, so that printed commands work when pasted into the same shell. */
 import { basename, delimiter, dirname, relative, sep } from 'node:path'
 
 export function startedAs(script: string, cwd: string, path = ''): string {
-  // A local install, or one that npx made; npm puts neither on the PATH of a shell.
+  // The script is a local install or was fetched by npx. In both cases, it is not on the shell's PATH.
   if (dirname(script).endsWith(`node_modules${sep}.bin`)) return 'npx isthmus'
   const near = relative(cwd, script)
   const shown = near.startsWith('..') ? script : near

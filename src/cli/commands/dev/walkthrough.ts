@@ -52,7 +52,7 @@ export async function peerQuietly(clusters: DevClusters): Promise<void> {
   await until('api to answer web', async () => (await ask(clusters.webPort)).status === 200)
 }
 
-/** Prints commands to try. */
+/** Returns the text with commands for the user to try. */
 export function whatToTry(clusters: DevClusters, isthmus: string): string {
   const { east, west, webPort, upstreamPort, adminPorts } = clusters
   const intention = `{"Kind":"service-intentions","Name":"api","Sources":[{"Name":"web","Peer":"${eastOfWest}","Action":"deny"}]}`

@@ -42,7 +42,7 @@ export async function printDefaultPolicy({ client, context, sameAgent }: AgentCa
 }
 
 async function defaultPolicy(client: AgentClient): Promise<'allow' | 'deny' | undefined> {
-  // Needs no token. Agents of Consul do not have this endpoint.
+  // /v1/acl/mode needs no token. Consul agents lack this endpoint, so fall back to /v1/agent/self.
   const mode = await client.json<{ DefaultIntentionPolicy?: string }>('GET', '/v1/acl/mode').catch(() => undefined)
   if (mode?.DefaultIntentionPolicy === 'allow' || mode?.DefaultIntentionPolicy === 'deny') return mode.DefaultIntentionPolicy
   try {
@@ -52,7 +52,7 @@ async function defaultPolicy(client: AgentClient): Promise<'allow' | 'deny' | un
     const policy = config?.DefaultIntentionPolicy || config?.ACLResolverSettings?.ACLDefaultPolicy
     return policy === 'allow' || policy === 'deny' ? policy : undefined
   } catch {
-    // The list itself was printed successfully.
+    // Ignore the error, because the list of intentions was printed successfully.
     return undefined
   }
 }

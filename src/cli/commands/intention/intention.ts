@@ -1,4 +1,6 @@
-/** `isthmus intention`: manages intentions between services of this cluster. Those for callers from a peer are written by `isthmus share`. */
+/**
+ * `isthmus intention`: manages intentions between services of this cluster. `isthmus share` writes the intentions for callers from a peer.
+ */
 import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
@@ -107,7 +109,7 @@ function registerCreate(intention: Command, context: CliContext): void {
     .option('--meta <key=value>', 'metadata; repeatable', collectPairs)
 }
 
-/** Names the permissions of the former intention if the new one has none. */
+/** Replaces an intention. If a plain action replaces L7 permissions, prints the permissions that were removed. */
 async function replaceIntention(
   { client, context }: AgentCall,
   query: Record<string, string | undefined>,
@@ -121,7 +123,7 @@ async function replaceIntention(
     printNotes(context, [`${shown} now applies to every request; these permissions were removed: ${JSON.stringify(rules)}`])
 }
 
-/** Tells which callers a new intention does not apply to, although that may have been meant. */
+/** Warns if a new intention may not have the intended effect, for example because a name is unknown or a peer has a service of that name. */
 async function printCreateNotes(call: AgentCall, { source, destination }: Names, action: string, known: KnownNames): Promise<void> {
   if (splitPartition(source).partition) {
     if (action === 'deny') await warnOfDetached(call, [destination])
@@ -238,7 +240,7 @@ function namesOf(args: string[]): Names {
   return peer === undefined ? { source: withoutNamespace(source), destination: called } : { source: service, destination: called, peer }
 }
 
-/** Consul's commands take NAMESPACE/SERVICE. Here `default` is the only one. */
+/** Strips the namespace from NAMESPACE/SERVICE, which Consul's commands accept. Only the namespace `default` is valid. */
 function withoutNamespace(name: string): string {
   const [namespace, ...rest] = name.split('/')
   if (rest.length === 0 || splitPartition(name).partition) return name
@@ -287,7 +289,7 @@ function actionOf(intention: IntentionView): string {
 
 /** Formats a time as Go does: `Thursday, 26-Nov-26 03:09:29 UTC`. */
 function rfc850(text: string): string {
-  // `Thu, 26 Nov 2026 03:09:29 GMT`
+  // `toUTCString` returns the form `Thu, 26 Nov 2026 03:09:29 GMT`.
   const [, day = '', month = '', year = '', time = ''] = new Date(text).toUTCString().split(' ')
   const weekday = new Date(text).toLocaleDateString('en-US', { weekday: 'long', timeZone: 'UTC' })
   return `${weekday}, ${day}-${month}-${year.slice(2)} ${time} UTC`

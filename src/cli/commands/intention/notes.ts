@@ -1,4 +1,7 @@
-/** Tells on standard error what a list of intentions hides: audit mode, and permissions. Standard output stays as in Consul, for scripts. */
+/**
+ * Prints notes on what a list of intentions does not show: audit mode and L7 permissions. The notes go to standard error, so that standard
+ * output stays the same as Consul's for scripts.
+ */
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { auditMeta, auditNote } from '../../../mesh/authorization/intention-sources.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
@@ -10,7 +13,10 @@ interface EntryView {
   Sources?: { Permissions?: unknown[] | null }[] | null
 }
 
-/** For the entries of these services and of `*`; of all without names. Prints nothing if the entries cannot be read. */
+/**
+ * Covers the entries of `destinations` and of `*`, or all entries if `destinations` is omitted. Prints nothing if the entries cannot be
+ * read.
+ */
 export async function printIntentionNotes({ client, context, sameAgent }: AgentCall, destinations?: readonly string[]): Promise<void> {
   const entries = await client.json<EntryView[]>('GET', '/v1/config/service-intentions').catch(() => [])
   for (const { Name, Meta, Sources } of entries) {

@@ -1,9 +1,9 @@
-/** `PARTITION/default/NAME` in the arguments of `isthmus intention`. An intention is stored in the partition of its destination. */
+/** Handles names of the form `PARTITION/default/NAME` in `isthmus intention`. An intention is stored in the partition of its destination. */
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { AgentCall } from '../../command.ts'
 
-/** Without `partition` for the shorter forms. */
+/** Splits `PARTITION/default/NAME`. A name in any other form is returned whole, without `partition`. */
 export function splitPartition(name: string): { service: string; partition?: string } {
   const [partition, namespace, service, ...more] = name.split('/')
   if (service === undefined || more.length > 0 || partition === '') return { service: name }
@@ -12,8 +12,8 @@ export function splitPartition(name: string): { service: string; partition?: str
 }
 
 /**
- * The call for the partition of the destination, with the arguments as they are written there: the destination without a partition, and the source
- * with one only if it is another.
+ * Redirects the command to the destination's partition, and rewrites its arguments for that partition: the destination loses its partition,
+ * and the source has one only if it is in a different partition.
  */
 export function atDestination<Flags extends object>(call: AgentCall<Flags>): AgentCall<Flags> {
   const [source, destination, ...more] = call.args
@@ -34,7 +34,7 @@ export function atDestination<Flags extends object>(call: AgentCall<Flags>): Age
   return { ...call, client: call.client.inPartition(partition), args: [written, service], sameAgent }
 }
 
-/** Notes if an intention for a caller of another partition has no effect yet, because the destination is not exported there. */
+/** Prints a note if an intention for a caller in another partition has no effect yet, because the destination is not exported there. */
 export async function noteMissingExport({ client, context, sameAgent }: AgentCall, source: string, destination: string): Promise<void> {
   const query = { source, destination }
   const answer = await client.json<{ Allowed: boolean }>('GET', '/v1/connect/intentions/check', { query }).catch(() => undefined)

@@ -1,6 +1,6 @@
 /**
- * Tells on standard error where a list of intentions misleads about who can reach a service: exposed paths are open without an intention, and an
- * intention for a peering that does not exist matches no caller. Says nothing about records that cannot be read.
+ * Warns on standard error where a list of intentions is misleading about who can reach a service: exposed paths are open without an
+ * intention, and an intention for a peering that does not exist matches no caller. Records that cannot be read cause no warning.
  */
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
@@ -17,7 +17,7 @@ export async function warnOfExposedPaths({ client, context }: AgentCall, service
     read<Exposing>(apiPath`/v1/config/service-defaults/${service}`),
     read<Exposing>('/v1/config/proxy-defaults/global'),
   ])
-  // As for the snapshot of a sidecar: the first list that is not empty counts.
+  // Use the same precedence as a sidecar: the first non-empty list of the registration, service-defaults and proxy-defaults applies.
   const paths = instances
     .filter(each => each.ServiceKind === 'connect-proxy')
     .flatMap(({ ServiceProxy }) => [ServiceProxy, ...defaults].find(each => each?.Expose?.Paths?.length)?.Expose?.Paths ?? [])

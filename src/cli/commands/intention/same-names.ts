@@ -1,4 +1,4 @@
-/** An intention for a local service does not apply to a peer's service with the same name. Warns of that on stderr, after one was created. */
+/** Warns on standard error that a new intention for a local caller does not apply to a peer's service with the same name. */
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { IntentionsEntry } from '../../../mesh/explain/entry-with-source.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
@@ -9,9 +9,12 @@ interface ExportsView {
   Services?: { Name: string; Consumers?: { Peer?: string }[] | null }[] | null
 }
 
-/** After an intention that allows a caller which this cluster does not have: warns if the destination is exported to peers. */
+/**
+ * Call this after allowing a caller that this cluster does not have. Warns if the destination is exported to peers, because the user may
+ * have meant a peer's service.
+ */
 export async function warnAboutPeerCallers({ client, context, sameAgent }: AgentCall, source: string, destination: string): Promise<void> {
-  // A partition has one such entry, with its own name.
+  // A partition has at most one exported-services entry, which is named after the partition.
   const [entry] = await client.json<ExportsView[]>('GET', '/v1/config/exported-services').catch(() => [])
   const rows = (entry?.Services ?? []).filter(({ Name }) => Name === '*' || isSameName(Name, destination))
   const peers = new Set(rows.flatMap(({ Consumers }) => (Consumers ?? []).flatMap(({ Peer }) => Peer || [])))
@@ -22,7 +25,7 @@ export async function warnAboutPeerCallers({ client, context, sameAgent }: Agent
   )
 }
 
-/** After an intention that denies: warns if such a service is still allowed. */
+/** Call this after denying a caller. Warns if a peer's service with the same name may still call the destination. */
 export async function warnAboutPeerNamesakes(
   { client, context, sameAgent }: AgentCall,
   source: string,
@@ -32,7 +35,7 @@ export async function warnAboutPeerNamesakes(
   try {
     entry = await client.json<IntentionsEntry>('GET', apiPath`/v1/config/service-intentions/${destination}`)
   } catch {
-    // The intention itself was written successfully.
+    // Ignore the error, because the intention was written successfully.
     return
   }
   for (const { Name = '', Peer, Action, Permissions } of entry.Sources ?? []) {

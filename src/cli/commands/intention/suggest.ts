@@ -1,4 +1,7 @@
-/** `isthmus intention suggest`: prints the intentions for the recorded calls. Standard output has only them, so that it can be piped. */
+/**
+ * `isthmus intention suggest`: prints intentions that allow the recorded calls. Notes go to standard error, so that the output can be
+ * piped.
+ */
 import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
@@ -22,7 +25,7 @@ export function registerIntentionSuggest(intention: Command, context: CliContext
       : 'Calls are recorded unless ACLs are off; to begin: isthmus acl mode report'
     context.stderr.write(`No recorded call needs an intention. ${hint}\n`)
   })
-  // Other commands accept this flag only for compatibility with Consul.
+  // Here --namespace is a Kubernetes namespace. Other commands hide this flag, and accept it only for compatibility with Consul.
   const namespace = command.options.find(({ long }) => long === '--namespace')!
   namespace.hideHelp(false).argParser(text => text).description = 'only calls to pods of this Kubernetes namespace'
   command.option('--denied', 'also calls that were denied because no intention allows them')

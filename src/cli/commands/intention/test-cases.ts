@@ -51,7 +51,7 @@ export function registerIntentionTest(intention: Command, context: CliContext): 
   withFormat(command).argument('[file]', 'test cases as JSON or YAML; - for standard input')
 }
 
-/** The verdict is `unknown` if it depends on a signature whose keys only the sidecars have. */
+/** Evaluates a test case. The verdict is `unknown` if it depends on a JWT signature whose keys only the sidecars have. */
 function outcomeOf(each: IntentionCase, outcomes: Outcomes, tokens: JwtVerifier): Outcome {
   const refused = outcomes.of(callOf(each, request => tokens.explain(request)))
   const accepted = outcomes.of(callOf(each, request => tokens.explain(request).assumingSigned))
@@ -60,7 +60,7 @@ function outcomeOf(each: IntentionCase, outcomes: Outcomes, tokens: JwtVerifier)
   return { ...accepted, verdict: 'unknown', text }
 }
 
-/** The entries in the file, or else those of the agent. */
+/** Returns the config entries of the test file, or the agent's entries if the file has none. */
 async function entriesOf(file: CaseFile, name: string, client: AgentClient): Promise<Omit<AgentEntries, 'services'>> {
   const partition = file.partition?.toLowerCase() ?? client.partition
   if (file.entries === undefined) {
@@ -68,6 +68,6 @@ async function entriesOf(file: CaseFile, name: string, client: AgentClient): Pro
     return { entries: entries.inPartition(partition), context }
   }
   const entries = file.entries.map((each, i) => entryOf({ ...(partition && { partition }), ...each }, `${name}: entries[${i}]`))
-  // The default policy of an agent without configuration.
+  // `allow` is the default intention policy of an agent that configures none.
   return { entries: new EntrySet(entries, partition), context: { datacenter: file.datacenter, defaultAction: 'allow' } }
 }

@@ -4,7 +4,7 @@ import { escaped } from '../../../api-client/api-path.ts'
 export interface KvView {
   Key: string
   Value: string | null
-  /** Text if the number would lose precision. */
+  /** A string if the value is too large for a JavaScript number. */
   Flags: number | string
   LockIndex: number
   Session?: string
@@ -23,13 +23,16 @@ export function keyPath(key: string): string {
   return `/v1/kv/${changed ? escaped(key) : key.split('/').map(escaped).join('/')}`
 }
 
-/** Undefined for invalid base64. Line breaks are allowed, because the `base64` program writes them. */
+/** Returns undefined for invalid base64. Line breaks are allowed, because the `base64` program writes them. */
 export function fromBase64(text: string): Buffer | undefined {
   const plain = text.replace(/\s+/g, '')
   return plain.length % 4 === 0 && /^[A-Za-z0-9+/]*={0,2}$/.test(plain) ? Buffer.from(plain, 'base64') : undefined
 }
 
-/** Quotes long numbers, so that they are parsed as text. `"Flags":` inside a string does not match, because its quotes are escaped. */
+/**
+ * Puts quotes around long Flags values in a JSON response, so that they are parsed as strings without rounding. `"Flags":` inside a string
+ * does not match, because its quotes are escaped.
+ */
 export function longFlags(body: Buffer): Buffer {
   return Buffer.from(body.toString().replace(/"Flags":(\s*)(\d{16,})/g, '"Flags":$1"$2"'))
 }

@@ -57,7 +57,7 @@ async function getValues(client: AgentClient, key: string, flags: GetFlags, cont
     if (texts.length > 0) say(context, texts.join(flags.detailed ? '\n\n' : '\n'))
     return
   }
-  // Written as bytes, because the value may not be text.
+  // Write the raw bytes, because the value may not be text.
   context.stdout.write(flags.base64 ? shown(found[0]!) : Buffer.from(found[0]!.Value ?? '', 'base64'))
   context.stdout.write('\n')
 }

@@ -51,7 +51,7 @@ export function registerLock(program: Command, context: CliContext): void {
     .option('--verbose', 'print each step')
 }
 
-/** Refuses empty and dotted parts. `consul lock` would remove them and lock another key than the given one. */
+/** Rejects a prefix with an empty, `.` or `..` segment. `consul lock` would remove such a segment, and lock a different key. */
 function prefixOf(text: string): string {
   const prefix = text.replace(/^\/+|\/+$/g, '')
   if (/(?:^|\/)(?:\.{0,2})(?:\/|$)/.test(prefix))
@@ -63,7 +63,7 @@ async function run(client: AgentClient, prefix: string, args: string[], flags: F
   const tell = (text: string) => flags.verbose && say(context, text)
   const name = flags.name ?? `Consul lock for '${args.join(' ')}' at '${prefix}'`
   const interrupt = interruption()
-  // Keys of semaphore contenders are deleted at the end. The key of a lock is shared, and only released.
+  // A semaphore contender's key is deleted when its session ends. The key of a lock is shared by all contenders, so it is only released.
   const behavior = flags.n === 1 ? 'release' : 'delete'
   const session = await doing('creating session', LockSession.open(client, name, behavior))
   try {
@@ -142,7 +142,7 @@ async function runWhileHeld(
   stopForwarding()
   if (why === 'itself' && problem !== undefined) context.stderr.write(`Error running handler: ${problem}\n`)
   if (why !== 'lost') tell('Child terminated, releasing lock')
-  // The program was ended by our own signal, which is no failure.
+  // The program was killed by the signal that this command sent, which is not a failure.
   return { why, code: why === 'asked' && code > 128 ? 0 : code }
 }
 

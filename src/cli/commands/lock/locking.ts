@@ -7,14 +7,14 @@ import { keyPath, longFlags, type KvView } from '../kv/api.ts'
 
 export interface HeldLock {
   readonly path: string
-  /** Name for messages. */
+  /** Describes the lock in messages. */
   readonly what: string
   /** Returns false if `signal` was aborted before the lock was acquired. */
   acquire(signal: AbortSignal): Promise<boolean>
   /** Resolves when the lock is lost. */
   lost(signal: AbortSignal, retries: number): Promise<void>
   release(): Promise<void>
-  /** Deletes the keys; returns false if others use them. */
+  /** Deletes the lock's key. Returns false if another session still uses it. */
   cleanUp(): Promise<boolean>
 }
 
@@ -41,7 +41,7 @@ export async function read(
   return { views, index: nextIndex(indexOf(answer), query['index']) }
 }
 
-/** Undefined if `signal` was aborted, instead of an error. */
+/** Runs `work`. If `signal` is aborted, returns undefined instead of throwing. */
 export async function unlessAborted<T>(signal: AbortSignal, work: () => Promise<T>): Promise<T | undefined> {
   try {
     return signal.aborted ? undefined : await work()
@@ -66,7 +66,7 @@ export async function untilLost(
       index = found.index
       failures = 0
     } catch (error) {
-      // The next answer may come from another agent, or from one whose indexes have started again.
+      // Drop the index: the next response may come from another agent, or from one whose indexes have restarted.
       index = undefined
       failures += 1
       if (signal.aborted || !(error instanceof UserError) || failures > retries) return

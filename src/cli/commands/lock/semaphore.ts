@@ -1,6 +1,6 @@
 /**
- * A lock with several holders, compatible with Consul's clients. Each contender has a key with its session. Another key has the limit and the holders, and is
- * changed by compare-and-set. Holders without a contender key do not count.
+ * A lock with several holders, compatible with Consul's clients. Each contender locks a key of its own with its session. A shared key
+ * stores the limit and the holders, and is changed by check-and-set. A holder whose contender key is gone does not count.
  */
 import type { AgentClient } from '../../../api-client/client.ts'
 import { UserError } from '../../../lib/user-error.ts'
@@ -11,7 +11,7 @@ import { read, unlessAborted, untilLost, type HeldLock } from './locking.ts'
 const semaphoreFlags = '16210313421097356768'
 
 interface State {
-  /** Index of the key with the holders; 0 if there is none. */
+  /** ModifyIndex of the shared key that lists the holders, or 0 if that key does not exist. */
   modifyIndex: number
   holders: string[]
   contends: boolean

@@ -21,7 +21,7 @@ export class LockSession {
     this.ended = this.#renew()
   }
 
-  /** `behavior`: what happens to the session's keys when it ends. */
+  /** `behavior` says whether the keys that the session locks are released or deleted when it ends. */
   static async open(client: AgentClient, name: string, behavior: 'release' | 'delete'): Promise<LockSession> {
     const body = { Name: name, TTL: `${ttlMs / 1000}s`, Behavior: behavior }
     const { ID: id } = await client.json<{ ID: string }>('PUT', '/v1/session/create', { body })

@@ -1,4 +1,7 @@
-/** `isthmus operator key`: the cluster key, which opens the secrets in the store and in backups. It never passes the API. */
+/**
+ * `isthmus operator key`: manages the cluster key, which encrypts the secrets in the store and in backups. The commands use the key file
+ * directly, and never send the key over the HTTP API.
+ */
 import type { Command } from 'commander'
 import { statSync } from 'node:fs'
 import { addNewKey, addToKeyFile, formatKeys, keyFileOf, readKeyFile, type ClusterKey } from '../../../agent/store/cluster-key.ts'
@@ -54,7 +57,10 @@ async function rotate(call: AgentCall<KeyFlags>, context: CliContext): Promise<v
   say(context, 'Keep a copy of the new one: isthmus operator key export FILE')
 }
 
-/** A failure loses nothing: the next start of the agent finishes the work. */
+/**
+ * Asks the agent to re-encrypt its secrets with the new key, and describes the result. A failure loses nothing, because the agent finishes
+ * the work at its next start.
+ */
 async function sealNow(client: AgentClient, id: string): Promise<string> {
   try {
     const { ID: present, Records: records } = await client.json<{ ID: string; Records: number }>('PUT', '/v1/snapshot/key')
@@ -72,7 +78,7 @@ async function presentKeys(call: AgentCall<KeyFlags>): Promise<ClusterKey[]> {
   return keys
 }
 
-/** The file of the key: of a directory that was named, or of the agent on this host. */
+/** Returns the path of the key file: in --data-dir if that is given, and otherwise as the agent on this host reports it. */
 async function keyFile({ client, flags: { dataDir } }: AgentCall<KeyFlags>): Promise<string> {
   if (dataDir !== undefined) {
     if (!statSync(dataDir, { throwIfNoEntry: false })?.isDirectory()) throw new UserError(`${dataDir} is not a directory; check --data-dir`)

@@ -32,11 +32,11 @@ function registerRaft(operator: Command, context: CliContext): void {
       'getting peers',
       call.client.json<{ Servers: ServerView[] }>('GET', '/v1/operator/raft/configuration'),
     )
-    // They are asked at the same time, so that a follower may say more than the leader.
+    // Compare with the highest index: the servers are queried concurrently, so a follower may report a higher one than the leader.
     const last = Math.max(...servers.map(each => each.LastIndex))
     const rows = servers.map(each => {
       const state = each.Leader ? 'leader' : 'follower'
-      // 0: the server did not answer.
+      // A LastIndex of 0 means that the server did not respond.
       const isKnown = each.LastIndex > 0
       const trails = each.Leader || !isKnown ? '-' : `${last - each.LastIndex} commits`
       const index = isKnown ? String(each.LastIndex) : '-'

@@ -1,6 +1,6 @@
 /**
- * Tests the endpoints of a call with TLS handshakes, and finds the cause of a failure. One handshake cannot tell a fault of the network from one behind the
- * gateway, so a failed one is compared with others that differ in their size or their server name.
+ * Tests the endpoints of a call with TLS handshakes, and finds the cause of a failure. A single handshake cannot distinguish a network
+ * fault from a fault behind the gateway, so a failed handshake is compared with others that differ in size or in server name (SNI).
  */
 import type { X509Certificate } from 'node:crypto'
 import type { ConnectionOptions } from 'node:tls'
@@ -29,17 +29,20 @@ export interface EndpointProbe {
 type ProbeTarget = WhyProbe['targets'][number]
 type Finding = Omit<EndpointProbe, 'at' | 'target'>
 
-/** Makes a ClientHello of 4 KB, which fills the packets of any usual path. */
+/** Extra ALPN names that enlarge the ClientHello to 4 KB, so that it needs full-size packets on any usual network path. */
 const padding = Array.from({ length: 16 }, (_, i) => `isthmus-padding-${i}`.padEnd(250, '.'))
 /** Without the post-quantum key share of newer Node versions, a ClientHello fits into a small packet. */
 const small = { ecdhCurve: 'X25519:prime256v1:secp384r1' }
-/** No proxy accepts this cipher, so it answers with an alert of seven bytes. */
+/** No proxy accepts this cipher, so the response is a seven-byte TLS alert, which passes even a path that drops large packets. */
 const unacceptable = { ...small, maxVersion: 'TLSv1.2', ciphers: 'AES256-SHA256' } as const
 const unknownName = { ...small, servername: 'probe.invalid' }
 
 const silence = `within ${limits.handshakeMs / 1000} s`
 
-/** `sized` has the addresses whose path has been tested with large packets, and gets the new ones. */
+/**
+ * Probes the endpoints concurrently. `sized` has the addresses that were already tested with large packets: they skip that test, and new
+ * addresses are added to the set.
+ */
 export function probeEndpoints({ targets, protocol }: WhyProbe, sized = new Set<string>()): Promise<EndpointProbe[]> {
   return Promise.all(
     targets.flatMap(target =>
@@ -68,7 +71,7 @@ class Probe {
 
   async run(testsSize: boolean): Promise<Finding> {
     let first = await this.#try()
-    // A server that speaks mTLS by itself may refuse protocols that it does not know.
+    // A Connect-native service, which terminates mTLS itself, may reject ALPN protocols that it does not know. Retry without ALPN.
     if (first.end === 'closed' && first.cause.includes('NO_APPLICATION_PROTOCOL')) first = await this.#try({ ALPNProtocols: [] })
     if (first.end === 'unconnected') return this.#unconnected(first.cause)
     if (first.end === 'silent') return this.#afterSilence()
@@ -81,7 +84,10 @@ class Probe {
     return handshake(this.#place, { servername: this.#target.sni, ALPNProtocols: this.#protocols, ...options }, limits.handshakeMs)
   }
 
-  /** Twice, and beside a small one, because a gateway may lead a single handshake to an instance that hangs. */
+  /**
+   * Returns true if two large handshakes get no response while a small one does. One attempt is not enough, because a gateway may route a
+   * single handshake to an instance that hangs.
+   */
   async #dropsLargePackets(): Promise<boolean> {
     const large = () => this.#try({ ALPNProtocols: [...this.#protocols, ...padding] })
     if ((await large()).end !== 'silent') return false
@@ -107,7 +113,8 @@ class Probe {
   async #afterSilence(): Promise<Finding> {
     const [again, brief, unnamed] = await Promise.all([this.#try(), this.#try(unacceptable), this.#try(unknownName)])
     if (again.end === 'certificate') return this.#certificate(again.chain)
-    // A gateway that has given up on its instances answers, too, but so it does for a large handshake.
+    // Rule this out before suspecting the MTU: a gateway that has given up on its instances also responds to the small handshake, but it
+    // responds to the large one as well.
     if (again.end === 'closed') return this.#afterClose(again)
     if (brief.end === 'closed' && !brief.isReset && !probeRefusal.code.test(brief.cause)) return this.#mtu()
     if (this.#target.peer === '') return this.#refused(`nothing ${silence}`)
@@ -145,7 +152,9 @@ class Probe {
     }
   }
 
-  /** A gateway closes the connection before the handshake if it does not serve the name. */
+  /**
+   * Describes an endpoint that did not complete the handshake. A gateway closes the connection early if it does not serve the server name.
+   */
   #refused(what: string, more = ''): Finding {
     const { peer, sni, leavesCluster } = this.#target
     if (peer === '')

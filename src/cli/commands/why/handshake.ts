@@ -1,4 +1,4 @@
-/** One TLS handshake without a client certificate, for a diagnosis. No byte reaches an app. */
+/** Performs one diagnostic TLS handshake without a client certificate. No data reaches an app. */
 import type { X509Certificate } from 'node:crypto'
 import { connect as connectTls, type ConnectionOptions } from 'node:tls'
 import { presentedChain } from '../../../proxy/identity/peer-chain.ts'
@@ -8,11 +8,11 @@ export type Handshake =
   /** `cause` is undefined after a timeout. */
   | { end: 'unconnected'; cause: string | undefined }
   | { end: 'certificate'; chain: X509Certificate[] }
-  /** `isReset`: by a TCP reset, and not by an orderly close or a TLS alert. */
+  /** `isReset` is true after a TCP reset, and false after an orderly close or a TLS alert. */
   | { end: 'closed'; cause: string; isReset: boolean }
   | { end: 'silent' }
 
-/** A reset after this part of the timeout counts as silence. */
+/** A reset after this fraction of the timeout counts as no response. */
 const lateShare = 0.8
 
 export async function handshake(at: PlainTarget, options: ConnectionOptions, timeoutMs: number): Promise<Handshake> {
@@ -29,7 +29,7 @@ export async function handshake(at: PlainTarget, options: ConnectionOptions, tim
     const timer = setTimeout(() => done({ end: 'silent' }), timeoutMs)
     const startedMs = performance.now()
     const closed = ({ code, message, syscall }: Partial<NodeJS.ErrnoException>) => {
-      // A gateway that has waited in vain for the ClientHello resets the connection.
+      // A gateway resets the connection if the ClientHello never arrives, so a late reset also means that packets were lost.
       if (syscall !== undefined && performance.now() - startedMs > timeoutMs * lateShare) return done({ end: 'silent' })
       // With TLS 1.2, a server shows its certificate and then refuses a client that has none.
       const chain = presentedChain(socket)
@@ -41,7 +41,10 @@ export async function handshake(at: PlainTarget, options: ConnectionOptions, tim
   })
 }
 
-/** Sends the first bytes of a ClientHello. A proxy waits for the rest, so a reset within this time comes from the network. */
+/**
+ * Sends only the first bytes of a ClientHello, and returns true if the connection is reset within `waitMs`. A proxy would wait for the
+ * rest, so such a reset comes from the network.
+ */
 export async function resetsAnyData(at: PlainTarget, waitMs: number): Promise<boolean> {
   const dialed = await dialTcp(at, waitMs)
   if (!dialed.ok) return false

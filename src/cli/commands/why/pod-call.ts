@@ -10,7 +10,10 @@ import type { WhyProbe } from '../../../mesh/explain/why-report.ts'
 import { isHttp2, isHttpLike } from '../../../mesh/config/protocol.ts'
 import { dialTcp } from '../../../proxy/upstream/dial.ts'
 
-/** Needs `service:write` on the caller. Returns undefined without a healthy endpoint, and throws if the handshake fails. */
+/**
+ * Opens an mTLS connection as the service `source`, for which the token needs `service:write`. Returns undefined if no endpoint is healthy,
+ * and throws if the handshake fails.
+ */
 export async function connectAs(
   source: string,
   { targets, protocol }: WhyProbe,

@@ -1,6 +1,6 @@
 /**
- * `isthmus why --live`: sends the request through the upstream listener of the sidecar, as the application would. A GET or HEAD is repeated with
- * another Host, to find an app that accepts only its own. Also tests each endpoint with TLS handshakes (endpoint-probe.ts).
+ * `isthmus why --live`: sends the request through the upstream listener of the sidecar, as the app would. A GET or HEAD is repeated with
+ * another Host header, to detect an app that accepts only its own host name. Each endpoint is also tested with TLS handshakes.
  */
 import { request as requestHttp, type ClientRequest } from 'node:http'
 import { connect as connectHttp2 } from 'node:http2'
@@ -17,12 +17,12 @@ import { probeEndpoints, type EndpointProbe } from './endpoint-probe.ts'
 import { connectAs } from './pod-call.ts'
 
 const limits = {
-  /** Longer than the default request timeout of sidecars (15 s), so that their timeout response is received. */
+  /** Timeout of the test request. It exceeds the sidecars' default request timeout (15 s), so that their timeout response is received. */
   requestMs: 30_000,
   handshakeMs: 5000,
-  /** Longer than a sidecar keeps a silent connection that it cannot serve. */
+  /** How long a TCP connection must stay open to count as connected. A sidecar closes an idle connection that it cannot serve sooner. */
   quietMs: 1000,
-  /** After this time, a response counts as a stream. */
+  /** A response body that has not ended after this time counts as a stream, and is not read further. */
   bodyMs: 2000,
   bodyBytes: 4096,
 } as const
@@ -38,7 +38,7 @@ export interface ProbeReport {
   outcome: string
   verdict: Verdict
   status?: number
-  /** The cause, if the handshakes show one. */
+  /** The cause of the failure, if the test found one. */
   code?: WhyCode
   agrees: boolean
   /** How the live result differs from the explanation; empty if it does not. */
@@ -46,7 +46,7 @@ export interface ProbeReport {
   /** What to do about the cause. */
   next?: string
   endpoints: EndpointProbe[]
-  /** A finding of the handshakes or the second request that the outcome does not show. */
+  /** A finding of the handshakes, or of the request with another Host header, that `outcome` does not show. */
   note?: string
 }
 
@@ -59,7 +59,7 @@ interface Outcome {
   at?: string
 }
 
-/** The call may have a longer timeout. */
+/** The outcome if the test request times out. The verdict is unknown, because the call's own timeout may be longer. */
 const stillWaiting: Outcome = { verdict: 'unknown', text: `no answer yet after ${limits.requestMs / 1000} s` }
 
 export async function probe(report: WhyReport, path: string, headers: readonly string[], client?: AgentClient): Promise<ProbeReport> {
@@ -74,7 +74,7 @@ export async function probe(report: WhyReport, path: string, headers: readonly s
   const sending =
     facts.isFromPod && client ? sendAs(report, path, headers, client) : hasListener ? send(facts, request.method, path, headers) : notSent
   const [answer, endpoints] = await Promise.all([sending, probeEndpoints(facts)])
-  // An app may answer like a sidecar that has no route.
+  // A 404 may also come from the app, so it counts as a missing route only if the explanation predicted one.
   const outcome: Outcome =
     answer.status === 404 && report.code === 'no-route'
       ? { ...answer, verdict: 'unreachable', text: `${answer.text}: no route matches` }
@@ -114,7 +114,10 @@ function faultOf(endpoints: readonly EndpointProbe[]): Cause | undefined {
   return code && { code, text: `${at} ${text}`, next }
 }
 
-/** A call at an upstream's port has a loopback Host, and a call by name has the mesh name. Compares the two. */
+/**
+ * Detects an app that rejects the mesh name as Host header, by repeating the request with the other kind of Host. A call to an upstream's
+ * local port has a loopback Host, while a call by name has the mesh name.
+ */
 async function refusedHost(
   { probe: facts, request, destination }: WhyReport,
   first: Outcome,
@@ -141,7 +144,7 @@ async function refusedHost(
 
 /** Finds the cause of an unreachable call in the results of the handshakes. */
 function causeOf({ text, isTimeout }: Outcome, endpoints: readonly EndpointProbe[], { targets }: WhyProbe): Cause | undefined {
-  // A call avoids a broken endpoint while another one works, unless it only loses large packets.
+  // A call avoids a broken endpoint while another one works, unless the broken endpoint only loses large packets.
   const hasWorking = endpoints.some(each => each.code === undefined)
   const fault = faultOf(hasWorking && isTimeout ? endpoints.filter(each => each.code === 'path-mtu') : endpoints)
   if (fault) return fault
@@ -153,7 +156,7 @@ function causeOf({ text, isTimeout }: Outcome, endpoints: readonly EndpointProbe
   return { code: 'app-unreachable', text: `the sidecar answers, but cannot reach ${app}` }
 }
 
-/** Compares the live verdict with the explained one. If the explanation left it open, there is no difference. */
+/** Compares the live verdict with the verdict that the agent predicted. An undecided prediction does not count as a difference. */
 function compareVerdicts(
   { verdict: explained, text }: WhyReport,
   live: Verdict,
@@ -167,7 +170,7 @@ function compareVerdicts(
   return { agrees: false, differs: `expected ${explained} (${text}), but the result is ${live}${because}` }
 }
 
-/** `socket` replaces the connection to the upstream listener. */
+/** Sends the test request to the sidecar's upstream listener, or over `socket` if that is given. */
 function send(facts: WhyProbe, method: string, path: string, headers: readonly string[], socket?: Socket): Promise<Outcome> {
   if (!isHttpLike(facts.protocol)) return sendBytes(facts)
   return (isHttp2(facts.protocol) ? sendHttp2 : sendHttp1)(facts, method, path, headers, socket)
@@ -186,7 +189,10 @@ async function sendAs(report: WhyReport, path: string, headers: readonly string[
   return { ...outcome, at: `${at}, from here with a certificate of ${source}` }
 }
 
-/** The called sidecar closes a TCP connection that it denies, and also one that its app refuses. */
+/**
+ * Waits to see whether a TCP connection stays open. The destination's sidecar closes it both when intentions deny it and when the app
+ * refuses it, so the predicted verdict decides between the two.
+ */
 function awaitClose(socket: Socket, explained: Verdict): Promise<Outcome> {
   const closed: Outcome = {
     verdict: explained === 'deny' ? 'deny' : 'unreachable',
@@ -274,7 +280,7 @@ function sendHttp2(facts: WhyProbe, method: string, path: string, headers: reado
   })
 }
 
-/** Recognizes responses of a sidecar itself by their status and body. */
+/** Converts a response to an outcome. Responses that a sidecar generated itself are recognized by their status and body. */
 function answered(status: number, body: string, denial: string): Outcome {
   const said = denial === '' ? '' : `; ${denial}`
   const text = `answered with ${status}${said}`
@@ -294,7 +300,9 @@ function unanswered(error: Error): Outcome {
   return { verdict: 'unreachable', text: `no answer: ${error.message}` }
 }
 
-/** Only connects, because any data would reach the application. A connection that is closed at once counts as unreachable. */
+/**
+ * Tests a TCP upstream by only connecting, because any data would reach the app. A connection that is closed at once counts as unreachable.
+ */
 function sendBytes(facts: WhyProbe): Promise<Outcome> {
   return new Promise(resolve => {
     const socket = connectTcp(listenerOf(facts))

@@ -61,7 +61,7 @@ export function probeText({ sent, outcome, agrees, differs, endpoints, note, nex
   const lines = [`live: ${sent}`, `  ${outcome}`, ...endpoints.map(({ at, text }) => `  ${at} ${text}`)]
   lines.push(differs === '' ? (agrees ? '  same result as above' : '  nothing to compare it with') : `  DIFFERS: ${differs}`)
   if (note) lines.push(`  ${note}`)
-  // The proxies' own view adds nothing to a cause that the test has found.
+  // Show the problems that proxies reported recently only if the live test has found no cause itself.
   const others = next ? [] : recent
   lines.push(...others.map(({ text }) => `  recently: ${visible(text)}`))
   const advice = next ?? others[0]?.advice

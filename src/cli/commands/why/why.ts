@@ -52,7 +52,7 @@ export function registerWhy(program: Command, context: CliContext): void {
     else if (verdict === 'unknown' && facts !== undefined)
       say(context, `next: to test the network, add --live ${where}, or run isthmus check`)
   })
-  // `->` between the names is accepted, unless the shell takes it for a redirection. Other words with a dash are refused by questionOf.
+  // Allow unknown options, so that a quoted `->` between the names is accepted. `questionOf` rejects other words that begin with a dash.
   withFormat(command.allowUnknownOption())
     .argument(
       '[call...]',
@@ -66,7 +66,10 @@ export function registerWhy(program: Command, context: CliContext): void {
     )
 }
 
-/** The problems that this cluster's proxies report for such calls. They show faults that a test request cannot, such as a caller that speaks TLS. */
+/**
+ * Returns the problems that this cluster's proxies report for calls between these services. They show faults that a test request cannot,
+ * such as a caller that speaks TLS to an HTTP service.
+ */
 async function recentProblems(client: AgentClient, { source, destination }: WhyReport): Promise<Problem[]> {
   const answer = await completeSummary(client, { limit: 1000 }).catch(() => undefined)
   return (answer?.summary.problems ?? []).filter(each =>
@@ -76,7 +79,7 @@ async function recentProblems(client: AgentClient, { source, destination }: WhyR
   )
 }
 
-/** Parses `edge https://shop/x`, with a method before or after the URL. Undefined without a URL. */
+/** Parses `edge https://shop/x`, with an optional method before or after the URL. Returns undefined if no argument is a URL. */
 function urlQuestionOf([source, ...rest]: readonly string[]): { source: string; url: string; method: string } | undefined {
   const url = rest.find(each => /^[a-z]+:\/\//i.test(each))
   if (source === undefined || url === undefined) return undefined

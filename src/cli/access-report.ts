@@ -1,4 +1,7 @@
-/** Prints which proxies enforce a change, and which access is still open. It goes to standard error, so that standard output stays as in Consul. */
+/**
+ * Prints which proxies enforce an access change, and which access is still open. The report goes to standard error, so that standard output
+ * stays the same as Consul's.
+ */
 import { UserError } from '../lib/user-error.ts'
 import { accessLines, readAccessHeader, type AccessReport, type Removal } from '../wire/access-report.ts'
 import type { AgentCall } from './command.ts'
@@ -17,7 +20,7 @@ export function printAccessHeaders(output: Output, headers: readonly string[]): 
   )
 }
 
-/** Throws with `failure` unless the removal is in force. */
+/** Prints what was removed, and the access report. Throws `failure` if the report says that the removal is not enforced yet. */
 export function printRemoval(call: AgentCall<{ format: string }>, removal: Removal, failure: string): void {
   const { Removed, Access } = removal
   const lines = [...Removed.map(each => `- ${each}`), ...(Access ? [] : ['Dry run: nothing was changed.'])]

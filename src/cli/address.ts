@@ -1,10 +1,10 @@
-/** Addresses as flags give them: `host:port`, the host an IP literal or a name. */
+/** Parses and checks the `host:port` addresses of flags. The host is an IP literal or a name. */
 import { InvalidArgumentError } from 'commander'
 import { createServer } from 'node:net'
 import { UserError } from '../lib/user-error.ts'
 import { hostPort, isLoopbackHost, type HostPort } from '../lib/net/address.ts'
 
-/** Parses a flag for commander. */
+/** Parses the value of a `host:port` flag. Pass this function to commander as the flag's parser. */
 export function parseHostPort(text: string): HostPort {
   const match = /^(?:\[([0-9a-fA-F:.]+)\]|([A-Za-z0-9._-]+)):(\d{1,5})$/.exec(text)
   const port = Number(match?.[3])
@@ -12,7 +12,7 @@ export function parseHostPort(text: string): HostPort {
   return { host: (match[1] ?? match[2])!, port }
 }
 
-/** The same for loopback addresses only. */
+/** Parses the value of a `host:port` flag, and accepts only loopback hosts. */
 export function parseLoopback(text: string): HostPort {
   const address = parseHostPort(text)
   if (!isLoopbackHost(address.host)) throw new InvalidArgumentError('this must be a loopback address, such as 127.0.0.1.')

@@ -1,4 +1,4 @@
-/** Reads the config entries of an agent, and the other data that decisions about calls depend on. */
+/** Reads an agent's config entries, datacenter, default intention policy and services, so that a command can evaluate calls locally. */
 import { doing } from '../api-client/errors.ts'
 import { UserError } from '../lib/user-error.ts'
 import { EntrySet, readEntry } from '../mesh/validation/entry-set.ts'
@@ -22,14 +22,14 @@ const kinds = [
 export interface AgentEntries {
   entries: EntrySet
   context: OutcomeContext
-  /** Names in the catalog. */
+  /** Names of the services in the catalog, without their sidecars. */
   services: string[]
 }
 
 export async function agentEntries(client: AgentClient, more: readonly ConfigEntry[] = []): Promise<AgentEntries> {
   const read = <T>(path: string) => doing('reading the entries of the agent', client.json<T>('GET', path))
   const self = await doing('reading the entries of the agent', client.call('GET', '/v1/agent/self', {}, [403]))
-  // The token of a partition may not ask about the agent.
+  // A partition's token may be denied /v1/agent/self. A discovery chain also reports the datacenter.
   const about =
     self.status === 403 ? await doing('reading the entries of the agent', client.call('GET', '/v1/discovery-chain/consul')) : self
   const lists = await Promise.all([...kinds.map(kind => read<unknown[]>(`/v1/config/${kind}`)), listIfKnown(client, 'imported-services')])
@@ -51,13 +51,13 @@ interface Listed {
   ConnectNative?: boolean
 }
 
-/** An agent of an earlier release refuses a kind that it does not know. */
+/** Lists the config entries of a kind. Returns none if the agent is of an earlier release, which rejects an unknown kind with 400. */
 async function listIfKnown(client: AgentClient, kind: string): Promise<unknown[]> {
   const { status, body } = await doing('reading the entries of the agent', client.call('GET', `/v1/config/${kind}`, {}, [400]))
   return status === 400 ? [] : (client.parse(body) as unknown[])
 }
 
-/** The entries of gateways, unchecked: a certificate is read without its key. */
+/** Reads the config entries of gateways. They are parsed but not validated, because the API returns a certificate without its private key. */
 export async function gatewayEntries(client: AgentClient): Promise<ConfigEntry[]> {
   return (await Promise.all([...edgeEntryKinds, 'terminating-gateway'].map(kind => listIfKnown(client, kind)))).flat().map(each => {
     const parsed = parseConfigEntry(each)

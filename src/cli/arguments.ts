@@ -10,12 +10,12 @@ export function normaliseArguments(args: readonly string[], program: Command): s
   let command = program
   for (let i = 0; i < args.length; i++) {
     const arg = args[i]!
-    // For commands that run a program, the first argument ends their own flags, as in Go.
+    // For a command that runs a program, the first positional argument ends the command's own flags, as in Go.
     if (operands.length > 0 && runsProgram(command)) return [...out, '--', ...operands, ...args.slice(i)]
     if (arg === '--') return [...out, ...separated([...operands, ...args.slice(i + 1)], true)]
     const named = /^--?([A-Za-z][A-Za-z0-9-]*)(?:=([\s\S]*))?$/.exec(arg)
     const option = named ? findOption(command, named[1]!) : undefined
-    // Single letters such as -h belong to commander, unless a flag has that name.
+    // Single-letter flags such as -h are left for commander, unless the command declares a long flag with that name.
     const flag = named && (option || named[1]!.length > 1) ? named : undefined
     const inner = command.commands.find(each => each.name() === arg || each.aliases().includes(arg))
     if (inner) {
@@ -30,7 +30,7 @@ export function normaliseArguments(args: readonly string[], program: Command): s
     const [, name, value] = flag as unknown as [string, string, string | undefined]
     if (option?.isBoolean() || option?.negate) out.push(...booleanFlag(command, name, value))
     else if (option && value === undefined && args[i + 1] !== undefined) {
-      // Joined by `=`, because the value may begin with a dash.
+      // Join the flag and its value with `=`, because the value may begin with a dash.
       out.push(`--${name}=${args[i + 1]}`)
       i += 1
     } else out.push(value === undefined ? `--${name}` : `--${name}=${value}`)
@@ -38,7 +38,10 @@ export function normaliseArguments(args: readonly string[], program: Command): s
   return [...out, ...separated(operands, false)]
 }
 
-/** Inserts `--` if arguments begin with a dash. A first argument with a dash is left for commander to report, unless it followed `--`. */
+/**
+ * Inserts `--` before the positional arguments if one begins with a dash. A dash on the first argument does not count, so that commander
+ * reports it as an unknown flag. `forced` means that the user wrote `--`, which is then always kept.
+ */
 function separated(operands: string[], forced: boolean): string[] {
   const dashed = operands.slice(forced ? 0 : 1).some(each => each.startsWith('-') && each !== '-')
   return forced || dashed ? ['--', ...operands] : operands

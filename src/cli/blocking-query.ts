@@ -1,6 +1,6 @@
 /**
- * The index of a blocking query. After an agent was restored or replaced, its indexes start again; a client that waited with its old, higher index
- * would miss all changes until the wait time is over.
+ * Tracks the index of a blocking query. An agent that was restored or replaced may restart its indexes. A client that kept waiting with its
+ * old, higher index would miss all changes until the wait time is over.
  */
 import type { Answer } from '../api-client/client.ts'
 import { UserError } from '../lib/user-error.ts'
@@ -12,7 +12,10 @@ export function indexOf({ headers }: Pick<Answer, 'headers'>): string {
   throw new UserError('the response has no X-Consul-Index; check that --http-addr is the HTTP address of an agent')
 }
 
-/** The index for the next query. Undefined if it went back, so that the agent answers at once. */
+/**
+ * Returns the index to send with the next query. Returns undefined if the agent's index has decreased, so that the next query does not
+ * block.
+ */
 export function nextIndex(index: string, asked: string | undefined): string | undefined {
   if (asked !== undefined && BigInt(index) < BigInt(asked)) return undefined
   // With index 0 the agent would not wait.

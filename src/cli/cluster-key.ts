@@ -1,4 +1,4 @@
-/** The cluster key of an agent on this host, for users who can read it. */
+/** Reads the cluster key, which encrypts stored secrets, from the key file of an agent on this host, from an export or from a backup. */
 import { clusterKeyIn } from '../agent/backup/sealed-state.ts'
 import { unpack } from '../agent/backup/archive.ts'
 import { parseKeys, readKeyFile, type ClusterKey } from '../agent/store/cluster-key.ts'
@@ -9,14 +9,14 @@ import { readFile } from '../lib/host/user-input.ts'
 
 export interface FoundKeys {
   file: string
-  /** The id of the key that seals. */
+  /** ID of the key that the agent currently encrypts with. */
   id: string
-  /** Undefined if this user cannot read them; `problem` says why. */
+  /** The keys in the file. Undefined if this user cannot read the file or it lacks the current key; `problem` then says why. */
   keys: ClusterKey[] | undefined
   problem: string
 }
 
-/** Undefined for an agent that has no cluster key, or does not tell this caller where it is. */
+/** Asks the agent for the path of its key file, and reads it. Returns undefined if the agent has no cluster key or withholds the path. */
 export async function keysOfAgent(client: AgentClient): Promise<FoundKeys | undefined> {
   let at: { File: string; ID: string }
   try {
@@ -37,7 +37,7 @@ export async function keysOfAgent(client: AgentClient): Promise<FoundKeys | unde
   }
 }
 
-/** The keys in an export, or in an archive that contains them. */
+/** Reads the keys from a file of `isthmus operator key export`, or from a backup archive that contains them. */
 export async function keysInFile(file: string): Promise<ClusterKey[]> {
   const content = readFile(file)
   const isArchive = content[0] === 0x1f && content[1] === 0x8b

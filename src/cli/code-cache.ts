@@ -1,6 +1,7 @@
 /**
- * Runs a CommonJS bundle with V8's code cache, and writes that cache after the first run. A cache is executable code, and V8 checks little more than its
- * version. So a cache is loaded only if it belongs to this user or to the bundle's owner, no other user may write it, and its checksum matches the bundle.
+ * Runs a CommonJS bundle with V8's code cache, and writes that cache after the first run. A cache is executable code, and V8 checks little
+ * more than its version. So a cache is loaded only if it belongs to this user or to the bundle's owner, no other user may write it, and its
+ * checksum matches the bundle.
  */
 import {
   closeSync,
@@ -22,36 +23,44 @@ import { dirname, join } from 'node:path'
 import { Script } from 'node:vm'
 import { crc32 } from 'node:zlib'
 
-/** A process that still runs after this time has started: its cache holds the functions of the start and of the first requests. */
+/** A long-running process writes its cache after this time, when it has run the functions for start-up and the first requests. */
 const startedMs = 3000
 const checksumBytes = 4
 
-/** A bundle is one function: the value of its script, and its export if it is loaded as a module. */
+/** A bundle consists of one function. Running the file as a script returns that function, and loading it as a module exports it. */
 type Bundle = (require: NodeJS.Require, filename: string) => void
 
-/** A folder for caches. It and its files must belong to `owner`. */
+/** A folder for caches. The folder and its files must belong to the user ID `owner`. */
 interface Folder {
   path: string
   owner: number
   mode: number
 }
 
-/** `file` must be ASCII. Each `use`, such as a command, has its own cache, because a cache holds only the functions that have run. */
+/**
+ * Runs the bundle in `file`, which must contain only ASCII. `use` names the cache, usually after the command: each command needs its own,
+ * because a cache holds only the functions that have run.
+ */
 export function runCached(file: string, use: string): void {
   const require = createRequire(file)
   const user = process.geteuid?.()
-  // Only Node's own loader reads source maps. Windows has no owners to compare, and Node 21 to 22.1 have no crc32.
+  // Skip the cache if source maps are on, because only Node's own loader reads them. Also skip it on Windows, which has no user IDs to
+  // compare, and on Node 21 to 22.1, which have no crc32.
   const isUncached = process.sourceMapsEnabled || process.env['NODE_DISABLE_COMPILE_CACHE'] || user === undefined || !crc32
   const run = (isUncached ? require(file) : compile(file, use, user).runInThisContext()) as Bundle
   run(require, file)
 }
 
-/** Returns before the bundle runs, so that the next garbage collection frees the buffers of source and cache. */
+/**
+ * Compiles the bundle without running it. This is a separate function so that the source and cache buffers can be garbage-collected while
+ * the bundle runs.
+ */
 function compile(file: string, use: string, user: number): Script {
   const source = readFileSync(file)
   const sourceSum = crc32(source)
   const folders = foldersFor(file, user)
-  // V8 rejects the cache of another version or of other flags, and a cache contains the path of its bundle.
+  // The cache's name depends on these settings, because V8 rejects a cache made by another version or with other flags, and because a cache
+  // contains the path of its bundle.
   const setting = [file, process.execPath, process.arch, process.env['NODE_OPTIONS'], ...process.execArgv].join('\n')
   const name = `${use}-${process.version}-${crc32(setting).toString(16)}`
   let cachedData: Buffer | undefined
@@ -64,7 +73,7 @@ function compile(file: string, use: string, user: number): Script {
   return script
 }
 
-/** In the order in which they are read. The first that this user can write gets a new cache. */
+/** Returns the cache folders in the order in which they are read. A new cache goes to the first one that this user owns and can write. */
 function foldersFor(file: string, user: number): Folder[] {
   const { CACHE_DIRECTORY: ofSystemd, TMPDIR: temporary } = process.env
   const beside = { path: join(dirname(file), 'cache'), owner: statSync(file).uid, mode: 0o755 }
@@ -81,12 +90,13 @@ function isSafe({ path, owner }: Folder): boolean {
   return stats !== undefined && stats.isDirectory() && isWrittenOnlyBy(owner, stats)
 }
 
-/** Undefined if the cache is missing, unsafe, damaged or of another bundle. */
+/** Returns undefined if the cache is missing, unsafe or damaged, or was made for another bundle. */
 function readCache(folder: Folder, name: string, sourceSum: number): Buffer | undefined {
   let fd: number | undefined
   try {
     if (!isSafe(folder)) return undefined
-    // The open file is checked, too: the folder may have been exchanged meanwhile. O_NONBLOCK, because opening a FIFO would wait.
+    // Check the owner of the open file too, because the folder may have been replaced since its check. O_NONBLOCK keeps a FIFO from blocking
+    // the open.
     fd = openSync(join(folder.path, name), constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK)
     if (!isWrittenOnlyBy(folder.owner, fstatSync(fd))) return undefined
     const bytes = readFileSync(fd)
@@ -99,12 +109,15 @@ function readCache(folder: Folder, name: string, sourceSum: number): Buffer | un
   }
 }
 
-/** False if the folder is unsafe, read-only or full. The file is renamed into place, because other processes may read or write it at the same time. */
+/**
+ * Returns false if the folder is unsafe, read-only or full. The file is renamed into place, because other processes may read or write it at
+ * the same time.
+ */
 function writeCache(folder: Folder, name: string, sourceSum: number, script: Script): boolean {
   const partial = join(folder.path, `${name}.${Math.random().toString(36).slice(2)}`)
   let fd: number | undefined
   try {
-    // Recursive, so that an existing folder is no error. A missing parent is not created.
+    // With `recursive`, an existing folder is not an error. The condition keeps that option from creating a missing parent.
     if (existsSync(dirname(folder.path))) mkdirSync(folder.path, { mode: folder.mode, recursive: true })
     if (!isSafe(folder)) return false
     fd = openSync(partial, 'wx', folder.mode & 0o666)
@@ -122,7 +135,10 @@ function writeCache(folder: Folder, name: string, sourceSum: number, script: Scr
   }
 }
 
-/** Calls `write` once: after `startedMs`, or at an earlier exit without an error. A command that failed has run too little of its code. */
+/**
+ * Calls `write` once: after `startedMs`, or earlier if the process exits with code 0. A command that failed has run too little of its code
+ * to be worth caching.
+ */
 function afterStart(write: () => void): void {
   const atExit = (code: number) => code === 0 && write()
   process.once('exit', atExit)

@@ -1,6 +1,6 @@
 /**
- * Declares and runs commands. `run` turns every error into a message and an exit code. Also has the functions that commands share for reading input
- * and printing.
+ * Declares and runs commands. `run` turns every error into a message and an exit code. This file also has the functions that commands share
+ * for reading input and printing.
  */
 import { Command, CommanderError, InvalidArgumentError } from 'commander'
 import type { HttpFlags } from '../api-client/settings.ts'
@@ -22,10 +22,13 @@ import { withOtherAgents, withDefaultAgent } from '../api-client/default-agent.t
 
 export type Register = (program: Command, context: CliContext) => void
 
-/** The commands of a file, by their first words. */
+/** The commands that one file declares. `names` has their top-level names, such as `share` and `unshare`. */
 export interface CommandGroup {
   names: readonly string[]
-  /** The command's line in the list of commands, for a file that takes long to load. A test compares it with what the file declares. */
+  /**
+   * The command's line in the top-level help, so that the help need not load a slow file. A test checks that this line matches the file's
+   * declaration.
+   */
   listed?: readonly [usage: string, description: string]
   load: () => Promise<Register>
 }
@@ -40,7 +43,7 @@ export async function run(args: readonly string[], commands: readonly CommandGro
     .configureOutput({ writeOut: text => context.stdout.write(text), writeErr: text => context.stderr.write(text) })
   const asked = commands.find(({ names }) => names.includes(args[0] ?? ''))
   const onlyLists = /^(?:|help|--?h(?:elp)?|--?v(?:ersion)?)$/.test(args.join(' '))
-  // For completion, the help of a command and for unknown commands, all commands are loaded.
+  // Load only the requested command. Shell completion, `help COMMAND` and unknown commands need all of them.
   for (const group of asked && args[0] !== 'completion' ? [asked] : commands) {
     if (onlyLists && group.listed) program.command(group.listed[0]).description(group.listed[1])
     else (await group.load())(program, context)
@@ -50,7 +53,7 @@ export async function run(args: readonly string[], commands: readonly CommandGro
     await program.parseAsync(normaliseArguments(args, program), { from: 'user' })
     return 0
   } catch (error) {
-    // The same exit codes as `consul` and a shell.
+    // Use the same exit codes as `consul` and a shell, such as 127 for an unknown command.
     if (error instanceof CommanderError) {
       if (error.code !== 'commander.unknownCommand') return error.exitCode
       const reason = missingCommand(args)
@@ -68,11 +71,11 @@ export interface AgentCall<Flags extends object = object> {
   flags: Flags
   args: string[]
   context: CliContext
-  /** Flags to append to printed commands, so that they use the same agent. */
+  /** Flags such as --http-addr to append to suggested commands, so that those reach the same agent. */
   sameAgent: string
 }
 
-/** Declares a command that calls an agent: adds the flags for that, and passes a client to its action. */
+/** Declares a command that calls an agent. Adds the connection flags such as --http-addr, and passes an API client to `action`. */
 // oxlint-disable-next-line typescript/no-unnecessary-type-parameters -- types the command's own options, which commander leaves untyped
 export function agentCommand<Flags extends object>(
   parent: Command,
@@ -97,7 +100,7 @@ export function agentCommand<Flags extends object>(
     } catch (error) {
       throw await withOtherAgents(error, flags, context)
     } finally {
-      // On demand, because it loads zod.
+      // The module is imported on demand, because it loads zod, which slows the start.
       if (client.accessHeaders.length > 0) (await import('./access-report.ts')).printAccessHeaders(call, client.accessHeaders)
     }
   })
@@ -108,14 +111,14 @@ export function say(context: CliContext, text: string): void {
   context.stdout.write(`${text}\n`)
 }
 
-/** Repeatable `KEY=VALUE`. */
+/** Parses a repeatable `KEY=VALUE` flag. */
 export function collectPairs(text: string, before: Record<string, string> = {}): Record<string, string> {
   const at = text.indexOf('=')
   if (at < 1) throw new InvalidArgumentError('write key=value.')
   return { ...before, [text.slice(0, at)]: text.slice(at + 1) }
 }
 
-/** Repeatable text. */
+/** Collects the values of a repeatable flag. */
 export function collectTexts(text: string, before: string[] = []): string[] {
   return [...before, text]
 }
@@ -130,14 +133,14 @@ export function commaSeparated(text: string, before: string[] = []): string[] {
   ]
 }
 
-/** Parses a duration; used for all such flags. */
+/** Parses a duration flag into milliseconds. All duration flags use this parser. */
 export function durationMs(text: string): number {
   const ms = readDuration(text)
   if (ms === undefined) throw new InvalidArgumentError('write a duration, such as 500ms, 10s or 1m; a bare number means seconds.')
   return ms
 }
 
-/** A duration in the format of the API. */
+/** Parses a duration flag into the text format that the HTTP API accepts. */
 export function durationText(text: string): string {
   const ms = durationMs(text)
   return parseDuration(text) === undefined ? formatDuration(ms) : text
@@ -182,12 +185,12 @@ export async function readTextValue(text: string, what: string, context: CliCont
   return decodeText(await readValue(text, context), what)
 }
 
-/** Sorted by name. */
+/** Returns the entries of an object, sorted by key. */
 export function entriesByName<T>(map: Record<string, T>): [string, T][] {
   return Object.entries(map).sort(([a], [b]) => compareText(a, b))
 }
 
-/** Formats aligned columns. The last one is not padded. */
+/** Formats rows as aligned columns. The last column is not padded. */
 export function table(rows: readonly (readonly string[])[], gap = 2): string {
   const widths: number[] = []
   for (const row of rows) row.forEach((cell, i) => (widths[i] = Math.max(widths[i] ?? 0, cell.length)))

@@ -1,6 +1,6 @@
 /**
- * All commands. Each group is a file that is loaded only when its command is used: this saves start time, and memory in
- * proxies.
+ * Lists all commands. Each group of commands is a file that is loaded only when one of them is used, which saves start-up time, and memory
+ * in proxies.
  */
 import type { CommandGroup } from './command.ts'
 

@@ -1,4 +1,4 @@
-/** Flags and commands of `consul` without a meaning here. They are ignored where that is harmless, and otherwise refused with the reason. */
+/** Handles the flags and commands of `consul` that isthmus does not support: ignores harmless ones, and refuses the others with a reason. */
 import { InvalidArgumentError, Option, type Command } from 'commander'
 
 /** Adds a hidden flag that is always refused, with the reason. */
@@ -29,7 +29,7 @@ const absent: Readonly<Record<string, string>> = {
   'connect proxy': 'run isthmus sidecar',
 }
 
-/** The reason why a command of `consul` is missing here; undefined for any other command. */
+/** Explains why isthmus lacks this `consul` command, or what to use instead. Returns undefined for any other command. */
 export function missingCommand(args: readonly string[]): string | undefined {
   const words = args.filter(each => !each.startsWith('-'))
   const name = [words.slice(0, 2).join(' '), words[0] ?? ''].find(each => Object.hasOwn(absent, each))

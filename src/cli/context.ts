@@ -9,15 +9,15 @@ export interface CliContext {
   stdin: AsyncIterable<Buffer | string>
   stdout: { write(text: string | Buffer): unknown }
   stderr: { write(text: string): unknown }
-  /** Standard output if it is a terminal, for commands that draw on it. Nothing is escaped here. */
+  /** Standard output if it is a terminal, for commands that draw on it. Unlike `stdout`, this stream does not escape control characters. */
   terminal?: WriteStream | undefined
-  /** For the commands that run one program: the further file descriptors that this process has inherited. */
+  /** Inherited file descriptors above 2, which commands such as `run` pass on to their program. */
   descriptors?: readonly number[]
-  /** Aborted when the output can no longer be written, so that endless commands stop. */
+  /** Aborted when the reader of standard output closes the pipe, so that streaming commands stop. */
   unread?: AbortSignal
 }
 
-/** The words of the commands `run`, `lock` and `connect grpc`. */
+/** Arguments that identify the commands which run another program: `run`, `lock` and `connect grpc`. */
 const wrappers = new Set(['run', 'lock', 'grpc'])
 
 export function processContext(): CliContext {
@@ -25,7 +25,7 @@ export function processContext(): CliContext {
   const unread = new AbortController()
   const { stdout, stderr } = process
   stdout.on('error', (error: NodeJS.ErrnoException) => {
-    // For example `isthmus ... | head -1`: drop further output, but finish the command.
+    // The reader has closed the pipe, as in `isthmus ... | head -1`. Drop further output, but finish the command.
     if (error.code === 'EPIPE') return unread.abort()
     stderr.write(`cannot write the output: ${error.message}\n`)
     process.once('exit', () => (process.exitCode ||= 1))
@@ -34,7 +34,7 @@ export function processContext(): CliContext {
   const streams = { stdout: asText(stdout), stderr: asText(stderr), terminal: stdout.isTTY ? stdout : undefined }
   return {
     env: process.env,
-    // Node creates this stream at its first use, and few commands read it.
+    // Use a getter, because Node creates stdin on first access and few commands read it.
     get stdin() {
       return process.stdin
     },
@@ -44,7 +44,10 @@ export function processContext(): CliContext {
   }
 }
 
-/** Names, values and errors come from other users and from peers, and must not control a terminal. Pipes and files get every byte. */
+/**
+ * Escapes control characters on a terminal, because names, values and errors come from other users and peers, who must not be able to
+ * control it. Output to pipes and files is unchanged.
+ */
 function asText(stream: WriteStream): CliContext['stdout'] {
   if (!stream.isTTY) return stream
   const decoder = new StringDecoder()

@@ -1,4 +1,7 @@
-/** Warns of sidecars that get no changes, such as those with a deleted token: they enforce the rules that they got last, whatever the agent says. */
+/**
+ * Warns about sidecars that no longer receive configuration, for example because their token was deleted. Such a sidecar enforces the last
+ * rules that it received, whatever the agent now says.
+ */
 import { apiPath } from '../api-client/api-path.ts'
 import type { AgentCall } from './command.ts'
 
@@ -7,12 +10,15 @@ interface ProblemsView {
 }
 
 const kinds = new Set(['proxy-detached', 'token-refused', 'agent-lost'])
-/** With more names than this, the whole summary is read. */
+/** For more services than this, the whole traffic summary is requested instead of naming each one in the query. */
 const maxNames = 50
 
-/** `*` stands for all services. Prints nothing if the agent cannot tell, as an older one or that of Consul. Returns true if it has warned. */
+/**
+ * Returns true if it printed a warning. `*` in `services` means all services. Prints nothing if the agent has no traffic summary, as with
+ * an earlier release or Consul.
+ */
 export async function warnOfDetached({ client, context }: AgentCall, services: string[]): Promise<boolean> {
-  // The response to a change has named them already.
+  // The access report in the response to the change already names these sidecars.
   if (client.accessHeaders.length > 0) return false
   const isAll = services.includes('*')
   const query = { name: isAll || services.length > maxNames ? [] : services }

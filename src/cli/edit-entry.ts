@@ -1,11 +1,11 @@
-/** Changes a part of a config entry, and keeps the rest. */
+/** Changes part of a config entry with check-and-set, and retries if the entry was changed concurrently. */
 import { apiPath } from '../api-client/api-path.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { UserError } from '../lib/user-error.ts'
 
 const maxAttempts = 5
 
-/** `edit` gets the entry in the API's form, and returns the members to replace, or undefined to write nothing. */
+/** `edit` gets the entry as the HTTP API returns it, and returns the fields to replace, or undefined to write nothing. */
 export async function editEntry<Entry extends object>(
   client: AgentClient,
   Kind: string,

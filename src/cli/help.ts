@@ -10,7 +10,7 @@ const tasks = {
   'Store and coordinate:': 'kv lock watch event',
 }
 
-/** The arguments of each example, by command. A test parses them. */
+/** The arguments of each example, by command. A test checks that the examples parse. */
 export const examples: Readonly<Record<string, readonly string[]>> = {
   dev: ['--secure'],
   agent: ['--secure --datacenter west --data-dir data --client 0.0.0.0', '--join @host.token --data-dir data'],

@@ -1,12 +1,12 @@
-/** The flags by which a command names its agent. */
+/** Declares the flags that tell a command how to reach its agent, such as --http-addr and --token. */
 import type { Command } from 'commander'
 import type { HttpFlags } from '../api-client/settings.ts'
 import { shellWord } from '../lib/text/shell-word.ts'
 import { partitionOption } from './partition-flag.ts'
 
 /**
- * The flags that lead to the same agent, for commands that are printed. The text begins with a blank unless it is empty. Tokens and passwords
- * are left out, because the output of terminals is logged and shared.
+ * Returns the flags to append to a suggested command so that it reaches the same agent. The text begins with a space unless it is empty.
+ * Tokens and passwords are left out, because terminal output is often logged and shared.
  */
 export function addressFlags(flags: HttpFlags): string {
   const given = [

@@ -1,6 +1,6 @@
 /**
- * Notes on names that the cluster does not know. A rule may name a service or a peering that comes later, so a mistyped name is no error.
- * Says nothing about lists that the token may not read whole.
+ * Produces notes about service, peering and partition names that the cluster does not know. An unknown name is not an error, because a rule
+ * may name something that is created later. No note is produced if ACLs hide part of the list.
  */
 import { nearName } from '../lib/text/near-name.ts'
 import { shellWord } from '../lib/text/shell-word.ts'
@@ -9,7 +9,7 @@ import { isSameName } from '../mesh/names/service-name.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import type { CliContext } from './context.ts'
 
-/** Reads each list once, when it is first needed. */
+/** Fetches each list of names from the agent once, when it is first needed. */
 export class KnownNames {
   readonly #client: AgentClient
   readonly #lists = new Map<string, Promise<string[] | undefined>>()
@@ -18,23 +18,23 @@ export class KnownNames {
     this.#client = client
   }
 
-  /** Undefined if the list cannot be read whole. */
+  /** Returns the names of the peerings, or undefined if the token cannot read all of them. */
   peerings(): Promise<string[] | undefined> {
     return this.#list('/v1/peerings')
   }
 
-  /** False while the catalog has only the servers' own service: then every name is unknown. */
+  /** Returns false while the catalog has only the built-in `consul` service, in which case every other name is unknown. */
   async hasServices(): Promise<boolean> {
     return ((await this.#services()) ?? []).some(name => name !== 'consul')
   }
 
-  /** False also if the lists cannot be read whole. A name with a resolver counts as a service. */
+  /** Returns true if no service and no service-resolver has this name. Returns false if either list cannot be read completely. */
   async lacksService(name: string): Promise<boolean> {
     if (name === '*' || !lacks(await this.#services(), name)) return false
     return lacks(await this.#list('/v1/config/service-resolver'), name)
   }
 
-  /** With `onlyTypos`, only for names that resemble that of a registered service. */
+  /** Returns a note for each unknown service. With `onlyTypos`, only names that resemble a registered service get one. */
   async serviceNotes(names: readonly string[], { onlyTypos = false } = {}): Promise<string[]> {
     const notes: string[] = []
     for (const name of new Set(names)) {
@@ -53,7 +53,7 @@ export class KnownNames {
       .map(name => `there is no peering ${shellWord(name)} yet; ${didYouMean(name, known) ?? '"isthmus peering list" shows the names'}`)
   }
 
-  /** A token of another partition than `default` learns only of its own, so there is no note for it. */
+  /** Returns a note for each unknown partition. A token outside the `default` partition can list only its own, so it gets no notes. */
   async partitionNotes(names: readonly string[]): Promise<string[]> {
     const known = names.length === 0 ? undefined : await this.#list('/v1/partitions')
     return [...new Set(names)]
@@ -76,7 +76,7 @@ export function printNotes({ stderr }: CliContext, notes: readonly string[]): vo
   for (const note of notes) stderr.write(`Note: ${note}\n`)
 }
 
-/** True if the agent says that there is no such record. Deleting one succeeds, as in Consul, so commands ask first. */
+/** Returns true if the agent responds with 404. Deleting a missing record succeeds, as in Consul, so commands check first to report it. */
 export async function isMissing(client: AgentClient, path: string, query: Record<string, string> = {}): Promise<boolean> {
   const answer = await client.call('GET', path, { query }, [404]).catch(() => undefined)
   return answer?.status === 404

@@ -1,5 +1,8 @@
 #!/usr/bin/env node
-/** dist/bin/isthmus.js: runs the smallest bundle of main.ts that contains the command. scripts/build-program.js says what each bundle leaves out. */
+/**
+ * The entry point, built as dist/bin/isthmus.js. It runs the smallest bundle of main.ts that contains the command. The bundles are defined
+ * in scripts/build-program.js.
+ */
 import { existsSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
 import { runCached } from './code-cache.ts'
@@ -13,7 +16,7 @@ const bundles = new Map([
   ['pod-proxy', 'proxy'],
 ])
 
-// pm2 loads this file from a script of its own. Workers and successors are started with this path.
+// pm2 loads this file from its own script. Correct argv[1] in that case, because workers and hot restarts are started with that path.
 const started = process.argv[1] ?? ''
 if (!existsSync(started) || realpathSync.native(started) !== import.meta.filename) process.argv[1] = import.meta.filename
 
@@ -21,6 +24,6 @@ const args = process.argv.slice(2)
 const command = args.find(arg => !arg.startsWith('-')) ?? ''
 // Help runs little of a command's code, so it must not write the command's cache.
 const isHelp = !/^[a-z-]+$/.test(command) || args.some(arg => /^--?h(?:elp)?$/.test(arg))
-// Unless the command is the first argument, all commands are declared. Only the agent's bundle has them all.
+// If the command is not the first argument, the program loads all commands, and only the agent bundle has them all.
 const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'agent') : 'commands'
 runCached(join(import.meta.dirname, 'program', `${bundle}.cjs`), isHelp ? `help-${bundle}` : command)

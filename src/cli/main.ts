@@ -1,11 +1,14 @@
-/** The command line. It is bundled as CommonJS for the code cache, so it has no top-level await. */
+/** Runs the command line and sets the exit code. This file is bundled as CommonJS for the code cache, so it cannot use top-level await. */
 import { run } from './command.ts'
 import { commands } from './commands.ts'
 import { processContext } from './context.ts'
 
-/** Something may still be open, such as a connection that is being made to a host that has vanished, which takes minutes to fail. */
+/**
+ * The process exits this long after the command, even if a handle is still open. A connection attempt to a vanished host, for example,
+ * would take minutes to fail.
+ */
 const endsAfterMs = 1000
-/** The exit code if the event loop ends before the command does. Node has the same for an unsettled top-level await. */
+/** The exit code if the event loop empties before the command finishes. Node uses the same code for an unsettled top-level await. */
 const unfinished = 13
 
 process.exitCode = unfinished

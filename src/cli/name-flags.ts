@@ -1,4 +1,4 @@
-/** The flags with which the app of a sidecar calls services that its registration does not list. */
+/** Declares --http-proxy and --upstream, which let an app call services that are not upstreams in its sidecar's registration. */
 import { InvalidArgumentError, type Command } from 'commander'
 import type { HostPort } from '../lib/net/address.ts'
 import { parseServiceName } from '../mesh/explain/why-report.ts'
@@ -9,11 +9,11 @@ import { parseLoopback } from './address.ts'
 
 export interface NameFlags {
   httpProxy?: HostPort
-  /** Ports by upstream name; 0 for any. */
+  /** Local ports by upstream name. Port 0 means any free port. */
   upstream?: ReadonlyMap<string, number>
 }
 
-/** `hasChild`: ports that the system selects can be passed on in the environment. */
+/** Set `hasChild` if the command starts the app. The port of --upstream is then optional, because the app learns it from the environment. */
 export function withNameFlags(command: Command, { hasChild }: { hasChild: boolean }): Command {
   const form = hasChild ? 'SERVICE[@PEER][:PORT]' : 'SERVICE[@PEER]:PORT'
   const addUpstream = (text: string, before: NameFlags['upstream']) => {

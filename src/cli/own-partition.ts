@@ -1,8 +1,8 @@
-/** The partition in which an agent runs the requests of a command, for commands that have to write its name. */
+/** Finds the admin partition that a command's requests apply to, for commands that need the partition's name. */
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 import type { AgentClient } from '../api-client/client.ts'
 
-/** Follows the agent's order: the partition that the command names, that of its token, that of the agent. */
+/** Uses the same precedence as the agent: the partition that the command names, then the token's partition, then the agent's. */
 export async function ownPartition(client: AgentClient): Promise<string> {
   if (client.partition !== undefined) return client.partition
   const read = <T>(path: string) => client.json<T>('GET', path).catch(() => undefined)

@@ -1,9 +1,12 @@
-/** `--partition`. Every command of the API has it; those of the whole cluster or of one agent take only `default`, and ignore the environment. */
+/**
+ * Declares `--partition` for every command that calls the API. Commands that act on the whole cluster or on one agent accept only
+ * `default`, and ignore a partition set in the environment.
+ */
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { partitionProblem } from '../api-client/settings.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 
-/** By the first words of commands: why they have no partition. */
+/** The commands that have no partition, matched by their first words, with the reason to show in the error. */
 const withoutPartition: readonly [words: RegExp, reason: string][] = [
   [/^(?:snapshot|operator|connect ca|acl bootstrap|acl mode|catalog datacenters) /, 'this command is for the whole cluster'],
   [/^(?:info|reload|leave|join|monitor|maint|acl set-agent-token) /, 'this command is for the agent that it calls'],
@@ -20,7 +23,10 @@ export function partitionOption(): Option {
   })
 }
 
-/** Makes a command without a partition refuse the flag. Returns the flags that keep its client from naming one. */
+/**
+ * If the command has no partition, makes it reject any --partition but `default`, and returns a flag override that keeps its API client
+ * from sending a partition.
+ */
 export function limitPartitionFlag(command: Command): { partition?: '' } {
   const words = wordsOf(command)
   const reason = withoutPartition.find(([first]) => first.test(words))?.[1]
@@ -33,7 +39,7 @@ export function limitPartitionFlag(command: Command): { partition?: '' } {
   return { partition: '' }
 }
 
-/** Without the name of the program; each is followed by a blank. */
+/** Returns the command's words without `isthmus`, each followed by a space, such as "acl mode ". */
 function wordsOf(command: Command): string {
   return command.parent ? `${wordsOf(command.parent)}${command.name()} ` : ''
 }

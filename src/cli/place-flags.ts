@@ -1,4 +1,4 @@
-/** The flags that say on which node, and under which address, a proxy registers its service. */
+/** Declares --node and --address, which set the node and the address under which a proxy registers its service. */
 import { InvalidArgumentError, type Command } from 'commander'
 import { isIP } from 'node:net'
 

@@ -20,7 +20,7 @@ export function withQuotaFlags(command: Command): Command {
     .option('--concurrency <number>', 'in-flight requests (for tcp, open connections) at each instance; 0 for no limit', wholeNumber)
 }
 
-/** The members that the flags set, in the API's form. */
+/** Converts the given flags to quota fields as the HTTP API names them. */
 export function quotaOf({ rate, burst, concurrency }: QuotaFlags): Record<string, number> {
   return {
     ...(rate && { RequestsPerSecond: rate.requestsPerSecond, RequestsMaxBurst: rate.requestsMaxBurst }),

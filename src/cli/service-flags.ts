@@ -21,7 +21,7 @@ export interface ServiceFlags {
   cacheDir?: string
 }
 
-/** `agentCommand` enrols. */
+/** Only declares --join. `agentCommand` performs the enrolment before it runs the command's action. */
 export function withJoinFlag(command: Command): Command {
   const text = 'enrolment file from "isthmus join-token create --service NAME", with the address, the CA and the identity'
   return command.addOption(new Option('--join <file>', text).conflicts(['token', 'tokenFile']))
@@ -55,7 +55,7 @@ function parseSourceAddress(text: string): string {
   return text
 }
 
-/** Undefined if the flags register nothing. */
+/** Returns the service to register: a definition built from the flags, the file of --service, or undefined if there is neither. */
 export function serviceSource({ service, as: name, port, protocol, member, sourceAddress }: ServiceFlags): ServiceSource | undefined {
   if (name !== undefined && port !== undefined) {
     const connect = { sidecar_service: { proxy: { config: { [sourceAddressKey]: sourceAddress } } } }
@@ -73,16 +73,19 @@ export function serviceSource({ service, as: name, port, protocol, member, sourc
 /** Writes the flags that apply to the whole service into its service-defaults. */
 export async function applyServiceDefaults(call: AgentCall<ServiceFlags>): Promise<void> {
   await applyProtocol(call)
-  // The registration has the address, too, so the sidecar need not wait for this.
+  // The registration also contains the source address, so the sidecar need not wait for this write.
   void rememberSourceAddress(call).catch((error: unknown) =>
     call.context.stderr.write(`The source address applies only to this sidecar, because it cannot be stored: ${messageOf(error)}\n`),
   )
 }
 
-/** A sidecar that is later started without the flag must not connect from 127.0.0.1, which the app may trust. */
+/**
+ * Stores --source-address in the service-defaults. Otherwise a sidecar that is later started without the flag would connect from 127.0.0.1,
+ * which the app may trust.
+ */
 async function rememberSourceAddress({ client, flags: { as: name, sourceAddress } }: AgentCall<ServiceFlags>): Promise<void> {
   if (sourceAddress === undefined) return
-  // A new entry without a protocol would make the service tcp.
+  // Keep the effective protocol, because a new service-defaults entry without one would make the service tcp.
   const { Chain } = await client.json<{ Chain: { Protocol: string } }>('GET', apiPath`/v1/discovery-chain/${name!}`)
   await editEntry<{ Protocol: string; Meta: Record<string, string> }>(client, 'service-defaults', name!, ({ Protocol, Meta }) =>
     Meta?.[sourceAddressMeta] === sourceAddress
@@ -91,7 +94,10 @@ async function rememberSourceAddress({ client, flags: { as: name, sourceAddress 
   )
 }
 
-/** A proxy that has run before starts from its cache without a server. */
+/**
+ * Writes --protocol to the service-defaults. A proxy with a cached configuration does not wait for the write, so that it can start while no
+ * server is reachable.
+ */
 async function applyProtocol({ client, flags, context }: AgentCall<ServiceFlags>): Promise<void> {
   const { as: name, protocol: Protocol, cacheDir } = flags
   if (Protocol === undefined) return

@@ -1,4 +1,4 @@
-/** The types of watches as reads of the API, and the loop that waits for changes. */
+/** Maps each watch type to a query of the HTTP API, and runs the loop of blocking queries that waits for changes. */
 import { setTimeout as delay } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
 import { messageOf } from '../lib/errors.ts'
@@ -8,7 +8,7 @@ import { indexOf, nextIndex } from './blocking-query.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { keyPath, longFlags, typedKey, unquotedFlags } from './commands/kv/api.ts'
 
-/** Named as the flags of `isthmus watch` and the keys in `watches`. */
+/** The fields have the same names as the flags of `isthmus watch` and the keys of `watches` in an agent's configuration. */
 export interface WatchParameters {
   type?: string
   key?: string
@@ -28,9 +28,9 @@ export interface View {
   query?: Query
   /** The parameters that this type accepts, besides the filter. */
   takes: readonly (keyof WatchParameters)[]
-  /** Converts a response for the handler; gets undefined for a 404. */
+  /** Converts a response into the value for the handler. `answer` is undefined after a 404. */
   shown?(answer: unknown): unknown
-  /** Selects the new part of a response, if the handler gets only that; undefined if there is none. */
+  /** Set if the handler gets only new items. Returns the items that are not in `before`, or undefined if there are none. */
   newPart?(answer: unknown, before: unknown): unknown
 }
 
@@ -38,7 +38,7 @@ interface Pair {
   Session?: string
 }
 
-/** Without a lock, Consul's client has an empty text as Session. */
+/** Sets Session to an empty string for an unlocked key, as Consul's client does. */
 const pair = (view: Pair) => ({ ...view, Session: view.Session ?? '' })
 
 function needed(value: string | undefined, what: string): string {
@@ -94,7 +94,7 @@ export function viewOf(flags: WatchParameters): View {
   return view
 }
 
-/** Shorter than the time after which the client considers a silent agent dead. */
+/** Wait time of each blocking query. It must be shorter than the time after which the API client gives up on a silent agent. */
 const wait = '45s'
 const firstRetryMs = 1000
 const maxRetryMs = 5000
@@ -119,9 +119,9 @@ export interface WatchOptions {
   view: View
   filter?: string | undefined
   signal: AbortSignal
-  /** For events: the first call gets an empty list instead of those that were fired earlier. */
+  /** For event watches: pass an empty list to the first `handle` call, instead of the events that were fired before the watch began. */
   skipsPast?: boolean
-  /** Called with new data as JSON, at the start and after each change. The next call waits until it is done. */
+  /** Called with the data as JSON, at the start and after each change. The next call waits until the returned promise resolves. */
   handle: (text: string, index: string) => Promise<void>
   /** Called when a read failed and is retried. */
   failed: (why: string, retryMs: number) => void
@@ -139,7 +139,7 @@ export async function watchView({ client, view, filter, signal, skipsPast, handl
       failed(seen, retryMs)
       await delay(retryMs, undefined, { signal }).catch(() => undefined)
       retryMs = Math.min(retryMs * 2, maxRetryMs)
-      // After an outage the agent may be another one, or its indexes may have started again.
+      // Drop the index: after an outage, another agent may respond, or the agent's indexes may have restarted.
       index = undefined
       continue
     }

@@ -1,6 +1,6 @@
-/** Adds the flags that name an agent to the commands in an advice, so that they can be pasted. */
+/** Adds connection flags such as --http-addr to the `isthmus` commands in a message, so that the user can paste and run them. */
 
-/** Stops where a config entry begins. */
+/** Leaves the text from the first JSON object onwards unchanged, because that is a config entry. */
 export function withFlags(advice: string, flags: string): string {
   const command =
     /\bisthmus (?:peering (?:read|establish|offboard)|sidecar|gateway|share|unshare|evict|force-leave|intention create|join-token (?:revoke|reinstate)|acl token reinstate)\b/g

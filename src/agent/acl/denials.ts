@@ -3,6 +3,7 @@
  * than `limits.names` names, they become one entry for all names, so that lists read without permissions cannot fill the memory.
  */
 import type { Clock } from '../../lib/clock.ts'
+import { RecentMap } from '../../lib/collections/recent-map.ts'
 import type { Logger } from '../../lib/log.ts'
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
@@ -63,7 +64,7 @@ export class Denials {
   /** When `noteOutside` last logged each distinct request. */
   readonly #outside = new Map<string, number>()
   /** When the certificates of proxies expire, by the ids of the proxies. */
-  readonly #certificates = new Map<string, number>()
+  readonly #certificates = new RecentMap<number>(limits.callers)
   readonly #mode: (() => string) | undefined
   #recordedMode: string | undefined
   #window = { sinceMs: 0, lines: 0 }
@@ -126,7 +127,7 @@ export class Denials {
 
   /** Records when a proxy's certificate expires. Even if the agent refuses the proxy later, its calls succeed until then. */
   noteCertificate(proxyId: string, untilMs: number): void {
-    if (this.#certificates.has(proxyId) || this.#certificates.size < limits.callers) this.#certificates.set(proxyId, untilMs)
+    this.#certificates.set(proxyId, untilMs)
   }
 
   certificateOf(proxyId: string): number | undefined {

@@ -1,7 +1,7 @@
 /** Reads the certificate, the key and the client CAs of a listener. Errors name the file that cannot be used. */
 import { createPrivateKey, X509Certificate } from 'node:crypto'
 import { readdirSync, readFileSync, statSync } from 'node:fs'
-import { join } from 'node:path'
+import { basename, join } from 'node:path'
 import { createSecureContext } from 'node:tls'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { ListenerTls } from '../config/tls-settings.ts'
@@ -57,12 +57,13 @@ function parsed<T>(file: string, what: string, parse: () => T): T {
   }
 }
 
+/** Skips directories such as `..data`, in which Kubernetes keeps the targets of a volume's links. */
 function filesBelow(directory: string): string[] {
   try {
     return readdirSync(directory)
       .sort()
       .map(name => join(directory, name))
-      .flatMap(path => (statSync(path).isDirectory() ? (path.includes('/..') ? [] : filesBelow(path)) : [path]))
+      .flatMap(path => (statSync(path).isDirectory() ? (basename(path).startsWith('..') ? [] : filesBelow(path)) : [path]))
   } catch (error) {
     throw new MeshError('invalid', `cannot read ${directory}: ${messageOf(error)}`, { cause: error })
   }

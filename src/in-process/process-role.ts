@@ -12,15 +12,15 @@ const ownerVariable = 'ISTHMUS_MESH_OWNER'
 const launchers =
   /(?:^|[\\/])(?:npm|npx|yarn|yarnpkg|pnpm|pnpx|corepack|nodemon|tsx|cross-env|concurrently)(?:-cli|-[\d.]+)?(?:\.[cm]?js)?$|[\\/]tsx[\\/]dist[\\/]cli\.mjs$/
 
-export type ProcessRole = { role: 'owner' | 'launcher' } | { role: 'guest'; absence: string }
+export type ProcessRole = { role: 'owner' | 'launcher' } | { role: 'child'; absence: string }
 
 export function takeRole(): ProcessRole {
   const { env } = process
   const service = env['ISTHMUS_SERVICE'] ?? ''
   const [, pid, owned] = /^(\d+):(.*)$/s.exec(env[ownerVariable] ?? '') ?? []
-  if (!isMainThread) return { role: 'guest', absence: 'this is a worker thread, and the mesh runs in the main thread' }
+  if (!isMainThread) return { role: 'child', absence: 'this is a worker thread, and the mesh runs in the main thread' }
   if (owned === service && Number(pid) !== process.pid && isRunning(Number(pid)))
-    return { role: 'guest', absence: `the mesh of ${service} runs in process ${pid}, which started this one` }
+    return { role: 'child', absence: `the mesh of ${service} runs in process ${pid}, which started this one` }
   if (launchers.test(process.argv[1] ?? '')) return { role: 'launcher' }
   if (cluster.isWorker) {
     const text = 'this is a worker of node:cluster, and its primary runs no mesh, as with the cluster mode of pm2'

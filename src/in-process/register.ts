@@ -17,7 +17,7 @@ function hookCalls(ports: UpstreamPorts): void {
 async function register(): Promise<void> {
   const role = takeRole()
   if (role.role === 'launcher') return
-  if (role.role === 'guest') {
+  if (role.role === 'child') {
     current.absence = role.absence
     return hookCalls(inheritedPorts(role.absence))
   }

@@ -3,7 +3,7 @@
 export const drainTimes = {
   drainMs: 10_000,
   /** New connections are accepted for this share of the drain, at most for `acceptMs`, or until none has been open for `quietMs`. */
-  acceptShare: 1 / 3,
+  acceptFraction: 1 / 3,
   acceptMs: 5000,
   quietMs: 250,
   /** Longer than pooled connections live, so that those through a gateway, which cannot ask clients to leave, end by themselves. */

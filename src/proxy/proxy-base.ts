@@ -241,7 +241,7 @@ export abstract class ProxyBase implements RunningProxy {
   protected async stopAccepting(stop: () => void, limitMs: number, doors?: readonly Door[]): Promise<void> {
     const beganMs = performance.now()
     this.#draining = true
-    const accepting = Math.min(limitMs * drainTimes.acceptShare, drainTimes.acceptMs)
+    const accepting = Math.min(limitMs * drainTimes.acceptFraction, drainTimes.acceptMs)
     await this.connections.whenIdle({ limitMs: accepting, quietMs: drainTimes.quietMs, doors })
     stop()
     await this.connections.whenIdle({ limitMs: beganMs + limitMs - performance.now(), doors })

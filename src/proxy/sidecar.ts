@@ -101,7 +101,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     const { metrics, recorder, logger, sockets, connections } = this
     const limits = options.limits ? { limits: options.limits } : {}
     // One for each kind of connection, so that a session's pings do not wait behind thousands of clients.
-    const newShare = () => options.shared && new CpuBudget()
+    const newBudget = () => options.shared && new CpuBudget()
     this.#inbound = new Inbound({
       binding: () => this.#binding,
       metrics,
@@ -114,8 +114,8 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       refusesCallers: options.refusesCallers,
       isInPod: options.isInPod,
       observer: options.observer,
-      callerShare: newShare(),
-      appShare: newShare(),
+      callerBudget: newBudget(),
+      appBudget: newBudget(),
       dialApp: link?.dialApp,
       appAddress: this.#appAddress,
       onDefaultDecision: caller => this.control.noteDefaultCall(caller),
@@ -129,10 +129,10 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       ...limits,
       countConnection: link?.countOutbound,
       hasSpares: link !== undefined,
-      cpuBudget: newShare(),
+      cpuBudget: newBudget(),
     })
     this.resolver = new NameResolver(this.control, this.#outbound, logger, this.recorder)
-    const cpuBudget = newShare()
+    const cpuBudget = newBudget()
     this.#byName = {
       resolver: this.resolver,
       outbound: this.#outbound,

@@ -11,7 +11,7 @@ import { gateReads, readGateLimits } from '../../src/lib/node-internals/read-gat
 import { readDirectly, useSharedBuffer } from '../../src/lib/node-internals/socket-reads.ts'
 import { resetSocket } from '../../src/lib/node-internals/socket-reset.ts'
 import { streamBinding } from '../../src/lib/node-internals/stream-binding.ts'
-import { FairScheduler, timeShareLimits } from '../../src/lib/time/fair-scheduler.ts'
+import { FairScheduler, schedulerLimits } from '../../src/lib/time/fair-scheduler.ts'
 import { seeded } from '../support/seeded.ts'
 import { tcpPair, tlsPair } from '../support/socket-pair.ts'
 import { issue } from '../support/partner-pki.ts'
@@ -47,13 +47,13 @@ for (const kind of ['raw', 'plain', 'unshared buffer', 'TLS', 'direct TLS']) {
     const all = await Promise.all(Array.from({ length: 100 }, () => open(t, kind, share)))
     for (const { near, reader, onData } of all) {
       onData(() => {
-        nowMs += timeShareLimits.turnMs / 4
+        nowMs += schedulerLimits.turnMs / 4
         reader.write('x')
       })
       near.on('data', () => near.write('x')).write('x')
     }
     const longest = await longestTurnMs(() => all.every(({ near }) => near.bytesRead >= 10))
-    t.ok(longest <= timeShareLimits.burstMs + 2 * timeShareLimits.turnMs, `${longest} ms`)
+    t.ok(longest <= schedulerLimits.burstMs + 2 * schedulerLimits.turnMs, `${longest} ms`)
   })
 
   t.test(`${kind}: an expensive stream is sliced, and little of it is held`, options, async t => {
@@ -129,6 +129,6 @@ t.test('TLS over a stream in memory loses no read when its scheduler has no time
   gateReads(server, scheduler)
   const received = once(server, 'data')
   client.write('request')
-  scheduler.charge(nowMs - timeShareLimits.maxChargeMs)
+  scheduler.charge(nowMs - schedulerLimits.maxChargeMs)
   t.equal(String((await within('the bytes arrive', received))[0]), 'request', 'the read is delivered')
 })

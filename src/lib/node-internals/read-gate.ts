@@ -25,13 +25,13 @@ type GatedHandle = StreamHandle & { gate: ReadGate }
  * Schedules the reads of `socket` with `share`. The socket must not be passed to `node:tls`, `node:http` or `node:http2` afterwards, which
  * would read past held bytes.
  */
-export function gateReads(socket: object, share: FairScheduler): void {
+export function gateReads(socket: object, scheduler: FairScheduler): void {
   // Wait until the socket is connected, because Node may still replace its handle.
-  if (socket instanceof Socket && socket.connecting) return void socket.once('connect', () => gateReads(socket, share))
+  if (socket instanceof Socket && socket.connecting) return void socket.once('connect', () => gateReads(socket, scheduler))
   const handle = socket instanceof RawSocket ? socket.handle : streamHandleOf(socket)
   if (!streamBinding || typeof handle?.onread !== 'function') return
   // TLS over a stream in memory has no descriptor. The gate would take it for a closed socket, and never deliver a held read.
-  if ((handle._parent ?? handle).fd >= 0) (handle as GatedHandle).gate ??= new ReadGate(handle, share)
+  if ((handle._parent ?? handle).fd >= 0) (handle as GatedHandle).gate ??= new ReadGate(handle, scheduler)
 }
 
 interface HeldRead {
@@ -46,7 +46,7 @@ class ReadGate implements Work {
   listener: StreamHandle['onread']
   private readonly handle: StreamHandle
   private readonly native: StreamHandle
-  private readonly share: FairScheduler
+  private readonly scheduler: FairScheduler
   /** The reads that wait, possibly followed by the status code of the end or of an error. */
   private readonly held: (HeldRead | number)[] = []
   private sliceBytes: number = readGateLimits.firstSliceBytes
@@ -55,10 +55,10 @@ class ReadGate implements Work {
   private isStopped = false
   private hasEnded = false
 
-  constructor(handle: StreamHandle, share: FairScheduler) {
+  constructor(handle: StreamHandle, scheduler: FairScheduler) {
     this.handle = handle
     this.native = Object.getPrototypeOf(handle) as StreamHandle
-    this.share = share
+    this.scheduler = scheduler
     this.listener = handle.onread
     handle.onread = onRead
     Object.defineProperties(handle, overrides)
@@ -70,7 +70,7 @@ class ReadGate implements Work {
 
   readStart(): number {
     this.isPausedByOwner = false
-    if (this.held.length > 0) this.share.enqueue(this)
+    if (this.held.length > 0) this.scheduler.enqueue(this)
     if (this.held.length > 0 || this.hasEnded) return 0
     this.isStopped = false
     return this.native.readStart.call(this.handle)
@@ -82,19 +82,19 @@ class ReadGate implements Work {
   }
 
   read(memory: ArrayBuffer | undefined): void {
-    const { share, held } = this
+    const { scheduler, held } = this
     const result = streamBinding!.streamBaseState[streamBinding!.kReadBytesOrError]!
     if (result === 0) return
     if (result < 0) this.hasEnded = true
-    if (share.hasTime && held.length === 0 && result <= this.sliceBytes) {
-      const startMs = share.now()
+    if (scheduler.hasTime && held.length === 0 && result <= this.sliceBytes) {
+      const startMs = scheduler.now()
       this.deliver(result, memory)
-      return this.took(share.charge(startMs))
+      return this.took(scheduler.charge(startMs))
     }
     held.push(result < 0 ? result : hold(result, memory))
     // Do not stop reading after one short message: a client that awaits its response sends nothing more, so two system calls can be saved.
     if (held.length > 1 || result > readGateLimits.messageBytes) this.stop()
-    share.enqueue(this)
+    scheduler.enqueue(this)
   }
 
   step(): void {

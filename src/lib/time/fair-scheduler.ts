@@ -4,7 +4,7 @@
  * turns.
  */
 
-export const timeShareLimits = {
+export const schedulerLimits = {
   turnMs: 0.25,
   /** Most time that a group may use at once. */
   burstMs: 1,
@@ -37,12 +37,12 @@ export class FairScheduler {
 
   /** True if work may run at once. The caller must then report it to `charge`. */
   get hasTime(): boolean {
-    return this.spentMs < timeShareLimits.burstMs && this.waiting.size === 0
+    return this.spentMs < schedulerLimits.burstMs && this.waiting.size === 0
   }
 
   /** Charges the group for the time since `startMs`, and returns that time. */
   charge(startMs: number): number {
-    const { pauseMs, maxChargeMs, burstMs } = timeShareLimits
+    const { pauseMs, maxChargeMs, burstMs } = schedulerLimits
     if (startMs - this.lastWorkMs > pauseMs && !this.isScheduled) this.spentMs = 0
     this.lastWorkMs = this.now()
     this.spentMs += Math.min(this.lastWorkMs - startMs, maxChargeMs)
@@ -75,12 +75,12 @@ export class FairScheduler {
   }
 
   private readonly beginTurn = (): void => {
-    this.spentMs -= timeShareLimits.turnMs
+    this.spentMs -= schedulerLimits.turnMs
     this.runNext()
   }
 
   private runNext(): void {
-    if (this.spentMs >= timeShareLimits.burstMs) return void setImmediate(this.beginTurn)
+    if (this.spentMs >= schedulerLimits.burstMs) return void setImmediate(this.beginTurn)
     for (const work of this.waiting) {
       if (work.hasStep) return this.run(work)
       this.waiting.delete(work)

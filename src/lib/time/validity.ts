@@ -32,11 +32,11 @@ export function untilRenewal(validity: Validity, renewAtMs: number, nowMs: numbe
 }
 
 /**
- * Returns when to renew a certificate: after the fraction `share` of its lifetime, or earlier if the lifetime is short. Pass `receivedMs`
+ * Returns when to renew a certificate: after the fraction `fraction` of its lifetime, or earlier if the lifetime is short. Pass `receivedMs`
  * for one that was just issued. It is then used for a minimum time, or a host whose clock is ahead would renew it continuously.
  */
-export function renewalTime({ validAfterMs, validBeforeMs }: Validity, share: number, receivedMs?: number): number {
-  const dueMs = Math.min(validAfterMs + (validBeforeMs - validAfterMs) * share, validBeforeMs - renewalLeadMs)
+export function renewalTime({ validAfterMs, validBeforeMs }: Validity, fraction: number, receivedMs?: number): number {
+  const dueMs = Math.min(validAfterMs + (validBeforeMs - validAfterMs) * fraction, validBeforeMs - renewalLeadMs)
   return receivedMs === undefined ? dueMs : Math.max(dueMs, receivedMs + Math.min(shortestUseMs, (validBeforeMs - receivedMs) / 4))
 }
 

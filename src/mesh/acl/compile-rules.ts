@@ -5,7 +5,7 @@
  */
 import { nameKey } from '../names/service-name.ts'
 import type { Access, AccessLevel, Authorizer, Resource } from './authorizer.ts'
-import { grants, RuleIndex, stricter } from './rule-index.ts'
+import { grants, RuleIndex, mergedLevel } from './rule-index.ts'
 import type { NamedResource, PlainResource, PolicyRules } from './rules.ts'
 
 export type DefaultPolicy = 'allow' | 'deny'
@@ -21,7 +21,7 @@ export function compileRules(id: string, policies: readonly PolicyRules[], defau
   const plain: Partial<Record<PlainResource, AccessLevel>> = {}
   for (const policy of policies) {
     for (const [resource, level] of Object.entries(policy.plain) as [PlainResource, AccessLevel][]) {
-      plain[resource] = stricter(plain[resource], level)
+      plain[resource] = mergedLevel(plain[resource], level)
     }
     for (const { resource, name, prefix, level, intentions } of policy.named) {
       const rules = merged.get(resource) ?? { exact: new Map(), prefix: new Map() }
@@ -30,8 +30,8 @@ export function compileRules(id: string, policies: readonly PolicyRules[], defau
       const key = folded(resource, name)
       const before = group.get(key)
       group.set(key, {
-        level: stricter(before?.level, level),
-        intentions: intentions === undefined ? before?.intentions : stricter(before?.intentions, intentions),
+        level: mergedLevel(before?.level, level),
+        intentions: intentions === undefined ? before?.intentions : mergedLevel(before?.intentions, intentions),
       })
     }
   }

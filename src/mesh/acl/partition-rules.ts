@@ -4,7 +4,7 @@
  */
 import { nameKey } from '../names/service-name.ts'
 import type { AccessLevel } from './authorizer.ts'
-import { stricter } from './rule-index.ts'
+import { mergedLevel } from './rule-index.ts'
 import type { NamedRule, PartitionRules, PlainResource, PolicyRules } from './rules.ts'
 
 export function isAbout({ name, prefix }: PartitionRules, partition: string): boolean {
@@ -25,7 +25,7 @@ export function rulesIn(policy: PolicyRules, partition: string, isHome: boolean)
   const result: PolicyRules = { plain: {}, named: [] }
   for (const { rank, rules } of ranked) {
     for (const [resource, level] of plainOf(rules)) {
-      if (best.get(resource) === rank) result.plain[resource] = stricter(result.plain[resource], level)
+      if (best.get(resource) === rank) result.plain[resource] = mergedLevel(result.plain[resource], level)
     }
     result.named.push(...rules.named.filter(rule => best.get(keyOf(rule)) === rank))
   }

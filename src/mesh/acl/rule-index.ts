@@ -8,7 +8,7 @@ import type { Access, AccessLevel } from './authorizer.ts'
 const ranks: Record<AccessLevel, number> = { deny: 0, read: 1, list: 2, write: 3 }
 
 /** Chooses between two levels for the same name: `deny` wins, else the wider one. */
-export function stricter(a: AccessLevel | undefined, b: AccessLevel): AccessLevel {
+export function mergedLevel(a: AccessLevel | undefined, b: AccessLevel): AccessLevel {
   if (a === undefined) return b
   if (a === 'deny' || b === 'deny') return 'deny'
   return ranks[a] >= ranks[b] ? a : b

@@ -6,7 +6,7 @@ import { parseHcl } from '../../lib/text/hcl.ts'
 import { duplicateKeys } from '../../lib/text/json-keys.ts'
 import { isObject } from '../../lib/shape.ts'
 import type { AccessLevel, Resource } from './authorizer.ts'
-import { stricter } from './rule-index.ts'
+import { mergedLevel } from './rule-index.ts'
 
 /** Resources without names. */
 export type PlainResource = 'acl' | 'keyring' | 'mesh' | 'operator' | 'peering'
@@ -77,7 +77,7 @@ function rulesOf(source: Record<string, unknown>, within: 'policy' | 'partition'
       if (given.has(resource)) throw unreadable(`${resource} is given twice`)
       given.add(resource)
       const level = plainLevel(resource, value)
-      if (level !== undefined) plain[resource] = stricter(plain[resource], level)
+      if (level !== undefined) plain[resource] = mergedLevel(plain[resource], level)
     } else if (within === 'policy' && /^partition(?:_prefix)?$/.test(resource)) {
       for (const { name, prefix, body } of namedBlocks(resource, value))
         (rules.partitions ??= []).push({ name, prefix, rules: rulesOf(body, 'partition', ignored) })

@@ -7,12 +7,12 @@ import util from 'node:util'
 import type HttpProxy from 'http-proxy'
 
 function load(): typeof HttpProxy {
-  const isIsthmusClient = Object.getOwnPropertyDescriptor(util, '_extend')
+  const original = Object.getOwnPropertyDescriptor(util, '_extend')
   Object.defineProperty(util, '_extend', { value: Object.assign, configurable: true, enumerable: true, writable: true })
   try {
     return createRequire(import.meta.url)('http-proxy') as typeof HttpProxy
   } finally {
-    if (isIsthmusClient) Object.defineProperty(util, '_extend', isIsthmusClient)
+    if (original) Object.defineProperty(util, '_extend', original)
     else Reflect.deleteProperty(util, '_extend')
   }
 }

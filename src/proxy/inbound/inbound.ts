@@ -98,8 +98,8 @@ export interface InboundOptions extends EarliestTime {
   appAddress?: AppAddress
   dialApp?: DialApp | undefined
   /** In a shared process: the CPU budgets for the connections of callers, and for those to the app. */
-  callerShare?: CpuBudget | undefined
-  appShare?: CpuBudget | undefined
+  callerBudget?: CpuBudget | undefined
+  appBudget?: CpuBudget | undefined
   /** At a terminating gateway, which has no app: returns the outside service for a server name. */
   outsideOf?: (serverName: string) => OutsideService | undefined
   /**
@@ -151,7 +151,7 @@ export class Inbound {
     this.#failures = new FailureLog(options.logger)
     this.#limits = { ...defaultHttp1Limits, ...options.limits }
     this.#http2Limits = { ...defaultHttp2Limits, ...options.limits }
-    this.#appDialer = new AppDialer(this.#failures, options.dialApp, options.appShare, options.appAddress)
+    this.#appDialer = new AppDialer(this.#failures, options.dialApp, options.appBudget, options.appAddress)
     this.#appPool = appPool(options.binding, this.#appDialer)
     this.#appHttp2Pool = appHttp2Pool(options.binding, this.#http2Limits, this.#appDialer)
     this.#accepted = metrics.connections('inbound')
@@ -174,7 +174,7 @@ export class Inbound {
         return roots && (realm => (roots.has(realm) ? readBundle(roots.get(realm)!.pems) : undefined))
       },
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
-      cpuBudget: options.callerShare,
+      cpuBudget: options.callerBudget,
       helloWasRead: false,
       isDraining: ({ port }) => port === undefined && this.#options.binding()?.plan.self.draining === true,
       handshakeDone: socket => this.#handshakeDone(socket),
@@ -260,7 +260,7 @@ export class Inbound {
     if (socket.alpnProtocol !== tcpMuxProtocol) this.#accepted.count += 1
     else if (protocol !== 'tcp') return undefined
     useSharedBuffer(socket)
-    this.#options.callerShare?.add(socket)
+    this.#options.callerBudget?.add(socket)
     const served = this.#connectionOf(socket, tlsPeer, protocol, { outside, furtherPort })
     return { socket, tlsPeer, protocol, outside, port, isFurtherPort: furtherPort !== undefined, served }
   }

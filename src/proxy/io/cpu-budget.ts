@@ -23,7 +23,7 @@ export class CpuBudget {
 }
 
 /** Runs `task` when the CPU budget allows it, or at once if there is no budget. */
-export function inTurn(share: CpuBudget | undefined, task: () => unknown): void {
-  if (share) void share.awaitTurn().then(task)
+export function inTurn(budget: CpuBudget | undefined, task: () => unknown): void {
+  if (budget) void budget.awaitTurn().then(task)
   else task()
 }

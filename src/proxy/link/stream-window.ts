@@ -10,9 +10,9 @@ export const windowLimits = {
   maxBytes: 32 * 1024 * 1024,
   budgetBytes: 128 * 1024 * 1024,
   /** One stream may take this fraction of the budget that the others have left, so that stalled readers leave some for later streams. */
-  budgetShare: 1 / 4,
+  budgetFraction: 1 / 4,
   /** On a long link, a window update is due whenever this fraction of the window was consumed. */
-  updateShare: 1 / 4,
+  updateFraction: 1 / 4,
   /** On a long link, the clock is sampled whenever this many bytes were consumed. */
   sampleBytes: 16 * 1024,
   /** Added to the window for bytes that cannot be in flight: they wait for the next sample, or are too few for the sender's next read. */
@@ -69,7 +69,7 @@ export class StreamWindow {
   }
 
   get updateBytes(): number {
-    return this.size * windowLimits.updateShare
+    return this.size * windowLimits.updateFraction
   }
 
   /** Counts received bytes. False if they exceed the window. */
@@ -127,7 +127,7 @@ export class StreamWindow {
   update(): void {
     if (!this.isOpen) return
     const left = windowLimits.budgetBytes - windowBudget.used + this.size - this.initial
-    const allowed = this.initial + Math.max(0, Math.floor(left * windowLimits.budgetShare))
+    const allowed = this.initial + Math.max(0, Math.floor(left * windowLimits.budgetFraction))
     const change = Math.max(Math.min(this.target, allowed) - this.size, -this.pending)
     const increment = this.pending + change
     this.resize(change)

@@ -29,7 +29,7 @@ type Description = Pick<Span, 'name' | 'kind' | 'shared' | 'error'>
 const knownMethods = new Set(['GET', 'HEAD', 'POST', 'PUT', 'DELETE', 'OPTIONS', 'TRACE', 'PATCH'])
 
 export class Tracer {
-  readonly #share: number
+  readonly #sampledFraction: number
   readonly #withB3: boolean
   readonly #losses: Losses
   readonly #exporter: SpanExporter
@@ -39,7 +39,7 @@ export class Tracer {
   #digits = ''
 
   constructor(tracing: Tracing, self: Self, losses: Losses) {
-    this.#share = tracing.percent / 100
+    this.#sampledFraction = tracing.percent / 100
     this.#withB3 = tracing.protocol === 'zipkin'
     this.#losses = losses
     const resource = {
@@ -124,8 +124,8 @@ export class Tracer {
 
   /** Only the caller's sidecar draws lots. If later hops did, most traces would lack their beginning. */
   #starts({ connection, head }: RequestRecord): boolean {
-    if (this.#share === 1) return true
-    return connection.door === 'outbound' && (Math.random() < this.#share || head?.get('x-client-trace-id') !== undefined)
+    if (this.#sampledFraction === 1) return true
+    return connection.door === 'outbound' && (Math.random() < this.#sampledFraction || head?.get('x-client-trace-id') !== undefined)
   }
 
   #newId(digits: number): string {

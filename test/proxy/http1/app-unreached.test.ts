@@ -11,7 +11,7 @@ import { limits, once, policy, RawClient, type Served } from './harness.ts'
 
 const mark = 'x-isthmus-app-unreached'
 const unreached = `HTTP/1.1 503 X\r\ncontent-length: 2\r\n${mark}: 1\r\n\r\nno`
-const trailerToSend = (message: string) => message.replace('\r\n\r\n', '\r\nConnection: close\r\n\r\n')
+const closing = (message: string) => message.replace('\r\n\r\n', '\r\nConnection: close\r\n\r\n')
 
 interface Said {
   /** Of each report: whether the request goes to another endpoint. */
@@ -55,7 +55,7 @@ async function servers(
 t.test('a request that must not be done twice goes elsewhere with its body', async t => {
   const { served, said, seen } = await servers(t, nth => (nth < 3 ? unreached : ok('third')))
   const post = 'POST /x HTTP/1.1\r\nHost: api\r\nContent-Length: 7\r\n\r\nthe end'
-  t.match(await once(served.port, trailerToSend(post)), /third$/)
+  t.match(await once(served.port, closing(post)), /third$/)
   t.equal(seen.length, 3)
   t.match(seen[2], /^POST \/x [^]*the end$/)
   t.same(new Set(seen).size, 1, 'each saw the same')
@@ -146,7 +146,7 @@ t.test('trailers go with it', async t => {
 
 t.test('it goes elsewhere so often and no more, and the caller never sees the word', async t => {
   const { served, said, seen } = await servers(t, () => unreached)
-  const answer = await once(served.port, trailerToSend(get()))
+  const answer = await once(served.port, closing(get()))
   t.match(answer, /^HTTP\/1\.1 503 X\r\n[^]*no$/)
   t.notMatch(answer, mark)
   t.same(seen.length, 9, 'the request is sent nine times')
@@ -155,7 +155,7 @@ t.test('it goes elsewhere so often and no more, and the caller never sees the wo
 
 t.test('of a server that is none of us the word is dropped, and means nothing', async t => {
   const { served, said, seen } = await servers(t, () => unreached, false)
-  const answer = await once(served.port, trailerToSend('POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 3\r\n\r\nend'))
+  const answer = await once(served.port, closing('POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 3\r\n\r\nend'))
   t.match(answer, /^HTTP\/1\.1 503 X\r\n/)
   t.notMatch(answer, mark)
   t.same(seen.length, 1, 'the request is sent once')
@@ -165,7 +165,7 @@ t.test('of a server that is none of us the word is dropped, and means nothing', 
 t.test('what one of us said is said on to one of us, where the request goes nowhere else', async t => {
   for (const own of [true, false]) {
     const { served } = await servers(t, () => unreached, own, true)
-    const answer = await once(served.port, trailerToSend(get()))
+    const answer = await once(served.port, closing(get()))
     t.match(answer, /^HTTP\/1\.1 503 X\r\n[^]*no$/)
     t.equal(answer.split(mark).length - 1, own ? 1 : 0, own ? 'once' : 'and not what a stranger said')
   }
@@ -187,13 +187,13 @@ t.test('one of us is told when nothing was sent, and nobody else', async t => {
       [{ reset: 'internal error', status: 500 }, false],
     ] as const) {
       const served = await raw(t, () => {}, { authorize: () => ({ reportUnreached, connect: () => failure }) })
-      const answer = await once(served.port, trailerToSend(get()))
+      const answer = await once(served.port, closing(get()))
       t.equal(answer.includes(`${mark}: 1\r\n`), told && reportUnreached, `${failure.reset} to ${reportUnreached ? 'us' : 'others'}`)
     }
   }
   const served = await raw(t, socket => void socket.destroy(), { authorize: () => ({ reportUnreached: true }) })
   t.notMatch(
-    await once(served.port, trailerToSend('POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 1\r\n\r\na')),
+    await once(served.port, closing('POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 1\r\n\r\na')),
     mark,
     'it was sent: nobody knows',
   )

@@ -6,18 +6,18 @@ import { tickClock, pauseInTurns } from '../../support/timers.ts'
 
 const post = 'POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 2\r\n\r\nhi'
 const status = (code: number, body = '') => `HTTP/1.1 ${code} X\r\ncontent-length: ${body.length}\r\n\r\n${body}`
-const trailerToSend = (message: string) => message.replace('\r\n\r\n', '\r\nConnection: close\r\n\r\n')
+const closing = (message: string) => message.replace('\r\n\r\n', '\r\nConnection: close\r\n\r\n')
 
 t.test('a stream that breaks before its answer is replaced as often as the policy says', async t => {
   const retry = policy()
   let calls = 0
   const served = await raw(t, socket => void (++calls < 3 ? socket.destroy() : socket.write(ok('third'))), { authorize: () => ({ retry }) })
-  t.match(await once(served.port, trailerToSend(get())), /third$/)
+  t.match(await once(served.port, closing(get())), /third$/)
   t.same(calls, 3, 'the third attempt succeeds')
   t.same(retry.retried, ['broken', 'broken'], 'both broken streams are retried')
   t.match(served.handler.outcomes, [{ status: 200, source: 'app', retried: true }])
   calls = -9
-  t.match(await once(served.port, trailerToSend(get())), /^HTTP\/1\.1 503 .*connection termination$/s)
+  t.match(await once(served.port, closing(get())), /^HTTP\/1\.1 503 .*connection termination$/s)
   t.equal(calls, -6, 'three tries and no more')
 })
 
@@ -26,14 +26,14 @@ t.test('an unwanted status is tried again, nothing of it reaches the client, and
   let calls = 0
   const answers = [status(503, 'busy'), status(429, 'later'), status(503, 'at last')]
   const served = await raw(t, socket => void socket.write(answers[calls++ % 3]!), { authorize: () => ({ retry }) })
-  const answer = await once(served.port, trailerToSend(get()))
+  const answer = await once(served.port, closing(get()))
   t.match(answer, /^HTTP\/1\.1 503 /)
   t.match(answer, /at last$/)
   t.notMatch(answer, /busy|later/)
   t.same(calls, 3, 'the request is sent three times')
   t.same(retry.retried, ['status', 'status'], 'the first two statuses are retried')
   answers[0] = status(500, 'as it is')
-  t.match(await once(served.port, trailerToSend(get())), /as it is$/, 'a status that is not listed is an answer')
+  t.match(await once(served.port, closing(get())), /as it is$/, 'a status that is not listed is an answer')
   t.equal(calls, 4)
 })
 
@@ -75,7 +75,7 @@ t.test('a request that was sent and is not idempotent, or has a body, is never s
       },
       { authorize: () => ({ retry, timeoutMs: 100 }) },
     )
-    const client = () => once(served.port, trailerToSend(post.replace('POST', method)))
+    const client = () => once(served.port, closing(post.replace('POST', method)))
     t.match(await client(), /connection termination$/, method)
     t.match(await client(), /^HTTP\/1\.1 503 X/, method)
     t.match(await client(), /^HTTP\/1\.1 504 /, method)
@@ -94,12 +94,12 @@ t.test('nothing is tried again without leave, or after a part of the answer', as
   const retry = policy({ statuses: [503], hasBudget: false })
   let calls = 0
   const served = await raw(t, socket => void (calls++, socket.write(status(503, 'no'))), { authorize: () => ({ retry }) })
-  t.match(await once(served.port, trailerToSend(get())), /no$/)
+  t.match(await once(served.port, closing(get())), /no$/)
   t.equal(calls, 1)
   const part = policy()
   let parts = 0
   const half = await raw(t, socket => void (parts++, socket.end('HTTP/1.1 200')), { authorize: () => ({ retry: part }) })
-  t.match(await once(half.port, trailerToSend(get())), /^HTTP\/1\.1 503 /)
+  t.match(await once(half.port, closing(get())), /^HTTP\/1\.1 503 /)
   t.same(parts, 1, 'a request with a partial response is sent once')
   t.same(part.retried, [], 'it is not retried')
 })
@@ -112,12 +112,12 @@ t.test('a try that takes too long is given up for the next one, within the time 
     authorize: () => ({ retry, timeoutMs: 720 }),
     clock: tickClock(),
   })
-  t.match(await once(served.port, trailerToSend(get())), /in time$/)
+  t.match(await once(served.port, closing(get())), /in time$/)
   t.same(calls, 3, 'the third attempt succeeds')
   t.same(retry.retried, ['timeout', 'timeout'], 'both timeouts are retried')
   calls = 0
   answersAt = -1
-  t.match(await once(served.port, trailerToSend(get())), /^HTTP\/1\.1 504 /)
+  t.match(await once(served.port, closing(get())), /^HTTP\/1\.1 504 /)
   t.ok(calls >= 2 && calls <= 4, `${calls} tries in the time of the whole`)
 })
 
@@ -132,9 +132,9 @@ t.test('an answer that has begun in time may take longer than a try, and no long
     },
     { authorize: () => ({ retry, timeoutMs: 1200 }) },
   )
-  t.match(await once(served.port, trailerToSend(get())), /slow$/)
+  t.match(await once(served.port, closing(get())), /slow$/)
   body = ''
-  t.match(await once(served.port, trailerToSend(get())), /\r\n\r\n$/)
+  t.match(await once(served.port, closing(get())), /\r\n\r\n$/)
   t.match(served.handler.outcomes.at(-1), { source: 'upstream', reason: 'timeout', retried: false })
   t.same(retry.retried, [])
 })
@@ -153,7 +153,7 @@ t.test('a connection that comes when its try is given up is not used', async t =
       },
     }),
   })
-  t.match(await once(served.port, trailerToSend(get())), /second$/)
+  t.match(await once(served.port, closing(get())), /second$/)
   late?.()
   await pauseInTurns(20)
   t.same(connects, 2, 'the retry connects a second time')

@@ -4,7 +4,7 @@ import t from 'tap'
 import { get, ok, raw } from './apps.ts'
 import { bytes, once, parseRequest, parseResponse, RawClient } from './harness.ts'
 
-const trailerToSend = 'Connection: close\r\n'
+const closing = 'Connection: close\r\n'
 
 t.test('a target is forwarded as it was written', async t => {
   const seen: string[] = []
@@ -13,7 +13,7 @@ t.test('a target is forwarded as it was written', async t => {
     socket.write(ok('app'))
   })
   const targets = ['/q?f={"a":1}', '/q?a<b>c', '/"quoted"/<x>', '/a\\b', '/a?b=c\\d', "/it's|^`{}"]
-  for (const target of targets) t.match(await once(served.port, `GET ${target} HTTP/1.1\r\nHost: api\r\n${trailerToSend}\r\n`), /app$/)
+  for (const target of targets) t.match(await once(served.port, `GET ${target} HTTP/1.1\r\nHost: api\r\n${closing}\r\n`), /app$/)
   t.strictSame(seen, targets)
 })
 
@@ -58,7 +58,7 @@ t.test('spaces behind a chunk size are dropped from an answer, and refused in a 
   const served = await raw(t, (socket, chunk) => {
     if (chunk.startsWith('GET')) socket.write('HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5  \r\nhello\r\n0 \r\n\r\n')
   })
-  t.match(await once(served.port, `GET / HTTP/1.1\r\nHost: api\r\n${trailerToSend}\r\n`), /\r\n\r\n5\r\nhello\r\n0\r\n\r\n$/)
+  t.match(await once(served.port, `GET / HTTP/1.1\r\nHost: api\r\n${closing}\r\n`), /\r\n\r\n5\r\nhello\r\n0\r\n\r\n$/)
   t.match(
     await once(served.port, 'POST / HTTP/1.1\r\nHost: api\r\nTransfer-Encoding: chunked\r\n\r\n2 \r\nhi\r\n0\r\n\r\n'),
     /^HTTP\/1.1 400 .*invalid chunk size$/s,

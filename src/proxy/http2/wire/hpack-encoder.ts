@@ -12,7 +12,7 @@ const slots = maxTableBytes / fieldOverhead
 /** Most names that are remembered: at least twice what the table can hold, so that names are rarely forgotten. */
 const maxNames = 2 * slots
 /** A field larger than this fraction of the table is not added to it. */
-const maxShare = 1 / 4
+const maxFraction = 1 / 4
 
 /** Fields whose values change with each message or are unique to a client. */
 const neverInserted = new Set(['content-length', 'etag', 'last-modified', 'set-cookie', 'if-none-match', 'location', 'date'])
@@ -121,7 +121,7 @@ export class HpackEncoder {
   private find(known: KnownName, value: string): number {
     const place = -(known.fixed?.values.get(value) ?? 0) || (known.entries?.get(value) ?? 0)
     const size = known.name.length + value.length + fieldOverhead
-    if (size <= maxTableBytes * maxShare) {
+    if (size <= maxTableBytes * maxFraction) {
       known.value = value
       known.place = place
     }
@@ -133,7 +133,7 @@ export class HpackEncoder {
     const worthIt = again || (known.seen && this.nameIndexOf(known) === 0)
     known.seen = true
     const size = known.name.length + value.length + fieldOverhead
-    if (!worthIt || !known.insertable || size > this.capacity * maxShare) return this.writeLiteral(known, value, plain, into, at)
+    if (!worthIt || !known.insertable || size > this.capacity * maxFraction) return this.writeLiteral(known, value, plain, into, at)
     // Written before the insertion, which changes the index of the name.
     const end = this.writeLiteral(known, value, inserting, into, at)
     this.insert({ known, value, size })
@@ -181,7 +181,7 @@ export class HpackEncoder {
 
   private remember(name: string): KnownName {
     const known = new KnownName(name)
-    if (name.length > maxTableBytes * maxShare) return known
+    if (name.length > maxTableBytes * maxFraction) return known
     if (this.names.size >= maxNames) for (const each of this.names.values()) if (each.newest <= this.evicted) this.names.delete(each.name)
     this.names.set(name, known)
     return known

@@ -41,7 +41,7 @@ export class ReceiveWindow {
     const room = heldBytes + this.tuner.grownBytes - this.held
     const size = Math.max(connectionWindowBytes, this.tuner.isLongLink ? room : 0)
     const used = size - this.window
-    minBytes ??= Math.max(connectionWindowBytes / 2, size * windowLimits.updateShare)
+    minBytes ??= Math.max(connectionWindowBytes / 2, size * windowLimits.updateFraction)
     if (used < minBytes || room < 0) return
     this.window += used
     this.tuner.announce(0, used)

@@ -66,7 +66,8 @@ t.test('three servers with the files of Consul servers are one cluster, and one 
     return Object.keys(found).length === 3 && found
   })
   t.same(Object.keys(known), ['one', 'three', 'two'])
-  t.same([await nodes(two), await nodes(three)], [known, known])
+  t.same(await nodes(two), known, 'the second server lists the same nodes')
+  t.same(await nodes(three), known, 'the third server lists the same nodes')
   await one.close()
   t.same(await nodes(await start('one')), known)
 })

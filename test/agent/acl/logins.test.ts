@@ -164,7 +164,8 @@ t.test('who logged in can log out; the end of an auth method ends its tokens', a
   t.notOk(resolver.resolve(second.secretId) instanceof MeshError)
   t.ok(await logins.deleteMethod('sso'))
   t.ok(resolver.resolve(second.secretId) instanceof MeshError)
-  t.same([logins.rules().value, await logins.deleteMethod('sso')], [[], false])
+  t.same(logins.rules().value, [], 'the binding rules are deleted with their method')
+  t.same(await logins.deleteMethod('sso'), false, 'a second deletion finds no method')
 })
 
 t.test('keys are taken from where the issuer publishes them', async t => {

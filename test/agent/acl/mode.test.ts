@@ -179,7 +179,8 @@ t.test('a new server that takes over an enforcing cluster enforces, too', async 
   t.equal((await asking(found)('GET', '/v1/kv/a')).status, 404)
   const restored = await fetch(`${found.url}/v1/snapshot?key-proof=${encodeURIComponent(proof)}`, { method: 'PUT', body: archive })
   t.match(await restored.text(), /The ACL mode is enforce, as it was in the saved cluster/)
-  t.same([(await asking(found)('GET', '/v1/kv/a')).status, (await asking(found, root)('GET', '/v1/kv/a')).status], [403, 404])
+  t.same((await asking(found)('GET', '/v1/kv/a')).status, 403, 'a request without a token is denied')
+  t.same((await asking(found, root)('GET', '/v1/kv/a')).status, 404, 'the restored management token may read')
 })
 
 t.test('a query that waits since before the switch is answered by the rules', async t => {

@@ -17,7 +17,8 @@ t.test('a management token reads a query with its token and writes it back', asy
     const answers = await Promise.all(['query', `query/${ID}`, 'query/q/explain'].map(path => ask(token, 'GET', path)))
     return [...new Set(answers.map(({ text }) => JSON.parse(/"Token": ?(".*?")/.exec(text)![1]!) as string))]
   }
-  t.same([await shownTo(root), await shownTo(writer)], [[root], ['<hidden>']])
+  t.same(await shownTo(root), [root], 'a management token sees the token of the query')
+  t.same(await shownTo(writer), ['<hidden>'], 'another token sees it hidden')
   const [query] = (await ask(root, 'GET', `query/${ID}`)).json as object[]
   t.equal((await ask(root, 'PUT', `query/${ID}`, query)).status, 200)
 

@@ -44,7 +44,8 @@ t.test('the first management token is given once, and again to whoever can write
   writeFileSync(join(dir, 'acl-bootstrap-reset'), `${index}\n`)
   const second = await acl.bootstrap('2b778dd9-f5f1-6f29-b4b4-9a5fa948757a')
   t.equal(second.secretId, '2b778dd9-f5f1-6f29-b4b4-9a5fa948757a')
-  t.same([may(acl, first.secretId), may(acl, second.secretId)], ['read write', 'read write'])
+  t.same(may(acl, first.secretId), 'read write', 'the first token stays valid after the reset')
+  t.same(may(acl, second.secretId), 'read write', 'the second token is a management token, too')
   t.notOk(existsSync(join(dir, 'acl-bootstrap-reset')), 'the file counts once')
   await t.rejects(acl.bootstrap(''), /no longer allowed/)
 })
@@ -118,7 +119,8 @@ t.test('an expired token is refused from that moment, and wakes who waits with i
     return parts.tables.indexOf(topics) > made.modifyIndex
   })
   t.ok(await woken)
-  t.same([acl.tokens.read(made.accessorId).value, may(acl, kept.secretId)], [undefined, 'read write'])
+  t.same(acl.tokens.read(made.accessorId).value, undefined, 'the expired token cannot be read')
+  t.same(may(acl, kept.secretId), 'read write', 'the other token stays valid')
 })
 
 t.test('a token that a wrong clock expired stays expired until it is reinstated, and never beyond its end', async t => {
@@ -174,14 +176,9 @@ t.test('a request without a token has the agent’s default token, or is anonymo
   t.match(may(acl, acl.agentTokens.get('default')), /ACL not found$/, 'one that was deleted does not widen into the anonymous one')
   const rescued = acl.resolver.resolve('rescue')
   if (rescued instanceof MeshError) throw rescued
-  t.same(
-    [
-      rescued.authorizer.allows('agent', 'write', 'alpha'),
-      rescued.authorizer.allows('agent', 'write', 'beta'),
-      rescued.authorizer.allows('acl', 'read'),
-    ],
-    [true, false, false],
-  )
+  t.same(rescued.authorizer.allows('agent', 'write', 'alpha'), true, 'the recovery token may write its own agent')
+  t.same(rescued.authorizer.allows('agent', 'write', 'beta'), false, 'it may not write another agent')
+  t.same(rescued.authorizer.allows('acl', 'read'), false, 'it may not read ACLs')
   t.throws(() => acl.agentTokens.set('constructor', 'x'), { message: 'Token "constructor" is unknown' })
 })
 
@@ -210,13 +207,16 @@ t.test('a restore replaces the tokens, and what every cluster has stays', async 
   const later = await acl.tokens.create(token({ serviceIdentities: [{ serviceName: 'web' }] }))
   await acl.tokens.delete(saved.accessorId)
   await parts.backup.restore(bytes, { keyProof: '', isManagement: true })
-  t.same([may(acl, saved.secretId), may(acl, later.secretId), may(acl, 'root')], ['read write', 'ACL not found', 'read write'])
+  t.same(may(acl, saved.secretId), 'read write', 'the saved token is valid again')
+  t.same(may(acl, later.secretId), 'ACL not found', 'a token created after the backup is gone')
+  t.same(may(acl, 'root'), 'read write', 'the management token stays valid')
   // An archive of a cluster without access control lists.
   const { entries } = await store.list('acl/')
   await store.txn({ ops: entries.map(({ key }) => ({ op: 'delete', key })) })
   const { archive: bare } = await parts.backup.save()
   await parts.backup.restore(await bare.toArray(), { keyProof: '', isManagement: true })
-  t.same([may(acl, 'root'), may(acl, '')], ['read write', ''])
+  t.same(may(acl, 'root'), 'read write', 'the initial management token stays valid')
+  t.same(may(acl, ''), '', 'the anonymous token exists and has no permissions')
   t.same(
     acl.policies.policies().value.map(each => each.name),
     ['builtin/global-read-only', 'global-management'],
@@ -242,7 +242,8 @@ t.test('a policy that cannot be read lets nobody in', async t => {
   const { acl, parts, store } = await start(t, { acl: { defaultPolicy: 'allow' } })
   const deny = await acl.policies.writePolicy(policy('no-secrets', 'service "web" { policy = "deny" }'))
   const made = await acl.tokens.create(token({ policies: [link('no-secrets')] }))
-  t.same([may(acl, made.secretId), may(acl, made.secretId, 'api')], ['', 'read write'])
+  t.same(may(acl, made.secretId), '', 'the policy denies web')
+  t.same(may(acl, made.secretId, 'api'), 'read write', 'the default policy allows api')
   const value = Buffer.from(JSON.stringify({ ...deny, rules: 'service "web" { polcy = "deny" }' }))
   const { revision } = await store.txn({ ops: [{ op: 'put', key: `acl/policy/${deny.id}`, value }] })
   await parts.tables.reached(revision)

@@ -43,7 +43,8 @@ t.test('a report writes what differs, and nothing if nothing does', async t => {
       ['api', 'old'],
     ),
   )
-  t.same([state(), state('old')], [[['api--h1', 'critical']], [['api--h1', 'passing']]])
+  t.same(state(), [['api--h1', 'critical']], 'api is critical')
+  t.same(state('old'), [['api--h1', 'passing']], 'old is passing')
   await nodes.report(set(ids[0]))
   t.same([state(), state('old')], [[['api--h1', 'passing']], []], 'what the report no longer has is gone')
   const { revision } = tables
@@ -52,17 +53,18 @@ t.test('a report writes what differs, and nothing if nothing does', async t => {
   await nodes.leave({ node: 'api--h1', id: ids[1] })
   t.same(state(), [['api--h1', 'passing']], 'another process cannot remove it')
   await nodes.leave({ node: 'API--H1', id: ids[0] })
-  t.same([state(), tables.node('api--h1').value, nodes.nameOf(ids[0])], [[], undefined, undefined])
+  t.same(state(), [], 'the instance is removed')
+  t.same(tables.node('api--h1').value, undefined, 'the node is removed')
+  t.same(nodes.nameOf(ids[0]), undefined, 'the process no longer has a node')
 })
 
 t.test('the same report again is known as such, until something has changed', async t => {
   const { nodes, clock } = world(t)
   const permissions = [{ resource: 'service', access: 'write', name: 'api' }] as const
   await nodes.report(set(ids[0]), { digest: 'd1', permissions })
-  t.same(
-    [nodes.repeated('API--h1', 'd1'), nodes.repeated('api--h1', 'd2'), nodes.repeated('api--h2', 'd1')],
-    [permissions, undefined, undefined],
-  )
+  t.same(nodes.repeated('API--h1', 'd1'), permissions, 'the same digest is recognized, in any case of the node name')
+  t.same(nodes.repeated('api--h1', 'd2'), undefined, 'another digest is not a repeat')
+  t.same(nodes.repeated('api--h2', 'd1'), undefined, 'another node is not a repeat')
   for (let i = 0; i < 3; i += 1) {
     await clock.advance(proxyNodeLimits.silentMs - proxyNodeLimits.sweepMs)
     nodes.heard('api--h1')
@@ -99,7 +101,8 @@ t.test('after a pause of the server, proxies get time to reconnect', async t => 
   // The proxy gave up its stream during the pause.
   stream.end(true)
   await clock.advance(reconnectGraceMs - proxyNodeLimits.sweepMs)
-  t.same([nodes.repeated('api--h1', 'd1'), state()], [[], [['api--h1', 'passing']]])
+  t.same(nodes.repeated('api--h1', 'd1'), [], 'the last report is still known')
+  t.same(state(), [['api--h1', 'passing']], 'the instance is still passing')
   await clock.advance(proxyNodeLimits.sweepMs)
   await becomes([['api--h1', 'critical']])
   await nodes.leave({ node: 'api--h1', id: ids[0] })
@@ -180,7 +183,8 @@ t.test('a proxy that restarted with the server gets its node back, if it listens
   before.nodes.close()
   const { nodes } = world(t)
   await nodes.report(set(ids[1]))
-  t.same([nodes.nameOf(ids[0]), nodes.nameOf(ids[1])], [undefined, 'api--h1'])
+  t.same(nodes.nameOf(ids[0]), undefined, 'the former process has no node')
+  t.same(nodes.nameOf(ids[1]), 'api--h1', 'the new process has the node')
   await nodes.leave({ node: 'api--h1', id: ids[1] })
 })
 

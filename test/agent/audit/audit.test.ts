@@ -112,7 +112,8 @@ t.test('work that outlives a request has no caller', async t => {
   const actor = { operation: '', from: 'a', request: '' }
   await actingAs(undefined, async () => {
     const { later, during } = await actingAs(actor, () => ({ during: currentActor(), later: new Promise(setImmediate).then(currentActor) }))
-    t.same([during, await later], [actor, undefined])
+    t.same(during, actor, 'the actor is set during the request')
+    t.same(await later, undefined, 'work after the request has no actor')
   })
 })
 
@@ -123,13 +124,19 @@ t.test('a token reads only the history of what it may read, in its own partition
   await t.rejects(log('', (await tokenWith('a', 'acl = "read"')).SecretID), /403.*operator:read/)
   await t.rejects(log('', (await tokenWith('b', 'operator = "read"')).SecretID), /403.*acl:read/)
   const { SecretID } = await tokenWith('c', 'operator = "read" acl = "read" peering = "deny" service "api" { policy = "read" }')
-  t.same([(await log('name=api', SecretID)).length, await log('name=secret', SecretID)], [1, []])
+  t.same((await log('name=api', SecretID)).length, 1, 'the token sees the change of api')
+  t.same(await log('name=secret', SecretID), [], 'it sees no change of a name that it may not read')
   await ask('PUT', '/v1/partition', { Name: 'shop' })
   const request = { Description: 'team', Policies: [{ Name: 'partition-management' }] }
   const { SecretID: team } = await until('a token', () => ask<{ SecretID: string }>('PUT', '/v1/acl/token?partition=shop', request))
   await ask('PUT', '/v1/config', intention('deny'), team)
   const own = await log('kind=service-intentions', team)
-  t.same([own.map(each => each.Actor.Name), (await log('name=api')).length], [['team'], 1])
+  t.same(
+    own.map(each => each.Actor.Name),
+    ['team'],
+    "the partition's token sees only its own change",
+  )
+  t.same((await log('name=api')).length, 1, "the default partition's log does not include that change")
   await t.rejects(log('partition=default', team), /403/)
 })
 
@@ -158,7 +165,8 @@ t.test('concurrent writes without conditions form one chain of values', async t 
     Array.from({ length: 10 }, (_, used) => agent.store.txn({ ops: [putRecord(keys.joinToken('a'), { used })] })),
   )
   const records = await log('kind=join-token')
-  t.same([results.filter(each => each.ok).length, records.length], [10, 10])
+  t.same(results.filter(each => each.ok).length, 10, 'all writes succeed')
+  t.same(records.length, 10, 'each write has a record')
   t.same(
     records.map(each => each.Before),
     [undefined, ...records.slice(0, -1).map(each => each.After)],

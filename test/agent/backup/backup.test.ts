@@ -158,7 +158,8 @@ t.test('an archive is one that tar reads, with the sums that its CLI checks', as
   execFileSync('tar', ['xzf', 'a.tgz'], { cwd: directory })
   t.match(execFileSync('sha256sum', ['-c', 'SHA256SUMS'], { cwd: directory, encoding: 'utf8' }), 'meta.json: OK\nstate.bin: OK\n')
   const { meta, state } = await unpack(archive)
-  t.same([meta.toString(), state.length], ['{"Version":1}', 1000])
+  t.same(meta.toString(), '{"Version":1}', 'the metadata is unpacked unchanged')
+  t.same(state.length, 1000, 'the state is unpacked in full')
 })
 
 t.test('whatever is changed in an archive is refused, and nothing is touched', async t => {

@@ -105,7 +105,13 @@ t.test('nodes that joined the cluster keep their records, unless their CA comes 
     kept: ['member/id-App-1', 'node/app-1', 'service/app-1/web', 'member/id-new', 'node/new', 'service/new/web', 'join-token/here'],
   })
   const { taken, kept } = await plan('other')
-  t.strictSame([taken.length, taken.filter(key => key.startsWith('member/')), kept], [11, ['member/id-app-1', 'member/id-removed'], []])
+  t.equal(taken.length, 11, 'all records of the archive are restored')
+  t.strictSame(
+    taken.filter(key => key.startsWith('member/')),
+    ['member/id-app-1', 'member/id-removed'],
+    'the members come from the archive',
+  )
+  t.strictSame(kept, [], 'no present record is kept')
 })
 
 t.test(

@@ -74,11 +74,11 @@ void t.test('leaves and the server certificate are valid to openssl, their text 
   t.ok(verifies(dir, root, server.certPem, '-purpose', 'sslserver', '-verify_hostname', `server.dc1.peering.${trustDomain}`))
   t.notOk(verifies(dir, root, server.certPem, '-verify_hostname', 'server.dc2.peering.example'))
   t.ok(keyMatches(leaf) && keyMatches(server))
-  t.same([leaf.serialNumber, leaf.uri, server.serialNumber], ['02', apiId, '03'])
-  t.same(
-    [leaf.validBeforeMs - leaf.validAfterMs, clock.nowMs() - leaf.validAfterMs - (clock.nowMs() % 1000)],
-    [72 * hourMs + backdatingMs, hourMs],
-  )
+  t.same(leaf.serialNumber, '02', 'the leaf has serial number 2')
+  t.same(leaf.uri, apiId, 'the leaf has the SPIFFE ID of the service')
+  t.same(server.serialNumber, '03', 'the server certificate has the next serial number')
+  t.same(leaf.validBeforeMs - leaf.validAfterMs, 72 * hourMs + backdatingMs, 'the leaf lasts 72 hours plus the backdating')
+  t.same(clock.nowMs() - leaf.validAfterMs - (clock.nowMs() % 1000), hourMs, 'the leaf is backdated by an hour')
 })
 
 void t.test('a name cannot forge an identity', async t => {
@@ -103,10 +103,10 @@ void t.test('a rotation changes who signs, keeps the old root, and the chain lea
   await ca.rotate()
   const { roots, activeRootId } = ca.roots().value
   const active = roots.find(root => root.active)!
-  t.same(
-    [roots.length, active.id === activeRootId, active.id !== old.id, roots.find(root => root.id === old.id)!.active],
-    [2, true, true, false],
-  )
+  t.same(roots.length, 2, 'both roots are listed')
+  t.same(active.id === activeRootId, true, 'the active root is the one that activeRootId names')
+  t.same(active.id !== old.id, true, 'the active root is new')
+  t.same(roots.find(root => root.id === old.id)!.active, false, 'the old root is inactive')
   t.same(told, [activeRootId])
   const after = await ca.issueServerCertificate()
   t.ok(verifies(dir, old.rootCert, after.certPem), 'who knows only the old root accepts the new leaf')
@@ -119,7 +119,8 @@ void t.test('a rotation changes who signs, keeps the old root, and the chain lea
   const { validFrom, validTo, subject, issuer } = new X509Certificate(intermediate!)
   t.equal(Date.parse(validFrom), Date.parse(old.notBefore), 'the cross-certificate starts with the old root')
   t.equal(Math.round((Date.parse(validTo) - Date.now()) / dayMs), 400, 'and lasts for over a year')
-  t.same([subject, issuer], [new X509Certificate(active.rootCert).subject, new X509Certificate(old.rootCert).subject])
+  t.same(subject, new X509Certificate(active.rootCert).subject, 'the cross-certificate has the subject of the new root')
+  t.same(issuer, new X509Certificate(old.rootCert).subject, 'the old root is its issuer')
 })
 
 void t.test('a change to RSA rotates, as in the recorded rotation, and back; a change of lifetimes does not', async t => {
@@ -131,7 +132,9 @@ void t.test('a change to RSA rotates, as in the recorded rotation, and back; a c
   t.equal(short.validBeforeMs - short.validAfterMs, hourMs + backdatingMs)
   await ca.setConfiguration({ Provider: 'consul', Config: { private_key_type: 'rsa', PrivateKeyBits: 2048 } })
   const rsa = ca.roots().value.roots.find(root => root.active)!
-  t.same([rsa.privateKeyType, rsa.privateKeyBits, ca.roots().value.roots.length], ['rsa', 2048, 2])
+  t.same(rsa.privateKeyType, 'rsa', 'the new root has an RSA key')
+  t.same(rsa.privateKeyBits, 2048, 'the key has 2048 bits')
+  t.same(ca.roots().value.roots.length, 2, 'the old root is kept')
   const leaf = await ca.issueServerCertificate()
   t.equal(textOf(certificatesOf(leaf.certPem)[0]!).includes('sha256WithRSAEncryption'), true)
   t.equal(textOf(certificatesOf(leaf.certPem)[1]!), textOf(golden('dc2-leaf-api-after-rotation.crt')[1]!))
@@ -302,7 +305,8 @@ void t.test('a reopened CA is the same CA, and two on one store are one CA', asy
   await first.store.close()
 
   const { store, tables, ca } = await open()
-  t.same([ca.trustDomain, ca.roots().value.roots], [domain, roots])
+  t.same(ca.trustDomain, domain, 'the trust domain is unchanged')
+  t.same(ca.roots().value.roots, roots, 'the roots are unchanged')
   const leaf = await ca.issueLeaf('api')
   t.equal(leaf.serialNumber, '05', 'serial numbers go on')
   t.ok(verifies(scratch(t), roots.find(root => root.active)!.rootCert, leaf.certPem))

@@ -74,7 +74,9 @@ void t.test("ids and key ids are those of Consul's API", async t => {
   t.equal(Roots.length, 2)
   for (const each of Roots) {
     const { publicKey, serial } = fieldsOf(each.RootCert)
-    t.same([certificateId(each.RootCert), colonHex(keyId(publicKey)), serial], [each.ID, each.SigningKeyID, each.SerialNumber])
+    t.same(certificateId(each.RootCert), each.ID, 'the root ID is that of Consul')
+    t.same(colonHex(keyId(publicKey)), each.SigningKeyID, 'the key ID is that of Consul')
+    t.same(serial, each.SerialNumber, 'the serial number is that of Consul')
   }
   t.same([9, 22, 256, 65_535].map(serialText), ['09', '16', '01:00', 'ff:ff'])
   t.match(caCommonName('fa419230-416c-e97d-725d-9257d5db43d2'), /^pri-[0-9a-z]{1,8}\.consul\.ca\.fa419230\.consul$/)

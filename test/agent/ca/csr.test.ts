@@ -43,7 +43,10 @@ void t.test("a leaf is signed for the requester's key and URI and nothing else",
     const signed = await ca.signCsr(request.pem, apiId)
     const certificate = new X509Certificate(signed.certPem)
     t.ok(verifies(dir, root, signed.certPem), what)
-    t.same([certificate.ca, certificate.subject, certificate.subjectAltName, signed.uri], [false, undefined, `URI:${apiId}`, apiId])
+    t.same(certificate.ca, false, `${what}: the leaf is not a CA`)
+    t.same(certificate.subject, undefined, `${what}: the leaf has no subject`)
+    t.same(certificate.subjectAltName, `URI:${apiId}`, `${what}: the URI is the only alternative name`)
+    t.same(signed.uri, apiId, `${what}: the result names the URI`)
     t.ok(certificate.publicKey.equals(createPublicKey(readFileSync(request.keyPath))))
     if (what === 'P-256') t.equal(textOf(signed.certPem), textOf(leaf.certPem), 'the wish for a CA certificate is ignored')
   }

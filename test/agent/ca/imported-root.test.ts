@@ -46,7 +46,8 @@ for (const kind of Object.keys(kinds) as (keyof typeof kinds)[]) {
     await ca.setConfiguration({ Config: made })
     const { roots, activeRootId } = rootsOf(ca)
     const active = roots.find(root => root.id === activeRootId)!
-    t.same([active.rootCert.trim(), roots.length], [made.RootCert.trim(), 2])
+    t.same(active.rootCert.trim(), made.RootCert.trim(), 'the imported root is active')
+    t.same(roots.length, 2, 'the old root is kept')
     t.same(
       `${active.privateKeyType} ${active.privateKeyBits}`,
       { 'EC P-256': 'ec 256', 'EC P-384': 'ec 384', 'RSA 2048': 'rsa 2048' }[kind],
@@ -70,19 +71,21 @@ void t.test('the key is shown nowhere and lies under the secret prefix alone; wh
   t.same(Object.keys(config).sort(), ['LeafCertTTL', 'RootCert'])
   const { activeRootId } = rootsOf(ca)
   await ca.setConfiguration({ Config: { ...config, LeafCertTTL: '48h' } })
-  t.same([rootsOf(ca).activeRootId, ca.configuration().config['LeafCertTTL']], [activeRootId, '48h'])
+  t.same(rootsOf(ca).activeRootId, activeRootId, 'writing the configuration back does not rotate the root')
+  t.same(ca.configuration().config['LeafCertTTL'], '48h', 'the new leaf lifetime is stored')
   await ca.setConfiguration({ Config: made })
   t.equal(rootsOf(ca).activeRootId, activeRootId, 'the same pair again changes nothing')
   const { entries } = await store.list('')
   const holding = entries.filter(({ value }) => Buffer.from(value).toString().includes('PRIVATE KEY')).map(({ key }) => key.split('/')[0])
-  t.same([...new Set(holding)], ['ca-key'])
+  t.same([...new Set(holding)], ['ca-key'], 'private keys are stored only under ca-key')
 })
 
 void t.test('a key without a certificate gets one made for it', async t => {
   const { ca, dir } = await openCa(t)
   await ca.setConfiguration({ Config: { PrivateKey: own(dir, { kind: 'RSA 2048' }).PrivateKey } })
   const active = rootsOf(ca).roots.find(root => root.active)!
-  t.same([active.privateKeyType, active.privateKeyBits], ['rsa', 2048])
+  t.same(active.privateKeyType, 'rsa', 'the root has the type of the given key')
+  t.same(active.privateKeyBits, 2048, 'the root has the size of the given key')
   t.ok(verifies(dir, active.rootCert, (await ca.issueLeaf('api')).certPem))
 })
 
@@ -135,7 +138,12 @@ void t.test('a new cluster starts with the root of its configuration file, and t
     CertificateAuthority.open({ store, tables, datacenter: 'dc1', logger: silentLogger(), initialConfig: config })
   const file = { private_key: made.PrivateKey, root_cert: made.RootCert, leaf_cert_ttl: '24h' }
   const first = await open(file)
-  t.same([first.trustDomain, rootsOf(first).roots.map(root => root.rootCert.trim())], [trustDomain, [made.RootCert.trim()]])
+  t.same(first.trustDomain, trustDomain, 'the trust domain comes from the configured root')
+  t.same(
+    rootsOf(first).roots.map(root => root.rootCert.trim()),
+    [made.RootCert.trim()],
+    'the configured root is the only one',
+  )
   t.equal(first.configuration().config['LeafCertTTL'], '24h')
   first.close()
   for (const config of [{}, { private_key: 'malformed' }]) {

@@ -361,7 +361,13 @@ t.test('names may hold anything', async t => {
   }
   for (const name of names.filter(each => each !== '\ud800')) {
     const [instance, ...others] = tables.instances(name).value
-    t.same([instance?.node.node, instance?.service.id, instance?.checks.map(check => check.checkId)], [name, name, [name]])
+    t.same(instance?.node.node, name, 'the node keeps its name')
+    t.same(instance?.service.id, name, 'the service keeps its ID')
+    t.same(
+      instance?.checks.map(check => check.checkId),
+      [name],
+      'the check keeps its ID',
+    )
     t.same(others, [])
   }
 })

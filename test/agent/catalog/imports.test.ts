@@ -66,7 +66,7 @@ t.test('an imported set is seen under its peer alone', async t => {
   t.match(tables.importedServices('east').value, [{ peer: 'east', service: 'web', receivedAtMs: 5 }])
   t.same(tables.instances('web').value, local.value)
   t.equal(tables.instances('web').index, local.index)
-  t.same([...tables.services().value.keys()], ['web'])
+  t.same([...tables.services().value.keys()], ['web'], 'importing does not change the list of local services')
   t.same(
     tables.nodes().value.map(node => node.node),
     ['n1'],
@@ -106,7 +106,7 @@ t.test('a set of many chunks flips at once, and older generations are gone', asy
   t.ok((await all(made, keys.importedChunks('east', 'web'))).length > 3)
   await catalog.replaceImported('east', 'web', big(600, 'z'), 2)
   await new Promise(resolve => setImmediate(resolve))
-  t.same([...sizes], [900, 600])
+  t.same([...sizes], [900, 600], 'readers see only whole sets')
   const { generation } = tables.importedServices('east').value[0]!
   t.ok((await all(made, keys.importedChunks('east', 'web'))).every(key => key.includes(`/${generation}/`)))
 })
@@ -181,13 +181,15 @@ t.test('a set is seen before it is durable, and answered once it is; what a cras
   const replace = (port: number) => catalog.replaceImported('east', 'web', [instance('a', 'web', { port })], 1).then(() => (answered += 1))
   const written = replace(80)
   await new Promise(resolve => setImmediate(resolve))
-  t.same([ports(tables), answered], [[80], 0])
+  t.same(ports(tables), [80], 'the first set is visible at once')
+  t.same(answered, 0, 'its write is not acknowledged yet')
   await clock.advance(100)
   await written
   void replace(81)
   await new Promise(resolve => setImmediate(resolve))
   const { index } = tables.instances('web', 'east')
-  t.same([ports(tables), answered], [[81], 1])
+  t.same(ports(tables), [81], 'the second set is visible at once')
+  t.same(answered, 1, 'only the first write is acknowledged')
   store.die(0)
   const next = await start()
   t.same(ports(next.tables), [80])
@@ -259,7 +261,8 @@ t.test('no spelling of a set loses its virtual address, or keeps one', async t =
   t.equal(tables.connectInstances('web', 'east').value[0]?.service.taggedAddresses?.['consul-virtual']?.address, address())
   t.type(address(), 'string')
   await catalog.replaceImported('east', 'web-SIDECAR-proxy', [], 2)
-  t.same([address(), tables.virtualIps()], [undefined, []])
+  t.same(address(), undefined, 'the service has no virtual address')
+  t.same(tables.virtualIps(), [], 'no virtual address stays allocated')
 })
 
 t.test('a sweep deletes what is not kept', async t => {

@@ -70,7 +70,8 @@ t.test('reading a valid backup creates no errors, whose stacks cost more than th
   } finally {
     Object.setPrototypeOf(MeshError, Error)
   }
-  t.same([reader.end(), created], [entries, 0])
+  t.same(reader.end(), entries, 'all entries are read')
+  t.same(created, 0, 'no error is created')
   t.end()
 })
 
@@ -88,7 +89,8 @@ t.test('a failed check ends the sessions of its node, and reads no other node', 
   await register('Rack/1', 'critical')
   await eventually(() => tables.sessions().value.length === 1)
   await settle()
-  t.same([tables.sessions().value[0]?.node, tables.sessionsOfNode('rack/1')], ['other', []])
+  t.same(tables.sessions().value[0]?.node, 'other', 'the session of the other node remains')
+  t.same(tables.sessionsOfNode('rack/1'), [], 'the failed node has no sessions')
   t.same(new Set(calls().map(({ args }) => args[0])), new Set(['Rack/1']))
 })
 
@@ -100,11 +102,18 @@ t.test('the intentions of a destination do not depend on those of others', async
   await allow('web', 'api')
   await allow('admin', '*')
   const { value, topics, index } = entriesTo(world.tables, 'API')
-  t.same([value.map(({ name }) => name), callees()], [['api', '*'], ['api']])
+  t.same(
+    value.map(({ name }) => name),
+    ['api', '*'],
+    'the entries of api and of * apply to api',
+  )
+  t.same(callees(), ['api'], 'web is a source only for api')
   await allow('*', 'db')
-  t.same([world.tables.indexOf(topics), callees()], [index, ['api', 'db']])
+  t.same(world.tables.indexOf(topics), index, 'an intention for db does not change the index of api')
+  t.same(callees(), ['api', 'db'], 'web is now also a source for db')
   await world.delete(keys.configEntry('service-intentions', 'api'))
-  t.same([world.tables.indexOf(topics), callees()], [world.tables.revision, ['db']])
+  t.same(world.tables.indexOf(topics), world.tables.revision, 'deleting the entry of api raises its index')
+  t.same(callees(), ['db'], 'web is a source only for db')
 })
 
 t.test('the chains that lead to a service are found through all kinds of entries', async t => {
@@ -130,7 +139,7 @@ t.test('the list of services is collected again only when its names or tags chan
   await world.delete(keys.service('n1', '1'))
   t.equal(list(), before)
   await world.service({ service: 'api', id: '2', tags: ['b'] })
-  t.same([...list()], [['api', ['b']]])
+  t.same([...list()], [['api', ['b']]], 'the list has the new tag')
   await world.delete(keys.service('n1', '2'))
-  t.same([...list()], [])
+  t.same([...list()], [], 'the list is empty after the last instance is deleted')
 })

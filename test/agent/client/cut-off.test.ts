@@ -44,7 +44,12 @@ t.test('while all servers are cut off, the nodes stay where they are', async t =
   const before = agent.server()
   for (const { view } of servers) view.cut()
   await new Promise(resolve => setTimeout(resolve, 4500))
-  t.strictSame([agent.server(), agent.log.filter(line => line.includes('is closing the connection'))], [before, []])
+  t.strictSame(agent.server(), before, 'the agent stays with its server')
+  t.strictSame(
+    agent.log.filter(line => line.includes('is closing the connection')),
+    [],
+    'no server closes the connection',
+  )
   for (const { view } of servers) view.heal()
 })
 

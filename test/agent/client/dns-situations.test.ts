@@ -110,5 +110,5 @@ void t.test('a flood of new names while no server answers ends in SERVFAIL, and 
   link.cut()
   const flood = Array.from({ length: 200 }, (_, i) => askUdp(dns.port, digQuery(`x${i}.service.consul`, 'A'), 10_000))
   t.same((await dig(dns.port, 'web.service.consul', 'A')).answer, ['web.service.consul. 0 A 10.9.0.1'])
-  t.same([...new Set((await Promise.all(flood)).map(reply => reply && reply[3]! & 15))], [2])
+  t.same([...new Set((await Promise.all(flood)).map(reply => reply && reply[3]! & 15))], [2], 'every unknown name gets SERVFAIL')
 })

@@ -20,9 +20,14 @@ await t.test('hosts with one name and one id are two nodes in two partitions', a
   const node_id = '0b5c3f6a-7c1e-4f4d-9b57-2f6a1f0f6d11'
   const a = await client({ node_id, join_token: await joinToken('a'), ...web(1, { partition: 'a' }) })
   const b = await client({ node_id, join_token: await joinToken('b'), partition: 'b', ...web(2) })
-  t.same([await portsOf(a), await portsOf(b), await portsOf(server)], [[1], [2], []])
-  t.same([await portsOf(a, '?cached'), await portsOf(a, '?cached&partition=b')], [[1], [2]])
-  t.same([await membersOf(a), await membersOf(server), await membersOf(server, '?partition=b')], [['app a 1'], ['srv - 1'], ['app b 1']])
+  t.same(await portsOf(a), [1], 'the host in a sees its own instance')
+  t.same(await portsOf(b), [2], 'the host in b sees its own instance')
+  t.same(await portsOf(server), [], 'the default partition has no instance')
+  t.same(await portsOf(a, '?cached'), [1], "a cached read returns the agent's own partition")
+  t.same(await portsOf(a, '?cached&partition=b'), [2], 'a cached read of another partition returns that one')
+  t.same(await membersOf(a), ['app a 1'], 'the host in a lists only its partition')
+  t.same(await membersOf(server), ['srv - 1'], 'the server lists only the default partition')
+  t.same(await membersOf(server, '?partition=b'), ['app b 1'], 'the server lists b on request')
   t.match(await api(a, 'GET /v1/agent/self'), { Config: { Partition: 'a', NodeID: node_id }, Member: { Tags: { ap: 'a' } } })
   t.match(await api(b, 'GET /v1/agent/services?partition=b'), { web: { Partition: 'b' } })
   await api(a, 'PUT /v1/agent/service/register', { Name: 'db', Partition: 'a' })
@@ -37,7 +42,9 @@ await t.test('hosts with one name and one id are two nodes in two partitions', a
 
   await t.rejects(api(server, 'PUT /v1/agent/force-leave/srv?partition=a'), /No node found/)
   await api(server, `PUT /v1/agent/force-leave/${node_id}?prune&partition=a`)
-  t.same([await membersOf(server, '?partition=a'), await portsOf(server, '?partition=a'), await portsOf(b)], [[], [], [2]])
+  t.same(await membersOf(server, '?partition=a'), [], 'the member of a is removed')
+  t.same(await portsOf(server, '?partition=a'), [], 'its instance is removed')
+  t.same(await portsOf(b), [2], 'the node with the same ID in b keeps its instance')
 
   await api(server, 'DELETE /v1/partition/b?force')
   await eventually(() => log.some(line => line.includes('the partition b of this node was deleted')))

@@ -28,7 +28,8 @@ t.test('a join token and the servers name all servers; agents spread over them, 
   await eventually(() => others.every(({ parts }) => parts.servers.list().value.length === 3))
   const late = await join(t, (await others[0]!.parts.nodes.joinTokens.create({})).text, 'late')
   const known = new Set(late.membership.addresses.map(({ host, port }) => `${host}:${port}`))
-  t.strictSame([known.has(addressOf(four)), known.has(endedAt)], [true, false])
+  t.equal(known.has(addressOf(four)), true, 'a later agent knows the new server')
+  t.equal(known.has(endedAt), false, 'it does not know the stopped server')
 })
 
 t.test('two servers admit no more nodes than a token allows, and give each certificate a serial number of its own', async t => {

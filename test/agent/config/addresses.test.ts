@@ -57,7 +57,9 @@ t.test('an address that nobody can dial is not advertised', t => {
       advertise_addr_ipv6: any,
       bind_addr: '192.168.7.5',
     })
-    t.same([advertiseAddr, advertiseAddrWan, advertiseAddrIpv6], ['192.168.7.5', '192.168.7.5', undefined])
+    t.same(advertiseAddr, '192.168.7.5', `${any}: the bind address is advertised instead`)
+    t.same(advertiseAddrWan, '192.168.7.5', `${any}: it is also the WAN address`)
+    t.same(advertiseAddrIpv6, undefined, `${any}: no IPv6 address is advertised`)
     const ignored = `${any} means every address of a host, so others cannot dial it; it is ignored. Write one address, or leave the key out`
     t.same(
       warnings,

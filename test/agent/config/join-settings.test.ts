@@ -68,7 +68,9 @@ t.test('a client has the addresses and secrets of its file', t => {
     retryIntervalMs: 10_000,
     maxAttempts: 3,
   })
-  t.same([nodePort, listeners.grpc, listeners.grpcTls], [undefined, undefined, undefined])
+  t.same(nodePort, undefined, 'a client has no port for nodes')
+  t.same(listeners.grpc, undefined, 'it has no gRPC listener')
+  t.same(listeners.grpcTls, undefined, 'it has no gRPC TLS listener')
   t.same(leavesOn, { SIGTERM: true, SIGINT: true })
   t.end()
 })
@@ -206,7 +208,8 @@ t.test('times of 0 neither hurry a client nor remove nodes', t => {
     dev: true,
     flags: { server: false, retry_join, retry_interval: '0s', reconnect_timeout: '0s' },
   })
-  t.same([settings?.retryIntervalMs, reconnectTimeoutMs], [100, 72 * 3_600_000])
+  t.same(settings?.retryIntervalMs, 100, 'the retry interval is raised to 100 ms')
+  t.same(reconnectTimeoutMs, 72 * 3_600_000, 'the reconnect timeout is 72 hours')
   t.end()
 })
 

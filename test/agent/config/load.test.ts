@@ -153,7 +153,9 @@ t.test('the data directory of a Consul is refused by name, unless there is a sto
   })
   t.throws(() => judge('client'), /client holds data of Consul \(serf\)/)
   t.match(judge('used'), /used holds data of Consul \(raft\), which are not read; the agent uses its own store/)
-  t.same([judge('own'), judge('missing'), judgeConsulData(undefined)], [undefined, undefined, undefined])
+  t.same(judge('own'), undefined, 'a directory with only an isthmus store causes no warning')
+  t.same(judge('missing'), undefined, 'a missing directory causes no warning')
+  t.same(judgeConsulData(undefined), undefined, 'no data directory causes no warning')
   const flags = { data_dir: join(dir, 'server'), bind_addr: '127.0.0.1', server: true, retry_join: ['10.0.0.2'] }
   t.throws(() => loadConfig({ flags }), /holds data of Consul/)
   t.end()

@@ -35,7 +35,9 @@ t.test('the file of a Consul server and a block for etcd make a server that shar
     password: '0123',
     prefix: 'isthmus/west',
   })
-  t.same([client, encryptKey?.toString('base64'), warnings], [undefined, encrypt, []])
+  t.same(client, undefined, 'the agent is not a client')
+  t.same(encryptKey?.toString('base64'), encrypt, 'it has the key of encrypt')
+  t.same(warnings, [], 'there are no warnings')
   t.same(judgeConfig({ files: [dir] }).warnings, [], 'as validate sees it')
   t.end()
 })
@@ -45,7 +47,8 @@ t.test('an agent with a store for several servers is one, unless it is told to b
   t.equal(loadConfig({ dev: true, flags: { encrypt, retry_join, store: { etcd } } }).join, undefined)
   const { join: client, etcd: settings, warnings } = loadConfig({ dev: true, flags: { server: false, retry_join, store: { etcd } } })
   t.match(client, { addresses: [{ host: '10.0.0.1' }] })
-  t.same([settings, warnings], [undefined, ['the flags: store has no meaning here: the servers have the store']])
+  t.same(settings, undefined, 'a client has no etcd settings')
+  t.same(warnings, ['the flags: store has no meaning here: the servers have the store'], 'a warning says that store is ignored')
   t.end()
 })
 

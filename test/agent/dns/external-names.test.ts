@@ -51,15 +51,15 @@ void t.test('aliases do not count against udp_answer_limit, so that the address 
 
 void t.test('a chain that a datagram does not hold is fetched over TCP, and the client is told to do so too', async t => {
   const cut = await dig(dns.port, 'db40.service.consul', 'A')
-  t.same([cut.flags, cut.answer.some(line => line.includes(' A '))], [['qr', 'aa', 'tc', 'ra'], false])
-  const whole = await dig(dns.port, 'db40.service.consul', 'A', ['+tcp'])
+  t.same(cut.flags, ['qr', 'aa', 'tc', 'ra'], 'the UDP response has the TC flag')
   t.same(
-    [whole.flags, typesOf(whole.answer)],
-    [
-      ['qr', 'aa', 'ra'],
-      ['A', ...Array.from({ length: 41 }, () => 'CNAME')],
-    ],
+    cut.answer.some(line => line.includes(' A ')),
+    false,
+    'it has no A record',
   )
+  const whole = await dig(dns.port, 'db40.service.consul', 'A', ['+tcp'])
+  t.same(whole.flags, ['qr', 'aa', 'ra'], 'the TCP response is not truncated')
+  t.same(typesOf(whole.answer), ['A', ...Array.from({ length: 41 }, () => 'CNAME')], 'it has the whole chain and the address')
 })
 
 void t.test('SRV names the external host, with the way to its address beside it', async t => {
@@ -75,7 +75,8 @@ void t.test('a node whose address is a name of ours has the address of that', as
 
 void t.test('who asks for IPv6 addresses of an IPv4 host gets none, and no error', async t => {
   const { rcode, answer } = await dig(dns.port, 'db2.service.consul', 'AAAA')
-  t.same([rcode, typesOf(answer)], ['NOERROR', ['CNAME', 'CNAME', 'CNAME']])
+  t.same(rcode, 'NOERROR', 'the query succeeds')
+  t.same(typesOf(answer), ['CNAME', 'CNAME', 'CNAME'], 'the response has only the CNAME chain')
 })
 
 void t.test('no address is kept longer than its own zone allows', async t => {

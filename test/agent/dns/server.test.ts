@@ -195,7 +195,8 @@ void t.test('a recursor may answer in lower case, and the client gets its own qu
   const { dns } = await scene(t, 'dc1', { recursors: [`127.0.0.1:${lower.port}`], dns_config: { recursor_timeout: '500ms' } })
   const query = digQuery('WWW.example.com', 'A')
   const reply = (await askUdp(dns.port, query))!
-  t.same([dug(reply).rcode, reply.subarray(12, query.length)], ['NOERROR', query.subarray(12)])
+  t.same(dug(reply).rcode, 'NOERROR', 'the query succeeds')
+  t.same(reply.subarray(12, query.length), query.subarray(12), 'the response repeats the question in its original case')
 })
 
 void t.test('the random strategy spreads questions over the recursors', async t => {
@@ -213,7 +214,8 @@ void t.test('when no recursor is there, the answer is SERVFAIL', async t => {
   const { dns } = await scene(t, 'dc1', { recursors: ['127.0.0.1:1'], dns_config: { recursor_timeout: '200ms' } })
   for (const options of [[], ['+tcp']]) {
     const { rcode, flags } = await dig(dns.port, 'www.example.com', 'A', options)
-    t.same([rcode, flags], ['SERVFAIL', ['qr', 'ra']])
+    t.same(rcode, 'SERVFAIL', 'the query fails')
+    t.same(flags, ['qr', 'ra'], 'the response is not authoritative, and offers recursion')
   }
 })
 
@@ -225,7 +227,10 @@ void t.test('a recursor that sends more than the client takes is cut, with the T
   t.teardown(() => big.close())
   const { dns } = await scene(t, 'dc1', { recursors: [`127.0.0.1:${big.port}`] })
   const reply = dug((await askUdp(dns.port, digQuery('www.example.com', 'A')))!)
-  t.same([reply.rcode, reply.flags, reply.answer, reply.size], ['NOERROR', ['qr', 'tc', 'rd', 'ra'], [], 33])
+  t.same(reply.rcode, 'NOERROR', 'the query succeeds')
+  t.same(reply.flags, ['qr', 'tc', 'rd', 'ra'], 'the response has the TC flag')
+  t.same(reply.answer, [], 'it has no records')
+  t.same(reply.size, 33, 'it has only the header and the question')
 })
 
 void t.test('external names are looked up in the family that was asked for, and no more than five for one query', async t => {

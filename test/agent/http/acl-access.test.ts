@@ -35,7 +35,7 @@ t.test('what stands for a secret that may not be seen is no secret', async t => 
   const reader = await tokenOf(agent, 'reader', 'acl = "read"')
   const [, list] = await ask(agent, 'GET', '/v1/acl/tokens', reader.SecretID)
   const secrets = new Set((JSON.parse(list) as { SecretID: string }[]).map(each => each.SecretID))
-  t.same([...secrets], ['<hidden>'])
+  t.same([...secrets], ['<hidden>'], 'every secret is hidden')
   t.same(await ask(agent, 'GET', '/v1/kv/x', '<hidden>'), [403, 'ACL not found'])
   // A tool that writes back what it read.
   const path = `/v1/acl/token/${reader.AccessorID}`

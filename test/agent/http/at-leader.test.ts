@@ -32,13 +32,16 @@ t.test('peerings are made and read through any server, also after another one wa
   t.match(await answer.json(), { PeeringToken: /./ })
   const peerings = async ({ url }: { url: string }) =>
     ((await (await fetch(`${url}/v1/peerings`)).json()) as { Name: string; State: string }[]).map(each => `${each.Name} ${each.State}`)
-  t.same([await peerings(one), await peerings(two), await peerings(three)], [['west PENDING'], ['west PENDING'], ['west PENDING']])
+  t.same(await peerings(one), ['west PENDING'], 'the leader lists the peering')
+  t.same(await peerings(two), ['west PENDING'], 'the second server lists it')
+  t.same(await peerings(three), ['west PENDING'], 'the third server lists it')
 
   const read = await fetch(`${three.url}/v1/peering/west`)
   const poll = fetch(`${three.url}/v1/peering/west?index=${read.headers.get('x-consul-index')}&wait=60s`)
   await sleep(100)
   await one.closing.close()
-  t.same([await peerings(two), await peerings(three)], [['west PENDING'], ['west PENDING']])
+  t.same(await peerings(two), ['west PENDING'], 'the second server lists the peering after the failover')
+  t.same(await peerings(three), ['west PENDING'], 'the third server lists it, too')
   t.match(await (await poll).json(), { State: 'PENDING' }, 'a leader that closes answers its blocking queries')
   await fetch(`${two.url}/v1/peering/west`, { method: 'DELETE' })
   await eventually(async () => (await peerings(three)).length === 0)

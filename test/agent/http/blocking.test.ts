@@ -101,7 +101,8 @@ t.test('a wait for an empty prefix ends when one of its neighbours changes, and 
   const empty = await blocked('/v1/kv/settings/shared/?recurse')
   await put('/v1/kv/settings/app/color', 'green')
   const { answer } = await empty.answer
-  t.same([answer.status, indexOf(answer) > empty.index], [404, true])
+  t.same(answer.status, 404, 'the prefix is still empty')
+  t.same(indexOf(answer) > empty.index, true, 'the index has advanced')
   const quiet = await blocked('/v1/kv/settings/shared/?recurse', '300ms')
   await put('/v1/kv/elsewhere', 'x')
   t.ok((await quiet.answer).ms >= 290)

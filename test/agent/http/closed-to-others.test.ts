@@ -17,13 +17,8 @@ t.test('other hosts are refused with the reason, and this host is not', async t 
     const { status, body } = await ask(url, 'GET', '/v1/status/leader', {})
     return [status, status === 200 ? '' : body.toString()]
   }
-  t.same(
-    [await get(elsewhere), await get(agent.url)],
-    [
-      [403, 'ACLs are off'],
-      [200, ''],
-    ],
-  )
+  t.same(await get(elsewhere), [403, 'ACLs are off'], 'a request from another host is refused with the reason')
+  t.same(await get(agent.url), [200, ''], 'a request from this host succeeds')
   reason = undefined
   t.same(await get(elsewhere), [200, ''])
 })

@@ -22,7 +22,10 @@ t.test('a note names each subset that gets calls and has no instance', async t =
   t.equal(await resolver('v2'), undefined, 'before the first instance')
   await put('/v1/agent/service/register', { Name: 'api', Port: 9, Meta: { version: 'v1' }, Connect: { SidecarService: {} } })
   const note = 'calls to the subset v2 of api fail: no sidecar of api matches its Filter'
-  t.same([await resolver('v2'), await resolver('v1'), await splitter(0), await splitter(10)], [note, undefined, undefined, note])
+  t.same(await resolver('v2'), note, 'a resolver that uses the empty subset gets a note')
+  t.same(await resolver('v1'), undefined, 'a resolver that uses a subset with an instance gets none')
+  t.same(await splitter(0), undefined, 'a split of weight 0 to the empty subset gets none')
+  t.same(await splitter(10), note, 'a split that sends calls to the empty subset gets a note')
 })
 
 t.test('whatif gives the warnings of a write, except those that another entry of the change may resolve', async t => {

@@ -45,7 +45,9 @@ t.test('reads see what another server has acknowledged, unless they may be stale
 
   await call('PUT', `${one.url}/v1/catalog/register`, { Node: 'n', Address: '10.0.0.1', Service: { Service: 'web' } })
   const instances = async (query: string) => ((await call('GET', `${two.url}/v1/health/service/web?${query}`)).body as unknown[]).length
-  t.same([await instances('stale'), await instances('cached'), await instances('')], [0, 0, 1])
+  t.same(await instances('stale'), 0, 'a stale read does not see the registration yet')
+  t.same(await instances('cached'), 0, 'a cached read does not see it yet')
+  t.same(await instances(''), 1, 'a default read sees it')
 
   const { ID: id } = (await call('PUT', `${one.url}/v1/session/create`, {})).body as { ID: string }
   t.match((await call('GET', `${two.url}/v1/session/info/${id}`)).body, [{ ID: id }])

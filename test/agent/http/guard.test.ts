@@ -103,12 +103,16 @@ t.test('the own page and programs are welcome', async t => {
 
 t.test('a preflight of another site is refused before it learns anything', async t => {
   const answer = await ask(agent.url, 'OPTIONS', '/v1/kv/x', { Origin: 'https://evil.example', 'Access-Control-Request-Method': 'PUT' })
-  t.same([answer.status, answer.headers['access-control-allow-origin'], answer.headers['allow']], [403, undefined, undefined])
+  t.same(answer.status, 403, 'the preflight is refused')
+  t.same(answer.headers['access-control-allow-origin'], undefined, 'no origin is allowed')
+  t.same(answer.headers['allow'], undefined, 'the methods are not revealed')
 })
 
 t.test('blocked endpoints say so, and configured headers are on every registered route', async t => {
   const blocked = await get({}, '/v1/status/leader')
-  t.same([blocked.status, blocked.body.toString(), blocked.headers['x-own']], [403, 'Endpoint is blocked by agent configuration', 'yes'])
+  t.same(blocked.status, 403, 'the blocked endpoint is refused')
+  t.same(blocked.body.toString(), 'Endpoint is blocked by agent configuration', 'the body gives the reason')
+  t.same(blocked.headers['x-own'], 'yes', 'the response has the configured header')
   t.equal((await get({}, '/v1/nope')).headers['x-own'], undefined)
 })
 
@@ -173,9 +177,11 @@ t.test('one client address gets so many connections and no more, and gets them b
   const url = `http://127.0.0.1:${limited.port}`
   const idle = await Promise.all(Array.from({ length: 3 }, () => opened(limited.port)))
   const refused = await ask(url, 'GET', '/v1/agent/version')
+  t.same(refused.status, 429, 'a connection over the limit is refused')
   t.same(
-    [refused.status, refused.body.toString()],
-    [429, 'Your IP is issuing too many concurrent connections, please rate limit your calls\n'],
+    refused.body.toString(),
+    'Your IP is issuing too many concurrent connections, please rate limit your calls\n',
+    'the body gives the reason',
   )
   await Promise.all(idle.map(closed))
   await until('whoever comes after them is served', async () => (await ask(url, 'GET', '/v1/agent/version')).status === 200)

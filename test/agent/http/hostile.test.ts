@@ -181,7 +181,7 @@ t.test('of two writes of the autopilot settings after one reading only one is ta
   const path = '/v1/operator/autopilot/configuration'
   const { ModifyIndex } = JSON.parse((await ask(agent.url, 'GET', path)).body.toString()) as { ModifyIndex: number }
   const write = async () => (await ask(agent.url, 'PUT', `${path}?cas=${ModifyIndex}`, {}, '{}')).body.toString().trim()
-  t.same([await write(), await write()], ['true', 'false'])
+  t.same([await write(), await write()], ['true', 'false'], 'the first write succeeds, and the second with the same index fails')
 })
 
 t.test('a name in any script is quoted in a header as its bytes', async t => {

@@ -75,7 +75,8 @@ t.test('a change sends what changed, and no more', async t => {
 
 t.test('a proxy that is not registered has no snapshot and no leaf', async t => {
   const stream = await ask(agent.url, 'GET', internalApi.snapshot('nope'))
-  t.same([stream.status, /no proxy "nope" is registered on this agent/.test(stream.body.toString())], [404, true])
+  t.same(stream.status, 404, 'the snapshot is not found')
+  t.same(/no proxy "nope" is registered on this agent/.test(stream.body.toString()), true, 'the error names the proxy')
   const signed = await ask(agent.url, 'PUT', internalApi.sign('nope'), {}, '{"CSR":"x"}')
   t.equal(signed.status, 404)
   t.equal((await ask(agent.url, 'PUT', internalApi.serving('nope'), {}, '{}')).status, 404)
@@ -88,7 +89,8 @@ t.test('a certificate request for the own identity is signed; one for another is
   const signed = await sign(uri)
   t.equal(signed.status, 200)
   const { CertPEM, SpiffeID } = JSON.parse(signed.body.toString()) as { CertPEM: string; SpiffeID: string }
-  t.same([SpiffeID, new X509Certificate(CertPEM).subjectAltName], [uri, `URI:${uri}`])
+  t.same(SpiffeID, uri, 'the response names the SPIFFE ID')
+  t.same(new X509Certificate(CertPEM).subjectAltName, `URI:${uri}`, 'the certificate has that ID')
   const stolen = await sign(uri.replace('/svc/web', '/svc/bank'))
   t.ok(stolen.status >= 400 && stolen.status < 500, String(stolen.status))
 })
@@ -122,7 +124,8 @@ t.test('a proxy whose stream ends, or that says that it serves, is looked at at 
   t.pass('it is critical long before the ten minutes are over')
   await listen(port)
   const told = await ask(agent.url, 'PUT', internalApi.serving('gate'), {}, '{}')
-  t.same([told.status, told.body.toString()], [200, '{}'])
+  t.same(told.status, 200, 'the report is accepted')
+  t.same(told.body.toString(), '{}', 'the response is an empty object')
   await becomes('passing')
   t.pass('and passing again')
 })

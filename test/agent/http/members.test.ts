@@ -26,7 +26,7 @@ t.test('members and the leader are named by a port at which other machines reach
   )) as [Member[], Member[], string, string[]]
   const told = [lan!.Port, wan!.Port, lan!.Tags['port'], lan!.Tags['wan_join_port'], leader.split(':')[1], peers[0]!.split(':')[1]]
   const [server] = (await read('/v1/catalog/service/consul')) as { ServicePort: number }[]
-  t.same([...new Set([...told, server!.ServicePort].map(Number))], [agent.grpcTlsPort])
+  t.same([...new Set([...told, server!.ServicePort].map(Number))], [agent.grpcTlsPort], 'every endpoint names the gRPC TLS port')
   t.equal(await isOpen(lan!.Port), true)
 })
 

@@ -35,7 +35,8 @@ async function becomes(agent: HttpTestAgent, path: string, done: (value: unknown
 t.test('a token made here joins the clusters there', async t => {
   const { PeeringToken } = json(await call(west, 'POST', '/v1/peering/token', { PeerName: 'east' })) as { PeeringToken: string }
   const established = await call(east, 'POST', '/v1/peering/establish', { PeerName: 'west', PeeringToken })
-  t.same([established.status, established.body.toString()], [200, '{}'])
+  t.same(established.status, 200, 'establishing succeeds')
+  t.same(established.body.toString(), '{}', 'the response is an empty object')
   for (const [agent, name] of [
     [west, 'east'],
     [east, 'west'],
@@ -152,13 +153,15 @@ t.test("a peer's datacenter is no datacenter of ours, and the answer says where 
     ['dc3', ''],
   ]) {
     const answer = await call(west, 'GET', `/v1/health/service/billing?dc=${dc}`)
-    t.same([answer.status, answer.body.toString()], [500, `No path to datacenter${hint}`])
+    t.same(answer.status, 500, `${dc}: the read fails`)
+    t.same(answer.body.toString(), `No path to datacenter${hint}`, `${dc}: the error has a hint only for a peer`)
   }
 })
 
 t.test('a deleted peering takes what it imported with it', async t => {
   const deleted = await call(west, 'DELETE', '/v1/peering/east')
-  t.same([deleted.status, deleted.body.length], [200, 0])
+  t.same(deleted.status, 200, 'the deletion succeeds')
+  t.same(deleted.body.length, 0, 'the response has no body')
   t.same(await becomes(west, '/v1/health/service/billing?peer=east', value => (value as unknown[]).length === 0), [])
   await becomes(west, '/v1/peering/east', value => value === 'Peering not found for "east"')
   t.equal(

@@ -67,7 +67,9 @@ t.test('each node has its own proxy of an id, for the token of its service', asy
     { service: 'shop', listen: { address: '10.0.0.1', port: 21_000 } },
     { service: 'bank', listen: { address: '10.0.0.2', port: 21_000 } },
   ])
-  t.same([await firstSet('n1', 'bank'), await firstSet('n2', ''), await firstSet('n3', 'bank')], [403, 403, 404])
+  t.same(await firstSet('n1', 'bank'), 403, 'the token of another service is denied')
+  t.same(await firstSet('n2', ''), 403, 'a request without a token is denied')
+  t.same(await firstSet('n3', 'bank'), 404, 'a node without the proxy is not found')
 })
 
 t.test('a certificate is signed for the service of the node, and for no other', async t => {
@@ -76,7 +78,12 @@ t.test('a certificate is signed for the service of the node, and for no other', 
   const sign = (node: string, token: string, name: string) =>
     put(at(internalApi.sign('p1'), node), token, { CSR: createCsr(privateKey, uri(name)) })
   const { status, json } = await sign('n2', 'bank', 'bank')
-  t.same([status, new X509Certificate((json as { CertPEM: string }).CertPEM).subjectAltName], [200, `URI:${uri('bank')}`])
+  t.same(status, 200, 'the request is signed')
+  t.same(
+    new X509Certificate((json as { CertPEM: string }).CertPEM).subjectAltName,
+    `URI:${uri('bank')}`,
+    "the certificate is for the node's service",
+  )
   t.equal((await sign('n1', 'bank', 'bank')).status, 403)
   t.equal((await sign('n1', 'shop', 'bank')).status, 400)
 })
@@ -124,21 +131,16 @@ t.test('other machines reach what is for direct connections, and not what is for
   const relayed = { kind: 'node', address: '10.0.0.7', node: 'app-1', id: 'x', partition: 'default' } as const
   const direct = { directOnly: 'directly' }
   const local = { localOnly: 'here' }
-  t.same(
-    [
-      refusalOfOrigin(direct, elsewhere, {}),
-      refusalOfOrigin(direct, elsewhere, { via: '1.1 x' }),
-      refusalOfOrigin(direct, loopback, { via: '1.1 x' }),
-      refusalOfOrigin(local, elsewhere, {}),
-      refusalOfOrigin(local, loopback, {}),
-      refusalOfOrigin({}, elsewhere, { via: '1.1 x' }),
-      refusalOfOrigin(direct, relayed, {}),
-      refusalOfOrigin(local, relayed, {}),
-      refusalOfOrigin({ notRelayed: 'on a server' }, relayed, {}),
-      refusalOfOrigin({ notRelayed: 'on a server' }, elsewhere, {}),
-    ],
-    [undefined, 'directly', 'directly', 'here', undefined, undefined, undefined, 'here', 'on a server', undefined],
-  )
+  t.same(refusalOfOrigin(direct, elsewhere, {}), undefined, 'directOnly admits another host')
+  t.same(refusalOfOrigin(direct, elsewhere, { via: '1.1 x' }), 'directly', 'directOnly refuses another host behind an HTTP proxy')
+  t.same(refusalOfOrigin(direct, loopback, { via: '1.1 x' }), 'directly', 'directOnly refuses a local HTTP proxy')
+  t.same(refusalOfOrigin(local, elsewhere, {}), 'here', 'localOnly refuses another host')
+  t.same(refusalOfOrigin(local, loopback, {}), undefined, 'localOnly admits loopback')
+  t.same(refusalOfOrigin({}, elsewhere, { via: '1.1 x' }), undefined, 'an unrestricted route admits an HTTP proxy')
+  t.same(refusalOfOrigin(direct, relayed, {}), undefined, 'directOnly admits a relayed request')
+  t.same(refusalOfOrigin(local, relayed, {}), 'here', 'localOnly refuses a relayed request')
+  t.same(refusalOfOrigin({ notRelayed: 'on a server' }, relayed, {}), 'on a server', 'notRelayed refuses a relayed request')
+  t.same(refusalOfOrigin({ notRelayed: 'on a server' }, elsewhere, {}), undefined, 'notRelayed admits another host')
   t.end()
 })
 

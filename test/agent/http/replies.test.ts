@@ -30,7 +30,9 @@ t.test('flags of a key are a uint64, exact to the last digit', async t => {
   const flagsOf = async (path: string) => /"Flags":\s*([^,]*),/.exec((await get(path)).body.toString())?.[1]
   for (const flags of ['0', '42', '9007199254740991', '9007199254740993', '3304740253564472344', '18446744073709551615']) {
     await put(`/v1/kv/exact?flags=${flags}`, 'x')
-    t.same([await flagsOf('/v1/kv/exact'), await flagsOf('/v1/kv/exact?pretty'), await flagsOf('/v1/kv/?recurse')], [flags, flags, flags])
+    t.same(await flagsOf('/v1/kv/exact'), flags, `${flags} is read back exactly`)
+    t.same(await flagsOf('/v1/kv/exact?pretty'), flags, `${flags} is exact with ?pretty`)
+    t.same(await flagsOf('/v1/kv/?recurse'), flags, `${flags} is exact with ?recurse`)
   }
   const before = (await get('/v1/kv/exact')).headers['x-consul-index']
   await put('/v1/kv/exact?flags=18446744073709551615', 'x')
@@ -38,7 +40,12 @@ t.test('flags of a key are a uint64, exact to the last digit', async t => {
   await put('/v1/kv/exact?flags=18446744073709551614', 'x')
   t.not((await get('/v1/kv/exact')).headers['x-consul-index'], before, 'the next number does')
   const beyond = await put('/v1/kv/exact?flags=18446744073709551616', 'x')
-  t.same([beyond.status, beyond.body.toString()], [500, 'strconv.ParseUint: parsing "18446744073709551616": value out of range'])
+  t.same(beyond.status, 500, 'flags beyond 64 bits are refused')
+  t.same(
+    beyond.body.toString(),
+    'strconv.ParseUint: parsing "18446744073709551616": value out of range',
+    'the error says that the value is out of range',
+  )
   await ask(agent.url, 'DELETE', '/v1/kv/exact')
 })
 
@@ -63,7 +70,9 @@ t.test('metrics come again and again to those who read on', async t => {
 
 t.test('a private key is never compressed beside what a client chose', async t => {
   const leaf = await get('/v1/agent/connect/ca/leaf/web', { 'Accept-Encoding': 'gzip' })
-  t.same([leaf.status, leaf.headers['content-encoding'], leaf.headers['cache-control']], [200, undefined, 'no-store'])
+  t.same(leaf.status, 200, 'the leaf is returned')
+  t.same(leaf.headers['content-encoding'], undefined, 'it is not compressed')
+  t.same(leaf.headers['cache-control'], 'no-store', 'it must not be cached')
 })
 
 t.test('a body beyond its limit is refused, whether it says its length or not, and the agent goes on', async t => {
@@ -71,26 +80,35 @@ t.test('a body beyond its limit is refused, whether it says its length or not, a
   const framings: Record<string, string>[] = [{}, { 'Transfer-Encoding': 'chunked' }]
   for (const headers of framings) {
     const kv = await put('/v1/kv/big', Buffer.alloc(httpLimits.kvValueBytes + 1), headers)
-    t.same([kv.status, kv.headers['connection']], [413, 'close'])
+    t.same(kv.status, 413, 'an oversized value is refused')
+    t.same(kv.headers['connection'], 'close', 'the connection is closed')
     t.match(kv.body.toString(), tooLarge(httpLimits.kvValueBytes))
     const config = await put('/v1/config', Buffer.alloc(httpLimits.bodyBytes + 1, ' '), headers)
-    t.same([config.status, tooLarge(httpLimits.bodyBytes).test(config.body.toString())], [413, true])
+    t.same(config.status, 413, 'an oversized config entry is refused')
+    t.same(tooLarge(httpLimits.bodyBytes).test(config.body.toString()), true, 'the error names the limit')
   }
   t.equal((await put('/v1/kv/fits', Buffer.alloc(httpLimits.kvValueBytes))).body.toString(), 'true')
 })
 
 t.test('HEAD, OPTIONS and methods that a path does not have', async t => {
   const head = await ask(agent.url, 'HEAD', '/v1/status/leader')
-  t.same([head.status, head.headers['allow'], head.body.length], [405, 'OPTIONS,GET', 0])
+  t.same(head.status, 405, 'HEAD is not allowed')
+  t.same(head.headers['allow'], 'OPTIONS,GET', 'Allow lists the methods of the path')
+  t.same(head.body.length, 0, 'the response to HEAD has no body')
   const patch = await ask(agent.url, 'PATCH', '/v1/kv/x')
-  t.same([patch.status, patch.headers['allow'], patch.body.toString()], [405, 'OPTIONS,GET,PUT,DELETE', 'method PATCH not allowed'])
+  t.same(patch.status, 405, 'PATCH is not allowed')
+  t.same(patch.headers['allow'], 'OPTIONS,GET,PUT,DELETE', 'Allow lists the methods of keys')
+  t.same(patch.body.toString(), 'method PATCH not allowed', 'the error names the method')
   const options = await ask(agent.url, 'OPTIONS', '/v1/kv/x')
-  t.same([options.status, options.headers['allow'], options.body.length], [200, 'OPTIONS,GET,PUT,DELETE', 0])
+  t.same(options.status, 200, 'OPTIONS succeeds')
+  t.same(options.headers['allow'], 'OPTIONS,GET,PUT,DELETE', 'it lists the methods of keys')
+  t.same(options.body.length, 0, 'the response to OPTIONS has no body')
 })
 
 t.test('a broken query string is a 500 without a body', async t => {
   const answer = await get('/v1/catalog/nodes?filter=%zz')
-  t.same([answer.status, answer.body.length], [500, 0])
+  t.same(answer.status, 500, 'the status is 500')
+  t.same(answer.body.length, 0, 'the body is empty')
 })
 
 t.test('the key-value store and ACLs refuse a peer instead of answering for another cluster', async t => {
@@ -140,8 +158,10 @@ t.end()
 t.test('an entry that nothing is served by is stored, and its writer is told so', async t => {
   const Listeners = [{ Port: 8080, Protocol: 'http', Services: [{ Name: 'web' }] }]
   const written = await put('/v1/config', JSON.stringify({ Kind: 'ingress-gateway', Name: 'in', Listeners }))
-  t.same([written.status, written.body.toString()], [200, 'true'])
+  t.same(written.status, 200, 'the write succeeds')
+  t.same(written.body.toString(), 'true', 'the entry is stored')
   t.match(written.headers['x-isthmus-note'], /^not served: service "web" has protocol "tcp"/)
   const served = await put('/v1/config', JSON.stringify({ Kind: 'service-defaults', Name: 'web', Protocol: 'http' }))
-  t.same([served.status, served.headers['x-isthmus-note']], [200, undefined])
+  t.same(served.status, 200, 'writing the protocol succeeds')
+  t.same(served.headers['x-isthmus-note'], undefined, 'that write gets no note')
 })

@@ -59,7 +59,8 @@ t.test('a token that is gone when the wait is over gets no empty answer', async 
 t.test('a blocking query answers when its token may see something else', async t => {
   await tokens.set('t', 'service "web" { policy = "read" }')
   const first = await get('/v1/catalog/services', 't')
-  t.same([first.json, first.headers['x-consul-results-filtered-by-acls']], [{ web: [] }, 'true'])
+  t.same(first.json, { web: [] }, 'the token sees only web')
+  t.same(first.headers['x-consul-results-filtered-by-acls'], 'true', 'a header says that results were filtered')
   const query = get(`/v1/catalog/services?index=${first.headers['x-consul-index'] as string}&wait=60s`, 't')
   await arrived()
   await tokens.set('t', 'service_prefix "" { policy = "read" }')
@@ -119,7 +120,8 @@ t.test('a proxy is told of the endpoints that its token may see, and nothing mor
     return lines.findLast(each => each.kind === 'endpoints')?.value?.endpoints?.length
   }
   await until('the first set', async () => seen.text.includes('"sync"'))
-  t.same([seen.status, endpoints()], [200, 0])
+  t.same(seen.status, 200, 'the stream is open')
+  t.same(endpoints(), 0, 'the proxy gets no endpoints that its token may not see')
   await tokens.set(
     'proxy',
     'service "shop" { policy = "write" } service_prefix "db" { policy = "read" } node_prefix "" { policy = "read" }',

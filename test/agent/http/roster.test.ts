@@ -52,9 +52,11 @@ t.test('force-leave takes a lost node out of the catalog, and with prune out of 
   t.match(await call('PUT', '/v1/agent/force-leave/app-1?wan=1&prune'), { status: 500, text: /among the servers/ })
   t.strictSame(await call('PUT', '/v1/agent/force-leave/APP-1'), { status: 200, text: '' })
   t.strictSame(
-    [await members(), parts.tables.node('app-1').value],
-    [['alpha 127.0.0.1 1 consul', 'app-1 10.0.0.1 3 node', 'app-2 10.0.0.2 3 node'], undefined],
+    await members(),
+    ['alpha 127.0.0.1 1 consul', 'app-1 10.0.0.1 3 node', 'app-2 10.0.0.2 3 node'],
+    'the member is listed as left',
   )
+  t.equal(parts.tables.node('app-1').value, undefined, 'its node is removed from the catalog')
   t.strictSame(await call('PUT', '/v1/agent/force-leave/app-1?prune'), { status: 200, text: '' })
   t.strictSame(await call('PUT', `/v1/agent/force-leave/${ids.gone}?prune=1`), { status: 200, text: '' })
   t.strictSame(await members(), ['alpha 127.0.0.1 1 consul'])

@@ -83,10 +83,12 @@ t.test('request targets that are no path are refused', async t => {
 
 t.test('queries are read as Go reads them', async t => {
   const query = parseQuery('a=1&a=2&stale&b=x+y%20z&=q&')
-  t.same(
-    [query?.get('a'), query?.all('a'), query?.has('stale'), query?.get('stale'), query?.get('b'), query?.has('c')],
-    ['1', ['1', '2'], true, '', 'x y z', false],
-  )
+  t.same(query?.get('a'), '1', 'get returns the first value')
+  t.same(query?.all('a'), ['1', '2'], 'all returns every value')
+  t.same(query?.has('stale'), true, 'a key without a value is present')
+  t.same(query?.get('stale'), '', 'its value is empty')
+  t.same(query?.get('b'), 'x y z', 'plus and %20 are spaces')
+  t.same(query?.has('c'), false, 'a missing key is absent')
   for (const text of ['a=%', 'a=%zz', 'a=1;b=2', Array.from({ length: 300 }, (_, i) => `p${i}`).join('&')])
     t.equal(parseQuery(text), undefined)
   t.equal(parseQuery('__proto__=1')?.get('__proto__'), '1')

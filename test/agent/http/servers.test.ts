@@ -86,7 +86,11 @@ t.test('the settings of autopilot are the same on all servers', async t => {
   const { ModifyIndex: index } = await get<{ ModifyIndex: number }>(one.url + path)
   const put = async (url: string) =>
     (await fetch(`${url}${path}?cas=${index}`, { method: 'PUT', body: '{"MaxTrailingLogs": 7}' })).json() as Promise<boolean>
-  t.same([await put(one.url), await put(two.url)], [true, false])
+  t.same(
+    [await put(one.url), await put(two.url)],
+    [true, false],
+    'the first write succeeds, and one with the same index at another server fails',
+  )
   t.match(await get(two.url + path), { MaxTrailingLogs: 7 })
 })
 

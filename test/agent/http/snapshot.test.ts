@@ -94,7 +94,8 @@ t.test('the command of an earlier release, which cannot ask for it, still gets a
     const archive = await new Promise<Buffer>(resolve => http.request(`${url}/v1/snapshot`, options, each => resolve(buffer(each))).end())
     return (await readArchive(archive)).saved.some(({ value }) => value.includes('PRIVATE KEY'))
   }
-  t.same([await hasCaKey({ connection: 'close' }), await hasCaKey({})], [false, true])
+  t.same(await hasCaKey({ connection: 'close' }), false, 'the earlier command gets no readable CA key')
+  t.same(await hasCaKey({}), true, 'another client gets the CA key')
 })
 
 t.test('other callers get no secret and replace no CA, which shows as a problem', async t => {
@@ -107,7 +108,8 @@ t.test('other callers get no secret and replace no CA, which shows as a problem'
     t.match(await each.problems(), /^backup-partial/)
   }
   const complete = await reporting.save()
-  t.same([await hasCaKey(complete), await reporting.problems()], [true, ''])
+  t.same(await hasCaKey(complete), true, 'a management token gets the CA key')
+  t.same(await reporting.problems(), '', 'a complete backup clears the problem')
   await open.save('?without-key')
   await open.ask('snapshot', complete)
   t.not(open.rootId(), reporting.rootId())

@@ -117,9 +117,14 @@ t.test("shares also need the permissions for the service's intentions", async t 
   const change = async (method: string, token: string) =>
     (await ask({ method, route, body: { Services: ['db'], Callers: ['billing@north'] } }, token)).status
   const isListed = async (token: string) => (await ask({ route }, token)).text.includes('billing')
-  t.same([await change('PUT', 'mesh'), await isListed(root), await change('PUT', 'both')], [403, false, 200])
-  t.same([await change('DELETE', 'mesh'), await isListed('mesh'), await isListed('both')], [403, false, true])
-  t.same([await change('DELETE', 'both'), await isListed(root)], [200, false])
+  t.same(await change('PUT', 'mesh'), 403, 'mesh:write alone may not share')
+  t.same(await isListed(root), false, 'the refused share is not stored')
+  t.same(await change('PUT', 'both'), 200, 'a token with both permissions may share')
+  t.same(await change('DELETE', 'mesh'), 403, 'mesh:write alone may not unshare')
+  t.same(await isListed('mesh'), false, 'it does not see the caller')
+  t.same(await isListed('both'), true, 'a token with both permissions sees the caller')
+  t.same(await change('DELETE', 'both'), 200, 'a token with both permissions may unshare')
+  t.same(await isListed(root), false, 'the share is gone')
 })
 
 t.test('offboarding, eviction and confirmation need each of their permissions, and a report hides what the token cannot read', async t => {

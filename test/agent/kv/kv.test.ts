@@ -66,8 +66,10 @@ t.test('a session that has ended holds nothing, so releasing a key with it says 
   const { kv, tables } = await scene(t)
   await kv.put('a', Buffer.from('x'))
   const gone = '5d1b6f0e-3c1f-4d5e-9f0a-7a5c3f1d2b10'
-  t.same([await kv.put('a', Buffer.from('y'), { release: gone }), await kv.put('b', Buffer.from('y'), { release: gone })], [false, false])
-  t.same([tables.kv('a').value?.value, tables.kv('b').value], ['eA==', undefined])
+  t.same(await kv.put('a', Buffer.from('y'), { release: gone }), false, 'releasing an existing key fails')
+  t.same(await kv.put('b', Buffer.from('y'), { release: gone }), false, 'releasing a missing key fails')
+  t.same(tables.kv('a').value?.value, 'eA==', 'the existing key keeps its value')
+  t.same(tables.kv('b').value, undefined, 'the missing key is not created')
   await t.rejects(kv.put('a', Buffer.from('y'), { acquire: gone }), { message: `raft apply failed: invalid session "${gone}"` })
   for (const way of ['acquire', 'release']) {
     await t.rejects(kv.put('a', Buffer.from('y'), { [way]: '' }), { message: 'raft apply failed: missing session' })

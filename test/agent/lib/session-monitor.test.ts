@@ -51,11 +51,13 @@ t.test('a black-out neither closes the connection nor distorts the RTT; lasting 
   t.equal(monitor.rttMs, 2000)
   await clock.advance(40_000)
   await run(3)
-  t.same([session.destroyed, monitor.rttMs], [false, 2000])
+  t.same(session.destroyed, false, 'the connection survives the black-out')
+  t.same(monitor.rttMs, 2000, 'the RTT is unchanged')
   await run(70)
   t.ok(pings.length >= 5 && pings.every((atMs, i) => i < 2 || atMs - pings[i - 1]! > 15_000), "within Consul's ping policy")
   await clock.advance(52_000)
-  t.same([session.destroyed, clock.timers], [true, 0])
+  t.same(session.destroyed, true, 'lasting silence closes the connection')
+  t.same(clock.timers, 0, 'no timer is left')
 })
 
 t.test('data counts as life while an ACK waits behind it, and a slow link keeps the initial window', async t => {
@@ -63,7 +65,9 @@ t.test('data counts as life while an ACK waits behind it, and a slow link keeps 
   monitor.mayGrowWindow = true
   download()
   await run(80, 5000)
-  t.same([session.destroyed, monitor.sinceDataMs, session.localSettings.initialWindowSize], [false, 0, receiveWindow.initialBytes])
+  t.same(session.destroyed, false, 'the connection stays open')
+  t.same(monitor.sinceDataMs, 0, 'data has just arrived')
+  t.same(session.localSettings.initialWindowSize, receiveWindow.initialBytes, 'the window keeps its initial size')
 })
 
 t.test('on a fast link the window of an authenticated peer grows to its limit', async t => {

@@ -97,7 +97,9 @@ t.test('a redirect to another host takes no credentials along', async t => {
   })
   const url = await serve(t, (_request, response) => response.writeHead(307, { location: other }).end())
   await checkHttp({ http: url, header: { Authorization: ['Bearer x'], Cookie: ['a=b'], 'X-Plain': ['1'] } }, never)
-  t.same([seen.authorization, seen.cookie, seen['x-plain']], [undefined, undefined, '1'])
+  t.same(seen.authorization, undefined, 'Authorization is not forwarded')
+  t.same(seen.cookie, undefined, 'Cookie is not forwarded')
+  t.same(seen['x-plain'], '1', 'other headers are forwarded')
 })
 
 t.test('the end of a long body is kept, up to the limit', async t => {
@@ -211,7 +213,9 @@ t.test('a poll runs soon, at its interval, and never twice at once', async t => 
   t.equal(runs, 4)
   poll.stop()
   await clock.advance(10_000)
-  t.same([runs, most, clock.timers], [4, 1, 0])
+  t.same(runs, 4, 'the poll does not run after stop')
+  t.same(most, 1, 'it never ran twice at once')
+  t.same(clock.timers, 0, 'no timer is left')
 })
 
 t.test('a poll looks soon where there is a reason, once more where it is looking already, and then at its interval', async t => {
@@ -275,10 +279,9 @@ t.test('reasons that come faster than a look do not put it off', async t => {
 })
 
 t.test('the timeout ends before the next run unless told otherwise', t => {
-  t.same(
-    [timeoutOf({ intervalMs: 2000 }), timeoutOf({ intervalMs: 60_000 }), timeoutOf({ intervalMs: 1000, timeoutMs: 5000 })],
-    [2000, 10_000, 5000],
-  )
+  t.same(timeoutOf({ intervalMs: 2000 }), 2000, 'a short interval is also the timeout')
+  t.same(timeoutOf({ intervalMs: 60_000 }), 10_000, 'the default timeout is at most 10 s')
+  t.same(timeoutOf({ intervalMs: 1000, timeoutMs: 5000 }), 5000, 'an explicit timeout may exceed the interval')
   t.end()
 })
 

@@ -104,7 +104,7 @@ t.test('a service that comes with a check of its node does not pass before that 
   })
   t.teardown(() => watch.close())
   await new ConfiguredServices(localAgent).apply({ services: [{ name: 'web' }], checks: [{ name: 'disk', ttlMs: 60_000 }] })
-  t.same([...seen], ['disk critical,serfHealth passing'])
+  t.same([...seen], ['disk critical,serfHealth passing'], 'the instance is never seen without the critical check of its node')
 })
 
 t.test('a reload describes the node anew, and keeps what the agent itself says of it', async t => {

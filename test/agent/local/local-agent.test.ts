@@ -134,7 +134,7 @@ t.test('deregistering a service removes its sidecar and every check', async t =>
   await made.agent.registerService({ name: 'api', port: 9000, check: { ttlMs: 1000 }, connect: { sidecarService: {} } })
   await made.agent.deregisterService('api')
   t.same(statuses(made), { serfHealth: 'passing' })
-  t.same([...made.agent.services().keys(), ...made.agent.checks().keys()], [])
+  t.same([...made.agent.services().keys(), ...made.agent.checks().keys()], [], 'no service and no check is left')
   t.same((await made.store.list('local/')).entries, [])
   await t.rejects(made.agent.deregisterService('api'), {
     code: 'not-found',

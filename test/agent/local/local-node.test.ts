@@ -170,10 +170,9 @@ t.test('a node is removed with all that is on it when its agent is gone, and ext
   await catalog.register(external)
   const serfHealth = { checkId: 'serfHealth', name: 'Serf Health Status', status: 'passing' }
   await catalog.register({ node: 'gone', address: '10.0.0.7', service: { service: 'api' }, check: serfHealth })
-  t.same(
-    [await localAgent.removeNode('gone'), await localAgent.removeNode('printer'), await localAgent.removeNode('alpha')],
-    [true, false, false],
-  )
+  t.same(await localAgent.removeNode('gone'), true, 'the node of a lost agent is removed')
+  t.same(await localAgent.removeNode('printer'), false, 'an external node is not removed')
+  t.same(await localAgent.removeNode('alpha'), false, "the agent's own node is not removed")
   t.same(nodesOf(agent), { alpha: ['consul'], printer: ['print'] })
 })
 

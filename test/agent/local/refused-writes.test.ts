@@ -192,7 +192,9 @@ void t.test('a TTL update during a registration is accepted, whether that is wri
     await agent.registerService({ ...web, tags: [status] }).catch((error: unknown) => t.equal(error, full))
     await update
     const { memory, records, catalog } = await state()
-    t.same([memory.checks['first'], records, catalog], [status, memory, memory])
+    t.same(memory.checks['first'], status, `${status}: the check has the updated status`)
+    t.same(records, memory, `${status}: the stored records match the memory`)
+    t.same(catalog, memory, `${status}: the catalog matches the memory`)
   }
 })
 

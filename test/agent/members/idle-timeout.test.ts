@@ -28,7 +28,7 @@ void t.test('while many connect at once, they have more time', async t => {
   t.same(ended, [])
   for (let i = 1; i < 30; i += 1) watch.heard(i)
   await clock.advance(2000)
-  t.same([...new Set(ended)], [0])
+  t.same([...new Set(ended)], [0], 'only the silent one times out')
   watch.close()
 })
 
@@ -42,6 +42,6 @@ void t.test('so they have when a rush is foreseen, and not for longer', async t 
   t.same(ended, [])
   watch.heard('a')
   await clock.advance(6000)
-  t.same([...new Set(ended)], ['a'])
+  t.same([...new Set(ended)], ['a'], 'the silent one times out once the rush is over')
   watch.close()
 })

@@ -26,13 +26,20 @@ t.test('a member is found by its id, its name in any spelling, and its key', asy
   const { store, members, put } = await scene(t)
   await put(app)
   const stored = { ...app, createIndex: store.revision, modifyIndex: store.revision }
-  t.strictSame(
-    [members.get('a1'), members.named('app-1'), members.withKey('k1'), members.list().value],
-    [stored, [stored], stored, [stored]],
-  )
-  t.strictSame([members.get('a2'), members.named('app-2'), members.withKey('')], [undefined, [], undefined])
+  t.strictSame(members.get('a1'), stored, 'the member is found by ID')
+  t.strictSame(members.named('app-1'), [stored], 'it is found by name')
+  t.strictSame(members.withKey('k1'), stored, 'it is found by key')
+  t.strictSame(members.list().value, [stored], 'it is listed')
+  t.equal(members.get('a2'), undefined, 'an unknown ID finds nothing')
+  t.strictSame(members.named('app-2'), [], 'an unknown name finds nothing')
+  t.equal(members.withKey(''), undefined, 'an empty key finds nothing')
   await put({ ...app, name: 'app-2' })
-  t.strictSame([members.named('app-1'), members.named('app-2').map(each => each.id)], [[], ['a1']])
+  t.strictSame(members.named('app-1'), [], 'the old name finds nothing')
+  t.strictSame(
+    members.named('app-2').map(each => each.id),
+    ['a1'],
+    'the new name finds the member',
+  )
   t.strictSame(putMember({ ...app, name: 'app-2' }, members.get('a1')), [], 'an unchanged member is not written')
 })
 
@@ -61,7 +68,8 @@ t.test('readers of the list are woken, and its index never falls, not after a de
   let again!: MemberTable
   const reopened = await Tables.open(store, topics => [(again = new MemberTable(topics))])
   reopened.close()
-  t.strictSame([members.list().index, again.list().index], [revision, revision])
+  t.strictSame(members.list().index, revision, 'the index is the revision of the deletion')
+  t.strictSame(again.list().index, revision, 'it is the same after a restart')
 })
 
 t.test('a damaged record counts as a failed node without a key', async t => {

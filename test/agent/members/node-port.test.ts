@@ -80,7 +80,7 @@ void t.test('a node with its certificate makes calls, and is known by it', async
   const { connect, open } = await scene(t)
   const connection = await connect(nodeId(trustDomain, 'dc1', id))
   t.equal((await connection.call('/echo', Buffer.from('hello'))).toString(), `web-1 ${id} hello`)
-  t.same([...open], [id])
+  t.same([...open], [id], 'the node is connected under its ID')
   await t.rejects(connection.call('/nothing', Buffer.alloc(0)), { code: 'unsupported', message: /\/nothing/ })
   connection.close()
   await eventually(() => open.size === 0)
@@ -169,7 +169,7 @@ void t.test('more agents than the server takes are told so', async t => {
   const logger = createLogger({ stream: { write: (line: string) => void lines.push(line) } })
   await connect(nodeId(trustDomain, 'dc1', id.replace('0b', '0c')), logger)
   await eventually(() => lines.some(line => line.includes('agents, which is the limit')))
-  t.same([...open], [id])
+  t.same([...open], [id], 'only the first agent is connected')
 })
 void t.test('an agent may open and close any number of tunnels', async t => {
   const { connect } = await scene(t)

@@ -117,7 +117,8 @@ t.test('a node under a new name or address leaves no ghost', async t => {
   await made.records.apply({ ...moved, node: { ...moved.node, address: '10.0.0.2' } }, from)
   t.strictSame(shown(made, 'app-1'), [])
   t.strictSame(shown(made, 'app-2').slice(0, 2), ['app-2 10.0.0.2', 'web = web:80 [v1]'])
-  t.strictSame([made.members.named('app-1'), made.members.get(from.id)?.name], [[], 'app-2'])
+  t.strictSame(made.members.named('app-1'), [], 'no member has the old name')
+  t.equal(made.members.get(from.id)?.name, 'app-2', 'the member has the new name')
   // Registered by another program, with the id of this node.
   await made.catalog.register({ node: 'old', id: from.id, address: '10.0.0.9' })
   await made.records.apply(nodeSet('app-3', [2, 2], web), from)
@@ -189,7 +190,8 @@ t.test('a node whose id was erased gets it back', async t => {
   const before = shown(made, 'app-1')
   await made.catalog.register({ node: 'app-1', address: '10.9.9.9', service: { service: 'foreign' } })
   await made.records.apply(nodeSet('app-1', [1, 2], web), from)
-  t.strictSame([made.tables.node('app-1').value?.id, shown(made, 'app-1')], [from.id, before])
+  t.strictSame(made.tables.node('app-1').value?.id, from.id, 'the node has its ID again')
+  t.strictSame(shown(made, 'app-1'), before, 'its records are as before')
 })
 
 t.test('a check may move from a service that goes to another one', async t => {
@@ -304,7 +306,9 @@ t.test('in the mode report a missing permission is noted, and the service is wri
   const made = await scene(t, { resolver: rules('report', noted) })
   const from = await made.admit('app-1')
   const { refused } = await made.records.apply(nodeSet('app-1', [1, 1], { services: [{ service: 'db', token: 'web' }] }), from)
-  t.strictSame([refused, noted, shown(made, 'app-1')[1]], [{}, ['of-web db false'], 'db = db:0 []'])
+  t.strictSame(refused, {}, 'nothing is refused')
+  t.strictSame(noted, ['of-web db false'], 'the missing permission is noted')
+  t.equal(shown(made, 'app-1')[1], 'db = db:0 []', 'the service is registered')
 })
 
 t.test('a node that left is taken back when it connects, and not by a late set', async t => {
@@ -312,7 +316,8 @@ t.test('a node that left is taken back when it connects, and not by a late set',
   const from = await made.admit('app-1')
   await made.records.apply(nodeSet('app-1', [1, 1], web), from)
   await made.records.leave(from.id)
-  t.strictSame([shown(made, 'app-1'), made.members.get(from.id)?.state], [[], 'left'])
+  t.strictSame(shown(made, 'app-1'), [], "the node's records are removed")
+  t.equal(made.members.get(from.id)?.state, 'left', 'the member has left')
   t.match(await refusal(made.records.apply(nodeSet('app-1', [1, 2], web), from)), /^conflict: this node has left/)
   await made.records.setState(from.id, 'failed')
   t.equal(made.members.get(from.id)?.state, 'left')
@@ -320,7 +325,8 @@ t.test('a node that left is taken back when it connects, and not by a late set',
   await made.records.apply(nodeSet('app-1', [1, 2], web), from)
   t.ok(shown(made, 'app-1').includes('web = web:80 [v1]'))
   await made.records.forget(from.id)
-  t.strictSame([shown(made, 'app-1'), made.members.get(from.id)], [[], undefined])
+  t.strictSame(shown(made, 'app-1'), [], 'a forgotten node has no records')
+  t.equal(made.members.get(from.id), undefined, 'it is no longer a member')
   t.match(await refusal(made.records.apply(nodeSet('app-1', [1, 3], web), from)), /^permission-denied: this node was removed/)
 })
 

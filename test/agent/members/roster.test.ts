@@ -32,7 +32,8 @@ t.test('a connected node stays, unless it is removed by its id', async t => {
     message: `the node APP-1 is connected; to remove it anyway, give its id: isthmus force-leave --prune ${second.id}`,
   })
   t.equal(await roster.forceLeave(second.id.toUpperCase(), true), true)
-  t.strictSame([listed(), disconnected], [[], [first.id, second.id]])
+  t.strictSame(listed(), [], 'no member is left')
+  t.strictSame(disconnected, [first.id, second.id], 'both nodes were disconnected')
   t.equal(await roster.forceLeave('app-1', true), false)
 })
 
@@ -50,6 +51,7 @@ t.test('by the name of this server, the nodes are removed that had it before', a
   const own = await scene.admit('s3')
   const roster = new Roster({ ...scene, view: { ownId: own.id }, liveness, disconnect() {}, logger: silentLogger() })
   t.equal(await roster.forceLeave('s3', true), true)
-  t.strictSame([scene.members.get(former.id), scene.members.get(own.id)?.name], [undefined, 's3'])
+  t.equal(scene.members.get(former.id), undefined, 'the former node of that name is removed')
+  t.equal(scene.members.get(own.id)?.name, 's3', "the server's own node stays")
   t.equal(await roster.forceLeave('s3', true), false)
 })

@@ -34,15 +34,19 @@ t.test('a server that is restarted keeps the sessions of its host; one that is a
   const lives = () => two.parts.tables.session(session).value !== undefined
   await one.closing.close()
   await pass(10_000)
-  t.strictSame([healthOf(two, 'one'), lives()], ['passing', true])
+  t.equal(healthOf(two, 'one'), 'passing', 'the node is still passing after 10 s')
+  t.equal(lives(), true, 'its session survives')
   const { isHealthy, servers } = await clusterHealth(two.parts)
+  t.equal(isHealthy, false, 'the cluster is unhealthy')
   t.strictSame(
-    [isHealthy, servers.map(({ server, isAlive }) => `${server.node} ${isAlive}`)],
-    [false, ['three true', 'two true', 'one false']],
+    servers.map(({ server, isAlive }) => `${server.node} ${isAlive}`),
+    ['three true', 'two true', 'one false'],
+    'only the stopped server is not alive',
   )
   const again = await cluster.start('one')
   await pass(20_000)
-  t.strictSame([healthOf(two, 'one'), lives()], ['passing', true])
+  t.equal(healthOf(two, 'one'), 'passing', 'the node is passing after the restart')
+  t.equal(lives(), true, 'its session survives the restart')
 
   await again.closing.close()
   await eventually(() => healthOf(two, 'one') === 'critical' && healthOf(three, 'one') === 'critical' && !lives())

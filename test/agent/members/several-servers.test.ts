@@ -46,8 +46,11 @@ t.test('a node that moves to another server is not declared lost by its former o
   await report(cluster, b, 2, [node])
   const { revision } = scene.store
   await clock.advance(120_000)
-  t.strictSame([stateAt(a, node.id), stateAt(b, node.id), scene.store.revision], ['alive', 'alive', revision])
-  t.strictSame([a.liveness.isConnected(node.id), a.liveness.isSilent(node.id)], [true, false])
+  t.equal(stateAt(a, node.id), 'alive', 'the former server sees the node alive')
+  t.equal(stateAt(b, node.id), 'alive', 'the new server sees it alive')
+  t.strictSame(scene.store.revision, revision, 'nothing is written')
+  t.equal(a.liveness.isConnected(node.id), true, 'the former server counts the node as connected')
+  t.equal(a.liveness.isSilent(node.id), false, 'it does not count it as silent')
 })
 
 t.test('what one server decides does not overwrite what another one has written meanwhile', async t => {
@@ -75,7 +78,12 @@ t.test('what one server decides does not overwrite what another one has written 
   })
   pass()
   await clock.advance(30_000)
-  t.strictSame([states.filter(each => each !== 'alive'), stateAt(a, node.id)], [[], 'alive'])
+  t.strictSame(
+    states.filter(each => each !== 'alive'),
+    [],
+    'no state other than alive is written',
+  )
+  t.equal(stateAt(a, node.id), 'alive', 'the node stays alive')
 })
 
 t.test('the leading server declares the nodes of an ended one lost: after 30 seconds, a tenth a minute', async t => {
@@ -147,7 +155,8 @@ t.test('a node is claimed back if its record names another server although it is
   await clock.advance(5000)
   await eventually(async () => (await clock.advance(100), a.members.get(node.id)?.server === 'a'))
   await clock.advance(60_000)
-  t.strictSame([stateAt(a, node.id), a.members.get(node.id)?.refusedProcess], ['alive', undefined])
+  t.equal(stateAt(a, node.id), 'alive', 'the node stays alive')
+  t.equal(a.members.get(node.id)?.refusedProcess, undefined, 'its process is not refused')
 })
 
 t.test('of two agents with one certificate at different servers, the first one stays', async t => {
@@ -185,7 +194,9 @@ t.test('force-leave works at every server, wherever the node is connected', asyn
   t.equal(await a.roster.forceLeave(node.id, true), true)
   await eventually(() => stateAt(b, node.id) === undefined)
   await clock.advance(3000)
-  t.strictSame([b.disconnected.includes(node.id), b.roster.list(), b.tables.nodes().value], [true, [], []])
+  t.equal(b.disconnected.includes(node.id), true, "the node's server disconnects it")
+  t.strictSame(b.roster.list(), [], 'that server lists no member')
+  t.strictSame(b.tables.nodes().value, [], 'its catalog has no node')
 })
 
 t.test('a set that arrives late through a former server never undoes a newer one', async t => {

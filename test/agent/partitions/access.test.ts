@@ -62,7 +62,9 @@ t.test('policies of the default partition reach others by blocks, of which the m
   const plain = await tokenWith('key_prefix "" { policy = "write" }')
   t.match(await plain('kv/a/x?partition=team-a'), { status: 403, text: /lacks permission in partition "team-a"/ })
   const names = async (by: typeof ask) => (await must(by('partitions'))).map((each: { Name: string }) => each.Name)
-  t.same([await names(plain), await names(a.ask), await names(admin)], [['default'], ['team-a'], ['default', 'team-a', 'team-b']])
+  t.same(await names(plain), ['default'], 'a token without partition rules lists only default')
+  t.same(await names(a.ask), ['team-a'], "a partition's token lists only its own")
+  t.same(await names(admin), ['default', 'team-a', 'team-b'], 'the administrator lists all partitions')
 })
 
 t.test('the operator of a partition gives rights only there', async t => {

@@ -144,7 +144,8 @@ t.test('a partition of others answers like one that does not exist', async t => 
   }
   t.ok(refused > 150, `${refused} requests were refused`)
   const [there, nowhere] = [await own.ask('partition/theirs'), await own.ask('partition/nobody')]
-  t.same([there.status, there.text], [403, nowhere.text])
+  t.same(there.status, 403, "reading another team's partition is denied")
+  t.same(there.text, nowhere.text, 'the error is the same as for a missing partition')
 })
 
 t.test('no request of a team changes a record outside of its partition', async t => {

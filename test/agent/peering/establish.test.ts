@@ -161,7 +161,8 @@ void t.test(
     const took = performance.now() - start
     t.ok(took > 2500, `${took}`)
     t.ok(exchanges().length <= 2 * 21, 'attempts are at least 150 ms apart, and end after 3 s')
-    t.same([error.code, wrongName.code], ['unavailable', 'unavailable'])
+    t.same(error.code, 'unavailable', 'an absent acceptor is unavailable')
+    t.same(wrongName.code, 'unavailable', 'an acceptor with another name is unavailable')
     const failed = (to: string) =>
       `1 error occurred:\n\t* failed to exchange peering secret through address "${to}": rpc error: code = Unavailable desc = `
     t.equal(

@@ -186,7 +186,7 @@ void t.test('an exporter whose tables stand still is FROZEN within a minute, tho
     t.equal(seen('web').state, whole().state)
   }
   t.ok(pair.nowMs - pair.dialer.state.status.digestCheck.lastHeartbeatMs <= 15_000)
-  t.same([...states.keys()], ['FRESH', 'STALE', 'FROZEN'])
+  t.same([...states.keys()], ['FRESH', 'STALE', 'FROZEN'], 'the state goes from FRESH to STALE to FROZEN')
   t.ok(states.get('STALE')! <= 36_000 && states.get('FROZEN')! <= 61_000, JSON.stringify([...states]))
 })
 
@@ -349,7 +349,8 @@ void t.test(
     }
     pair.export(pair.acceptor, { api: 'a1' })
     pair.export(pair.acceptor, {})
-    t.same([lists.length, heldBy(pair.dialer)], [2, { api: 'a1' }])
+    t.same(lists.length, 2, 'two lists were sent')
+    t.same(heldBy(pair.dialer), { api: 'a1' }, 'the dialer still has the service, because both were lost')
     pair.advance(20_000)
     t.same(heldBy(pair.dialer), {})
     t.match(whole(), { state: 'FRESH', evidence: 'digest', disagreements: 1 })

@@ -74,7 +74,8 @@ async function scene(t: Test, datacenters: [exporter: string, importer: string])
 
 t.test('same-datacenter-name peer gets wrong address: a peer is dialled at its WAN address, however its datacenter is called', async t => {
   const [exporter, importer] = await scene(t, ['dc1', 'dc1'])
-  t.same([exporter.datacenter, importer.datacenter], ['dc1', 'dc1'])
+  t.same(exporter.datacenter, 'dc1', 'the exporter is named dc1')
+  t.same(importer.datacenter, 'dc1', 'the importer has the same name')
   t.same(places(importer, 'api?peer=seller'), ['198.51.100.9:443'])
 })
 

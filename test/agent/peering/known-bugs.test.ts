@@ -195,7 +195,9 @@ t.test('importing partition: partition, namespace and peer are ours to say, what
   await west.peerings.establish({ peerName: 'east', peeringToken: fakeToken(address) })
   await until(() => west.imported('web', 'east').length === 1)
   const [instance] = west.tables.instances('web', 'east').value
-  t.same([instance!.node.peerName, instance!.service.peerName, instance!.checks[0]!.peerName], ['east', 'east', 'east'])
+  t.same(instance!.node.peerName, 'east', 'the node has the local name of the peer')
+  t.same(instance!.service.peerName, 'east', 'the service has that name')
+  t.same(instance!.checks[0]!.peerName, 'east', 'the check has that name')
   t.notMatch(JSON.stringify(instance), /their-|somebody/)
   t.same(west.tables.instances('web', 'somebody').value, [])
 })

@@ -156,7 +156,7 @@ void t.test('a peer without the mark gets no field, is never FRESH by heartbeats
   }
   await until(() => stream.received.filter(each => each.Payload?.$case === 'heartbeat').length >= 2)
   t.notOk(stream.received.some(message => readHeartbeat(message) !== undefined))
-  t.same([...states], ['STALE'])
+  t.same([...states], ['STALE'], 'the peer is STALE throughout')
   t.equal(east.state('consul'), 'ACTIVE')
   const silent = fastClock.monotonicMs()
   await until(() => east.state('consul') === 'FAILING')

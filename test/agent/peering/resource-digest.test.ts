@@ -75,7 +75,7 @@ void t.test('after one change among 20,000 services only its bucket is hashed ag
   for (let i = 0; i < 20_000; i += 1) recordHash(resourceDigest, typeUrls.service, `service-${i}`, Buffer.from(String(i)))
   const before = Buffer.from(digestOf(resourceDigest))
   recordHash(resourceDigest, typeUrls.service, 'service-7', Buffer.from('other'))
-  t.same([...resourceDigest.changed], [bucketOf(typeUrls.service, 'service-7')])
+  t.same([...resourceDigest.changed], [bucketOf(typeUrls.service, 'service-7')], 'only the bucket of the changed service is marked')
   t.same(differing(before, digestOf(resourceDigest)), [bucketOf(typeUrls.service, 'service-7')])
   t.equal(resourceDigest.changed.size, 0)
   const sizes = Array.from(resourceDigest.buckets.values(), entries => entries.size)

@@ -419,7 +419,7 @@ void t.test('a peer that speaks of ever more names that it does not export is re
   const [store] = hand.hear(upsert(typeUrls.list, 'exported-service-list', 'n', list))
   t.match(store, { type: 'store' })
   t.equal(hand.state.status.digestCheck.resourceDigest.size, 2, 'a list makes room')
-  t.same([...hand.state.status.digestCheck.services.keys()], [])
+  t.same([...hand.state.status.digestCheck.services.keys()], [], 'the list removes the names that the peer does not export')
 })
 
 void t.test("the delay of a digest does not count as skew of the peer's clock", async t => {

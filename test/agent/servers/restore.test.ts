@@ -32,7 +32,7 @@ t.test('several servers take over the cluster of one, restored at a server that 
     )
     t.ok(await parts.ca.issueLeaf('web'))
   }
-  t.same([one, two, three].map(servicesOf), [['api'], ['web'], []])
+  t.same([one, two, three].map(servicesOf), [['api'], ['web'], []], 'the servers run api, web and nothing, in this order')
   t.equal(three.parts.tables.instances('web').value.length, 1)
   t.equal(three.parts.tables.instances('api').value.length, 1)
 })
@@ -46,7 +46,8 @@ t.test('a backup of one server that is restored at another leaves each what it r
   await one.parts.localAgent.registerService({ name: 'later', port: 80 })
   await two.parts.localAgent.registerService({ name: 'api', port: 80 })
   t.same(await two.parts.backup.restore([archive]), [])
-  t.same([servicesOf(one), servicesOf(two)], [['later', 'web'], ['api']])
+  t.same(servicesOf(one), ['later', 'web'], 'the first server keeps its services')
+  t.same(servicesOf(two), ['api'], 'the second server keeps its service')
   for (const name of ['web', 'later', 'api']) await eventually(() => one.parts.tables.instances(name).value.length === 1)
 })
 
@@ -66,5 +67,6 @@ t.test('new servers take the places of those that were saved', async t => {
   const before = one.parts.tables.node('two').value?.id
   const two = await cluster.start('two')
   t.equal(two.parts.config.nodeId, before)
-  t.same([servicesOf(one), servicesOf(two)], [['web'], []])
+  t.same(servicesOf(one), ['web'], 'the first server has its saved service')
+  t.same(servicesOf(two), [], 'the second server has no services')
 })

@@ -38,8 +38,8 @@ t.test('each server has its own node and services, and sees those of the others'
     two.parts.tables.nodes().value.map(({ node }) => node),
     ['one', 'two'],
   )
-  t.same([...one.parts.localAgent.services().keys()], ['web'])
-  t.same([...two.parts.localAgent.services().keys()], [])
+  t.same([...one.parts.localAgent.services().keys()], ['web'], 'the first server runs its service')
+  t.same([...two.parts.localAgent.services().keys()], [], 'the second server runs none')
   t.not(one.parts.config.nodeId, two.parts.config.nodeId)
   t.equal(one.parts.ca.trustDomain, two.parts.ca.trustDomain)
 })

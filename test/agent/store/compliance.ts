@@ -209,19 +209,16 @@ function readsAndWrites(test: Define): void {
       t.equal(revision, store.revision)
       return ok
     }
-    t.same([await holds('p/a', 'p/z', at), await holds('p/a', 'p/z', at - 1), await holds('x', 'y', 0)], [true, false, true])
+    t.same(await holds('p/a', 'p/z', at), true, 'the range holds at the revision of its last write')
+    t.same(await holds('p/a', 'p/z', at - 1), false, 'it fails at an earlier revision')
+    t.same(await holds('x', 'y', 0), true, 'an empty range holds')
     const next = (await store.txn({ ops: [put('p/m/n'), put('é')] })).revision
-    t.same(
-      [
-        await holds('p/a', 'p/m', at),
-        await holds('p/n', 'p/z', at),
-        await holds('p/m/n', 'p/m/n', at),
-        await holds('p/m', 'p/n', at),
-        await holds('p/a', 'p/z', next),
-        await holds('z', '\u{1f600}', at),
-      ],
-      [true, true, false, false, true, false],
-    )
+    t.same(await holds('p/a', 'p/m', at), true, 'a range that ends before the new key holds')
+    t.same(await holds('p/n', 'p/z', at), true, 'a range that begins after it holds')
+    t.same(await holds('p/m/n', 'p/m/n', at), false, 'a range of only the new key fails')
+    t.same(await holds('p/m', 'p/n', at), false, 'a range around the new key fails')
+    t.same(await holds('p/a', 'p/z', next), true, 'the range holds at the new revision')
+    t.same(await holds('z', '\u{1f600}', at), false, 'a range with a new non-ASCII key fails')
     await store.txn({ ops: [{ op: 'delete', key: 'p/m/n' }] })
     t.equal(await holds('p/a', 'p/z', at), true)
     const refused = await store.txn({
@@ -428,7 +425,12 @@ function early(test: Define, { sharesRevisions = false }: EngineTraits): void {
     const [gone, b, list] = (await Promise.all(reads))[0] as [Entry | undefined, Entry, { entries: Entry[]; revision: number }]
     t.equal(gone, undefined)
     t.equal(text(b.value), 'y')
-    t.same([list.revision, list.entries.map(({ key, value }) => `${key}=${text(value)}`)], [revision, ['p/a=y', 'p/b=y']])
+    t.same(list.revision, revision, 'the list has the revision of the write')
+    t.same(
+      list.entries.map(({ key, value }) => `${key}=${text(value)}`),
+      ['p/a=y', 'p/b=y'],
+      'it has all changes of the transaction',
+    )
   })
 
   test('an early write takes no lease', async (t, store) => {

@@ -65,7 +65,9 @@ void t.test('a range is compared whole where the history does not reach back', a
   const start = store.revision
   for (let i = 0; i < 8; i++) await store.txn({ ops: [{ op: 'put', key: `k${i}`, value }] })
   const holds = async (from: string, to: string, notAfter: number) => (await store.txn({ compare: [{ from, to, notAfter }], ops: [] })).ok
-  t.same([await holds('k0', 'k3', start + 4), await holds('k0', 'k4', start + 4), await holds('k', 'k0', start)], [true, false, false])
+  t.same(await holds('k0', 'k3', start + 4), true, 'a range without later writes holds')
+  t.same(await holds('k0', 'k4', start + 4), false, 'a later write at its end fails it')
+  t.same(await holds('k', 'k0', start), false, 'a later write to its only key fails it')
   await store.close()
 })
 
@@ -78,7 +80,8 @@ void t.test('a watch from before a restart, or from further back than the histor
   const oldest = collect(first, '', first.revision - 4)
   await tooOld.until(1)
   await oldest.until(4)
-  t.same([tooOld.compacted, tooOld.batches], [[first.revision - 4], []])
+  t.same(tooOld.compacted, [first.revision - 4], 'a watch from before the history is told the oldest revision')
+  t.same(tooOld.batches, [], 'it gets no events')
   t.same(
     oldest.batches.map(batch => batch.events[0]!.key),
     ['k6', 'k7', 'k8', 'k9'],
@@ -91,7 +94,8 @@ void t.test('a watch from before a restart, or from further back than the histor
   t.same(seen.compacted, [second.revision])
   await second.txn({ ops: [{ op: 'put', key: 'new', value }] })
   await current.until(1)
-  t.same([current.compacted, current.batches.length], [[], 1])
+  t.same(current.compacted, [], 'a watch from the current revision is not compacted')
+  t.same(current.batches.length, 1, 'it gets the new write')
   await second.close()
 })
 

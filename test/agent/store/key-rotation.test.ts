@@ -111,7 +111,8 @@ t.test('whenever the process is killed, every secret opens at the next start, wi
     await new Promise(resolve => setTimeout(resolve, random() * 300))
     child.kill('SIGKILL')
     const [code, signal] = (await once(child, 'exit')) as [number | null, string | null]
-    t.same([code, signal], [null, 'SIGKILL'])
+    t.same(code, null, 'the process did not exit by itself')
+    t.same(signal, 'SIGKILL', 'it was killed')
     const store = await open(dir)
     t.same(await contents(store), secrets)
     t.same(await keyIds(store), [readKeyFile(keyFileOf(dir))![0]!.id])

@@ -79,7 +79,8 @@ t.test('what was begun in a term writes nothing after it, even if the same serve
   t.ok(one.term!.number > first.number)
   t.equal((await one.term!.store.txn({ ops: [put('c')] })).ok, true)
   await t.rejects(first.store.txn({ ops: [put('d')] }), { code: 'unavailable' })
-  t.same([await store.get('b'), await store.get('d')], [undefined, undefined])
+  t.same(await store.get('b'), undefined, "the write after the term's end is not stored")
+  t.same(await store.get('d'), undefined, "the old term's write after the re-election is not stored")
   await one.close()
 })
 
@@ -88,7 +89,8 @@ t.test('a process that stood still for longer than its lease knows that its term
   const one = await server('one')
   const { term } = one
   clock.setWallClock(clock.nowMs() + 20_000)
-  t.same([one.fence, term!.holds], [undefined, false])
+  t.same(one.fence, undefined, 'the server has no fence')
+  t.same(term!.holds, false, 'its term no longer holds')
   await t.rejects(term!.store.txn({ ops: [put('a')] }), { code: 'unavailable' })
   await one.close()
 })

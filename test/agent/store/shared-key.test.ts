@@ -85,15 +85,18 @@ t.test('a new key counts on all servers at once, also on one that was away, and 
   const former = one.seal.keyId
   const next = addNewKey(fileOf('one'))
   t.equal(await one.sealAgain(), 1)
-  t.same([one.seal.keyId, two.seal.keyId], [next.id, next.id])
+  t.same(one.seal.keyId, next.id, 'the first server uses the new key')
+  t.same(two.seal.keyId, next.id, 'the second server uses it, too')
   await eventually(async () => (await keyIds(two)).join() === next.id)
-  t.same([await read(two, 'ca-key/a'), await read(two, 'local/two/check/a')], ['secret', '{"definition":{"body":"hidden"}}'])
+  t.same(await read(two, 'ca-key/a'), 'secret', 'the shared secret is still readable')
+  t.same(await read(two, 'local/two/check/a'), '{"definition":{"body":"hidden"}}', "the server's local secret is still readable")
   await write(two, 'ca-key/b', 'later')
   t.equal(await read(one, 'ca-key/b'), 'later')
   // Without the same encrypt: a server that has the former key gets the new one.
   const again = await open('three', 'none')
   const fresh = await open('four')
-  t.same([await read(again, 'ca-key/b'), await read(fresh, 'ca-key/b')], ['later', 'later'])
+  t.same(await read(again, 'ca-key/b'), 'later', 'the server that was away reads the secret')
+  t.same(await read(fresh, 'ca-key/b'), 'later', 'a new server reads it')
   for (const name of ['one', 'two', 'three', 'four']) {
     t.same(
       readKeyFile(fileOf(name))!.map(({ id }) => id),
@@ -112,7 +115,8 @@ t.test('a server that cannot write a new key writes it once it can', async t => 
   const former = two.seal.keyId
   const next = addNewKey(fileOf('one'))
   await one.sealAgain()
-  t.same([two.seal.keyId, readKeyFile(fileOf('two'))![0]!.id], [next.id, former])
+  t.same(two.seal.keyId, next.id, 'the server uses the new key')
+  t.same(readKeyFile(fileOf('two'))![0]!.id, former, 'its key file still has the former one')
   rmSync(obstacle, { recursive: true })
   await eventually(() => readKeyFile(fileOf('two'))![0]!.id === next.id)
 })
@@ -124,7 +128,8 @@ t.test('a key that was replaced while no server ran counts from the next start',
   await one.close()
   const next = addNewKey(fileOf('one'))
   const again = await open('one')
-  t.same([again.seal.keyId, two.seal.keyId], [next.id, next.id])
+  t.same(again.seal.keyId, next.id, 'the restarted server uses the new key')
+  t.same(two.seal.keyId, next.id, 'the running server uses it, too')
   t.same(await keyIds(again), [next.id])
   t.equal(await read(two, 'ca-key/a'), 'secret')
 })
@@ -161,7 +166,8 @@ t.test('a lost key comes back from the store, or is given up by an operator', as
   await t.rejects(open('one', randomBytes(32)), { message: `If no server has it any more, stop all of them and write ${keyId} into ` })
   writeFileSync(`${fileOf('one')}-reset`, `${keyId}\n`)
   const reset = await open('one', randomBytes(32))
-  t.same([await read(reset, 'ca-key/a'), reset.seal.keyId === keyId], [undefined, false])
+  t.same(await read(reset, 'ca-key/a'), undefined, 'the secret of the lost key is gone')
+  t.same(reset.seal.keyId === keyId, false, 'the server has another key')
   await write(reset, 'ca-key/a', 'new')
   t.same(await keyIds(reset), [reset.seal.keyId])
 })

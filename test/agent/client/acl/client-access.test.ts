@@ -66,7 +66,9 @@ t.test('while no server answers, known tokens keep their permissions for three d
   const read = async (secret: string) => (await request('/v1/agent/metrics', secret)).status
   t.equal(await read(reader.secretId), 200)
   link.set(false)
-  t.strictSame([await read(reader.secretId), await read(other.secretId), await read('guess')], [200, 503, 503])
+  t.equal(await read(reader.secretId), 200, 'the known token keeps its permissions')
+  t.equal(await read(other.secretId), 503, 'a valid token that was never used cannot be resolved')
+  t.equal(await read('guess'), 503, 'a guessed token cannot be resolved')
   await clock.advance(71 * 3_600_000)
   t.equal(await read(reader.secretId), 200)
   await clock.advance(2 * 3_600_000)
@@ -75,7 +77,8 @@ t.test('while no server answers, known tokens keep their permissions for three d
   t.match(reload, { status: 503, text: /the user of the agent can reload it by a signal: kill -HUP PID, or systemctl reload UNIT/ })
   link.set(true)
   await eventually(async () => (await read(reader.secretId)) === 200)
-  t.strictSame([await read(other.secretId), await read('guess')], [200, 403])
+  t.equal(await read(other.secretId), 200, 'the valid token is accepted once a server is back')
+  t.equal(await read('guess'), 403, 'the guessed token is denied')
 })
 
 t.test('down_policy decides what counts while no server answers', async t => {

@@ -69,7 +69,8 @@ t.test('an agent keeps the highest generation, refuses a server of a lower one a
   const { startServer, connect } = await scene(t)
   const [old, next] = [await startServer(0), await startServer(7)]
   const { generations, answers } = await connect(() => [old.address, next.address], 5)
-  t.strictSame([await answers(), generations.generation], ['7', 7])
+  t.equal(await answers(), '7', 'the server of the higher generation responds')
+  t.equal(generations.generation, 7, 'the agent stores that generation')
   t.match(old.log.join(), /this server was replaced by another one, which was restored from its backup; stop it/)
   t.notMatch(next.log.join(), /replaced/)
 })
@@ -232,7 +233,8 @@ for (const way of ['up', 'down'] as const) {
       await link.pass(20_000)
       await clock.advance(500)
     }
-    t.same([outcome, connection.isUp], ['complete', true])
+    t.same(outcome, 'complete', 'the slow transfer completes')
+    t.same(connection.isUp, true, 'the connection stays up')
     await clock.advance(10_000)
     t.notOk(connection.isUp)
   })

@@ -56,7 +56,9 @@ void t.test('the certificate is renewed between 60 and 90 % of its life, and bri
   await scene.clock.advance(2 * hourMs)
   await eventually(() => membership.identity !== first)
   const { nodeId, privateKeyPem, roots, certPem } = membership.identity
-  t.same([nodeId, privateKeyPem, roots.length], [first.nodeId, first.privateKeyPem, 2])
+  t.same(nodeId, first.nodeId, 'the node ID is unchanged')
+  t.same(privateKeyPem, first.privateKeyPem, 'the private key is unchanged')
+  t.same(roots.length, 2, 'the renewal brings the new root')
   t.ok(validityOf({ certPem }).validBeforeMs > scene.clock.nowMs() + 70 * hourMs)
 })
 

@@ -71,7 +71,10 @@ void t.test('the first answer is a miss, later ones are hits, and a change repla
   await register('web')
   const path = '/v1/health/service/web?cached'
   const first = await get(path)
-  t.same([first.status, first.cache, first.age, addressOf(first)], [200, 'MISS', null, ['10.0.0.1']])
+  t.same(first.status, 200, 'the first read succeeds')
+  t.same(first.cache, 'MISS', 'it is a cache miss')
+  t.same(first.age, null, 'it has no age')
+  t.same(addressOf(first), ['10.0.0.1'], 'it returns the instance')
   const second = await get('/v1/health/service/web?cached&stale')
   t.same(second, { ...first, cache: 'HIT', age: '0' })
   const blocked = Array.from({ length: 20 }, () => get(`${path}&index=${first.index}&wait=30s`))
@@ -91,7 +94,9 @@ void t.test('without a server, cached answers say their age, and other requests 
   link.cut()
   await new Promise(resolve => setTimeout(resolve, 1100))
   const old = await get('/v1/health/service/web?cached')
-  t.same([old.status, old.cache, addressOf(old)], [200, 'HIT', ['10.0.0.1']])
+  t.same(old.status, 200, 'the read succeeds without a server')
+  t.same(old.cache, 'HIT', 'it is a cache hit')
+  t.same(addressOf(old), ['10.0.0.1'], 'it returns the cached instance')
   t.ok(Number(old.age) >= 1 && Number(old.age) <= Math.ceil((performance.now() - beganMs) / 1000), `age ${old.age}`)
   endHold()
   const release = holdTimers(t, 500)
@@ -124,7 +129,9 @@ void t.test('datacenters are fetched again as Cache-Control demands, and serve a
   endHold()
   t.equal((await get(path, { 'cache-control': 'max-age=0' })).status, 500)
   const stale = await get(path, { 'cache-control': 'max-age=0, stale-if-error=60' })
-  t.same([stale.status, stale.cache, stale.text], [200, 'HIT', '["dc1"]'])
+  t.same(stale.status, 200, 'stale-if-error lets the read succeed')
+  t.same(stale.cache, 'HIT', 'it is a cache hit')
+  t.same(stale.text, '["dc1"]', 'it returns the cached datacenters')
 })
 
 void t.test('an answer is never shown to another token, nor to one that lost its permission', async t => {

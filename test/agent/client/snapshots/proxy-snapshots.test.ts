@@ -217,7 +217,8 @@ t.test('a token that the server refuses loses its stream, and what was kept for 
   await eventually(() => proxy.seen.ended)
   const again = follow('secret')
   await eventually(() => again.seen.ended)
-  t.same([again.seen.status, again.seen.text], [403, 'Permission denied: token was deleted'])
+  t.same(again.seen.status, 403, 'a new stream is refused')
+  t.same(again.seen.text, 'Permission denied: token was deleted', "the refusal has the server's reason")
   await eventually(() => readdirSync(directory).length === 0)
   cut()
   const away = follow('secret')
@@ -255,7 +256,8 @@ t.test('a server that does not know a proxy of this host yet is asked again; ano
   t.same(proxy.resources(), [self, endpoints('e1')])
   const other = follow('', 'other')
   await eventually(() => other.seen.ended)
-  t.same([other.seen.status, other.seen.text.slice(0, 41)], [404, 'no proxy "other" is registered on this ag'])
+  t.same(other.seen.status, 404, 'an unregistered proxy is not found')
+  t.same(other.seen.text.slice(0, 41), 'no proxy "other" is registered on this ag', 'the error names the proxy')
 })
 
 t.test('while no server answers, this agent judges the token by what it remembers', async t => {
@@ -268,7 +270,8 @@ t.test('while no server answers, this agent judges the token by what it remember
   cut()
   const again = follow('secret')
   await eventually(() => again.seen.ended)
-  t.same([again.seen.status, again.seen.text], [403, 'ACL not found'])
+  t.same(again.seen.status, 403, 'the agent refuses the stream')
+  t.same(again.seen.text, 'ACL not found', "the refusal has the resolver's reason")
   t.notOk(proxy.seen.ended)
 })
 

@@ -131,7 +131,7 @@ for (const breaks of [false, true]) {
     t.ok(wasPreparing, 'the event loop runs meanwhile')
     t.equal(openedEarly, 0, 'the watch is not replaced meanwhile')
     t.ok(mostDecoded < 100, 'decoding is sliced')
-    t.same([...states], ['0,1000,true,true', '1,0,false,false', '2,1,true,false'])
+    t.same([...states], ['0,1000,true,true', '1,0,false,false', '2,1,true,false'], 'readers see each revision whole and in order')
     t.same(
       batches.map(each => each.events.length),
       [1000, 1],

@@ -52,7 +52,8 @@ void t.test('the end of a lease stays the newest revision', beside, async t => {
   await drop()
   relay.resume()
   await eventually(() => compacted >= 0)
-  t.same([compacted, b.revision], [revision, revision])
+  t.same(compacted, revision, "the watch is compacted at the revision of the lease's end")
+  t.same(b.revision, revision, 'the store stays at that revision')
 })
 
 void t.test('a backup that was restored with higher revisions, and without history, is noticed', beside, async t => {

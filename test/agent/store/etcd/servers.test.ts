@@ -55,7 +55,8 @@ void t.test('a write is seen by another server that catches up, with the same re
     const { revision } = await writer.txn({ ops: [put('k', String(i))] })
     await reader.catchUp()
     const entry = await reader.get('k')
-    t.same([String(entry!.value), entry!.modRevision], [String(i), revision])
+    t.same(String(entry!.value), String(i), 'the other server reads the value')
+    t.same(entry!.modRevision, revision, 'it has the same revision')
   }
   t.same(await contents(a), await contents(b))
   t.equal(seen.batches.length, 20)
@@ -227,7 +228,8 @@ void t.test(
     t.ok(ok)
     await b.catchUp()
     const { entries } = await contents(b)
-    t.same([entries.length, new Set(entries.map(each => each.modRevision))], [names.length + 50, new Set([revision])])
+    t.same(entries.length, names.length + 50, 'all records and their 50 floors are stored')
+    t.same(new Set(entries.map(each => each.modRevision)), new Set([revision]), 'all have the revision of the transaction')
     const refused = await a.txn({
       compare: [...compare.slice(1), { key: names[7]!, modRevision: 0 }],
       ops: names.map(key => put(key, 'lost')),
@@ -294,7 +296,8 @@ void t.test('two clusters in one etcd do not see each other', beside, async t =>
   const [b] = (await servers(t, 1)) as [Store]
   await Promise.all([a.txn({ ops: [put('k', 'a')] }), b.txn({ ops: [put('k', 'b'), put('l')] })])
   await a.txn({ ops: [{ op: 'delete-prefix', prefix: '' }] })
-  t.same([(await contents(a)).entries.length, (await contents(b)).entries.length], [0, 2])
+  t.same((await contents(a)).entries.length, 0, 'the first cluster is empty')
+  t.same((await contents(b)).entries.length, 2, 'the second cluster keeps its keys')
 })
 
 void t.test('a write whose answer was lost is made once, and is answered', beside, async t => {
@@ -349,7 +352,8 @@ void t.test('a server that was cut off while etcd dropped its history reads ever
   await eventually(async () => (await b.get('n')) !== undefined)
   await Promise.all([a.catchUp(), b.catchUp()])
   t.same(await contents(b), await contents(a))
-  t.same([seen.compacted, seen.batches], [[a.revision], []])
+  t.same(seen.compacted, [a.revision], 'the watch is compacted at the current revision')
+  t.same(seen.batches, [], 'it gets no events')
   const next = collect(b, '', seen.compacted[0]!)
   await a.txn({ ops: [put('o')] })
   await next.until(1)

@@ -50,5 +50,6 @@ t.test('an agent that waits for its servers ends with the first signal', async t
   t.teardown(() => agent.stop('SIGKILL'))
   await until('it has tried to join', async () => /joining the cluster failed; trying again/.test(agent.log()))
   await agent.stop()
-  t.same([agent.child.exitCode, agent.child.signalCode], [0, null])
+  t.same(agent.child.exitCode, 0, 'the agent exits with code 0')
+  t.same(agent.child.signalCode, null, 'it is not killed by the signal')
 })

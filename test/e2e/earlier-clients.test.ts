@@ -31,7 +31,8 @@ const ask = (path: string, headers: object) =>
 t.test('only the earlier command gets a sealed backup', async t => {
   const hasKey = async (headers: object) =>
     (await readArchive(await buffer(await ask('/v1/snapshot', headers)))).saved.some(({ value }) => value.includes('PRIVATE KEY'))
-  t.same([await hasKey({ connection: 'close' }), await hasKey({})], [false, true])
+  t.same(await hasKey({ connection: 'close' }), false, 'the earlier command gets no readable CA key')
+  t.same(await hasKey({}), true, 'another client gets the CA key')
 })
 
 t.test('a proxy that ignores RequestNormalization is a problem while it is connected', async t => {

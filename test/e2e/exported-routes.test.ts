@@ -88,7 +88,7 @@ t.test(
     await deleted
     await until('every call goes to api', async () => (await texts()).every(text => text.startsWith('{')))
     await Promise.all([traffic.end(), busy.end()])
-    t.same([...traffic.failures, ...busy.failures], [])
+    t.same([...traffic.failures, ...busy.failures], [], 'no call fails')
     t.same(
       secrets.slice(0, -1).filter(text => text !== 'RBAC: access denied'),
       [],

@@ -45,7 +45,9 @@ t.test('a host judges its own requests by the tokens of the cluster', async t =>
   const [web, other] = [await create(rules), await create(rules)]
   const register = async (name: string, secret: string) =>
     (await send(http2, '/v1/agent/service/register', secret, 'PUT', { Name: name })).status
-  t.same([await register('web', web.SecretID), await register('api', web.SecretID), await register('web', '')], [200, 403, 403])
+  t.same(await register('web', web.SecretID), 200, 'the token may register its own service')
+  t.same(await register('api', web.SecretID), 403, 'it may not register another service')
+  t.same(await register('web', ''), 403, 'a request without a token is denied')
   const found = await send(http, '/v1/catalog/service/web', root)
   t.match(found.json, [{ Node: 'web-1' }])
   const denials = await until('the report of the server has it', async () => {
@@ -95,7 +97,9 @@ t.test('a host judges its own requests by the tokens of the cluster', async t =>
   await server.stop('SIGKILL')
   const read = async (secret: string) => (await send(http2, '/v1/agent/metrics', secret)).status
   await until('the host knows that its server is gone', async () => (await read('guess')) === 503)
-  t.same([await read(web.SecretID), await read(root), await read('')], [200, 200, 403])
+  t.same(await read(web.SecretID), 200, "the service's token still works without a server")
+  t.same(await read(root), 200, 'the management token still works')
+  t.same(await read(''), 403, 'a request without a token is still denied')
   startServer()
   await isUp(http)
   await until('the host has a server again', async () => (await read('guess')) === 403)

@@ -49,7 +49,8 @@ t.test('a host joins with a token, and its services are those of the cluster', a
     }
     const events = async (port: number) =>
       ((await call(port, '/v1/event/list')).json as { NodeFilter: string }[]).map(each => each.NodeFilter)
-    t.same([await events(http), await events(http2)], [['^server$'], ['^app-1$']])
+    t.same(await events(http), ['^server$'], 'the server has only its own event')
+    t.same(await events(http2), ['^app-1$'], 'the client has only its own event')
   })
 
   await t.test('it answers every route of its own, and relays the others', async t => {

@@ -107,7 +107,9 @@ t.test('binding rules test for a claim, and bind policies and templates', async 
     const { status, json } = await api('acl/login', { AuthMethod: 'jobs', BearerToken }, '', 'POST')
     return [status, (json as any)?.TemplatedPolicies?.[0].TemplateVariables.Name, (json as any)?.Policies?.[0].Name].join()
   }
-  t.same([await login('web'), await login(), await login('')], ['200,web,', '200,,tasks', '403,,'])
+  t.same(await login('web'), '200,web,', 'a login with the claim gets the templated policy')
+  t.same(await login(), '200,,tasks', 'a login without it gets the plain policy')
+  t.same(await login(''), '403,,', 'a login with an empty claim is denied')
 })
 
 t.test('tokens and the CA configuration read back as written', async t => {

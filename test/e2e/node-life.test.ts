@@ -84,7 +84,7 @@ t.test('a server that stood still for 15 seconds, or started anew, declares no n
   await server.killAgent()
   await server.restartAgent()
   await watch(12_000)
-  t.strictSame([...states], ['alive, serfHealth passing, service:web passing'])
+  t.strictSame([...states], ['alive, serfHealth passing, service:web passing'], 'the node and its checks stay healthy throughout')
 })
 
 t.test('a node whose agent is killed is lost after 10 seconds, and passing when it is back', async t => {

@@ -141,7 +141,8 @@ t.test('a cluster is restored', async t => {
     const { PeeringToken } = made.json as { PeeringToken: string }
     await east.api('POST', '/v1/peering/establish', { PeerName: westName, PeeringToken })
     await peeringActive(scene)
-    t.same([await warningsOf(east, westName), await warningsOf(west, eastName)], [undefined, undefined])
+    t.same(await warningsOf(east, westName), undefined, 'the dialer has no warning left')
+    t.same(await warningsOf(west, eastName), undefined, 'the acceptor has none')
   })
 
   await t.test('the API alone replaces no CA, not even by an archive that is not sealed', async t => {

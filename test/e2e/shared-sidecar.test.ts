@@ -35,9 +35,11 @@ for (const workers of [1, 2]) {
     const job = await host.register('job', 'api', {}, jobPorts)
 
     await t.test('each service has its own identity, intentions, quotas and metrics', async t => {
-      t.same([await host.callerAt(web), await host.callerAt(job)], ['web', 'job'])
+      t.same(await host.callerAt(web), 'web', 'web calls with its own identity')
+      t.same(await host.callerAt(job), 'job', 'job calls with its own identity')
       await host.register('job', 'api', { Config: { isthmus_http_proxy_port: jobProxy } }, jobPorts)
-      t.same([await host.callerAt(webProxy, byName), await host.callerAt(jobProxy, byName)], ['web', 'job'])
+      t.same(await host.callerAt(webProxy, byName), 'web', "web's HTTP proxy calls as web")
+      t.same(await host.callerAt(jobProxy, byName), 'job', "job's HTTP proxy calls as job")
       for (const [status, source] of [
         [403, { Action: 'deny' }],
         [429, { Action: 'allow', Limits: { RequestsPerSecond: 1 } }],
@@ -55,7 +57,11 @@ for (const workers of [1, 2]) {
       )
       t.equal(text.match(/^# TYPE isthmus_proxy_requests_total/gm)?.length, 1)
       t.match(text, /^isthmus_sidecar_ready\{service="blocked".* 0$/m)
-      t.same([...new Set((await call(scrape, '/metrics')).text.match(/service="\w+"/g))], ['service="web"'])
+      t.same(
+        [...new Set((await call(scrape, '/metrics')).text.match(/service="\w+"/g))],
+        ['service="web"'],
+        'the scrape port of web has only the metrics of web',
+      )
     })
 
     await t.test('a hot restart loses no request, despite a broken service', async t => {
@@ -222,7 +228,8 @@ t.test('it follows a client agent, also without a server', async t => {
   t.teardown(() => host.stop())
   await host.start()
   const [web, job] = [await host.register('web', 'web'), await host.register('job', 'web')]
-  t.same([await host.callerAt(web), await host.callerAt(job)], ['web', 'job'])
+  t.same(await host.callerAt(web), 'web', 'web calls with its own identity')
+  t.same(await host.callerAt(job), 'job', 'job calls with its own identity')
   await server.killAgent()
   await host.cluster.restartProxy('all')
   await host.deregister('job')

@@ -202,7 +202,8 @@ await t.test('the concurrency of a peer is limited for http, grpc and tcp', asyn
   for (const name of ['one', 'rpc', 'db'])
     await until('applied', async () => /maxConcurrentRequests": ?1\b/.test((await call(west.adminPort(name), '/plan')).text))
   const http = await hold(3, () => status(east.one, '/hold'))
-  t.strictSame([http.refused, await status(north.one)], [[429, 429], 200])
+  t.strictSame(http.refused, [429, 429], 'the requests over the limit are refused')
+  t.equal(await status(north.one), 200, 'another peer is not limited')
   await http.end()
   const send = grpcClient(east.rpc)
   const grpc = await hold(2, () => send('/hold'))
@@ -223,7 +224,8 @@ const defaults = async (more: object, mark: RegExp) => {
 await t.test('one peer cannot exhaust MaxInboundConnections, RateLimits or the streams to an app', async t => {
   await defaults({ MaxInboundConnections: 30 }, /maxInboundConnections": ?30/)
   const first = await hold(40, () => status(east.one, '/hold'))
-  t.strictSame([held.length, await status(north.one)], [20, 200])
+  t.equal(held.length, 20, 'one peer holds at most 20 of the 30 connections')
+  t.equal(await status(north.one), 200, 'another peer still gets through')
   await first.end()
   const second = await hold(20, () => status(north.one, '/hold'))
   t.strictSame(second.refused, [], 'idle streams do not count')
@@ -232,9 +234,10 @@ await t.test('one peer cannot exhaust MaxInboundConnections, RateLimits or the s
   const slow = { RequestsPerSecond: 0.001, RequestsMaxBurst: 6 }
   await defaults({ RateLimits: { InstanceLevel: { ...slow, Routes: [{ ...slow, PathPrefix: '/admin' }] } } }, /rateLimits/)
   await becomes(east.one, 429, '/admin')
-  t.strictSame([await status(east.one, '/%61dmin'), await status(east.one)], [429, 200])
+  t.equal(await status(east.one, '/%61dmin'), 429, "the route's limit also applies to an encoded path")
+  t.equal(await status(east.one), 200, 'other paths still succeed')
   await becomes(east.one, 429)
-  t.strictSame([await status(north.one), await status(north.one)], [200, 429])
+  t.strictSame([await status(north.one), await status(north.one)], [200, 429], 'the other peer gets one more request, and is then limited')
   await defaults({}, /./)
   await becomes(east.one, 200)
 
@@ -254,7 +257,8 @@ await t.test('a gateway that routes requests has a circuit breaker for each peer
   }
   for (const port of [north.one, north.api]) t.equal((await call(port, '/big')).text.length, 1e6)
   const { end, refused } = await hold(1030, () => status(east.one, '/hold'))
-  t.strictSame([refused.length > 0, await status(north.one)], [true, 200])
+  t.equal(refused.length > 0, true, 'the circuit breaker refuses some requests of the peer')
+  t.equal(await status(north.one), 200, 'another peer still gets through')
   await end()
 })
 

@@ -271,7 +271,8 @@ t.test('TLS to a service verifies its authority and name, and shows the client c
   t.teardown(() => session.destroy())
   const stream = session.request({ ':method': 'POST', ':path': '/a.B/C', 'content-type': 'application/grpc' }).end()
   const [[body], [trailers]] = await Promise.all([once(stream, 'data'), once(stream, 'trailers')])
-  t.same([String(body), trailers['grpc-status']], ['secure.test', '0'])
+  t.same(String(body), 'secure.test', 'the response comes from the TLS service')
+  t.same(trailers['grpc-status'], '0', 'the gRPC status is OK')
 
   await link({ Name: 'secure', ...files, SNI: 'wrong.test' })
   await fails('ERR_TLS_CERT_ALTNAME_INVALID')

@@ -40,7 +40,10 @@ t.test('a gateway acts only for linked services that its token may write', { tim
     const CSR = createCsr(key, `spiffe://${trustDomain}/ns/default/dc/dc1/svc/${identity}`)
     return (await put('/v1/internal/isthmus/sign/exit', { CSR, Service }, token)).status
   }
-  t.same([await sign('db'), await sign('billing'), await sign('unlinked'), await sign('db', 'billing')], [200, 403, 400, 400])
+  t.same(await sign('db'), 200, 'a linked service that the token may write is signed')
+  t.same(await sign('billing'), 403, 'a linked service that it may not write is denied')
+  t.same(await sign('unlinked'), 400, 'an unlinked service is rejected')
+  t.same(await sign('db', 'billing'), 400, 'a request for another identity is rejected')
 
   await put(`/v1/acl/policy/${ID}`, { Name: 'exit', Rules: rules('exit', 'billing') })
   await until('the gateway follows its token', async () => (await served()) === 'billing')

@@ -63,24 +63,27 @@ t.test('a call into a peer, explained on both sides while it breaks', async t =>
     })
 
   const before = await why(east, 'web', `api@${westName}`, 'GET', '/x', '--live')
-  t.same([before.Verdict, before.Code, amiss(before)], ['unknown', 'exporter-decides', ['intentions unknown exporter-decides']])
+  t.same(before.Verdict, 'unknown', 'the importer cannot know the verdict')
+  t.same(before.Code, 'exporter-decides', 'the code says that the exporter decides')
+  t.same(amiss(before), ['intentions unknown exporter-decides'], 'only the intentions step is undecided')
   t.match(before.Next, `isthmus why web@${eastName} api GET /x`)
   t.match(before.Live, { verdict: 'allow', status: 200, differs: '' })
   const allowed = await exporters('api', 'GET', '/x')
-  t.same([allowed.Verdict, amiss(allowed)], ['allow', []])
+  t.same(allowed.Verdict, 'allow', 'the exporter allows the call')
+  t.same(amiss(allowed), [], 'no step has a problem')
   t.match(allowed.Text, `peer:${eastName}/web => api allows it`)
 
   const missing = await why(east, 'web', `other@${westName}`)
-  t.same(
-    [missing.Verdict, missing.Code, amiss(missing)],
-    ['unreachable', 'upstream-missing', ['upstream failed upstream-missing', 'import failed not-exported']],
-  )
+  t.same(missing.Verdict, 'unreachable', 'a call to an unknown service is unreachable')
+  t.same(missing.Code, 'upstream-missing', 'the code names the missing upstream')
+  t.same(amiss(missing), ['upstream failed upstream-missing', 'import failed not-exported'], 'the upstream and import steps fail')
   t.match(missing.Next, '{"DestinationName":"other","DestinationPeer":"west","LocalBindPort":0}')
 
   await scene.intentions('api', [{ Name: 'web', Peer: eastName, Action: 'deny' }])
   await until('it is denied', async () => (await status()) === 403)
   const denied = await exporters('api')
-  t.same([denied.Verdict, denied.Code], ['deny', 'denied'])
+  t.same(denied.Verdict, 'deny', 'the exporter denies the HTTP call')
+  t.same(denied.Code, 'denied', 'the code of the HTTP call is denied')
   t.match(denied.Steps.at(-1), { Intentions: [{ Rule: `peer:${eastName}/web => api`, Decides: true, Why: 'denies every call' }] })
   t.match(await why(east, 'web', `api@${westName}`, '--live'), { Code: 'exporter-decides', Live: { verdict: 'deny', status: 403 } })
   t.match(await exporters('db'), { Verdict: 'allow', Steps: /./ }, 'of another service nothing has changed')
@@ -89,7 +92,8 @@ t.test('a call into a peer, explained on both sides while it breaks', async t =>
   await scene.intentions('db', [{ Name: 'web', Peer: eastName, Action: 'deny' }])
   await until('a connection of bytes is denied', async () => (await heard(scene.dbPort, 'hi')) === '')
   const bytes = await exporters('db')
-  t.same([bytes.Verdict, bytes.Code], ['deny', 'denied'])
+  t.same(bytes.Verdict, 'deny', 'the exporter denies the TCP connection')
+  t.same(bytes.Code, 'denied', 'the code of the TCP connection is denied')
   t.equal(bytes.Text, `intentions apply to the connection, not to single requests (tcp): peer:${eastName}/web => db denies it`)
 
   const Permissions = [

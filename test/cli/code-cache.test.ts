@@ -78,7 +78,8 @@ t.test('the first run writes a cache beside the program, and later runs load it'
   const { plant, run } = install(t)
   const path = await plant()
   const { ino } = statSync(path)
-  t.same([await run(), statSync(path).ino], ['cached', ino])
+  t.same(await run(), 'cached', 'the run loads the cache')
+  t.same(statSync(path).ino, ino, 'the cache is not rewritten')
 })
 
 t.test('each command has its own cache; help and failures do not write that of the command', async t => {
@@ -103,7 +104,9 @@ t.test('the cache of another bundle of the same length is replaced', async t => 
   const { beside, write, run } = install(t)
   await run()
   write('edited')
-  t.same([await run(), await run(), namesIn(beside).length], ['edited', 'edited', 1])
+  t.same(await run(), 'edited', 'the first run executes the edited bundle')
+  t.same(await run(), 'edited', 'the second run does, too')
+  t.same(namesIn(beside).length, 1, 'the stale cache is replaced')
 })
 
 const spoilers: Record<string, (path: string) => void> = {
@@ -141,7 +144,8 @@ t.test('other flags of Node have their own cache; source maps and NODE_DISABLE_C
   t.equal(await run({ env: { NODE_DISABLE_COMPILE_CACHE: '1' } }), 'source')
   t.equal(namesIn(beside).length, 1)
   t.equal(await run({ env: { NODE_OPTIONS: '--max-old-space-size=200' } }), 'source')
-  t.same([await run(), namesIn(beside).length], ['cached', 2])
+  t.same(await run(), 'cached', 'the original flags still load their cache')
+  t.same(namesIn(beside).length, 2, 'the other flags have a second cache')
 })
 
 const otherNodes = process.env['NODE_BINS']?.split(':') ?? []
@@ -150,20 +154,24 @@ t.test('another Node has its own cache', { skip: otherNodes.length === 0 && 'NOD
   const { beside, plant, run } = install(t)
   await plant()
   for (const node of otherNodes) t.same([await run({ node }), await run({ node })], ['source', 'source'], node)
-  t.same([await run(), namesIn(beside).length], ['cached', 1 + otherNodes.length])
+  t.same(await run(), 'cached', 'this Node still loads its cache')
+  t.same(namesIn(beside).length, 1 + otherNodes.length, 'each Node has its own cache')
 })
 
 t.test('processes that start at once leave one cache', async t => {
   const { beside, ofUser, run } = install(t)
   const words = await Promise.all(Array.from({ length: 12 }, () => run()))
-  t.same([new Set(words), namesIn(beside).length, namesIn(ofUser(user))], [new Set(['source']), 1, []])
+  t.same(new Set(words), new Set(['source']), 'every process runs the source')
+  t.same(namesIn(beside).length, 1, 'one cache is left beside the program')
+  t.same(namesIn(ofUser(user)), [], "the user's folder is empty")
 })
 
 t.test("if nothing can be written beside the program, the cache is in the user's folder, or nowhere", async t => {
   const { root, beside, ofUser, plant, run } = install(t)
   writeFileSync(beside, '')
   await plant(ofUser(user))
-  t.same([await run(), statSync(ofUser(user)).mode & 0o777], ['cached', 0o700])
+  t.same(await run(), 'cached', "the run loads the cache from the user's folder")
+  t.same(statSync(ofUser(user)).mode & 0o777, 0o700, 'only the user can access that folder')
   t.equal(await run({ env: { TMPDIR: join(root, 'missing') } }), 'source')
   await run({ env: { CACHE_DIRECTORY: root } })
   t.equal(namesIn(join(root, `isthmus-code-cache-${user}`)).length, 1, "systemd's CACHE_DIRECTORY comes before TMPDIR")

@@ -20,7 +20,10 @@ void t.test('maintenance of a node needs agent:read and node:write, that of a se
   const service = await tokenWith('service', `${read} service "web" { policy = "write" }`)
   const without = await tokenWith('without', 'node "alpha" { policy = "write" } service "web" { policy = "write" }')
   const maint = async (token: string, ...more: string[]) => (await run(['maint', '-enable', ...more, token])).code
-  t.same([await maint(node), await maint(node, '-service=web')], [0, 1])
-  t.same([await maint(service), await maint(service, '-service=web')], [1, 0])
-  t.same([await maint(without), await maint(without, '-service=web')], [1, 1])
+  t.same(await maint(node), 0, 'node:write may put the node into maintenance')
+  t.same(await maint(node, '-service=web'), 1, 'it may not put a service into maintenance')
+  t.same(await maint(service), 1, 'service:write may not put the node into maintenance')
+  t.same(await maint(service, '-service=web'), 0, 'it may put the service into maintenance')
+  t.same(await maint(without), 1, 'node maintenance fails without agent:read')
+  t.same(await maint(without, '-service=web'), 1, 'service maintenance fails without agent:read')
 })

@@ -99,7 +99,8 @@ t.test('checks report a change of status at once, and a new output alone later',
   const state = () => Object.fromEntries(checks.all.filter(({ serviceId }) => serviceId === 'api').map(each => [each.checkId, each.status]))
   const alias = () => checks.all.find(({ name }) => name.includes('Aliasing'))?.status
   checks.start()
-  t.same([state(), alias()], [{ http: 'critical', beat: 'critical' }, 'critical'])
+  t.same(state(), { http: 'critical', beat: 'critical' }, 'the checks start as critical')
+  t.same(alias(), 'critical', 'the alias check starts as critical')
   checks.report('beat', 'passing', 'fine')
   const haveRun = () => checks.all.every(({ output }) => output !== '')
   await until('both pass', async () => haveRun() && alias() === 'passing', undefined, 10)

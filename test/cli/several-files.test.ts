@@ -25,7 +25,7 @@ void t.test('services register: if one file is wrong it is named, and nothing is
     t.match(stderr, `${file(name)}: service "bad": ${problem}`)
     t.match(stderr, /\nNothing was registered\.\n$/)
   }
-  t.same([...parts.localAgent.services().keys()], [])
+  t.same([...parts.localAgent.services().keys()], [], 'the valid file is not registered either')
   t.match(await run(['services', 'register', file('good.json')]), { code: 0, stdout: 'Registered service: good\n' })
 })
 

@@ -95,7 +95,10 @@ t.test('inside one cluster', async t => {
   await until('a call arrives', async () => (await call(apiPort, '/')).status === 200)
 
   const allowed = await why('web', '->', 'api', '--live')
-  t.same([allowed.Verdict, amiss(allowed), allowed.Live!.agrees, allowed.Live!.status], ['allow', [], true, 200])
+  t.same(allowed.Verdict, 'allow', 'the call is allowed')
+  t.same(amiss(allowed), [], 'no step has a problem')
+  t.same(allowed.Live!.agrees, true, 'the live test agrees')
+  t.same(allowed.Live!.status, 200, 'the live request succeeds')
   t.same(
     allowed.Steps.map(each => each.Step),
     ['source', 'upstream', 'chain', 'endpoints', 'protocol', 'tls', 'trust', 'intentions'],
@@ -217,7 +220,8 @@ t.test('routes, splits and failover are followed to each target', async t => {
   await write('service-resolver', 'gone', { Failover: { '*': { Service: 'spare' } } })
   await until('calls are split', async () => (await call(shopPort, '/s')).status === 200)
   const split = await why('web', 'shop', 'GET', '/s/x')
-  t.same([split.Verdict, amiss(split)], ['allow', []])
+  t.same(split.Verdict, 'allow', 'the split call is allowed')
+  t.same(amiss(split), [], 'no step has a problem')
   t.same(
     split.Steps.filter(each => each.Step === 'split').map(each => [each.Target, each.Text]),
     [

@@ -121,6 +121,20 @@ tests:
               summary: The CA root of west expires within 30 days.
               description: Its operator gives the CA a new root with isthmus connect ca set-config.
 
+  - name: GuestCertificateExpiring
+    interval: 1m
+    input_series:
+      - { series: 'isthmus_guest_certificate_expiry_seconds{guest="acme"}', values: 86400+0x10 }
+      - { series: 'isthmus_guest_certificate_expiry_seconds{guest="globex"}', values: 30000000+0x10 }
+    alert_rule_test:
+      - alertname: IsthmusGuestCertificateExpiring
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, guest: acme }
+            exp_annotations:
+              summary: A certificate of the guest acme expires within 30 days, or has expired.
+              description: isthmus check names it, and the command that replaces or removes it.
+
   - name: CaNeedsAttention
     interval: 1m
     input_series:

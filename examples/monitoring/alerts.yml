@@ -75,6 +75,14 @@ groups:
           summary: 'The CA root of {{ or $labels.peer $labels.datacenter }} expires within 30 days.'
           description: Its operator gives the CA a new root with isthmus connect ca set-config.
 
+      - alert: IsthmusGuestCertificateExpiring
+        expr: min by (datacenter, partition, guest) (isthmus_guest_certificate_expiry_seconds) < 30 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'A certificate of the guest {{ $labels.guest }} expires within 30 days, or has expired.'
+          description: isthmus check names it, and the command that replaces or removes it.
+
       - alert: IsthmusCaNeedsAttention
         expr: max by (datacenter) (isthmus_ca_problems) > 0
         for: 15m

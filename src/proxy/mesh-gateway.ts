@@ -2,8 +2,10 @@
  * A mesh gateway: connects control, the TLS router and the admin server. It has a certificate only if it terminates TLS for some service, for
  * guests, or for reverse sessions.
  */
+import { X509Certificate } from 'node:crypto'
 import type { GatewayPlan } from '../mesh/plan/plan.ts'
 import type { Self } from '../mesh/snapshot/snapshot.ts'
+import { reportLimits, type GuestsReport } from '../wire/traffic-report.ts'
 import { Gateway, type GatewayLimits } from './gateway/gateway.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import type { ProxyIdentity } from './identity/tls.ts'
@@ -46,6 +48,7 @@ class MeshGateway extends ProxyBase implements RunningGateway {
     const reportWay = this.control.reportWay.bind(this.control)
     const onChange = () => this.checkReady()
     this.#certificates = new Certificates({ agent: new InternalClient(options.agent), proxyId: options.proxyId, logger, onChange })
+    metrics.guests.certificate = () => this.#certificateReport()
     this.#gateway = new Gateway({
       guestCertificate: () => this.#guests && this.#certificates.pair(this.#guests.certificate),
       metrics,
@@ -64,6 +67,20 @@ class MeshGateway extends ProxyBase implements RunningGateway {
 
   port(table: 'wan' | 'lan'): number | undefined {
     return this.#gateway.port(table)
+  }
+
+  #certificateReport(): GuestsReport['certificate'] {
+    const { domain, certificate } = this.#guests ?? {}
+    if (certificate === undefined || certificate.source === 'mesh') return undefined
+    const [pair, failure] = [this.#certificates.pair(certificate), this.#certificates.problem(certificate)]
+    const leaf = pair && new X509Certificate(pair.certPem)
+    const isUsable = leaf?.subjectAltName?.toLowerCase().split(', ').includes(`dns:*.${domain}`) === true
+    const problem = failure
+      ? `cannot be loaded${pair ? ' again' : ''}: ${failure}`
+      : leaf && !isUsable
+        ? `does not cover *.${domain}`
+        : undefined
+    return { notAfterMs: leaf && Date.parse(leaf.validTo), problem: problem?.slice(0, reportLimits.nameLength), isUsable }
   }
 
   protected view(): unknown {

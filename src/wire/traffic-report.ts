@@ -20,6 +20,7 @@ export const reportLimits = {
   usage: 256,
   usagePerOrigin: 32,
   targets: 8,
+  guestRefusals: 64,
   buckets: 48,
   nameLength: 256,
   bytes: 512 * 1024,
@@ -110,6 +111,14 @@ export function busiestCallers<Row extends Omit<CallerCounts, 'buckets'>>(rows: 
   })
 }
 
+export const GuestsReport = z.object({
+  /** The file that `Guests.Certificate` names. Despite a `problem`, an earlier version of it may be usable. */
+  certificate: z.object({ notAfterMs: z.number().optional(), problem: name.optional(), isUsable: z.boolean() }).optional(),
+  /** Totals for as long as the cause has recurred, not of the window. `ageMs` is that of the last refusal. */
+  refusals: z.array(z.object({ guest: name, cause: name, count, ageMs: count })).max(reportLimits.guestRefusals),
+})
+export type GuestsReport = z.infer<typeof GuestsReport>
+
 const rates = z.array(count).max(historyLimits.points)
 
 export const TrafficReport = z.object({
@@ -135,6 +144,8 @@ export const TrafficReport = z.object({
     .optional(),
   /** The app has refused all requests for this Host. */
   refusedHost: z.object({ host: name, status: count }).optional(),
+  /** Sent by every mesh gateway of a release that serves guests. */
+  guests: GuestsReport.optional(),
   denied: count,
   deniedCallers: z.array(z.object({ ...otherEnd, reason: name, count })).max(reportLimits.callers),
 })

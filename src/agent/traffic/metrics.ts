@@ -7,6 +7,8 @@ import type { Peering } from '../../mesh/peering/peering.ts'
 import { skewLimitsMs } from '../../mesh/records/traffic-summary.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { CaCondition } from '../ca/condition.ts'
+import { describeCertificate } from '../peering/guest-certificates.ts'
+import { guestsOf } from '../catalog/guest-list.ts'
 import { caProblems } from './ca-problems.ts'
 import { closedUpstreams } from './closed-upstreams.ts'
 import type { NodeClocks } from './node-clocks.ts'
@@ -69,6 +71,16 @@ export function meshMetrics(registry: Registry, options: MeshMetricsOptions): vo
       tables.trustBundles().value.flatMap(({ peer, rootPems }): Series[] => {
         const left = rootPems.flatMap(pem => endOf(pem) ?? []).map(secondsUntil)
         return left.length === 0 ? [] : [[{ peer }, Math.max(...left)]]
+      }),
+  )
+  gaugeByPartition(
+    'isthmus_guest_certificate_expiry_seconds',
+    'Seconds until the first pinned certificate or CA of the guest expires; negative once it has.',
+    ['guest'],
+    ({ tables }) =>
+      guestsOf(tables).flatMap(({ name, guest }): Series[] => {
+        const pems = [...guest.cas, ...guest.callers.flatMap(each => each.certificates)]
+        return pems.length === 0 ? [] : [[{ guest: name }, Math.min(...pems.map(pem => secondsUntil(describeCertificate(pem).NotAfter)))]]
       }),
   )
   gaugeByPartition(

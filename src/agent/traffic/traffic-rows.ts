@@ -310,7 +310,7 @@ function deniedCallers(reports: readonly TrafficReport[], isNamed: (caller: Othe
     .map(each => ({ ...each, rate: rounded(each.rate) }))
 }
 
-function peerRow({ id, name, state, streamStatus }: Peering, calls: RateSum | undefined, scene: TrafficScene): PeerCondition {
+function peerRow({ id, name, state, isGuest, streamStatus }: Peering, calls: RateSum | undefined, scene: TrafficScene): PeerCondition {
   const { tables, nowMs } = scene
   const { lastHeartbeat, freshness, rttMs } = streamStatus
   const silentMs =
@@ -318,6 +318,7 @@ function peerRow({ id, name, state, streamStatus }: Peering, calls: RateSum | un
   return {
     peer: name,
     state,
+    ...(isGuest && { isGuest }),
     silentSeconds: silentMs === null ? null : Math.max(0, Math.round(silentMs / 1000)),
     ...(rttMs !== undefined && { rttMs }),
     freshness: freshness ? { state: freshness.state, ageMs: freshness.ageMs, evidence: freshness.evidence } : null,

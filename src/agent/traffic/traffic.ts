@@ -20,6 +20,7 @@ import type { Servers } from '../servers/servers.ts'
 import { backupProblems } from './backup-problems.ts'
 import { clockProblems, peerClockProblems } from './clock-problems.ts'
 import { Confirmations, isConcerned } from './confirmations.ts'
+import { guestProblems } from './guest-problems.ts'
 import { leftSidecarProblems, type LeftNode } from './left-sidecars.ts'
 import { memberProblems } from './member-problems.ts'
 import { NodeClocks } from './node-clocks.ts'
@@ -45,7 +46,7 @@ export interface TrafficOptions {
   /** May take a second, and fails if no member of the store answers. Called only in the partition `default`, which has the servers. */
   health: () => Promise<ServersHealth>
   left: () => Promise<LeftNode[]>
-  ca: { readonly condition: CaCondition }
+  ca: { readonly condition: CaCondition; namesServer?(name: string): boolean }
   observations?: { platform: { problems(): Promise<Found[]> } | undefined }
   /** Only in the partition `default`. */
   backup?: { status(): Promise<BackupStatus> }
@@ -56,6 +57,8 @@ export interface TrafficOptions {
 export interface Selection {
   /** Services; empty for all. */
   names: readonly string[]
+  /** Selects the problems of one peer. */
+  peer?: string
   /** Rows of each list. */
   limit: number
 }
@@ -69,6 +72,7 @@ interface Round {
   peerClocks: PeerClock[]
   backup: BackupStatus | undefined
   ca: CaCondition
+  namesServer: (name: string) => boolean
   ofPlatform: Found[]
   /** By authorizer. */
   views: LRUCache<string, View>
@@ -194,6 +198,7 @@ export class Traffic {
         backup,
         ofPlatform,
         ca: this.#options.ca.condition,
+        namesServer: name => this.#options.ca.namesServer?.(name) === true,
         views: new LRUCache({ max: 8 }),
         texts: new LRUCache({ maxSize: 8 * 1024 * 1024, sizeCalculation: (text, key) => text.length + key.length }),
       }
@@ -216,7 +221,7 @@ function cachedView(round: Round, by: Authorizer): View {
   return round.views.get(by.id)!
 }
 
-function viewOf({ scene, servers, left, peerClocks, backup, ca, ofPlatform }: Round, by: Authorizer): View {
+function viewOf({ scene, servers, left, peerClocks, backup, ca, namesServer, ofPlatform }: Round, by: Authorizer): View {
   const rows = trafficRows(scene, by)
   const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
   const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
@@ -230,6 +235,7 @@ function viewOf({ scene, servers, left, peerClocks, backup, ca, ofPlatform }: Ro
     ...ofBackups,
     ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
     ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
+    ...guestProblems(scene, by, namesServer),
     ...leftSidecarProblems(left, by),
     ...unenforcedProblems(scene.tables, by, scene.heard),
     ...ofPlatform.filter(({ service }) =>
@@ -255,11 +261,16 @@ function clusterFacts({ tables, peerings }: TrafficScene, by: Authorizer): Clust
   }
 }
 
-function select(view: View, { names, limit }: Selection): Pick<TrafficSummary, 'problems' | 'services' | 'proxies' | 'peers' | 'omitted'> {
+function select(
+  view: View,
+  { names, peer, limit }: Selection,
+): Pick<TrafficSummary, 'problems' | 'services' | 'proxies' | 'peers' | 'omitted'> {
   const keys = new Set(names.map(nameKey))
   const isSelected = (service: string) => keys.size === 0 || keys.has(nameKey(service))
   const services = view.services.filter(({ traffic }) => isSelected(traffic.service))
-  const problems = view.problems.filter(each => each.service === '' || [each.service, each.source, each.destination].some(isSelected))
+  const problems = view.problems
+    .filter(each => !peer || each.peer === peer)
+    .filter(each => each.service === '' || [each.service, each.source, each.destination].some(isSelected))
   const proxies = services
     .flatMap(each => each.proxies)
     .filter(each => keys.size > 0 || each.kind === 'mesh-gateway' || each.state !== 'up' || expiresSoon(each))

@@ -41,6 +41,7 @@ interface PeeringView {
   /** Absent in `default`. */
   Partition?: string
   State: string
+  IsGuest?: boolean
   DeletedAt?: string
   Meta?: Record<string, string>
   PeerID?: string
@@ -180,12 +181,12 @@ async function list({ client, flags, context }: { client: AgentClient; flags: { 
     .toSorted((a, b) => (a.Name < b.Name ? -1 : 1))
     .map(each => [
       each.Name,
-      each.State,
-      String(each.StreamStatus.ImportedServices?.length ?? 0),
-      String(each.StreamStatus.ExportedServices?.length ?? 0),
+      each.IsGuest ? `${each.State} (guest)` : each.State,
+      each.IsGuest ? '-' : String(each.StreamStatus.ImportedServices?.length ?? 0),
+      each.IsGuest ? '-' : String(each.StreamStatus.ExportedServices?.length ?? 0),
       pairs(each.Meta).join(','),
       each.StreamStatus.Freshness ? freshness(each.StreamStatus.Freshness) : '',
-      ...(hasWays ? [ways(each)] : []),
+      ...(hasWays ? [each.IsGuest ? '' : ways(each)] : []),
     ])
   // Consul has no columns after Meta.
   say(context, table([['Name', 'State', 'Imported Svcs', 'Exported Svcs', 'Meta', 'Freshness', ...(hasWays ? ['Calls'] : [])], ...rows]))
@@ -208,7 +209,7 @@ function describe(peering: PeeringView, sameAgent: string): string {
   const meta = pairs(peering.Meta)
   const addresses = peering.PeerServerAddresses ?? []
   const warnings = [...waiting(peering, sameAgent), ...(peering.Warnings ?? [])]
-  return [
+  const head = [
     `Name:         ${peering.Name}`,
     `ID:           ${peering.ID}`,
     ...(peering.Partition ? [`Partition:    ${peering.Partition}`] : []),
@@ -216,6 +217,11 @@ function describe(peering: PeeringView, sameAgent: string): string {
     `State:        ${peering.State}`,
     ...(meta.length > 0 ? ['Meta:', ...indented(meta)] : []),
     '',
+  ]
+  if (peering.IsGuest)
+    return [...head, `It is a guest. To see its callers, certificates and URLs: isthmus guest read ${peering.Name}${sameAgent}`].join('\n')
+  return [
+    ...head,
     `Peer ID:               ${peering.PeerID ?? ''}`,
     `Peer Server Name:      ${peering.PeerServerName ?? ''}`,
     `Peer CA Pems:          ${peering.PeerCAPems?.length ?? 0}`,

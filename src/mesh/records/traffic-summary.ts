@@ -115,6 +115,8 @@ export type ProxyCondition = z.infer<typeof ProxyCondition>
 export const PeerCondition = z.object({
   peer: z.string(),
   state: z.enum(peeringStates),
+  /** A guest has no stream and no gateways, and is never called. */
+  isGuest: z.boolean().optional(),
   /** Since its last message, or its last heartbeat while the peering is not ACTIVE; null if this server has received none. */
   silentSeconds: z.number().nullable(),
   /** Round-trip time of the peer stream, while the peering is ACTIVE. */
@@ -143,6 +145,7 @@ export const problemKinds = [
   'clock-skew',
   'certificate-expired',
   'gateway-down',
+  'guest-unserved',
   'peer-silent',
   'agent-lost',
   'proxy-down',
@@ -173,6 +176,7 @@ export const problemKinds = [
   'drain-lost',
   'name-shared',
   'plaintext-allowed',
+  'guest-refused',
 ] as const
 export type ProblemKind = (typeof problemKinds)[number]
 

@@ -68,6 +68,11 @@ export class Certificates {
     return certificate.source === 'mesh' ? this.#own : this.#held.get(keyOf(certificate))?.pair
   }
 
+  /** Returns why the last attempt to load the certificate failed, or an empty text. */
+  problem(certificate: Named): string {
+    return this.#held.get(keyOf(certificate))?.problem ?? ''
+  }
+
   /** Names of the certificates that could not be loaded yet. */
   get missing(): string[] {
     return [...this.#held.values()].flatMap(({ wanted, pair }) => (pair ? [] : [wanted.name]))

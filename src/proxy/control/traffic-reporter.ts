@@ -20,6 +20,7 @@ import { UpstreamWarnings } from './upstream-warnings.ts'
 export interface TrafficReporterOptions {
   agent: AgentAddress
   proxyId: string
+  kind?: Plan['self']['kind']
   metrics: ProxyMetrics
   state: { readonly plan: Plan | undefined; readonly identity: { validBeforeMs: number } | undefined }
   logger: Logger
@@ -92,6 +93,7 @@ export class TrafficReporter {
       boundsMs: isEmpty(counted.inbound) && counted.upstreams.length === 0 ? [] : [...durationBoundsMs],
       ...counted,
       ...this.#history.report(),
+      ...(this.#options.kind === 'mesh-gateway' && { guests: this.#options.metrics.guests.read() }),
     }
   }
 

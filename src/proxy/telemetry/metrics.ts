@@ -8,6 +8,7 @@ import { isServerError } from '../../mesh/balance/request-attempts.ts'
 import type { WhyCode } from '../../mesh/records/failure-reasons.ts'
 import { names, type Self, type UpstreamName, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import { CallerUsage } from './caller-usage.ts'
+import { GuestReport } from './guest-report.ts'
 import { HostRefusals } from './host-refusals.ts'
 import { bucketOf, durationBoundsMs, registerDurations, type Durations } from './durations.ts'
 import type { Outcome } from '../http1/request-handler.ts'
@@ -71,6 +72,7 @@ export class ProxyMetrics {
   /** By upstream; see `CallCounts`. */
   readonly transfers = new Map<string, number>()
   readonly hostRefusals = new HostRefusals()
+  readonly guests = new GuestReport()
   readonly durations = new Map<string, Durations>()
   /** For traffic reports: the last failure, by the tally of its series. */
   readonly #lastFailures = new Map<Tally, LastFailure>()

@@ -9,6 +9,7 @@ import type { AccessReport } from '../../../wire/access-report.ts'
 import { rootsDigest } from '../../../wire/node-link.ts'
 import { maxCrossCertificates } from '../../ca/root-changes.ts'
 import { validCrossCertificates, validityOf } from '../../ca/root.ts'
+import { guestsTrustingRoots, namedGuests } from '../../catalog/guest-list.ts'
 import { isDialer } from '../../peering/peer-streams.ts'
 import type { AgentParts, PartitionParts } from '../parts.ts'
 import { confirmChange, type Unconfirmed } from './enforcement.ts'
@@ -39,8 +40,7 @@ function partiesOf(cluster: AgentParts): Party[] {
   const roots = cluster.ca.roots().value.roots.map(root => root.rootCert)
   const [current, exported] = [rootsDigest(roots), rootsDigest(roots.map(selfIssued))]
   return partitionsOf(cluster).flatMap(({ tables: { partitionName }, peerings, roster }) => {
-    const [where, flag] =
-      partitionName === defaultPartition ? ['', ''] : [` of the partition ${partitionName}`, ` --partition ${partitionName}`]
+    const [where, flag] = placeOf(partitionName)
     const peers = peerings.list().value.filter(each => !hasEnded(each) && !each.isGuest)
     const hosts = [...roster.list(), ...roster.absent()].filter(each => !each.isServer && !each.isForcedOut)
     return [
@@ -65,6 +65,18 @@ function partiesOf(cluster: AgentParts): Party[] {
   })
 }
 
+/** One item for each partition with guests that trust the roots. */
+function guestsOf(cluster: AgentParts): { name: string; command: string }[] {
+  return partitionsOf(cluster).flatMap(({ tables }) => {
+    const [names, [where, flag]] = [guestsTrustingRoots(tables), placeOf(tables.partitionName)]
+    return names.length === 0 ? [] : { name: `${namedGuests(names)}${where}`, command: `isthmus guest instructions ${names[0]}${flag}` }
+  })
+}
+
+function placeOf(partition: string): [where: string, flag: string] {
+  return partition === defaultPartition ? ['', ''] : [` of the partition ${partition}`, ` --partition ${partition}`]
+}
+
 async function confirmProxies(cluster: AgentParts, signal: AbortSignal): Promise<{ confirmed: number; unconfirmed: Unconfirmed[] }> {
   const all = await Promise.all(
     partitionsOf(cluster).map(parts => confirmChange(parts, { services: ['*'], meshGateways: true }, managementAuthorizer, signal)),
@@ -82,9 +94,7 @@ export async function awaitedParties(cluster: AgentParts, signal: AbortSignal): 
 
 /** Who would miss a change of the roots now. */
 export function absentParties(cluster: AgentParts): string[] {
-  return partiesOf(cluster)
-    .filter(each => !each.isConnected)
-    .map(each => each.name)
+  return [...partiesOf(cluster).filter(each => !each.isConnected), ...guestsOf(cluster)].map(each => each.name)
 }
 
 /** Call it after the roots have changed. With `isDrop`, whoever lacks the new roots still trusts a compromised one. */
@@ -115,14 +125,19 @@ export async function reportRoots(cluster: AgentParts, isDrop: boolean, nowMs: n
     Advice: adviceFor(party),
     lacking: party.isAwaited ? 'gateway' : 'maybe',
   }))
+  const when = isStaged ? 'when it becomes active' : until ? `on ${until}` : 'now'
+  const guests = guestsOf(cluster).map(({ name, command }) => ({
+    Text: `${name} may trust only ${isDrop ? 'a dropped' : 'a former'} root.`,
+    Advice: `Without the new root, calls stop working ${when}. Send it to each guest: ${command}`,
+  }))
   const copies = {
     Text: `copies of ca.pem, unused peering and join tokens, and enrolled workloads that are off ${isDrop ? 'still trust the dropped root' : 'lack the new root'}.`,
-    Advice: `They stop working ${isStaged ? 'when it becomes active' : until ? `on ${until}` : 'now'}: copy data_dir/ca.pem again, and create new tokens.`,
+    Advice: `They stop working ${when}: copy data_dir/ca.pem again, and create new tokens.`,
   }
   const backups = {
     Text: 'a server that is restored from an earlier backup trusts the dropped root again.',
     Advice: 'Save a new one: isthmus snapshot save FILE',
   }
-  const report = reportOf(proxies.confirmed, [...parties, ...proxies.unconfirmed], isDrop ? [copies, backups] : [])
-  return isDrop ? report : { ...report, Unconfirmed: [...report.Unconfirmed, copies] }
+  const report = reportOf(proxies.confirmed, [...parties, ...proxies.unconfirmed], isDrop ? [...guests, copies, backups] : [])
+  return isDrop ? report : { ...report, Unconfirmed: [...report.Unconfirmed, ...guests, copies] }
 }

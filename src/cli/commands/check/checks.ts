@@ -61,7 +61,7 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
   if (summary.partition === undefined)
     yield ['backups', [...(await checkBackup(client, nowMs).catch(unchecked)), ...problems(/^(?:backup|restore)-/)]]
   const allImports = await readImports(client)
-  for (const each of summary.peers) {
+  for (const each of summary.peers.filter(({ isGuest }) => !isGuest)) {
     const rows = allImports.filter(row => row.Peer === each.peer)
     const state = `the peering is ${each.state}${each.rttMs === undefined ? '' : `, with a round trip of ${shortTime(each.rttMs)}`}`
     const next = hasEnded(each) ? 'delete it, or establish it with a new token' : `isthmus peering read --name ${shellWord(each.peer)}`
@@ -84,9 +84,20 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
           ),
         ],
       ]
-  yield ['shares', [...(await checkShares(client, sameAgent, nowMs, causes).catch(unchecked)), ...problems(/^member-/)]]
+  yield ['guests', checkGuests(summary, causes)]
+  yield ['shares', [...(await checkShares(client, sameAgent, nowMs, causes, summary).catch(unchecked)), ...problems(/^member-/)]]
   yield ['pods', problems(/^(?:plaintext|port|drain|name)-/)]
   yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
+}
+
+/** Anyone on the internet can cause a refusal, so it is not even a warning, which would fail `--strict`. */
+function checkGuests({ peers }: TrafficSummary, causes: Causes): Result[] {
+  const names = peers.flatMap(each => (each.isGuest ? each.peer : []))
+  return [
+    ...(names.length > 0 ? [ok(`registered: ${listed(names)}`)] : []),
+    ...causes.take(/^guest-refused$/).map(({ Text, Next }) => ok(`${Text}\n${Next}`)),
+    ...causes.take(/^guest-/),
+  ]
 }
 
 function orElse(results: Result[], text: string): Result[] {
@@ -206,12 +217,19 @@ interface Unreachable {
   report: WhyReport
 }
 
-async function checkShares(client: AgentClient, sameAgent: string, nowMs: number, causes: Causes): Promise<Result[]> {
+async function checkShares(
+  client: AgentClient,
+  sameAgent: string,
+  nowMs: number,
+  causes: Causes,
+  summary: TrafficSummary,
+): Promise<Result[]> {
   const results: Result[] = []
   const unreachable: (Unreachable & { row: ShareRow })[] = []
   for (const row of await client.json<ShareRow[]>('GET', sharesPath)) {
     if (row.Suspension) results.push(warning(row.Suspension.Text, row.Suspension.Advice))
     const result = row.Access !== 'denied' && (await checkShare(client, row, nowMs))
+    if (result && 'report' in result && isGuestProblem(row.Peer, result.report, summary)) continue
     if (result && 'report' in result) unreachable.push({ ...result, row })
     else if (result) results.push(result, ...(result.State === 'ok' ? await checkMembers(client, row) : []))
   }
@@ -224,6 +242,14 @@ async function checkShares(client: AgentClient, sameAgent: string, nowMs: number
     results.push((isHarmless ? warning : failed)(text, cause?.advice ?? report.next))
   }
   return groupsOf(results, each => each.Text).map(([each]) => Object.assign(each, { Next: each.Next && withFlags(each.Next, sameAgent) }))
+}
+
+/** True if the summary has already reported why this guest cannot call. */
+function isGuestProblem(peer: string, { code }: WhyReport, { peers, problems }: TrafficSummary): boolean {
+  const kind = code === 'guest-refused' || code === 'gateway-route-missing' ? 'guest-unserved' : code === 'certificate-expired' && code
+  return (
+    peers.some(each => each.isGuest && each.peer === peer) && problems.some(each => each.kind === kind && [peer, ''].includes(each.peer))
+  )
 }
 
 async function checkMembers(client: AgentClient, { Service, Caller, Peer, Members = [] }: ShareRow): Promise<Result[]> {

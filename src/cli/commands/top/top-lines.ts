@@ -50,7 +50,7 @@ function problemLines({ problems, omitted, complete }: TrafficSummary, { width, 
 function peerLines({ peers }: TrafficSummary, { width }: Layout): Line[] {
   const rows = peers.map(each => [
     each.peer,
-    each.state,
+    each.isGuest ? 'GUEST' : each.state,
     each.silentSeconds === null ? '-' : `${seconds(each.silentSeconds)} ago`,
     latency(each.rttMs ?? null),
     each.freshness?.state ?? '-',

@@ -205,6 +205,7 @@ export class GuestTerminator {
   #refuse(cause: string, reason: Refused['reason'], status = 403): Refused {
     const who = this.#guest === nobody ? 'a client for an unknown guest' : `the guest ${this.#name}`
     this.#failures.report('warn', '', `refused ${who}: ${cause}`)
+    this.#options.metrics.guests.refused(this.#guest === nobody ? '' : this.#name, cause)
     return { ok: false, status, body: `isthmus: ${cause}\n`, reason }
   }
 

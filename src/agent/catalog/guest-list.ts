@@ -1,0 +1,24 @@
+/** Lists the guests of a partition, for problems, metrics and the reports of the CA. */
+import type { Guest } from '../../mesh/peering/guest.ts'
+import { hasEnded, type StoredPeering } from '../../mesh/peering/peering.ts'
+import type { Tables } from './tables.ts'
+
+export type GuestPeering = StoredPeering & { guest: Guest }
+
+const maxNamed = 10
+
+export function guestsOf(tables: Tables): GuestPeering[] {
+  return tables.peerings().value.filter((each): each is GuestPeering => each.guest !== undefined && !hasEnded(each))
+}
+
+/** The names of the guests that verify the gateways by a root of the cluster's CA. Only the operator can send them a new one. */
+export function guestsTrustingRoots(tables: Tables): string[] {
+  return tables.configEntry('mesh', 'mesh').value?.guests?.certificate ? [] : guestsOf(tables).map(each => each.name)
+}
+
+/** Returns a text such as `the guests acme, globex`. */
+export function namedGuests(given: readonly string[]): string {
+  const names = [...new Set(given)]
+  const more = names.length > maxNamed ? ` and ${names.length - maxNamed} more` : ''
+  return `the guest${names.length > 1 ? 's' : ''} ${names.slice(0, maxNamed).join(', ')}${more}`
+}

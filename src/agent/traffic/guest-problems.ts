@@ -1,0 +1,189 @@
+/** Reports why guests cannot call now, or soon will not. Guests have no stream and no agent, so nobody else notices it for them. */
+import { X509Certificate } from 'node:crypto'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import type { Authorizer } from '../../mesh/acl/authorizer.ts'
+import { isHttpLike } from '../../mesh/config/protocol.ts'
+import { guestHostProblem } from '../../mesh/names/guest-names.ts'
+import { shortTime } from '../../mesh/records/traffic-summary.ts'
+import { sourceMeta } from '../../mesh/sharing/claims.ts'
+import { grantsAccess } from '../../mesh/sharing/shares.ts'
+import { proxyKey, type GuestsReport } from '../../wire/traffic-report.ts'
+import type { Tables } from '../catalog/tables.ts'
+import { describeCertificate } from '../peering/guest-certificates.ts'
+import { guestsOf, guestsTrustingRoots, namedGuests, type GuestPeering } from '../catalog/guest-list.ts'
+import { nodesOf, type Found } from './problems.ts'
+import type { TrafficScene } from './traffic-rows.ts'
+
+const warnsMs = 30 * 86_400_000
+const maxRefusals = 64
+
+/** `namesServer` says whether a certificate for a name would pass for that of a server. */
+export function* guestProblems(scene: TrafficScene, by: Authorizer, namesServer: (name: string) => boolean): Generator<Found> {
+  const { tables, nowMs } = scene
+  const guests = new Map(by.allows('peering', 'read') ? guestsOf(tables).map(each => [each.name, each]) : [])
+  if (guests.size === 0) return
+  for (const each of guests.values()) yield* ofCredentials(each, nowMs)
+  yield* ofRoots(tables, nowMs)
+  const gateways = gatewaysOf(scene).filter(each => by.allows('service', 'read', each.service) && by.allows('node', 'read', each.node))
+  yield* ofRefusals(gateways, guests)
+  yield* ofPresented(gateways, namedGuests([...guests.keys()]), nowMs)
+  if (!by.allows('mesh', 'read')) return
+  const exports = (tables.configEntry('exported-services', tables.partitionName).value?.services ?? []).flatMap(({ name, consumers }) =>
+    consumers.flatMap(({ peer = '' }) => (guests.has(peer) ? { service: name, peer } : [])),
+  )
+  if (exports.length > 0) yield* ofEntrance(tables, gateways, namedGuests(exports.map(each => each.peer)), namesServer)
+  for (const { service, peer } of exports)
+    if (service !== '*' && by.allows('service', 'read', service)) yield* ofExport(service, peer, tables)
+  yield* ofUnknownCallers(tables, by, guests)
+}
+
+function changeCommand({ name, meta }: GuestPeering, flags: string): string {
+  return meta?.[sourceMeta] ? `edit the Guest resource ${name}` : `isthmus guest update ${name} ${flags}`
+}
+
+function expiry(subject: string, leftMs: number): Pick<Found, 'kind' | 'text'> {
+  return leftMs > 0
+    ? { kind: 'certificate-expiring', text: `${subject} expires in ${shortTime(leftMs)}.` }
+    : { kind: 'certificate-expired', text: `${subject} expired ${shortTime(-leftMs)} ago.` }
+}
+
+function* ofCredentials(peering: GuestPeering, nowMs: number): Generator<Found> {
+  const { name: peer, guest } = peering
+  const leftMs = (pem: string) => Date.parse(describeCertificate(pem).NotAfter) - nowMs
+  const credentials = [
+    ...guest.cas.map(pem => ({
+      pem,
+      what: 'A CA',
+      flag: '--ca @FILE',
+      users: guest.callers.filter(each => each.subjectAltNames.length > 0),
+    })),
+    ...guest.callers.flatMap(each =>
+      each.certificates.map(pem => ({ pem, what: `A certificate of ${each.name}`, flag: `--caller ${each.name}=@FILE`, users: [each] })),
+    ),
+  ]
+  for (const { pem, what, flag, users } of credentials.filter(each => leftMs(each.pem) < warnsMs)) {
+    const { Fingerprint } = describeCertificate(pem)
+    const lastMs = users.map(each => Math.max(...[...each.certificates, ...(each.subjectAltNames.length > 0 ? guest.cas : [])].map(leftMs)))
+    const remove = `--remove ${Fingerprint}`
+    const advice = lastMs.every(each => each > Math.max(0, leftMs(pem)))
+      ? `Once the partner no longer uses it, remove it: ${changeCommand(peering, remove)}`
+      : `Ask the partner for a new one, and add it: ${changeCommand(peering, leftMs(pem) > 0 ? flag : `${flag} ${remove}`)}`
+    const severity = lastMs.some(each => each <= 0) ? 'critical' : 'warning'
+    yield { ...expiry(`${what} of the guest ${peer} (SHA-256 ${Fingerprint.slice(0, 11)})`, leftMs(pem)), severity, peer, advice }
+  }
+}
+
+/** Nothing shows which root a guest trusts, so the warning stays until the cross-certificate of the former root has expired. */
+function* ofRoots(tables: Tables, nowMs: number): Generator<Found> {
+  const names = guestsTrustingRoots(tables)
+  const { roots } = tables.caRoots().value
+  const crossCertificates = roots.find(root => root.active)?.intermediateCerts ?? []
+  const endsMs = crossCertificates.map(pem => Date.parse(new X509Certificate(pem).validTo)).filter(each => each > nowMs)
+  const isStaged = roots.some(root => root.isStaged)
+  if (names.length === 0 || (endsMs.length === 0 && !isStaged)) return
+  const when = isStaged ? 'when the staged root becomes active' : `on ${new Date(Math.min(...endsMs)).toISOString().slice(0, 10)}`
+  yield {
+    kind: 'certificate-expiring',
+    text: `A former root of the CA stops working ${when}, and ${namedGuests(names)} may trust only that one.`,
+    advice: `Send each guest the new root, unless you have: isthmus guest instructions ${names[0]}`,
+  }
+}
+
+interface Gateway {
+  node: string
+  service: string
+  isEnvoy: boolean
+  isEarlier: boolean
+  /** One for each worker. */
+  reports: GuestsReport[]
+}
+
+function gatewaysOf({ tables, heard }: TrafficScene): Gateway[] {
+  return tables.gateways().value.map(({ node: { node }, service: { id, service } }) => {
+    const key = proxyKey(node, id)
+    // A process that has moved is known to two servers.
+    const all = heard.flatMap(each => each.reports.filter(({ proxy }) => proxy === key)).sort((a, b) => b.ageMs - a.ageMs)
+    const reports = [...new Map(all.map(({ report }) => [report.process, report.guests])).values()]
+    const isEnvoy = heard.some(each => each.envoys?.includes(key))
+    const isEarlier = !isEnvoy && (reports.includes(undefined) || heard.some(each => each.outdated?.includes(key)))
+    return { node, service, isEnvoy, isEarlier, reports: reports.filter(each => each !== undefined) }
+  })
+}
+
+function* ofEntrance(tables: Tables, gateways: Gateway[], who: string, namesServer: (name: string) => boolean): Generator<Found> {
+  const { domain, certificate } = tables.configEntry('mesh', 'mesh').value?.guests ?? {}
+  const unserved = (cause: string, advice: string) =>
+    ({ kind: 'guest-unserved', severity: 'critical', text: `Calls of ${who} fail: ${cause}.`, advice }) as const
+  const setDomain = 'isthmus guest configure --domain DOMAIN'
+  if (!domain) yield unserved('guests have no domain', `Set it: ${setDomain}`)
+  else if (!certificate && namesServer(`*.${domain}`))
+    yield unserved(`the CA issues no certificate for *.${domain}, because it would match a server`, `Choose another domain: ${setDomain}`)
+  if (tables.gateways().value.length === 0)
+    yield { ...unserved('no mesh gateway is registered', 'Start one: isthmus gateway'), kind: 'gateway-down' }
+  const severity = gateways.every(each => each.isEnvoy || each.isEarlier) ? 'critical' : 'warning'
+  for (const [some, what, advice] of [
+    [gateways.filter(each => each.isEnvoy), 'is an Envoy', 'Replace it with: isthmus gateway'],
+    [gateways.filter(each => each.isEarlier), 'or its client agent runs an earlier release', 'Upgrade and restart both.'],
+  ] as const)
+    if (some.length > 0) yield { ...unserved(`the mesh gateway on ${nodesOf(some)} ${what}, which serves no guests`, advice), severity }
+}
+
+/** Gateways with the same fault share one problem. */
+function* ofPresented(gateways: Gateway[], who: string, nowMs: number): Generator<Found> {
+  const files = gateways.flatMap(({ node, reports }) => reports.flatMap(({ certificate }) => (certificate ? { node, ...certificate } : [])))
+  const advice = 'Replace the files there, or name others: isthmus guest configure --cert-file PATH --key-file PATH'
+  for (const file of new Map(files.map(each => [`${each.problem} ${each.notAfterMs}`, each])).values()) {
+    const { problem, notAfterMs, isUsable } = file
+    const nodes = nodesOf(files.filter(each => each.problem === problem && each.notAfterMs === notAfterMs))
+    const subject = `The certificate that the mesh gateway on ${nodes} presents to ${who}`
+    if (problem) yield { kind: 'certificate-source', severity: isUsable ? 'warning' : 'critical', text: `${subject} ${problem}.`, advice }
+    const leftMs = (notAfterMs ?? Infinity) - nowMs
+    if (leftMs < warnsMs) yield { ...expiry(subject, leftMs), severity: leftMs > 0 ? 'warning' : 'critical', advice }
+  }
+}
+
+function* ofExport(service: string, peer: string, tables: Tables): Generator<Found> {
+  const unshare = `isthmus unshare ${shellWord(service)} --peer ${peer}`
+  const hostProblem = guestHostProblem(service, peer)
+  if (hostProblem === undefined && isHttpLike(tables.protocol(service).value)) return
+  yield {
+    kind: 'guest-unserved',
+    severity: 'critical',
+    peer,
+    text: `The guest ${peer} cannot call ${service}: ${hostProblem ?? 'it is a tcp service'}.`,
+    advice: `${hostProblem ? 'Share it under another name, with a service-resolver' : 'If it speaks HTTP or gRPC, set its protocol'}. To end the share: ${unshare}`,
+  }
+}
+
+function* ofUnknownCallers(tables: Tables, by: Authorizer, guests: ReadonlyMap<string, GuestPeering>): Generator<Found> {
+  for (const { name: service, sources } of tables.configEntries('service-intentions').value)
+    for (const source of sources) {
+      const { name, peer = '' } = source
+      const peering = guests.get(peer)
+      if (!peering || name === '*' || peering.guest.callers.some(each => each.name === name)) continue
+      if (!grantsAccess(source) || !by.allows('intention', 'read', service)) continue
+      yield {
+        kind: 'guest-unserved',
+        peer,
+        text: `${service} is shared with ${name}@${peer}, but the guest ${peer} has no caller ${name}.`,
+        advice: `Add it (${changeCommand(peering, `--caller ${shellWord(`${name}=@FILE`)}`)}), or end the share: isthmus unshare ${shellWord(service)} --with ${shellWord(`${name}@${peer}`)}`,
+      }
+    }
+}
+
+function* ofRefusals(gateways: Gateway[], guests: ReadonlyMap<string, GuestPeering>): Generator<Found> {
+  const sums = new Map<string, GuestsReport['refusals'][number]>()
+  for (const each of gateways.flatMap(({ reports }) => reports.flatMap(report => report.refusals))) {
+    const key = `${each.guest} ${each.cause}`
+    const { count = 0, ageMs = Infinity } = sums.get(key) ?? {}
+    if (each.guest === '' || guests.has(each.guest))
+      sums.set(key, { ...each, count: count + each.count, ageMs: Math.min(ageMs, each.ageMs) })
+  }
+  for (const { guest, cause, count, ageMs } of [...sums.values()].sort((a, b) => b.count - a.count).slice(0, maxRefusals))
+    yield {
+      kind: 'guest-refused',
+      peer: guest,
+      text: `Clients of ${guest ? `the guest ${guest}` : 'unknown guests'} were refused ${count === 1 ? 'once' : `${count} times`}, last ${shortTime(Math.max(1000, ageMs))} ago: ${cause}.`,
+      advice: `Anyone can cause this. If a partner complains, compare its URL and certificate with: isthmus guest ${guest ? `read ${guest}` : 'list'}`,
+    }
+}

@@ -308,6 +308,7 @@ export interface LinkRow {
 
 export interface PeerRow extends Row {
   state: Peering['state']
+  isGuest: boolean | undefined
   datacenter: string
   rttMs: number | undefined
   freshness: Peering['streamStatus']['freshness']

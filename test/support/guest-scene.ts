@@ -32,7 +32,7 @@ export interface CallOptions {
 export type GuestScene = Awaited<ReturnType<typeof startGuestScene>>
 
 /** The apps return the request's headers as JSON. `/hold` begins a response, which `release` ends. `/echo` upgrades to an echo. */
-export async function startGuestScene(gatewayFlags: string[] = []) {
+export async function startGuestScene(gatewayFlags: string[] = [], config: Record<string, unknown> = {}) {
   const held: { end(last: string): unknown }[] = []
   const serve = (incoming: { url?: string | undefined; headers: object }, response: any) => {
     if (incoming.url !== '/hold') return void response.end(JSON.stringify(incoming.headers))
@@ -45,7 +45,7 @@ export async function startGuestScene(gatewayFlags: string[] = []) {
   })
   const apps = { api: ['http', api], rpc: ['grpc', createHttp2Server(serve)], db: ['tcp', createTcpServer()] } as const
   const directory = mkdtempSync(join(tmpdir(), 'isthmus-guests-'))
-  const west = await ClusterProcess.start('west')
+  const west = await ClusterProcess.start('west', config)
   const [port] = (await freePorts(1)) as [number]
   const startGateway = () => west.proxy('gateway', 'gateway', '--address', `127.0.0.1:${port}`, '--drain-time', '0', ...gatewayFlags)
   const [gateway] = await Promise.all([

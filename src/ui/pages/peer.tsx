@@ -12,10 +12,11 @@ import { Problems } from '../parts/traffic.tsx'
 import { UsageCard } from '../parts/usage.tsx'
 import { go, href, type Route } from '../route.ts'
 import { date, duration } from '../text.ts'
+import { Guest, GuestActions } from './guest.tsx'
 import { CallersCard } from './imports.tsx'
 import { metaTags } from './instances.tsx'
 import { InboundSteps, OutboundSteps } from './peer-steps.tsx'
-import { Age } from './peers.tsx'
+import { Age, GuestMark } from './peers.tsx'
 import { SharesCard } from './shares.tsx'
 
 export function PeerPage({ get }: Route) {
@@ -24,12 +25,19 @@ export function PeerPage({ get }: Route) {
   const about = peering && (
     <>
       <Status of={peering.state} />
-      <Age of={peering.streamStatus.freshness} />
+      {peering.isGuest ? <GuestMark /> : <Age of={peering.streamStatus.freshness} />}
     </>
   )
   return (
-    <Page title={get('name')} above={[['Peers', href('peers')]]} about={about} actions={peering && <Actions {...peering} />}>
-      <Show view={view}>{found => (found ? <Peer {...found} /> : <Empty title="No such peer" />)}</Show>
+    <Page
+      title={get('name')}
+      above={[['Peers', href('peers')]]}
+      about={about}
+      actions={peering && (peering.isGuest ? <GuestActions {...peering} /> : <Actions {...peering} />)}
+    >
+      <Show view={view}>
+        {found => (found?.isGuest ? <Guest {...found} /> : found ? <Peer {...found} /> : <Empty title="No such peer" />)}
+      </Show>
     </Page>
   )
 }

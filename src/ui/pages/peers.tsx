@@ -1,6 +1,7 @@
 /** The peers of this cluster: the state of each stream, and how old its imported data is by which evidence. */
 import type { Evidence, Freshness } from '../../mesh/peering/freshness.ts'
 import type { PeerRow } from '../../wire/ui-views.ts'
+import { addCredential } from '../forms/guest.tsx'
 import { createPeeringToken, enterPeeringToken } from '../forms/peering.tsx'
 import { useView } from '../live/views.ts'
 import { Empty, Page, Show } from '../parts/page.tsx'
@@ -24,9 +25,16 @@ export function Age({ of }: { of: Freshness | undefined }) {
   )
 }
 
+export function GuestMark() {
+  return <span class="tag">Guest</span>
+}
+
 function PeeringButtons() {
   return (
     <>
+      <button type="button" onClick={() => addCredential()}>
+        Create a guest
+      </button>
       <button type="button" onClick={() => enterPeeringToken({})}>
         Enter a token
       </button>
@@ -42,7 +50,7 @@ export function PeersPage() {
   return (
     <Page
       title="Peers"
-      about="Clusters that exchange services with this one. Each keeps its own CA and intentions."
+      about="Clusters that exchange services with this one, and guests, who call without a mesh."
       actions={!!peers.value?.length && <PeeringButtons />}
     >
       <div class="card">
@@ -68,12 +76,19 @@ export function PeerTable({ peers }: { peers: PeerRow[] }) {
       id={row => row.id}
       empty={empty}
       columns={[
-        { title: 'Peer', cell: row => <a href={href('peer', { name: row.id })}>{row.id}</a> },
+        {
+          title: 'Peer',
+          cell: row => (
+            <>
+              <a href={href('peer', { name: row.id })}>{row.id}</a> {row.isGuest && <GuestMark />}
+            </>
+          ),
+        },
         { title: 'State', class: 'narrow', cell: row => <Status of={row.state} /> },
-        { title: 'Imported data', class: 'broad', cell: row => <Age of={row.freshness} /> },
+        { title: 'Imported data', class: 'broad', cell: row => (row.isGuest ? '–' : <Age of={row.freshness} />) },
         { title: 'RTT', class: 'number wide-only', cell: row => duration(row.rttMs) },
-        { title: 'Imports', class: 'number wide-only', cell: row => row.imported },
-        { title: 'Exports', class: 'number wide-only', cell: row => row.exported },
+        { title: 'Imports', class: 'number wide-only', cell: row => (row.isGuest ? '–' : row.imported) },
+        { title: 'Exports', class: 'number wide-only', cell: row => (row.isGuest ? '–' : row.exported) },
       ]}
     />
   )

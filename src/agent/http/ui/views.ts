@@ -53,6 +53,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
     async read({ agent, caller, query }) {
       const text = await agent.traffic.summary(caller.overlooks ? managementAuthorizer : caller.authorizer, {
         names: query.all('name'),
+        peer: query.get('peer'),
         limit: trafficRows,
       })
       return { ...(JSON.parse(text) as Views['traffic']), Time: undefined, Proxies: undefined }
@@ -78,9 +79,10 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
     needs: readsPeerings,
     isVolatile: true,
     read: ({ agent }, reads) =>
-      reads.read(agent.peerings.list()).map(({ name, state, remote, streamStatus }) => ({
+      reads.read(agent.peerings.list()).map(({ name, state, isGuest, remote, streamStatus }) => ({
         id: name,
         state,
+        isGuest,
         datacenter: remote.datacenter,
         rttMs: streamStatus.rttMs,
         freshness: streamStatus.freshness,
@@ -96,7 +98,8 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
       if (!peering) return null
       // The stored record has more members than the API shows.
       const { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, ways, createIndex, modifyIndex } = peering
-      return { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, ways, createIndex, modifyIndex }
+      const shown = { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, ways, createIndex, modifyIndex }
+      return { ...shown, isGuest: peering.isGuest }
     },
   },
   entries: {

@@ -1,0 +1,65 @@
+/** Creates a guest, and adds and removes its credentials. Each write is a check-and-set of the whole guest. */
+import { useState } from 'preact/hooks'
+import type { GuestCertificate, GuestView } from '../../wire/guests.ts'
+import { api } from '../live/api.ts'
+import { confirmDelete, finish, Form, openDialog } from '../parts/dialog.tsx'
+import { Field } from '../parts/fields.tsx'
+import { go } from '../route.ts'
+
+export const guestsUrl = '/v1/isthmus/guests'
+
+type Known = Pick<GuestView, 'Name' | 'CAs' | 'Callers' | 'ModifyIndex'>
+
+/** Without a guest, the form creates one. */
+export const addCredential = (guest?: Known) => openDialog(<CredentialForm guest={guest} />)
+
+/** `credential` is a certificate in PEM, or a subject alternative name. */
+export function removeCredential(guest: Known, what: string, credential: string): void {
+  const consequence = 'Clients that use it are refused, and their connections are closed. A caller is removed with its last credential.'
+  confirmDelete(what, consequence, () => write(guest, bodyOf(guest, credential)))
+}
+
+function bodyOf({ CAs, Callers }: Known, removed = '') {
+  const pems = (all: GuestCertificate[]) => all.map(each => each.PEM).filter(each => each !== removed)
+  const callers = Callers.map(({ Name, Certificates, SubjectAltNames }) => ({
+    Name,
+    Certificates: pems(Certificates),
+    SubjectAltNames: SubjectAltNames.filter(each => each !== removed),
+  }))
+  return { CAs: pems(CAs), Callers: callers.filter(each => each.Certificates.length + each.SubjectAltNames.length > 0) }
+}
+
+const write = ({ Name, ModifyIndex }: Known, body: object) =>
+  api<{ Warnings: string[] }>('PUT', `${guestsUrl}/${encodeURIComponent(Name)}?cas=${ModifyIndex}`, body)
+
+function CredentialForm({ guest }: { guest: Known | undefined }) {
+  const [name, setName] = useState(guest?.Name ?? '')
+  const [caller, setCaller] = useState('')
+  const [pem, setPem] = useState('')
+  const [altName, setAltName] = useState('')
+  const run = async () => {
+    const known = guest ?? { Name: name.toLowerCase(), CAs: [], Callers: [], ModifyIndex: 0 }
+    const { CAs, Callers } = bodyOf(known)
+    if (!Callers.some(each => each.Name === caller)) Callers.push({ Name: caller, Certificates: [], SubjectAltNames: [] })
+    const edited = Callers.find(each => each.Name === caller)!
+    if (altName) edited.SubjectAltNames.push(altName)
+    if (pem) (altName ? CAs : edited.Certificates).push(pem)
+    const { Warnings } = await write(known, { CAs, Callers })
+    finish([`Saved the guest ${known.Name}`, ...Warnings].join('; '))
+    go('peer', { name: known.Name })
+  }
+  return (
+    <Form title={guest ? `Add a certificate to ${name}` : 'Create a guest'} submit={{ text: 'Save', run }}>
+      {!guest && <Field label="Name of the guest" required trims hint="A partner who runs no mesh." value={name} onChange={setName} />}
+      <Field label="Caller" required trims hint="Shares name it as CALLER@GUEST." value={caller} onChange={setCaller} />
+      <Field label="Certificate" required={!altName} rows={6} hint="In PEM, without its key." value={pem} onChange={setPem} />
+      <Field
+        label="DNS name or URI"
+        trims
+        hint="Leave it empty to pin the certificate. With a name, the certificate is the partner's CA, which may issue any certificate with that name."
+        value={altName}
+        onChange={setAltName}
+      />
+    </Form>
+  )
+}

@@ -1,0 +1,120 @@
+/** One guest: its problems and refusals, credentials, URLs, shares and usage. A guest has no stream and exports nothing. */
+import { useEffect, useState } from 'preact/hooks'
+import type { Peering } from '../../mesh/peering/peering.ts'
+import type { GuestCertificate, GuestList, GuestView } from '../../wire/guests.ts'
+import { addCredential, guestsUrl, removeCredential } from '../forms/guest.tsx'
+import { api } from '../live/api.ts'
+import type { Loaded } from '../live/feed.ts'
+import { useView } from '../live/views.ts'
+import { confirmDelete } from '../parts/dialog.tsx'
+import { Card, Empty, Show } from '../parts/page.tsx'
+import { Notice } from '../parts/status.tsx'
+import { Table } from '../parts/table.tsx'
+import { Problems } from '../parts/traffic.tsx'
+import { UsageCard } from '../parts/usage.tsx'
+import { go } from '../route.ts'
+import { date, messageOf } from '../text.ts'
+import { SharesCard } from './shares.tsx'
+
+export function GuestActions({ name }: Peering) {
+  const remove = () =>
+    confirmDelete(`the guest ${name}`, 'Its connections are closed, and its callers, shares and limits are removed.', async () => {
+      await api('POST', '/v1/isthmus/offboard', { Peer: name })
+      go('peers')
+    })
+  return (
+    <button type="button" class="danger" onClick={remove}>
+      Delete
+    </button>
+  )
+}
+
+/** Reads the guest again when it changes, or an entry that its URLs follow from. */
+function useGuest({ name, modifyIndex }: Peering): Loaded<GuestView[]> {
+  const [exports, mesh] = [useView('entries', { kind: 'exported-services' }).value, useView('entries', { kind: 'mesh' }).value]
+  const [loaded, setLoaded] = useState<Loaded<GuestView[]>>({})
+  useEffect(() => {
+    let isLatest = true
+    api<GuestList>('GET', `${guestsUrl}?name=${name}`).then(
+      ({ Guests }) => isLatest && setLoaded({ value: Guests }),
+      (error: unknown) => isLatest && setLoaded({ error: { status: 0, text: messageOf(error) } }),
+    )
+    return () => void (isLatest = false)
+  }, [name, modifyIndex, exports, mesh])
+  return loaded
+}
+
+export function Guest(peering: Peering) {
+  const { name } = peering
+  const problems = useView('traffic', { peer: name }).value?.Problems.filter(each => each.Peer === name) ?? []
+  return (
+    <>
+      {problems.length > 0 && (
+        <Card title="Problems and refusals">
+          <Problems problems={problems} />
+        </Card>
+      )}
+      <Show view={useGuest(peering)}>{([guest]) => guest && <Details {...guest} />}</Show>
+      <SharesCard service="" peer={name} />
+      <UsageCard peer={name} />
+    </>
+  )
+}
+
+function Details(guest: GuestView) {
+  const { Name, CAs, Callers, URLs, IsConverting } = guest
+  const certificateRow = (caller: string, kind: string, { PEM, Subject, Fingerprint, NotAfter }: GuestCertificate) => ({
+    caller,
+    credential: PEM,
+    what: `${kind} ${Subject} (SHA-256 ${Fingerprint.slice(0, 11)})`,
+    notAfter: NotAfter,
+  })
+  const rows = [
+    ...Callers.flatMap(each => [
+      ...each.Certificates.map(pin => certificateRow(each.Name, 'pinned', pin)),
+      ...each.SubjectAltNames.map(name => ({ caller: each.Name, credential: name, what: `name ${name}`, notAfter: '' })),
+    ]),
+    ...CAs.map(ca => certificateRow('', 'CA', ca)),
+  ]
+  const add = (
+    <button type="button" onClick={() => addCredential(guest)}>
+      Add a certificate
+    </button>
+  )
+  return (
+    <>
+      {IsConverting && <Notice tone="info">{Name} becomes a peer when it uses its peering token.</Notice>}
+      <Card title="Callers and certificates" actions={add}>
+        <Table
+          name="credentials"
+          rows={rows}
+          id={row => `${row.caller} ${row.credential}`}
+          empty={<Empty title="No callers" />}
+          columns={[
+            { title: 'Caller', cell: row => row.caller || <em>those with a name</em> },
+            { title: 'Identified by', class: 'broad', cell: row => <bdi>{row.what}</bdi> },
+            { title: 'Expires', class: 'wide-only', cell: row => (row.notAfter ? date(row.notAfter) : '–') },
+            {
+              title: 'Actions',
+              class: 'buttons',
+              cell: ({ what, credential }) => (
+                <button type="button" class="small" aria-label={`Remove ${what}`} onClick={() => removeCredential(guest, what, credential)}>
+                  Remove
+                </button>
+              ),
+            },
+          ]}
+        />
+      </Card>
+      <Card title="URLs" about={`For the text to send to the partner, run: isthmus guest instructions ${Name}`}>
+        <Table
+          name="urls"
+          rows={Object.values(URLs)}
+          id={url => url}
+          empty={<Empty title="No service can be called" />}
+          columns={[{ title: 'URL', cell: url => url }]}
+        />
+      </Card>
+    </>
+  )
+}

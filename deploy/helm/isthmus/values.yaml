@@ -51,6 +51,8 @@ meshGateway:
   replicas: 2
   # HOST:PORT for peers. Default: the address of the Service. Required for a NodePort.
   wanAddress: ''
+  # A Secret of the type kubernetes.io/tls with the certificate for guests. It is mounted at /run/isthmus/guests.
+  guestCertificateSecret: ''
   service:
     type: LoadBalancer
     port: 8443

@@ -16,11 +16,15 @@ interface GuestWrite {
   nowMs: number
 }
 
+export function checkGuestName(name: string): void {
+  if (!guestNamePattern.test(name))
+    throw new MeshError('bad-request', `${JSON.stringify(name)} is not a name for a guest: use up to 40 of a-z, 0-9 and single hyphens`)
+}
+
 /** The caller must hold the lock of the name. */
 export async function putGuest({ created, guest, cas, nowMs }: GuestWrite, records: PeeringRecords): Promise<void> {
   const { name } = created
-  if (!guestNamePattern.test(name))
-    throw new MeshError('bad-request', `${JSON.stringify(name)} is not a name for a guest: use up to 40 of a-z, 0-9 and single hyphens`)
+  checkGuestName(name)
   const bundle = { peer: name, trustDomain: guestTrustDomain(created.id), rootPems: [], exportedPartition: '' }
   const change = (current: StoredPeering | undefined): StoredPeering => {
     if (current && !current.guest) throw new MeshError('conflict', `${name} is the name of a peer; choose another name for the guest`)

@@ -252,10 +252,10 @@ export class Peerings {
   }
 
   /** Creates or replaces a guest. `cas` is its stored revision, or 0 if it must be new. */
-  async putGuest(name: string, guest: Guest, cas: number | undefined): Promise<void> {
+  async putGuest(name: string, guest: Guest, cas: number | undefined, meta?: Record<string, string>): Promise<void> {
     checkEnabled(this.#options.enabled)
     const nowMs = this.#options.clock.nowMs()
-    await this.#locks.run(name, () => putGuest({ created: newPeering(name, undefined), guest, cas, nowMs }, this.#records))
+    await this.#locks.run(name, () => putGuest({ created: newPeering(name, meta), guest, cas, nowMs }, this.#records))
   }
 
   /** `convertsGuest`: the name is that of a guest, which becomes a peer once the token is used. */

@@ -1,8 +1,9 @@
-/** Peerings from custom resources: an acceptor writes its token to a Secret, and a dialer reads it from one. A token is generated and redeemed once. */
+/** Peerings and guests from custom resources: an acceptor writes its token to a Secret, and a dialer reads it from one. A token is generated and redeemed once. */
 import { hash } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
 import { corePath, type ConfigMap, type CustomResource } from '../api/objects.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
+import { guestOf } from '../resources/guest-spec.ts'
 import { peeringKinds as kinds } from '../resources/kinds.ts'
 import { parseSpec, PeeringSpec } from '../resources/specs.ts'
 import { asResource, isOperators, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
@@ -32,9 +33,12 @@ async function reconcile(scope: Scope): Promise<void> {
   const wanted = new Set(
     all.filter(each => isOperators(scope, each.resource)).map(({ kind, resource }) => `${kind.kind}/${resource.metadata.name}`),
   )
-  for (const { name, meta, state } of tables.peerings().value)
-    if (meta?.[sourceMeta] !== undefined && !wanted.has(meta[sourceMeta]) && state !== 'DELETING')
-      await asResource(meta[sourceMeta], 'peering delete', () => peerings.delete(name))
+  for (const { name, meta, state, guest } of tables.peerings().value) {
+    const source = meta?.[sourceMeta]
+    // A guest that has become a peer no longer belongs to its resource.
+    if (source === undefined || wanted.has(source) || state === 'DELETING' || (source === `Guest/${name}` && !guest)) continue
+    await asResource(source, 'peering delete', () => peerings.delete(name))
+  }
   // Together, because an unreachable peer takes long to fail.
   const errors = await Promise.all(all.map(({ kind, resource }) => report(scope, kind, resource, apply(scope, kind.kind, resource))))
   const retried = errors.filter((_, i) => isOperators(scope, all[i]!.resource)).flat()
@@ -42,19 +46,34 @@ async function reconcile(scope: Scope): Promise<void> {
 }
 
 async function apply(scope: Scope, kind: string, resource: CustomResource): Promise<string[]> {
-  if (!isOperators(scope, resource)) throw operatorsOnly(scope, 'a peering')
+  if (!isOperators(scope, resource)) throw operatorsOnly(scope, kind === 'Guest' ? 'a guest' : 'a peering')
   const { name: peer, namespace = '' } = resource.metadata
-  const { name, key } = parseSpec(PeeringSpec, resource.spec).peer.secret
   const meta = { [sourceMeta]: `${kind}/${peer}` }
   const current = () => scope.parts.tables.peering(peer).value
   if (current() && current()!.meta?.[sourceMeta] !== meta[sourceMeta])
     throw invalid(
       `the peering ${peer} was not created by this resource; choose another name, or run: isthmus peering delete --name ${peer}`,
     )
+  if (kind === 'Guest') return applyGuest(scope, resource, meta)
+  const { name, key } = parseSpec(PeeringSpec, resource.spec).peer.secret
   const stored = await scope.cluster.client.find<ConfigMap>(corePath(namespace, 'secrets', name))
   await (kind === 'PeeringAcceptor' ? accept : dial)(scope, resource, { name, key, stored }, meta)
   if (current()?.state === 'TERMINATED') throw invalid('the peer has deleted the peering; recreate this resource, with a new token')
   return []
+}
+
+async function applyGuest({ parts }: Scope, resource: CustomResource, meta: Record<string, string>): Promise<string[]> {
+  const { name } = resource.metadata
+  const current = parts.tables.peering(name).value
+  if (current && !current.guest) return [`${name} has become a peer; delete this resource, which leaves the peering in place`]
+  const older = parts.configEntries.unawareServers
+  if (older.length > 0) throw invalid(`the servers ${older.join(', ')} do not know guests; update them first`)
+  await asResource(meta[sourceMeta]!, 'guest write', () =>
+    parts.peerings.putGuest(name, guestOf(resource), current?.modifyIndex ?? 0, meta),
+  )
+  return parts.tables.configEntry('mesh', 'mesh').value?.guests?.domain
+    ? []
+    : ['guests have no domain; set spec.guests.domain in the Mesh resource']
 }
 
 async function accept(scope: Scope, { metadata }: CustomResource, secret: TokenSecret, meta: Record<string, string>): Promise<void> {

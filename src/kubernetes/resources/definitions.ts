@@ -6,11 +6,12 @@ import type * as z from 'zod'
 import { wireSchema, type JsonSchema } from '../../lib/text/wire-schema.ts'
 import { configEntryKinds } from '../../mesh/config/config-entry.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
+import { GuestSpec } from './guest-spec.ts'
 import { resourceKinds, type ResourceKind } from './kinds.ts'
 import { ImportSpec, PeerPolicySpec, ShareSpec } from './sharing-specs.ts'
 import { Destination, isManagedField, PeeringSpec } from './specs.ts'
 
-const specs: Record<string, z.ZodType> = { Share: ShareSpec, Import: ImportSpec, PeerPolicy: PeerPolicySpec }
+const specs: Record<string, z.ZodType> = { Share: ShareSpec, Import: ImportSpec, PeerPolicy: PeerPolicySpec, Guest: GuestSpec }
 const open = { 'x-kubernetes-preserve-unknown-fields': true }
 const synced = '.status.conditions[?(@.type=="Synced")]'
 

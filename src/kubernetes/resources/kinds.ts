@@ -11,6 +11,7 @@ export interface ResourceKind {
 }
 
 export const entryKinds: readonly ResourceKind[] = [
+  { kind: 'FileSystemCertificate', plural: 'filesystemcertificates', entry: 'file-system-certificate' },
   { kind: 'Mesh', plural: 'meshes', entry: 'mesh' },
   { kind: 'ProxyDefaults', plural: 'proxydefaults', entry: 'proxy-defaults' },
   { kind: 'JWTProvider', plural: 'jwtproviders', entry: 'jwt-provider' },
@@ -35,6 +36,7 @@ export const sharingKinds: readonly ResourceKind[] = [
 export const peeringKinds: readonly ResourceKind[] = [
   { kind: 'PeeringAcceptor', plural: 'peeringacceptors' },
   { kind: 'PeeringDialer', plural: 'peeringdialers' },
+  { kind: 'Guest', plural: 'guests' },
 ]
 
 export const resourceKinds: readonly ResourceKind[] = [...entryKinds, ...sharingKinds, ...peeringKinds]

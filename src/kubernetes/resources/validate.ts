@@ -4,6 +4,7 @@
  */
 import { protocolNotes } from '../../agent/http/endpoints/config/protocol-notes.ts'
 import { ownNotes } from '../../agent/http/endpoints/config/write-warnings.ts'
+import { checkedGuest } from '../../agent/peering/guest-certificates.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'
 import type { ConfigEntry, ConfigEntryKind } from '../../mesh/config/config-entry.ts'
@@ -11,6 +12,7 @@ import { restrictionNotes } from '../../mesh/validation/restrictions.ts'
 import type { CustomResource } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'
 import { policyRefusal } from '../controllers/peer-rules.ts'
+import { guestOf } from './guest-spec.ts'
 import { resourceKinds } from './kinds.ts'
 import { importsOf, policyNotes, shareOf } from './sharing-specs.ts'
 import { entryOf, parseSpec, PeeringSpec } from './specs.ts'
@@ -50,6 +52,8 @@ function otherWarnings(resource: CustomResource, cluster: Cluster): string[] {
   if (resource.kind === 'Import')
     return importsOf(resource).flatMap(({ name }) => policyRefusal(cluster, namespace, 'importInto', name) ?? [])
   if (resource.kind === 'PeerPolicy') return policyNotes(resource)
-  parseSpec(PeeringSpec, resource.spec)
+  // Dates are left to the controller, which accepts an expired certificate that is already stored.
+  if (resource.kind === 'Guest') checkedGuest(guestOf(resource), undefined, -Infinity)
+  else parseSpec(PeeringSpec, resource.spec)
   return []
 }

@@ -72,7 +72,14 @@ spec:
           volumeMounts:
             - { name: state, mountPath: /run/isthmus/state }
             - { name: account, mountPath: /run/isthmus/account, readOnly: true }
+            {{- if $gateway.guestCertificateSecret }}
+            - { name: guests, mountPath: /run/isthmus/guests, readOnly: true }
+            {{- end }}
       volumes:
+        {{- with $gateway.guestCertificateSecret }}
+        # Optional, so that a missing Secret does not stop the calls of peers.
+        - { name: guests, secret: { secretName: {{ quote . }}, optional: true } }
+        {{- end }}
         - { name: state, emptyDir: { medium: Memory } }
         - name: account
           projected: { sources: [{ serviceAccountToken: { path: token, audience: isthmus, expirationSeconds: 3600 } }] }

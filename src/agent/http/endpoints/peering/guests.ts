@@ -4,6 +4,7 @@ import { hostPort } from '../../../../lib/net/address.ts'
 import { wanAddress } from '../../../../mesh/catalog/service.ts'
 import { Guest } from '../../../../mesh/peering/guest.ts'
 import { hasEnded, type StoredPeering } from '../../../../mesh/peering/peering.ts'
+import { sourceMeta } from '../../../../mesh/sharing/claims.ts'
 import {
   ConvertRequest,
   guestsPath,
@@ -67,7 +68,14 @@ async function put(call: Call): Promise<Reply> {
   const guest = decodeBody(call.body, Guest, texts)
   const older = agent.configEntries.unawareServers
   if (older.length > 0) throw badRequest(`the servers ${older.join(', ')} do not know guests; update them first`)
-  const isNew = tables.peering(name).value === undefined
+  const current = tables.peering(name).value
+  // The resource would undo the change, even a revocation.
+  if (current?.guest && current.meta?.[sourceMeta])
+    throw new MeshError(
+      'conflict',
+      `Kubernetes manages the guest ${name}; edit its Guest resource. To cut it off at once: isthmus unshare --peer ${name}`,
+    )
+  const isNew = current === undefined
   if (isNew && !tables.configEntry('mesh', 'mesh').value?.guests?.domain)
     throw badRequest(
       'guests need a domain, whose names you point to your mesh gateways. Set it with: isthmus guest configure --domain DOMAIN',

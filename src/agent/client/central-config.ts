@@ -1,4 +1,4 @@
-/** Asks a server for the `Config` of proxy-defaults, for an agent that has none of the cluster's data. */
+/** Fetches the `Config` of proxy-defaults from a server, because a client agent stores no config entries. */
 import { once } from 'node:events'
 import type { ClientRequest, IncomingMessage } from 'node:http'
 import { json } from 'node:stream/consumers'
@@ -6,7 +6,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 
 type Config = Readonly<Record<string, unknown>> | undefined
 
-/** The services of a host are answered without a server, too. */
+/** How long to wait for a server. After that the last known `Config` is used, so that local services can be read during an outage. */
 const patienceMs = 1000
 
 export function centralConfigOf(

@@ -22,7 +22,7 @@ export class ClockFile {
   readonly #options: ClockFileOptions
   #timer: Timer | undefined
   #offsetMs = 0
-  /** The file has a time that no server has confirmed. */
+  /** Whether the time in the file was saved without a connection to a server. */
   #isUnconfirmed = false
 
   /** Restores the clock from the file. */
@@ -46,7 +46,7 @@ export class ClockFile {
     })
   }
 
-  /** While a server answers, it removes what expires from the other files of this agent, so only the offset matters. */
+  /** While a server is connected, it removes expired items from this agent's other files, so only a changed offset needs a write. */
   #write(): void {
     const { path, clusterClock, link, logger } = this.#options
     const saved = clusterClock.save()
@@ -61,7 +61,7 @@ export class ClockFile {
   }
 }
 
-/** Without the file, or with a damaged one, the clock of the host counts until a server answers. */
+/** Returns undefined if the file is missing or damaged. The host's clock is then used until a server responds. */
 function read(path: string): SavedClock | undefined {
   try {
     return SavedClock.parse(JSON.parse(verifiedText(readFileSync(path))))

@@ -1,6 +1,6 @@
 /**
- * Remembers which sidecar had which of the ports that the agent chooses, also after its deregistration. While no server answers, the sidecar and
- * its callers use kept snapshots, so it has to get the same port again.
+ * Remembers the port that the agent assigned to each sidecar, even after its deregistration. While no server is reachable, the sidecar and
+ * its callers use cached snapshots, so it must get the same port again.
  */
 import { readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
@@ -20,7 +20,7 @@ export class FormerPorts implements PortHistory {
   readonly #logger: Logger
   #written = Promise.resolve()
 
-  /** Without `path`, they are kept in memory only. */
+  /** Without `path`, the ports are remembered in memory only. */
   constructor(path: string | undefined, logger: Logger) {
     this.#path = path
     this.#logger = logger
@@ -50,7 +50,7 @@ export class FormerPorts implements PortHistory {
   }
 }
 
-/** A file that is missing or damaged only makes ports change. */
+/** Ignores a missing or damaged file: the only consequence is that ports may change. */
 function read(path: string): z.infer<typeof Saved> {
   try {
     return Saved.parse(JSON.parse(verifiedText(readFileSync(path))))

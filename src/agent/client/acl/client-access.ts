@@ -1,6 +1,6 @@
 /**
- * Access control of an agent that is not a server: the mode of its cluster, its own tokens, and the resolver. The mode is kept in the store of this
- * agent, so that a start without servers does not open it.
+ * Access control of a client agent: the cluster's ACL mode, the agent's own tokens, and the token resolver. The mode is saved in the
+ * agent's store, so that ACLs stay enforced when the agent starts while no server is reachable.
  */
 import type { Clock } from '../../../lib/clock.ts'
 import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
@@ -27,7 +27,7 @@ import type { CheckDefinition } from '../../../mesh/catalog/check.ts'
 import type { NodeSet } from '../../../wire/node-link.ts'
 import { isCoveredByService } from '../../local/token-catalog.ts'
 
-/** What the cluster last said. Each write of the record has open requests and streams judged anew. */
+/** The ACL settings that a server last reported. Each write of this record makes the agent authorize open requests and streams again. */
 export class KeptClusterAcl implements PrivateTable {
   readonly prefix = 'acl/mode/'
   readonly #topics: Topics
@@ -50,9 +50,9 @@ export class KeptClusterAcl implements PrivateTable {
 export interface ClientAccessOptions {
   link: ServerLink
   store: Pick<AccessControlOptions['store'], 'txn' | 'seal'>
-  /** Of the tables of this agent. */
+  /** The stored ACL settings, from this agent's tables. */
   kept: KeptClusterAcl
-  /** Without it, what tokens may do is in memory only. */
+  /** Disk cache of token permissions. Without it, they are cached in memory only. */
   keptTokens?: TokenCache | undefined
   settings: AclSettings
   dataDir: string | undefined
@@ -83,7 +83,7 @@ export class ClientAccess implements AgentAccess {
     this.#ownTokens = new AgentTokenCheck({ ...options, agentTokens, resolver: this.resolver })
   }
 
-  /** Resolves when a server has told the mode of the cluster, or could not be asked. */
+  /** Resolves once a server has reported the cluster's ACL mode, or the attempt to ask has failed. */
   async start(): Promise<void> {
     await this.resolver.start()
     await this.#ownTokens.run()
@@ -120,12 +120,14 @@ export class ClientAccess implements AgentAccess {
     void this.#ownTokens.run()
   }
 
-  /** The secret with which a service or check of a configuration file is registered; `own` is that of its definition. */
+  /** Returns the token that registers a service or check of a configuration file. `own` is the token in its definition, if any. */
   registrationToken(own = ''): string {
     return own || this.agentTokens.get('configFileServiceRegistration') || this.agentTokens.get('default')
   }
 
-  /** For checks of configuration files. The agent token is meant for the node, so its checks prefer that to the default token. */
+  /**
+   * Returns the token of each node check of the configuration files. The agent token is meant for the node, so it beats the default token.
+   */
   checkTokens(checks: readonly CheckDefinition[]): NodeSet['checkTokens'] {
     const { agentTokens } = this
     const otherwise = agentTokens.get('configFileServiceRegistration') || agentTokens.get('agent') || agentTokens.get('default')

@@ -1,6 +1,6 @@
 /**
- * Tells the servers which requests this agent denied, or would deny if ACLs were enforced, for their report. Equal ones are counted and sent together;
- * while no server answers, they are kept.
+ * Reports to the servers which requests this agent denied, or would deny if ACLs were enforced. Identical denials are counted and sent
+ * together. They are buffered while no server is reachable.
  */
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import type { Permission } from '../../../mesh/acl/permission.ts'
@@ -70,7 +70,7 @@ export class DeniedRequests {
         sent += message.denials.length
       }
     } catch {
-      // Kept for the next attempt. The log of this agent has them already.
+      // Buffer the unsent denials for the next attempt. This agent has already logged them.
       for (const each of denials.slice(sent)) this.#add(each)
     }
     this.#timer = undefined

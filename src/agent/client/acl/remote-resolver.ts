@@ -1,6 +1,7 @@
 /**
- * Judges the requests to an agent that is not a server by the tokens of its cluster. `learn` asks a server for what a token may do, and `resolve` then
- * decides from memory. While no server answers, `down_policy` says what counts: what was decided before, for `maxExtendedMs` at most, or nothing.
+ * Authorizes the requests to a client agent with the cluster's tokens. `learn` fetches a token's rules from a server, and `resolve` then
+ * decides from memory. While no server is reachable, `down_policy` decides whether expired cache entries still apply, for at most
+ * `maxExtendedMs`.
  */
 import type { Clock } from '../../../lib/clock.ts'
 import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
@@ -26,21 +27,21 @@ export interface RemoteResolverOptions {
   clusterClock: ClusterClock
   logger: Logger
   node: string
-  /** `acl.token_ttl`, or a shorter one of policies and roles. */
+  /** `acl.token_ttl`, or the TTL of policies or roles if that is shorter. */
   ttlMs: number
   downPolicy: DownPolicy
   agentTokens: Pick<AgentTokens, 'isRecovery'>
   denials: Denials
   keptTokens?: TokenCache | undefined
-  /** What the cluster said before this start, if that is known. */
+  /** The cluster's ACL settings as stored before this start, if any. */
   cluster: ClusterAcl | undefined
-  /** Called when requests and streams have to be judged anew. It must touch `aclModeTopic`, which all of them depend on. */
+  /** Called when open requests and streams must be authorized again. The callback must touch `aclModeTopic`, which they all depend on. */
   onChange: (cluster: ClusterAcl | undefined) => void
 }
 
 const maxSecretLength = 256
 
-/** Until a server has told the mode, nothing is open. */
+/** Everything is denied until a server has reported the ACL mode. */
 const untold: ClusterAcl = { mode: 'enforce', defaultPolicy: 'deny', defaultIntentionPolicy: 'deny' }
 
 const everything: Resolved = { authorizer: managementAuthorizer, accessorId: anonymousAccessorId, topics: [aclModeTopic] }
@@ -50,7 +51,7 @@ export class RemoteResolver implements Resolver {
   readonly #tokens: RemoteTokens
   readonly #denied: DeniedRequests
   readonly #compiler = new RuleCompiler()
-  /** By the rules that they were made of, which are replaced when they change. */
+  /** Compiled authorizers, keyed by the token's rules object. That object is replaced when the rules change. */
   readonly #resolved = new WeakMap<object, { defaultPolicy: string; resolved: Resolved | MeshError }>()
 
   constructor(options: RemoteResolverOptions) {
@@ -59,7 +60,7 @@ export class RemoteResolver implements Resolver {
     this.#denied = new DeniedRequests(options)
   }
 
-  /** Resolves when a server has told the mode of the cluster, or could not be asked. */
+  /** Resolves once a server has reported the cluster's ACL mode, or the attempt to ask has failed. */
   start(): Promise<void> {
     return this.#tokens.start()
   }
@@ -89,7 +90,7 @@ export class RemoteResolver implements Resolver {
     if (known && this.#tokens.isFresh(known)) return
     const { downPolicy } = this.#options
     const asked = this.#tokens.ask(secret)
-    // The answer then counts for later requests.
+    // Use the expired entry without waiting. The server's response applies to later requests.
     if (known && this.#isExtended(known) && (downPolicy === 'async-cache' || this.#tokens.isFailing)) return
     await asked
   }
@@ -107,7 +108,7 @@ export class RemoteResolver implements Resolver {
   }
 
   noteDenied(asking: Asking, permissions: readonly Permission[], isDenied: boolean): void {
-    // Whether a server knows the token is open.
+    // Without a server, the agent cannot tell whether the token exists, so this is not reported as a denial.
     if (asking.accessorId === '' && this.#tokens.isFailing) return
     this.#options.denials.note(asking, permissions, isDenied)
     this.#denied.note(asking, permissions, isDenied)
@@ -144,7 +145,7 @@ export class RemoteResolver implements Resolver {
   }
 }
 
-/** Both name the anonymous token. */
+/** Normalizes a secret: both '' and 'anonymous' name the anonymous token. */
 function keyOf(secret: string): string {
   return secret === 'anonymous' ? '' : secret
 }

@@ -1,6 +1,7 @@
 /**
- * What the tokens of this host's requests may do, as its servers say. One question about the tokens in use always waits at a server, so that a change
- * counts here at once; each answer confirms them. A token that was not confirmed for longer than the ttl is asked for again.
+ * Caches the rules of the tokens that requests on this host use. One long poll for these tokens is always open at a server, so that a
+ * change takes effect here at once. Each response confirms the cached rules. A token that was not confirmed within the TTL is fetched
+ * again.
  */
 import { LRUCache } from 'lru-cache'
 import { pause } from '../../../lib/time/abort.ts'
@@ -16,7 +17,7 @@ import type { ServerLink } from '../link/server-link.ts'
 
 export interface KnownToken {
   readonly rules: TokenRules
-  /** When a server last said so, on the monotonic clock. */
+  /** When a server last confirmed the rules, on the monotonic clock. */
   confirmedMs: number
 }
 
@@ -25,41 +26,41 @@ export interface RemoteTokensOptions {
   clock: Clock
   clusterClock: ClusterClock
   logger: Logger
-  /** How long an answer counts. */
+  /** How long cached rules are valid without a confirmation. */
   ttlMs: number
-  /** What the cluster said before this start, if that is known. */
+  /** The cluster's ACL settings as stored before this start, if any. */
   cluster: ClusterAcl | undefined
   keptTokens?: TokenCache | undefined
-  /** Called when requests and streams have to be judged anew. */
+  /** Called when open requests and streams must be authorized again. */
   onChange: (cluster: ClusterAcl | undefined) => void
 }
 
 const maxKnown = 1024
-/** For how long a refusal counts: the token may be created meanwhile. */
+/** How long a refused token is cached. This is short, because the token may be created at any moment. */
 const refusedMs = 5000
-/** A request waits this long for an answer about its token. */
+/** How long a request waits for a server to resolve its token. */
 const askMs = 5000
-/** A request may be judged again after its body has arrived. */
+/** Grace period after the TTL, because a request may be authorized again once its body has arrived. */
 const requestMs = 5000
 /** After a failure, requests with known tokens do not wait for a server for this long. */
 const retryMs = 2000
-/** How often open requests are judged while no server answers. */
+/** How often open requests are authorized again while no server is reachable. */
 const judgeEveryMs = 3_600_000
-/** How long a question may wait at the server if it is about the mode alone. */
+/** Duration of the long poll when no token is cached and it watches only the ACL mode. */
 const quietMs = 300_000
-/** Tokens that become known within this time get into the waiting question together. */
+/** New tokens are batched for this long before the long poll is restarted to include them. */
 const gatherMs = 100
-/** The shortest time between two questions about the same token, however short the ttl is. */
+/** Lower limit of the confirmation interval of a token, however short the TTL is. */
 const minCycleMs = 2000
-/** Tokens that stay the same are written this often, for the time of their confirmation. */
+/** How often unchanged tokens are written to disk, to update their confirmation time there. */
 const saveEveryMs = 600_000
 
 export class RemoteTokens {
   readonly #options: RemoteTokensOptions
   readonly #known = new LRUCache<string, KnownToken>({ max: maxKnown })
-  /** Apart from the others, so that guessed secrets do not displace them. */
+  /** Refused tokens have a separate cache, so that guessed secrets do not evict valid tokens. */
   readonly #refused = new LRUCache<string, KnownToken>({ max: maxKnown })
-  /** Tokens of requests that came while ACLs were off. Some requests may still be open when that changes. */
+  /** Tokens of requests that arrived while ACLs were off. Those requests may still be open when ACLs are turned on. */
   readonly #expected = new LRUCache<string, true>({ max: maxTokensAsked })
   readonly #wanted = new Set<string>()
   readonly #backoff = new Backoff({ firstMs: 500, maxMs: 15_000, jitter: 0.5 })
@@ -70,13 +71,13 @@ export class RemoteTokens {
   #asking: Promise<void> = Promise.resolve()
   #failedMs = -Infinity
   #savedMs = -Infinity
-  /** The cluster clock minus the time in the last answer. A server decides on its tokens even after its clock was set back. */
+  /** The cluster clock minus the time in the last response. Tokens expire by the server's time, even after its clock was set back. */
   #leadMs = 0
-  /** When open requests are judged by `down_policy`, unless a server answers before. */
+  /** When `down_policy` is next applied to open requests, unless a server responds first. */
   #judgeAtMs: number
   #isGathering = false
   #closed = false
-  /** Ends the question or the pause that the loop is waiting for. */
+  /** Aborts the long poll or the backoff that `#watch` is waiting for. */
   #waiting = new AbortController()
 
   constructor(options: RemoteTokensOptions) {
@@ -90,7 +91,7 @@ export class RemoteTokens {
     return this.#cluster
   }
 
-  /** Resolves when a server has told the mode of the cluster, or could not be asked. */
+  /** Resolves once a server has reported the cluster's ACL mode, or the attempt to ask has failed. */
   async start(): Promise<void> {
     const { link } = this.#options
     const listening = link.onChange(() => link.isUp && this.#waiting.abort())
@@ -107,12 +108,12 @@ export class RemoteTokens {
     return this.#known.get(secret) ?? this.#refused.get(secret) ?? this.#restored(secret)
   }
 
-  /** A token from before this start. It counts only as one that is extended, and only while no server answers. */
+  /** Loads a token from the disk cache, only while no server responds. The token counts as past its TTL, so `down_policy` must extend it. */
   #restored(secret: string): KnownToken | undefined {
     const { keptTokens, link, clock, ttlMs } = this.#options
     const kept = link.isUp && !this.isFailing ? undefined : keptTokens?.get(secret)
     if (kept === undefined) return undefined
-    // A clock that was set back must not make the token young again.
+    // A clock that was set back must not make the entry look fresh.
     const ageMs = Math.abs(clock.nowMs() - kept.confirmedAtMs)
     const token = { rules: kept.rules, confirmedMs: this.#nowMs() - Math.max(ageMs, ttlMs + requestMs) }
     this.#known.set(secret, token)
@@ -138,28 +139,28 @@ export class RemoteTokens {
     return expirationTime !== undefined && !(this.#options.clusterClock.nowMs() - this.#leadMs < Date.parse(expirationTime))
   }
 
-  /** Requests need not wait for a server. */
+  /** Whether a new request may use the cached entry without asking a server. */
   isFresh(token: KnownToken): boolean {
     const { ttlMs } = this.#options
     return this.ageMs(token) < (token.rules.refusal === undefined ? ttlMs : Math.min(refusedMs, ttlMs))
   }
 
-  /** The answer counts for requests that had it when they came. */
+  /** Whether the entry still applies to requests that arrived while it was fresh. */
   isValid(token: KnownToken): boolean {
     return this.ageMs(token) < this.#options.ttlMs + requestMs
   }
 
-  /** The last question failed a moment ago. */
+  /** Whether the last call to a server failed within `retryMs`. */
   get isFailing(): boolean {
     return this.#nowMs() - this.#failedMs < retryMs
   }
 
-  /** The token is asked for if ACLs are turned on, before open requests are judged. */
+  /** Remembers a token while ACLs are off. If they are turned on, its rules are fetched before open requests are authorized again. */
   expect(secret: string): void {
     this.#expected.set(secret, true)
   }
 
-  /** Asks a server. Tokens that are wanted meanwhile share the next question. Without an answer nothing changes. */
+  /** Fetches a token's rules. Tokens that are requested during a call are batched into the next one. A failure leaves the cache unchanged. */
   ask(secret: string): Promise<void> {
     this.#wanted.add(secret)
     return (this.#next ??= this.#asking.then(() => {
@@ -172,12 +173,12 @@ export class RemoteTokens {
     const secrets = [...this.#wanted]
     this.#wanted.clear()
     const before = this.#known.size
-    // The loop logs failures.
+    // `#watch` logs failures.
     await this.#questions(secrets).catch(() => {})
     if (this.#known.size > before) this.#gather()
   }
 
-  /** Starts the waiting question again, with the tokens that are new. */
+  /** Restarts the long poll after a short delay, so that it includes the new tokens. */
   #gather(): void {
     if (this.#isGathering) return
     this.#isGathering = true
@@ -204,18 +205,21 @@ export class RemoteTokens {
         if (!isTold && link.isUp) logger.warn({ error: messageOf(error) }, 'no server is available to resolve tokens; retrying')
         isTold = link.isUp
         this.#judgeOpen()
-        // The link tells when it is up again.
+        // A reconnect of the link aborts this pause.
         await pause(this.#options.clock, link.isUp ? this.#backoff.nextMs() : this.#judgeAtMs - this.#nowMs(), signal)
       }
     }
   }
 
-  /** Tokens that the waiting question would confirm too late, or not at all. */
+  /** Returns the tokens that the next long poll would confirm too late, or not at all. */
   #due(): string[] {
     return [...this.#known.entries()].flatMap(([secret, token]) => (this.ageMs(token) > this.#cycleMs / 4 ? [secret] : []))
   }
 
-  /** After the ttl, and then now and then: what was decided before counts for a limited time. */
+  /**
+   * Authorizes open requests again during an outage: after the TTL, and then periodically, because cached rules are extended only for a
+   * limited time.
+   */
   #judgeOpen(): void {
     if (this.#nowMs() < this.#judgeAtMs) return
     this.#judgeAtMs = this.#nowMs() + judgeEveryMs
@@ -269,7 +273,7 @@ export class RemoteTokens {
         if (before) before.confirmedMs = nowMs
         return
       }
-      // Also when a token that was refused exists by now.
+      // It is also a change when a token that was refused now exists.
       if (before || (rules.refusal === undefined && this.#refused.has(secret))) isChanged = true
       if (before || rules.refusal === undefined) isUnsaved = true
       const [from, to] = rules.refusal === undefined ? [this.#refused, this.#known] : [this.#known, this.#refused]

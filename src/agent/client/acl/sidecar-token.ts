@@ -1,6 +1,6 @@
 /**
- * A service whose token was deleted goes on with the token of its sidecar. Otherwise the new token in the sidecar's file would end every warning, and
- * the service would still be missing after its node has left and returned.
+ * Lets a service whose registration token was deleted adopt the token of its sidecar. Otherwise a new token in the sidecar's file would
+ * silence every warning, and the service would still be missing after its node has left and rejoined.
  */
 import { MeshError } from '../../../lib/errors.ts'
 import type { Resolver } from '../../acl/resolver.ts'
@@ -13,7 +13,10 @@ export interface SidecarTokenParts {
   resolver: Resolver
 }
 
-/** A server has accepted `token` for this proxy, so it may write the service. True if it replaces the token of the registration. */
+/**
+ * Call this only after a server has accepted `token` for the proxy, which proves that it may write the service. Returns true if it replaced
+ * the registration token.
+ */
 export async function adoptSidecarToken(
   proxyId: string,
   token: string,

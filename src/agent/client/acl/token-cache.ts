@@ -1,6 +1,7 @@
 /**
- * Keeps in a file what the tokens of this host's requests may do, so that its services can register again after a reboot while no server answers. The file has
- * a keyed digest of each secret. What was read at the start is dropped with the first answer of a server, which may have revoked it.
+ * Caches token permissions in a file, so that this host's services can register again after a reboot while no server is reachable. The file
+ * holds an HMAC of each secret, not the secret. The entries loaded at startup are dropped with the first response of a server, because
+ * their tokens may have been revoked.
  */
 import { createHmac } from 'node:crypto'
 import { readFileSync, rmSync } from 'node:fs'
@@ -15,7 +16,7 @@ import { TokenRules } from '../../../wire/token-rules.ts'
 
 export interface CachedToken {
   rules: TokenRules
-  /** When a server last said so, by the wall clock. */
+  /** When a server last confirmed the rules, by the wall clock. */
   confirmedAtMs: number
 }
 
@@ -26,11 +27,11 @@ export class TokenCache {
   readonly #key: string
   readonly #logger: Logger
   readonly #read: Map<string, CachedToken>
-  /** The text that waits for the write before it. */
+  /** File content to write once the write in progress has finished. */
   #next: string | undefined
   #written = Promise.resolve()
 
-  /** `key` is known to this agent alone. */
+  /** `key` is the HMAC key. Only this agent may know it. */
   constructor(path: string, key: string, logger: Logger) {
     this.#path = path
     this.#key = key
@@ -42,7 +43,7 @@ export class TokenCache {
     return this.#read.get(this.#digestOf(secret))
   }
 
-  /** Replaces all, by secret. */
+  /** Replaces the whole file with these pairs of secret and token. */
   save(tokens: readonly (readonly [string, CachedToken])[]): void {
     this.#read.clear()
     if (this.#next === undefined) this.#written = this.#written.then(() => this.#write())
@@ -60,7 +61,7 @@ export class TokenCache {
       if (text === '[]') return rmSync(path, { force: true })
       makeDirectory(dirname(path))
       await replaceSecretFile(path, withChecksum(text)).catch((error: unknown) => {
-        // The former file may have a token that is revoked by now.
+        // The old file may contain a token that has since been revoked.
         rmSync(path, { force: true })
         throw error
       })
@@ -77,7 +78,7 @@ export class TokenCache {
   }
 }
 
-/** Without the file, or with a damaged one, tokens need a server. */
+/** Returns no tokens if the file is missing or damaged. They must then be resolved by a server. */
 function read(path: string, logger: Logger): z.infer<typeof File> {
   try {
     return File.parse(JSON.parse(verifiedText(readFileSync(path))))

@@ -1,6 +1,6 @@
 /**
- * What a server said about names, for the DNS server of this agent. Bounded; names that are in use longest ago go first. Each name is a topic of the
- * DNS replies that were made from it, so a reply is valid until its names change.
+ * LRU cache of the names that servers have resolved for this agent's DNS server. Each name is a topic of the DNS replies built from it, so
+ * a cached reply stays valid until one of its names changes.
  */
 import { LRUCache } from 'lru-cache'
 import type { NameAnswer, NameKind } from '../../../wire/dns/remote-names.ts'
@@ -12,18 +12,18 @@ export interface CachedName {
   version: string
   /** Length of the value as JSON. */
   length: number
-  /** Where the answer comes from, and its place in the order of that session's answers. */
+  /** The watch session that delivered the value. `revision` orders the answers within that session. */
   session: string
   revision: number
-  /** The revision of this cache that brought the value. */
+  /** Revision of this cache at which the value was stored. */
   index: number
 }
 
 export const nameCacheLimits = {
   names: 20_000,
-  /** As JSON; in memory a name takes three times as much. */
+  /** Total size as JSON. In memory, a name takes three times as much. */
   bytes: 16 * 1024 * 1024,
-  /** Names that do not exist have a place of their own, so that a flood of them evicts no others. */
+  /** Nonexistent names have a separate limit, so that a flood of them evicts no existing name. */
   unknown: 2048,
 } as const
 
@@ -33,7 +33,7 @@ export class NameCache implements Versions {
   /** Increases when any name changes. */
   revision = 1
 
-  /** `onEvicted` gets the keys that had to make room. */
+  /** `onEvicted` is called with each key that is evicted to make room. */
   constructor(onEvicted: (key: string) => void) {
     const dispose = (_name: CachedName, key: string, reason: LRUCache.DisposeReason) => {
       if (reason === 'evict') onEvicted(key)
@@ -51,7 +51,7 @@ export class NameCache implements Versions {
     return this.#names.get(key) ?? this.#unknown.get(key)
   }
 
-  /** The keys used last come first. */
+  /** Returns the keys, most recently used first. */
   keys(): string[] {
     return [...this.#names.keys(), ...this.#unknown.keys()]
   }
@@ -71,7 +71,7 @@ export class NameCache implements Versions {
     this.#unknown.clear()
   }
 
-  /** NaN if one of the names is not here any more: it equals no index, so nothing that was made from that name is valid. */
+  /** Returns NaN if one of the names is no longer cached. NaN equals no index, which invalidates every reply built from that name. */
   indexOf(topics: readonly string[]): number {
     let index = 0
     for (const key of topics) index = Math.max(index, this.get(key)?.index ?? Number.NaN)

@@ -1,6 +1,6 @@
 /**
- * Keeps what the DNS server knows in a file, so that an agent that restarts while no server answers still resolves the names that its host uses. The
- * names are those that the default token may see: an agent with another one does not take them.
+ * Saves the DNS name cache in a file, so that an agent that restarts while no server is reachable still resolves the names that its host
+ * uses. The cache holds only what the default token may read, so the file is ignored if that token has changed.
  */
 import { createHmac } from 'node:crypto'
 import { readFileSync, statSync, utimesSync } from 'node:fs'
@@ -18,7 +18,7 @@ import type { NameUpdates } from './updates.ts'
 export interface NameDiskCacheOptions {
   updates: Pick<NameUpdates, 'cache' | 'ageMs' | 'restored'>
   path: string
-  /** Known to this agent alone, so that the file does not reveal the token. */
+  /** HMAC key that only this agent knows, so that the file does not reveal the token. */
   secret: string
   defaultToken: () => string
   clock: Clock
@@ -34,7 +34,7 @@ export class NameDiskCache {
   #writing: Promise<void> = Promise.resolve()
   #timer: Timer | undefined
 
-  /** Fills the cache. */
+  /** Loads the file into the name cache. */
   constructor(options: NameDiskCacheOptions) {
     this.#options = options
     this.#load()
@@ -79,7 +79,7 @@ export class NameDiskCache {
     const { cache } = updates
     if (cache.revision === this.#written) return this.#confirm()
     this.#written = cache.revision
-    // Those used last come last, also after they were read here.
+    // Read the least recently used names first, so that these reads, and a later load, preserve the LRU order.
     const names = cache
       .keys()
       .reverse()
@@ -96,14 +96,14 @@ export class NameDiskCache {
     }
   }
 
-  /** The time of change of the file says when a server last confirmed the names. */
+  /** Sets the file's mtime to the time at which a server last confirmed the names. */
   #confirm(): void {
     const { updates, path, clock } = this.#options
     const atS = (clock.nowMs() - updates.ageMs) / 1000
     try {
       utimesSync(path, atS, atS)
     } catch {
-      // There is no file yet, or it will seem older than it is.
+      // Either the file does not exist yet, or it will only seem older than it is.
     }
   }
 

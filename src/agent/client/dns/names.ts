@@ -1,6 +1,7 @@
 /**
- * What names stand for, on a host without a catalog: cached names are read at once, others are asked for at a server before the query is
- * answered. Prepared queries, addresses and nodes of peers are asked for each time, and the last result is used while no server answers.
+ * Resolves DNS names on a client agent, which has no catalog. Cached names are read at once, and others are fetched from a server before
+ * the query is answered. Prepared queries, reverse lookups and nodes of peers are fetched for every query, and their last result is used
+ * while no server is reachable.
  */
 import { MeshError } from '../../../lib/errors.ts'
 import { Gauge, type Registry } from '../../../lib/metrics.ts'
@@ -20,7 +21,7 @@ import {
 import { NameAwaited, type Found, type Names } from '../../dns/names.ts'
 import { NameUpdates, type NameUpdatesOptions } from './updates.ts'
 
-/** Answers for names that cannot be asked for: recursors may know the address, and the age of imported data is not known. */
+/** Fallback answers while no server is reachable: a recursor may know the address, and the age of imported data is unknown. */
 const withoutServer: Partial<Record<NameKind, NameAnswer<NameKind>>> = { reverse: null, freshness: unknownFreshness }
 
 /** Registers the metrics of the cached names. */
@@ -47,7 +48,7 @@ export function nameMetrics(registry: Registry, updates: { ageMs: number; cache:
 /** The names that all DNS listeners of this agent share. */
 export class RemoteNames {
   readonly updates: NameUpdates
-  /** That of this agent. */
+  /** The partition of this agent. */
   readonly partition: string
 
   constructor(options: NameUpdatesOptions & { metrics: Registry; partition?: string }) {
@@ -56,7 +57,7 @@ export class RemoteNames {
     nameMetrics(options.metrics, this.updates)
   }
 
-  /** The names as one configuration uses them. */
+  /** Returns the names as filtered by one DNS configuration. */
   view(options: { onlyPassing: boolean; random: () => number }): Names {
     return new View(this.updates, options)
   }
@@ -70,11 +71,11 @@ class View implements Names {
   readonly #updates: NameUpdates
   readonly #onlyPassing: boolean
   readonly #random: () => number
-  /** Undefined for that of this agent. */
+  /** Undefined for the partition of this agent. */
   readonly #partition: string | undefined
-  /** The view of the agent's partition, which has `#arrived` for all. */
+  /** The view of the agent's own partition. It holds `#arrived` for all views. */
   readonly #own: View
-  /** Answers that the present query was waiting for. */
+  /** Answers that were just fetched for the query being processed. */
   #arrived: ReadonlyMap<string, NameAnswer<NameKind>> | undefined
 
   constructor(
@@ -107,7 +108,7 @@ class View implements Names {
   query(name: string): NamedQuery | undefined {
     const found = this.#read<'query'>({ kind: 'query', name, peer: '' }).value
     if (!found) return undefined
-    // The result may be one of before, which the server shuffled only once.
+    // The result may come from the cache, in which case the server shuffled it only once.
     return found.isShuffled ? { ...found, instances: shuffled(found.instances, this.#random) } : found
   }
 
@@ -135,7 +136,7 @@ class View implements Names {
       const answer = await this.#ask(key, subject.kind)
       this.#own.#arrived = new Map([...(arrived ?? []), [key, answer]])
       try {
-        // Not awaited here: what it reads at once is read with this answer, and nothing else is.
+        // Not awaited: only the synchronous part of `again` may see `#arrived`, and no other query.
         return again()
       } finally {
         this.#own.#arrived = undefined

@@ -1,4 +1,4 @@
-/** The DNS server of an agent that is not a server: the same sockets, settings and answers, from names that a server knows. */
+/** The DNS server of a client agent. It has the same sockets, settings and replies as on a server, but gets its names from a server. */
 import type { MeshError } from '../../../lib/errors.ts'
 import type { Resolver } from '../../acl/resolver.ts'
 import { startDnsListener, type DnsListenerOptions, type DnsServer } from '../../dns/listener.ts'
@@ -32,10 +32,10 @@ export function startClientDnsServer(options: ClientDnsOptions): Promise<DnsServ
       return () => {
         names.updates.checkToken()
         const token = defaultToken()
-        // Confirms the token, or finds out that it exists by now. That counts for later queries.
+        // Revalidate the token in the background, or discover that it now exists. The result applies to later queries.
         if (token !== '') void resolver.learn?.(token)
         const problem = problemOfToken(resolver, token)
-        // A refusal counts until a server says something else.
+        // A refused token stays refused until a server accepts it.
         if (problem?.code === 'permission-denied')
           refused = refused?.problem === problem.message ? { ...refused, token } : refusing(token, problem)
         else if (!problem || refused?.token !== token) refused = undefined

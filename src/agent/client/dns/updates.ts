@@ -1,6 +1,6 @@
 /**
- * Asks a server for names and keeps the cached ones up to date: one long call waits for changes of all of them. After a lost call the next
- * session begins with the names of the cache, and the server sends only those that differ. Without a server the cache stays as it is.
+ * Fetches DNS names from a server and keeps the cached ones up to date with one long poll. After a failed call, a new session starts by
+ * sending the versions of the cached names, and the server returns only those that differ. Without a server, the cache stays unchanged.
  */
 import { randomUUID } from 'node:crypto'
 import { Backoff } from '../../../lib/time/backoff.ts'
@@ -23,18 +23,18 @@ import type { ServerLink } from '../link/server-link.ts'
 
 export interface NameUpdatesOptions {
   link: ServerLink
-  /** The names are those that this token may see. */
+  /** The token whose permissions decide which names are visible. */
   defaultToken: () => string
   clock: Clock
   logger: Logger
 }
 
-/** A DNS client waits 5 s before it asks again. */
+/** Shorter than the 5 s after which a DNS client retries. */
 const askTimeoutMs = 2500
 const maxWaiting = 4096
-/** After this time without a server, questions for unknown names fail at once. Before, they wait for the connection to another one. */
+/** After this long without a server, lookups of uncached names fail at once. Until then, they wait for a connection to another server. */
 const hopefulMs = 2000
-/** An outage that is shorter is not logged. */
+/** Shorter outages are not logged. */
 const outageLogMs = 3000
 
 type Named = Pick<CachedName, 'value'>
@@ -50,7 +50,7 @@ export class NameUpdates {
   readonly #options: NameUpdatesOptions
   readonly #backoff = new Backoff({ firstMs: 50, maxMs: 5000, jitter: 0.5 })
   readonly #waiting = new Map<string, Waiting>()
-  /** Keys of `#waiting` that are not part of a call yet. */
+  /** Keys of `#waiting` that have not been sent yet. */
   readonly #queue = new Set<string>()
   #dropped: string[] = []
   #token: string
@@ -59,7 +59,7 @@ export class NameUpdates {
   #isAsking = false
   #running = new AbortController()
   #closed = false
-  /** Set while no server tells about changes: when one was last heard, and when that was noticed, in monotonic ms. */
+  /** Set during an outage: when a server was last heard, and when the outage was noticed, in monotonic ms. */
   #outage: { heardMs: number; noticedMs: number } | undefined
   #outageLog: Timer | undefined
   #isOutageLogged = false
@@ -71,21 +71,21 @@ export class NameUpdates {
     this.#token = options.defaultToken()
     const startMs = options.clock.monotonicMs()
     this.#outage = { heardMs: startMs, noticedMs: startMs }
-    // Names that were kept on disk are put into the cache first: a server has to watch them, too.
+    // Deferred so that the disk cache is loaded first, because the server must watch those names, too.
     setImmediate(() => void this.#run())
   }
 
-  /** How old the cached names may be; 0 while a server tells about changes. */
+  /** Maximum age of the cached names; 0 while a server is watching them. */
   get ageMs(): number {
     return this.#outage ? this.#options.clock.monotonicMs() - this.#outage.heardMs : 0
   }
 
-  /** The cache was filled with names that a server confirmed that long ago. */
+  /** Records that the cache was loaded with names that a server confirmed `ageMs` ago. */
   restored(ageMs: number): void {
     if (this.#outage) this.#outage.heardMs = this.#options.clock.monotonicMs() - ageMs
   }
 
-  /** Call it before an answer: with another default token, other names may be seen. */
+  /** Clears the cache if the default token has changed, because it decides which names are visible. Call this before each reply. */
   checkToken(): void {
     const token = this.#options.defaultToken()
     if (token === this.#token) return
@@ -94,7 +94,7 @@ export class NameUpdates {
     this.#restart()
   }
 
-  /** What the server says now. Without a server: the answer of before, if there is one. Fails with `unavailable`. */
+  /** Fetches a name from a server. Without a server, returns the cached value, or rejects with `unavailable` if there is none. */
   ask(key: string): Promise<Named> {
     const known = this.#waiting.get(key)
     if (known) return known.promise
@@ -104,7 +104,7 @@ export class NameUpdates {
     const timer = this.#options.clock.after(askTimeoutMs, () => this.#fail([key], 'the server did not answer in time'))
     this.#waiting.set(key, { promise, resolve, reject, timer })
     this.#queue.add(key)
-    // Names that are asked for in the same turn go with one call.
+    // Names that are requested in the same event loop turn share one call.
     setImmediate(() => void this.#ask())
     return promise
   }
@@ -132,7 +132,7 @@ export class NameUpdates {
     }
   }
 
-  /** Tells a server which names are cached, those used last first, and takes over what has changed. */
+  /** Starts a session: sends the cached names to a server, most recently used first, and applies the changes that it returns. */
   async #begin(signal: AbortSignal): Promise<void> {
     const session = randomUUID()
     const token = this.#token
@@ -156,7 +156,7 @@ export class NameUpdates {
     return reply.isKnown
   }
 
-  /** Asks for the names in the queue. One call at a time, so that the server sees what was dropped and asked in this order. */
+  /** Fetches the queued names. Only one call runs at a time, so that the server sees evictions and requests in the order they happened. */
   async #ask(): Promise<void> {
     if (this.#isAsking || this.#session === undefined || this.#queue.size === 0) return
     this.#isAsking = true
@@ -173,10 +173,10 @@ export class NameUpdates {
       } else this.#restart()
     } catch (error) {
       if (!(error instanceof MeshError && error.code === 'unavailable')) this.#fail(keys, messageOf(error))
-      // The server may have taken note of the call or not.
+      // It is unknown whether the server processed the call, so start a new session.
       this.#restart()
     }
-    // Asked again in the next session, which may be with another server.
+    // Unanswered names are requested again in the next session, which may be with another server.
     for (const key of keys) if (this.#waiting.has(key)) this.#queue.add(key)
     this.#isAsking = false
     void this.#ask()
@@ -191,7 +191,7 @@ export class NameUpdates {
     for (const answer of names) {
       const { key, revision } = answer
       const known = this.cache.get(key)
-      // The answers to two calls may overtake each other.
+      // The responses to two calls may arrive out of order.
       const isNews = known?.session !== session || known.revision < revision
       const name = isNews ? this.#learn(answer, session, known) : known
       const waiting = this.#waiting.get(key)
@@ -201,13 +201,13 @@ export class NameUpdates {
     }
   }
 
-  /** Takes over one answer. */
+  /** Applies one answer to the cache. Returns undefined if the answer cannot be used. */
   #learn(answer: NamesReply['names'][number], session: string, known: CachedName | undefined): Named | undefined {
     const { key, version, revision } = answer
     const subject = parseNameKey(key)
     if (!subject) return undefined
     if (answer.change && known?.version !== answer.change.of) {
-      // The answer with that version is still under way, or the name had to make room.
+      // The base version of this delta has not arrived yet, or was evicted.
       if (!this.#dropped.includes(key)) this.#queue.add(key)
       setImmediate(() => void this.#ask())
       return undefined
@@ -220,11 +220,11 @@ export class NameUpdates {
           : whole(answer.value, subject.kind)
     if (!next) return known && Object.assign(known, { session, revision })
     const name = { ...next, version, session, revision }
-    // What is asked for each time is kept for the time without a server.
+    // Names that are fetched for every query are cached only as a fallback for outages, so an empty result is not stored.
     return name.value === null && volatileKinds.has(subject.kind) ? name : this.cache.set(key, name)
   }
 
-  /** Ends the present session; `#run` begins another. */
+  /** Aborts the current session; `#run` starts a new one. */
   #restart(): void {
     this.#session = undefined
     this.#running.abort()
@@ -282,7 +282,7 @@ export class NameUpdates {
     })
   }
 
-  /** Until the next attempt: at once when a connection to a server opens. */
+  /** Waits for the backoff before the next attempt, or until a connection to a server opens. */
   #pause(): Promise<void> {
     const { link, clock } = this.#options
     return new Promise(resolve => {
@@ -305,7 +305,7 @@ function whole(value: unknown, kind: NameKind): Learned {
   return { value: parseNameAnswer(kind, value), length: JSON.stringify(value).length }
 }
 
-/** Takes unchanged items over as they are. The length is an estimate. */
+/** Applies a delta to a cached list, reusing the unchanged items. The returned length is an estimate. */
 function changed({ value, length }: CachedName, { parts }: ListChange, kind: NameKind): Learned {
   const before: unknown[] = Array.isArray(value) ? value : []
   const after = parts.flatMap(part =>

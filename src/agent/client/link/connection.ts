@@ -1,6 +1,6 @@
 /**
- * The connection of an agent to one of its servers: one TLS connection with HTTP/2 on it, opened again to any server when it breaks. It is
- * pinged, because a host that vanishes closes nothing.
+ * The connection of a client agent to one of its servers: HTTP/2 over TLS, reopened to any server when it breaks. The agent sends pings,
+ * because a host that vanishes does not close its connections.
  */
 import { randomUUID } from 'node:crypto'
 import { connect as connectHttp2, constants, type ClientHttp2Session, type IncomingHttpHeaders } from 'node:http2'
@@ -20,7 +20,7 @@ import { dial, firstHeadStartMs, serversOf, type ServerAddress } from './dial.ts
 import { LinkPings, pingEveryMs } from './pings.ts'
 import type { ServerLink } from './server-link.ts'
 
-/** What the agent got when it joined. */
+/** The certificate, key and trust roots that the agent has had since it joined. */
 export interface NodeIdentity {
   certPem: string
   privateKeyPem: string
@@ -31,9 +31,9 @@ export interface NodeIdentity {
 
 /** What an agent remembers of the servers of its cluster. */
 export interface SeenServers {
-  /** The highest generation that this agent has seen. Servers of a lower one were replaced by others. */
+  /** The highest cluster generation that this agent has seen. A server with a lower one was replaced by a restore from backup. */
   readonly generation: number
-  /** Called with each answer of a server, whose address is `from`. */
+  /** Called with each greeting of a server. `from` is that server's address. */
   greeted(greeting: Greeting, from: ServerAddress): void
 }
 
@@ -41,11 +41,11 @@ export interface ConnectionOptions {
   /** Read again for each attempt. */
   addresses: () => readonly ServerAddress[]
   identity: () => NodeIdentity
-  /** The server does not accept the certificate of the agent. */
+  /** Called when the server refuses the agent's certificate. */
   onRefused?: () => void
-  /** Without it, servers are not asked about themselves, and those that were replaced are accepted. */
+  /** If absent, the agent requests no greeting, and so also accepts servers that were replaced. */
   seen?: SeenServers
-  /** True while requests are under way that would fail if the connection ended. */
+  /** Returns true while requests are in flight that would fail if the connection closed. */
   isBusy?: () => boolean
   translateWanAddrs?: boolean
   clock: Clock
@@ -53,15 +53,18 @@ export interface ConnectionOptions {
   random?: () => number
 }
 
-/** After so many pings, the server is asked again which others there are. */
+/** Number of pings between two greetings, which refresh the list of servers. */
 const pingsPerGreeting = 30
-/** The first time after so many: servers that start together do not know each other yet. */
+/** The second greeting comes early, because servers that start together do not know each other at first. */
 const pingsToSecondGreeting = 5
 const helloTimeoutMs = 15_000
 /** While connected to a fallback, the other servers are tried at this interval. */
 const betterEveryMs = 15_000
 const callTimeoutMs = 30_000
-/** A server that restarts is back soon, and requests of programs wait for it no longer than 7 s: so long, waits are at most `restartWaitMs`. */
+/**
+ * For this long after a lost connection, the retry delay is capped at `restartWaitMs`. A restarting server is back soon, and relayed
+ * requests wait only 7 s for it.
+ */
 const restartMs = 15_000
 const restartWaitMs = 1000
 const maxAnswerBytes = 64 * 1024 * 1024
@@ -81,21 +84,21 @@ export class Connection implements ServerLink {
   readonly #backoff: Backoff
   #session: ClientHttp2Session | undefined
   #timer: Timer | undefined
-  /** Servers that were tried since the last connection ended, or since all were. */
+  /** Servers tried in the current round. A round starts when a connection closes, or when all servers were tried. */
   readonly #tried = new Set<string>()
-  /** The server of the last connection. Others are tried first, if they are as good. */
+  /** The server of the last connection. Other servers of equal rank are tried first. */
   #former = ''
-  /** It did not close that connection, so its host may have vanished. */
+  /** Whether that server went silent instead of closing the connection, in which case its host may have vanished. */
   #isFormerSilent = false
-  /** When the last connection ended that had worked. */
+  /** When the last working connection closed. */
   #lostMs = Number.NEGATIVE_INFINITY
   #closed = false
   #better: Timer | undefined
-  /** Why each server could not be used, by address, so that the same reason is written once. */
+  /** The last error of each server, by address, so that a repeated error is logged only once. */
   readonly #problems = new Map<string, string>()
   #pings: LinkPings | undefined
   lastHeardMs: number | undefined
-  /** The server that the connection leads to. */
+  /** The connected server. */
   server: ServerAddress | undefined
 
   constructor(options: ConnectionOptions) {
@@ -120,12 +123,12 @@ export class Connection implements ServerLink {
     this.#retry()
   }
 
-  /** Connects again at once, with the present identity. Requests that are under way end. */
+  /** Reconnects with the current identity. In-flight requests fail. */
   renew(): void {
     this.#session?.destroy()
   }
 
-  /** The addresses may have changed: leaves a fallback as soon as another server answers. */
+  /** Switches from a fallback server to a preferred one as soon as one responds. Call this when the addresses may have changed. */
   async leaveFallback(): Promise<void> {
     this.#better?.cancel()
     const session = this.#session
@@ -156,7 +159,7 @@ export class Connection implements ServerLink {
     const { timeoutMs = callTimeoutMs, signal } = options
     const { clock } = this.#options
     let progressMs = clock.monotonicMs()
-    // Time on the link does not count, and each part of the response restarts the timeout.
+    // The link's round-trip time extends the timeout, and each chunk of the response restarts it.
     const expire = () => {
       const leftMs = progressMs + timeoutMs + 2 * this.#pings!.delayMs() - clock.monotonicMs()
       if (leftMs > 0) timer = clock.after(leftMs, expire)
@@ -204,7 +207,7 @@ export class Connection implements ServerLink {
     return new MeshError('unavailable', `No cluster leader: no server of this cluster answers at ${servers.join(', ')}`)
   }
 
-  /** The next server to try. */
+  /** Returns the next server to try. */
   #choose(): ServerAddress | undefined {
     const { addresses, random = Math.random } = this.#options
     const all = addresses()
@@ -215,12 +218,14 @@ export class Connection implements ServerLink {
     }
     const many = left.filter(each => each.isOneOfMany)
     const others = many.filter(each => nameOf(each) !== this.#former)
-    // It may have been the only one that it knew of, and others of the configuration live.
+    // The silent server may have listed only itself, while other configured servers are alive.
     const named = this.#isFormerSilent ? left.find(each => !each.isFallback && nameOf(each) !== this.#former) : undefined
     return others[Math.floor(random() * others.length)] ?? named ?? many[0] ?? left[0]
   }
 
-  /** Tries one server, and others beside it while none has answered: a frozen one takes the connection and is silent then. */
+  /**
+   * Tries one server, and more in parallel while none has responded, because a frozen server accepts the connection and then stays silent.
+   */
   async #attempt(): Promise<boolean> {
     const over = new AbortController()
     const trying = new Set<Promise<void>>()
@@ -235,16 +240,16 @@ export class Connection implements ServerLink {
       const isLast = !this.#mayTryAnother()
       await Promise.race([...trying, ...(isLast ? [] : [pause(this.#options.clock, headStartMs, next.signal)])])
       next.abort()
-      // Once a connection was made, its end begins the next attempt.
+      // Connected. The next attempt starts when this connection closes.
       if (over.signal.aborted) return true
-      // After a failure alone, the next attempt comes later.
+      // If all running attempts have failed, stop here: the caller retries after a backoff.
       address = !isLast && trying.size > 0 ? this.#choose() : undefined
       headStartMs *= 2
     }
     return false
   }
 
-  /** The first server that answers ends the others' attempts. */
+  /** Tries one server. The first to respond aborts the parallel attempts through `over`. */
   async #try(address: ServerAddress, over: AbortController): Promise<void> {
     this.#tried.add(nameOf(address))
     try {
@@ -284,7 +289,7 @@ export class Connection implements ServerLink {
     try {
       const greeting = seen && (await greet(session, seen.generation, clock))
       if (greeting?.refusal === undefined) return { session, socket, connectMs, greeting }
-      // It names others, which this agent may not know yet.
+      // The refusal lists other servers, which this agent may not know yet.
       seen!.greeted(greeting, address)
       throw new MeshError('unavailable', greeting.refusal)
     } catch (error) {
@@ -321,7 +326,7 @@ export class Connection implements ServerLink {
       this.#tried.clear()
       this.#former = nameOf(address)
       this.#isFormerSilent = isSilent
-      // A server that closes at once is tried as seldom as one that does not answer.
+      // Reset the backoff only if the connection lasted, so that a server that closes at once is not retried in a tight loop.
       if (clock.monotonicMs() - since > pingEveryMs) {
         this.#backoff.reset()
         this.#lostMs = clock.monotonicMs()
@@ -358,7 +363,7 @@ export class Connection implements ServerLink {
     }
   }
 
-  /** There are other servers, which are as good. */
+  /** Whether other servers of equal rank exist. */
   #hasOthers(address: ServerAddress): boolean {
     return this.#options.addresses().some(each => each.isOneOfMany && nameOf(each) !== nameOf(address))
   }
@@ -377,7 +382,7 @@ export class Connection implements ServerLink {
   }
 }
 
-/** The server may run on, but the cluster has gone on without it. */
+/** The server may still be running, but the cluster has continued on a server restored from its backup. */
 class ReplacedServer extends MeshError {
   constructor(own: number, seen: number) {
     super(
@@ -387,7 +392,10 @@ class ReplacedServer extends MeshError {
   }
 }
 
-/** Asks a server about itself and the others. Throws if it was replaced: `seen` is the highest generation that this agent knows. */
+/**
+ * Requests a server's greeting: its generation and the list of servers. Throws if the generation is lower than `seen`, the highest that
+ * this agent knows.
+ */
 export async function greet(session: ClientHttp2Session, seen: number, clock: Clock): Promise<Greeting> {
   const stream = session.request({ [constants.HTTP2_HEADER_METHOD]: 'POST', [constants.HTTP2_HEADER_PATH]: nodeApi.hello })
   const hello: Generations = { generation: seen, readsRefusal: true, nowMs: clock.nowMs() }
@@ -405,7 +413,7 @@ export async function greet(session: ClientHttp2Session, seen: number, clock: Cl
 
 const nameOf = ({ host, port }: ServerAddress) => hostPort(host, port)
 
-/** A server that takes no more connections closes them after the handshake. */
+/** Waits for the server's HTTP/2 settings. A server that accepts no more connections closes them right after the TLS handshake. */
 export function settled(session: ClientHttp2Session): Promise<void> {
   return new Promise((resolve, reject) => {
     session.on('error', reject)
@@ -414,7 +422,7 @@ export function settled(session: ClientHttp2Session): Promise<void> {
   })
 }
 
-/** Sends the body of a request and reads the answer to it. Throws the refusal of the server as it was thrown there. */
+/** Sends a request body and reads the response. If the server refuses, throws a MeshError with the server's code and message. */
 export async function answerOf(stream: ReturnType<ClientHttp2Session['request']>, body: Uint8Array, onData?: () => void): Promise<Buffer> {
   const heard = new Promise<IncomingHttpHeaders>((resolve, reject) => {
     stream.once('response', resolve)

@@ -1,4 +1,7 @@
-/** Connects to the first of several servers that answers. A frozen server accepts the connection and stays silent, so the next one is dialled beside it. */
+/**
+ * Connects to the first of several servers that answers. A frozen server accepts the connection and stays silent, so the next one is
+ * dialled in parallel.
+ */
 import type { TLSSocket } from 'node:tls'
 import { systemClock } from '../../../lib/clock.ts'
 import { pause } from '../../../lib/time/abort.ts'
@@ -9,7 +12,7 @@ export interface DialledServer {
   socket: TLSSocket
 }
 
-/** Dials in the given order. Undefined if every address has failed. */
+/** Dials in the given order. Returns undefined if every address has failed. */
 export async function dialFirst(
   addresses: readonly ServerAddress[],
   trustAt: (address: ServerAddress) => ServerTrust,

@@ -1,6 +1,6 @@
 /**
- * Opens TLS connections to the node ports of servers. An agent that has joined accepts only a server of its cluster, at whatever address: any
- * service of the mesh has a certificate of the same roots, so the name in it counts.
+ * Opens TLS connections to the node ports of servers. An agent that has joined accepts only a server of its cluster, at any address. It
+ * checks the identity in the certificate, because every service of the mesh has a certificate from the same roots.
  */
 import { once } from 'node:events'
 import type { Socket } from 'node:net'
@@ -16,31 +16,31 @@ import { nodeProtocol } from '../../../wire/node-link.ts'
 export interface ServerAddress {
   host: string
   port: number
-  /** It is used only while no other answers. */
+  /** Whether this address is used only while no other server responds. */
   isFallback?: boolean
-  /** One of several servers of the cluster, which are as good as each other. They are tried first, in any order. */
+  /** Whether this is one of several equivalent servers of the cluster. Such servers are tried first, in any order. */
   isOneOfMany?: boolean
 }
 
 export interface ServerTrust {
   /** CAs of the server's certificate, in PEM. Undefined: any certificate is accepted, and the caller checks the server in another way. */
   ca: readonly string[] | undefined
-  /** Tells the server which of its certificates to show. */
+  /** The SNI name, by which the server selects its certificate. */
   serverName: string
-  /** What is wrong if another CA has signed the certificate, and what to do. */
+  /** Error message, with advice, for a certificate that another CA has signed. */
   otherCa?: string
-  /** Why the certificate is not that of a server; undefined if it is. */
+  /** Returns why the certificate does not identify a server, or undefined if it does. */
   problemOf(certificate: PeerCertificate): string | undefined
 }
 
 const connectTimeoutMs = 5000
-/** While others can be tried. Longer than a second: then a busy host is asked again for the connection. */
+/** Connect timeout when other servers can be tried. It exceeds one second, so that TCP retransmits the SYN to a busy host. */
 const oneOfManyTimeoutMs = 2500
 const handshakeTimeoutMs = 20_000
-/** The next server is dialled beside one that has not answered for this time. */
+/** If a server has not responded after this time, the next one is dialled in parallel. */
 export const firstHeadStartMs = 1000
 
-/** Accepts the servers of one cluster. */
+/** Returns trust settings that accept only the servers of one cluster. */
 export function serversOf(cluster: { roots: readonly string[]; trustDomain: string; datacenter: string }): ServerTrust {
   const { roots, trustDomain, datacenter } = cluster
   const expected = `URI:${serverId(trustDomain, datacenter)}`
@@ -69,7 +69,7 @@ export async function dial(
   try {
     socket = (await dialer.connect({ host, port }, attempt.signal)).socket
     timer.cancel()
-    // Longer: after its restart a server has many of them to make, and those that give up would have to begin anew.
+    // The handshake gets more time: a restarted server has many to complete, and agents that give up would have to start over.
     timer = late(handshakeTimeoutMs)
     const secure = connect({
       socket,
@@ -99,7 +99,7 @@ export async function dial(
 
 const wrongCa = 'its certificate is signed by another CA than that of the cluster to join'
 const wrongTime = 'its certificate is not valid now; check the clocks of this host and of the server'
-/** Codes of OpenSSL. */
+/** Error messages by OpenSSL error code. */
 const explanations: Record<string, string> = {
   DEPTH_ZERO_SELF_SIGNED_CERT: wrongCa,
   SELF_SIGNED_CERT_IN_CHAIN: wrongCa,

@@ -1,7 +1,7 @@
 /**
- * What makes this host's agent a node of its cluster: its key, its certificate, and how it recognises the servers. All of it is in one file,
- * which is replaced as a whole, so that a crash leaves the old identity or the new one. The key is written before it is used for the first time:
- * an agent that did not hear the answer of a server asks again with the same key, which costs no second use of a join token.
+ * The identity of a client agent as a node of its cluster: its key, its certificate, and the roots that verify servers. One file holds it
+ * all and is replaced atomically, so a crash leaves either the old identity or the new one. The key is written before its first use: an
+ * agent that missed the server's response retries with the same key, which does not consume a second use of the join token.
  */
 import { createPrivateKey, X509Certificate, type KeyObject } from 'node:crypto'
 import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs'
@@ -30,15 +30,15 @@ const StoredIdentity = z.object({
   datacenter: z.string(),
   /** Servers that the join token named, `host:port`. */
   servers: z.array(z.string()).default([]),
-  /** The highest generation of the cluster that this agent has seen. Servers of a lower one were replaced. */
+  /** The highest cluster generation that this agent has seen. A server with a lower one was replaced by a restore from backup. */
   generation: z.number().default(0),
-  /** The servers that live, as one of them has said, and the addresses that the agent was given at that time. Absent if the server is alone. */
+  /** The live servers, as a server last listed them, and the addresses configured at that time. Absent in a cluster with one server. */
   living: z.object({ servers: z.array(z.string()), given: z.string() }).optional(),
 })
 export type Identity = z.infer<typeof StoredIdentity>
 
 const fileName = 'identity.json'
-/** Lies beside the directory until the agent has joined: the directory says that it has. */
+/** Suffix of the key file before the agent has joined. The file is next to the directory, whose existence means that the agent has joined. */
 const newKeySuffix = '-key.pem'
 
 export class IdentityFile {
@@ -46,7 +46,7 @@ export class IdentityFile {
   #kept: Identity | undefined
   #newKey: KeyObject | undefined
 
-  /** Without a directory, as in `--dev`, the identity ends with the process. */
+  /** Without a directory, as in `--dev`, the identity is held in memory only. */
   constructor(directory: string | undefined) {
     this.#directory = directory
   }
@@ -66,10 +66,10 @@ export class IdentityFile {
     if (text === undefined) return undefined
     try {
       const identity = StoredIdentity.parse(JSON.parse(verifiedText(Buffer.from(text))))
-      // Throws if it is no certificate, or that of another key.
+      // Verify that the certificate parses and belongs to the key.
       if (new X509Certificate(identity.certPem).checkPrivateKey(createPrivateKey(identity.privateKeyPem))) return identity
     } catch {
-      // Said below, without the text of the error, which may quote the key.
+      // Reported below without the original message, which may quote the key.
     }
     throw new MeshError('invalid', `${this.path} is damaged; remove it, and let this agent join again with a join token`)
   }
@@ -80,7 +80,7 @@ export class IdentityFile {
     const text = withChecksum(JSON.stringify(identity, null, 2))
     if (existsSync(this.#directory)) replaceFile(this.path, text, 0o600, { isSecret: true })
     else {
-      // The directory appears with the file in it.
+      // Rename into place, so that the directory never exists without the file.
       const made = `${this.#directory}.new`
       makeDirectory(made)
       replaceFile(join(made, fileName), text, 0o600, { isSecret: true })
@@ -89,7 +89,7 @@ export class IdentityFile {
     rmSync(this.#directory + newKeySuffix, { force: true })
   }
 
-  /** The key with which the agent joins: that of its identity, else that of an earlier attempt, else a new one. */
+  /** Returns the key to join with: the key of the stored identity, else the key of an earlier attempt, else a new one. */
   async key(): Promise<KeyObject> {
     const identity = this.read()
     if (identity) return createPrivateKey(identity.privateKeyPem)
@@ -100,7 +100,7 @@ export class IdentityFile {
       const text = textOf(path)
       if (text !== undefined) return (this.#newKey = createPrivateKey(text))
     } catch {
-      // Damaged before it was used.
+      // The key file is damaged. No identity depends on it yet, so create a new key.
     }
     const key = await createKey()
     makeDirectory(dirname(this.#directory))
@@ -109,7 +109,10 @@ export class IdentityFile {
   }
 }
 
-/** Checks the answer of a server before anything depends on it. `former`: what is kept of the identity before. */
+/**
+ * Validates a server's join reply and builds the identity from it. The last parameter has the fields to carry over from the previous
+ * identity.
+ */
 export function identityOf(
   reply: JoinReply,
   key: KeyObject,
@@ -135,7 +138,7 @@ export function identityOf(
   }
 }
 
-/** The certificate says which partition the node is in. */
+/** Reads the node's partition from its certificate. */
 export function partitionOfNode({ certPem }: Pick<Identity, 'certPem'>): string {
   const uri = (new X509Certificate(certPem).subjectAltName ?? '').split(', ').find(each => each.startsWith('URI:'))
   const identity = parseSpiffeId(uri?.slice('URI:'.length) ?? '')

@@ -1,6 +1,6 @@
 /**
- * Lets this host's agent join a cluster through one of several servers. It shows no secret to a program that has not proved to be a server: by a
- * certificate of the cluster, by one of the operator's CA, or by the key of `encrypt`.
+ * Joins a client agent to a cluster through one of several servers. The agent sends no secret until the other side has proved to be a
+ * server: by a certificate of the cluster, by a certificate of the operator's CA, or by the `encrypt` key.
  */
 import { readFileSync } from 'node:fs'
 import { connect, constants, type ClientHttp2Session } from 'node:http2'
@@ -29,9 +29,9 @@ import { dialFirst, type DialledServer } from './dial-first.ts'
 import { serversOf, type ServerAddress, type ServerTrust } from './dial.ts'
 import { identityOf, partitionOfNode, type Identity } from './identity.ts'
 
-/** What the operator has given this agent to join with. */
+/** The addresses and credentials that the operator has configured for joining. */
 export interface JoinMeans {
-  /** Servers in the order in which they are tried, before those of the token. */
+  /** Servers to try, in this order, before the servers that the join token names. */
   addresses: readonly ServerAddress[]
   /** The text of a join token. */
   token?: string | undefined
@@ -46,17 +46,17 @@ export interface JoinMeans {
 
 export interface Applicant {
   node: string
-  /** Undefined: that of the token or the former identity. */
+  /** If undefined, the datacenter of the join token or of the previous identity is used. */
   datacenter: string | undefined
-  /** Undefined: that of the former identity or the token, else the default one. */
+  /** If undefined, the partition of the previous identity or of the join token is used, else the default partition. */
   partition?: string | undefined
-  /** The id that the agent would like to have; empty for any. */
+  /** The node id that the agent requests; empty for any. */
   nodeId: string
-  /** The DNS domain of the cluster, which is in the operator's certificates of its servers. */
+  /** The cluster's DNS domain, which is part of the name in server certificates from the operator's CA. */
   domain: string
 }
 
-/** One way to join: which servers it trusts, and how the agent proves itself to them. */
+/** One join method: which servers the agent trusts, and how it authenticates to them. */
 interface Way {
   what: string
   addresses: readonly ServerAddress[]
@@ -72,12 +72,12 @@ interface Channel {
 
 const defaultDatacenter = 'dc1'
 const answerTimeoutMs = 15_000
-/** Asking again does not change these refusals. The others may end by themselves. */
+/** Errors that a retry cannot fix. All others may be temporary. */
 const finalCodes: ReadonlySet<ErrorCode> = new Set(['permission-denied', 'bad-request', 'invalid', 'unsupported'])
 
-/** All that was tried has failed. */
+/** Every join attempt has failed. */
 export class JoinError extends MeshError {
-  /** Servers have refused every way, so that trying again is of no use. */
+  /** Whether servers have refused every join method, so that retrying is pointless. */
   readonly isFinal: boolean
 
   constructor(problems: readonly { what: string; error: unknown }[], advice?: string) {
@@ -88,7 +88,7 @@ export class JoinError extends MeshError {
   }
 }
 
-/** Tries each way at each address until a server admits the agent. Throws a JoinError with what was said at each. */
+/** Tries each join method at each address until a server admits the agent. Throws a JoinError that lists the error of each attempt. */
 export async function join(
   applicant: Applicant,
   options: { means: JoinMeans; former: Identity | undefined; key: KeyObject; clock: Clock },
@@ -114,7 +114,7 @@ export async function join(
         return identityOf(reply, key, unique([...way.addresses, ...(former?.servers ?? []).flatMap(addressOf)]), { generation, living })
       } catch (error) {
         failed(server.address, error)
-        // Another server would say the same.
+        // Any other server would refuse this method, too.
         if (error instanceof MeshError && finalCodes.has(error.code)) break
       }
     }
@@ -124,7 +124,7 @@ export async function join(
   throw new JoinError(problems, token && isRefused && means.addresses.length === 0 ? loopbackAdvice(token) : undefined)
 }
 
-/** The one partition that the agent asks for, whichever way it tries. */
+/** Returns the partition to join, which is the same for all join methods. */
 function partitionFor({ partition }: Applicant, means: JoinMeans, former: Identity | undefined): string {
   if (former) return partitionOfNode(former)
   if (means.token === undefined) return partition ?? defaultPartition
@@ -164,7 +164,8 @@ function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, 
   const serverName = `server.${datacenter ?? defaultDatacenter}.${domain}`
   const trustAt = (): ServerTrust => ({ ca: undefined, serverName, problemOf: () => undefined })
   const operators = aclToken && caFiles.length > 0 ? operatorsServers(caFiles.map(readCa), serverName) : undefined
-  // Hosts of other partitions may have the key of `encrypt`, too. So it proves no right to join this one, and no server if a CA can do that.
+  // Hosts of other partitions may know the `encrypt` key, too. So joining a partition also takes an ACL token, and the server is then
+  // verified by the operator's CA, if there is one.
   const withToken = partition !== defaultPartition && aclToken ? { aclSecret: aclToken } : undefined
   if (encryptKey) {
     ways.push({
@@ -185,14 +186,16 @@ function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, 
   )
 }
 
-/** The roots in the join token that a member has never had. The operator gives such a token to a host that has missed a change of the root. */
+/**
+ * Returns the roots in the join token that this agent has never had. An operator gives such a token to a host that missed a root rotation.
+ */
 export function newerRoots({ token }: Pick<JoinMeans, 'token'>, { roots, formerRoots = [] }: Identity): string[] {
   const known = new Set([...formerRoots, ...roots.map(pem => rootsDigest([pem]))])
   const named = token === undefined ? [] : (readJoinToken(token, true)?.roots ?? [])
   return named.filter(pem => !known.has(rootsDigest([pem])))
 }
 
-/** A host that has joined needs its token no more, so that one which cannot be read does not stop it. */
+/** Decodes a join token. A host that has joined no longer needs one, so it ignores a token that is malformed. */
 export function readJoinToken(text: string, hasJoined: boolean): JoinToken | undefined {
   try {
     return decodeJoinToken(text)
@@ -202,7 +205,7 @@ export function readJoinToken(text: string, hasJoined: boolean): JoinToken | und
   }
 }
 
-/** Accepts servers with a certificate of the operator's CA. Its clients have some, too, so that the name in it counts. */
+/** Accepts servers with a certificate from the operator's CA. Clients have certificates from that CA too, so the name is checked. */
 function operatorsServers(ca: string[], serverName: string): Way['trustAt'] {
   return ({ host }) => ({
     ca,
@@ -215,7 +218,10 @@ function operatorsServers(ca: string[], serverName: string): Way['trustAt'] {
   })
 }
 
-/** The server goes first. A program in the middle cannot answer, because the proof belongs to its own connection. */
+/**
+ * Proves knowledge of the `encrypt` key, after the server has proved the same. Proofs are bound to the TLS session, so a man in the middle
+ * cannot relay them.
+ */
 async function proveEncrypt(key: Uint8Array, channel: Channel): Promise<string> {
   const { mac } = ServerProof.parse(await channel.call(nodeApi.proof, {}))
   if (!isMacOf(mac, key, channel.exported(proofLabels.serverEncrypt))) {
@@ -237,7 +243,7 @@ async function ask(
   const timer = clock.after(answerTimeoutMs, () => session.destroy(new Error(`no answer within ${answerTimeoutMs / 1000} s`)))
   try {
     await settled(session)
-    // A server that was replaced would make the host a node of a cluster that has gone on without it.
+    // Refuse a server that was replaced by a restore: the cluster has continued without it.
     if (generation > 0) await greet(session, generation, clock)
     const channel = channelOf(session, socket)
     const proof = await way.prove(channel)
@@ -274,7 +280,7 @@ export function namedBy({ token }: Pick<JoinMeans, 'token'>): ServerAddress[] {
   return token === undefined ? [] : (readJoinToken(token, true)?.addresses ?? []).flatMap(addressOf)
 }
 
-/** The addresses that the operator has given this agent, as one text. */
+/** Returns the configured server addresses as one string, to detect changes. */
 export function givenTo(means: Pick<JoinMeans, 'addresses' | 'token'>): string {
   return merged(means.addresses, namedBy(means))
     .map(({ host, port }) => hostPort(host, port))

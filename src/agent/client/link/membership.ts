@@ -1,7 +1,7 @@
 /**
- * Keeps this host's agent a node of its cluster: joins where it has not yet, and renews the certificate between 60 and 90 % of its life by the
- * wall clock, and when the cluster's roots change. Each new certificate brings the present roots. An agent whose certificate has expired joins again
- * with its key, and one whose node was removed with what the operator has given it.
+ * Maintains a client agent's membership in its cluster. It joins if necessary, and renews the node certificate between 60 and 90 % of its
+ * lifetime by the wall clock, and when the cluster's roots change. Each new certificate comes with the current roots. If the certificate
+ * has expired, the agent rejoins with its key. If its node was removed, it rejoins with the configured credentials.
  */
 import { createPrivateKey, type KeyObject } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
@@ -20,9 +20,9 @@ import { addressOf, givenTo, join, JoinError, namedBy, newerRoots, readJoinToken
 import type { SeenServers } from './connection.ts'
 import type { ServerLink } from './server-link.ts'
 
-/** The connection that a membership keeps up to date. */
+/** The server connection, which `Membership` reopens when the identity or the addresses change. */
 interface MemberLink extends ServerLink {
-  /** Connects again, with the present identity. */
+  /** Reconnects with the current identity. */
   renew(): void
   leaveFallback(): Promise<void>
 }
@@ -30,20 +30,20 @@ interface MemberLink extends ServerLink {
 export interface MembershipOptions {
   applicant: Applicant
   means: JoinMeans
-  /** Where the identity is kept; undefined for memory only. */
+  /** Directory of the identity file; undefined for memory only. */
   directory: string | undefined
   /** The longest wait between rounds of attempts to join for the first time. */
   retryIntervalMs: number
-  /** If this is Infinity, the first waits are short. */
+  /** Limit of the attempts to join for the first time. If it is Infinity, the backoff starts below `retryIntervalMs`. */
   maxAttempts: number
   clock: Clock
   logger: Logger
   random?: () => number
-  /** Ends the first attempts. */
+  /** Aborts the attempts to join for the first time. */
   signal?: AbortSignal
 }
 
-/** Longer certificates are renewed as if they lived this long, because servers of earlier releases do not announce new roots. */
+/** Certificates with a longer lifetime are renewed as if they had this one, because servers of earlier releases do not announce new roots. */
 const longestLifeMs = 72 * 3_600_000
 /** Spreads the renewals of all hosts after a change of the roots. */
 const rootChangeJitterMs = 2000
@@ -58,7 +58,7 @@ export class Membership implements SeenServers {
   #means: JoinMeans
   #identity: Identity
   #named: readonly ServerAddress[]
-  /** What the operator has given this agent, to notice a change. */
+  /** The configured server addresses as one string, to detect changes. */
   #given: string
   #link: MemberLink | undefined
   #due: DueTimer | undefined
@@ -79,7 +79,7 @@ export class Membership implements SeenServers {
     this.#schedule()
   }
 
-  /** An agent that has joined before starts at once, also while no server answers. Another one joins first, and tries as often as it may. */
+  /** An agent that has joined before starts at once, even if no server is reachable. A new agent joins first, with up to `maxAttempts`. */
   static async open(options: MembershipOptions): Promise<Membership> {
     const file = new IdentityFile(options.directory)
     const former = file.read()
@@ -94,8 +94,8 @@ export class Membership implements SeenServers {
   }
 
   /**
-   * Those of the configuration, then those of the join token, then those that this host remembers. All but the first kind are fallbacks. If several
-   * servers share the store, those that live come first, until the operator names other ones.
+   * The servers to try: the configured ones, then those in the join token, then the remembered ones. All but the first non-empty group are
+   * fallbacks. If several servers share the store, the live ones come before all others, until the operator changes the addresses.
    */
   get addresses(): readonly ServerAddress[] {
     const { living, servers } = this.#identity
@@ -117,10 +117,13 @@ export class Membership implements SeenServers {
     return this.#identity.generation
   }
 
-  /** Stored at once: after a restart, this host must not go back to a server that was replaced. A deleted file is written again. */
+  /**
+   * Stores a greeting at once, so that this host does not return to a replaced server after a restart. Also restores a deleted identity
+   * file.
+   */
   greeted({ generation, servers }: Greeting, from: ServerAddress): void {
     const { living, ...identity } = this.#identity
-    // While the agent has to do with a fallback, the operator's servers stay the better ones.
+    // The server list from a fallback must not take precedence over the configured servers.
     const given = from.isFallback ? (living?.given ?? '') : this.#given
     const next: Identity = {
       ...identity,
@@ -132,19 +135,19 @@ export class Membership implements SeenServers {
     this.#keep(next)
   }
 
-  /** Renews the certificate over this link. */
+  /** Sets the link over which the certificate is renewed, and starts to watch the cluster's roots. */
   follow(link: MemberLink): void {
     this.#link = link
     void this.#followRoots(link)
   }
 
-  /** Called after each change of the identity. Present connections go on with the former one. */
+  /** Calls `listener` after each change of the identity. Open connections continue with the previous identity. */
   onChange(listener: () => void): { close(): void } {
     this.#listeners.add(listener)
     return { close: () => void this.#listeners.delete(listener) }
   }
 
-  /** Uses other means from now on. If the agent has lost its membership, it tries them at once. */
+  /** Applies new join settings. If the agent has lost its membership, it tries them at once. */
   reload(means: JoinMeans): void {
     this.#means = means
     this.#named = namedBy(means)
@@ -153,10 +156,10 @@ export class Membership implements SeenServers {
     void this.#link?.leaveFallback()
   }
 
-  /** A server does not accept the certificate: joins again. */
+  /** Rejoins the cluster. Call this when a server refuses the node certificate. */
   refused(): void {
     this.#isRefused = true
-    // Not while an earlier failure waits for its next attempt.
+    // If a retry is already scheduled, respect its backoff.
     if (this.#retry === undefined) void this.#renew()
   }
 
@@ -167,7 +170,7 @@ export class Membership implements SeenServers {
     this.#listeners.clear()
   }
 
-  /** Each call reports the roots that this host has, and returns when the cluster has others. */
+  /** Long-polls with the digest of this host's roots, and renews the certificate when the cluster's roots differ. */
   async #followRoots(link: MemberLink): Promise<void> {
     const { clock, random = Math.random } = this.#options
     const { signal } = this.#closing
@@ -224,7 +227,7 @@ export class Membership implements SeenServers {
       this.#keep(this.#identity)
       this.#schedule(clock.nowMs())
       for (const listener of this.#listeners) listener()
-      // The server judges a certificate when the connection begins.
+      // The server checks the certificate only when a connection opens.
       if (wasRefused) this.#link?.renew()
     } catch (error) {
       const expired = outOfDate(validityOf(this.#identity), clock.nowMs())
@@ -236,7 +239,7 @@ export class Membership implements SeenServers {
     }
   }
 
-  /** The roots that this host or its join token has had, and that the next identity lacks. */
+  /** Returns the digests of roots that this host or its join token has had, and that the next identity lacks. */
   #formerRoots(next: Identity): string[] {
     const { roots, formerRoots = [] } = this.#identity
     const digests = (pems: readonly string[]) => pems.map(pem => rootsDigest([pem]))
@@ -257,7 +260,9 @@ export class Membership implements SeenServers {
     return identityOf(JoinReply.parse(JSON.parse(answer.toString('utf8'))), this.#key, this.#identity.servers)
   }
 
-  /** A full disk must not end the agent: the former certificate is still there for its next start. */
+  /**
+   * Writes the identity, and only logs a failure. A full disk must not stop the agent: the previous certificate remains for its next start.
+   */
   #keep(identity: Identity): void {
     try {
       this.#file.write(identity)
@@ -290,7 +295,7 @@ async function joinFirst(options: MembershipOptions, file: IdentityFile): Promis
   }
 }
 
-/** The services of a host were registered for one partition, with its tokens. */
+/** Refuses to start in another partition than the one joined: the host's services were registered there, with that partition's tokens. */
 function checkPartition(identity: Identity, { applicant, means }: MembershipOptions, path: string): void {
   const joined = partitionOfNode(identity)
   const token = means.token === undefined ? undefined : readJoinToken(means.token, true)
@@ -303,7 +308,7 @@ function checkPartition(identity: Identity, { applicant, means }: MembershipOpti
   )
 }
 
-/** A host is a node of one cluster. Its services would vanish there if a new token moved it by itself. */
+/** Refuses a join token of another cluster. If it moved the host silently, the host's services would vanish from their cluster. */
 function checkCluster({ trustDomain, datacenter }: Identity, token: string | undefined, path: string): void {
   const other = token === undefined ? undefined : readJoinToken(token, true)
   if (other === undefined || other.trustDomain === trustDomain) return

@@ -1,4 +1,6 @@
-/** What the HTTPS listener of a client agent needs of a CA. The certificate is that of the node, which the servers sign and renew. */
+/**
+ * Adapts the node certificate to the CA interface that a client agent's HTTPS listener needs. The servers sign and renew that certificate.
+ */
 import type { Validity } from '../../../lib/time/validity.ts'
 import { validityOf, type Identity } from './identity.ts'
 
@@ -7,7 +9,7 @@ type ServerCertificate = Pick<Identity, 'certPem' | 'privateKeyPem'> & Validity
 /** The part of a CA that listeners use. */
 export interface ListenerAuthority {
   readonly trustDomain: string
-  /** The names are those that clients use for this agent. */
+  /** `names` are the host names and addresses by which clients reach this agent. */
   issueServerCertificate(names: readonly string[]): Promise<ServerCertificate>
   roots(): { value: { roots: readonly { rootCert: string }[] } }
   onRootsChanged(listener: () => void): { close(): void }
@@ -29,7 +31,7 @@ export class NodeAuthority implements ListenerAuthority {
     return this.#membership.identity.trustDomain
   }
 
-  /** The present certificate: the servers have chosen the names in it. */
+  /** Returns the current node certificate. The requested names are ignored, because the servers choose them. */
   issueServerCertificate(): Promise<ServerCertificate> {
     const { identity } = this.#membership
     const { certPem, privateKeyPem } = identity

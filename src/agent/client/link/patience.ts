@@ -1,9 +1,9 @@
-/** A timeout for an answer. A pause of this process does not count: the answer may have arrived meanwhile, and is read only after the timers. */
+/** A response timeout that tolerates a pause of this process. After a pause, timers fire before a response that arrived meanwhile is read. */
 import type { Clock, Timer } from '../../../lib/clock.ts'
 
-/** A timer that is later than this has met a pause. */
+/** A timer that fires later than this indicates that the process was paused. */
 const lateMs = 500
-/** Then the answer has this time to be read. */
+/** Extra time to read the response after a pause. */
 const graceMs = 1000
 
 /** Calls `giveUp` unless it is cancelled within `ms`. */

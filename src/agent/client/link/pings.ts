@@ -1,4 +1,7 @@
-/** Pings the server on the node link, because a host that vanishes closes nothing. A connection that makes progress is alive, however late its ACKs are. */
+/**
+ * Pings the server on the node link, because a host that vanishes does not close its connections. A connection that makes progress is
+ * alive, however late its ACKs are.
+ */
 import type { Http2Session } from 'node:http2'
 import type { Socket } from 'node:net'
 import type { Clock, Timer } from '../../../lib/clock.ts'
@@ -9,7 +12,7 @@ export const pingEveryMs = 2000
 const pingTimeoutMs = 5000
 
 export interface LinkPingsOptions {
-  /** Below the session. It is destroyed after silence: a session does not close while a write is blocked. */
+  /** The socket under the session. It is destroyed when the server is silent, because a session does not close while a write is blocked. */
   socket: Socket
   clock: Clock
   /** How long connecting took. A server that is slow to connect is busy, not gone, and has more time for the first pings. */
@@ -24,7 +27,7 @@ export class LinkPings {
   readonly #hasProgress: () => boolean
   #timeoutMs: number
   #next: Timer
-  /** Since the first PING after the last ACK. */
+  /** The running timeout, which starts with the first PING after the last ACK. */
   #waiting: { sinceMs: number; timer: Timer } | undefined
   #acks = 0
   #delayMs = 0
@@ -47,7 +50,7 @@ export class LinkPings {
     return this.#delayMs
   }
 
-  /** Does not wait for the previous ACK: during a download, PINGs may be all that the server receives. */
+  /** Sends a PING without waiting for the previous ACK, because during a download PINGs may be all that the server receives. */
   #ping(): void {
     const { socket, clock, onAck } = this.#options
     if (this.#session.destroyed) return void socket.destroy()

@@ -1,6 +1,6 @@
 /**
- * Tells a server what this node runs: after each change, after each connection, and now and then. A set is sent whole, one at a time; what
- * changes meanwhile goes with the next.
+ * Reports this node's services and checks to a server: after each change, after each reconnect, and periodically. Each report has the full
+ * set, and only one is in flight. Changes made meanwhile go into the next report.
  */
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
@@ -11,15 +11,15 @@ import type { ServerLink } from './server-link.ts'
 
 export interface ReporterOptions {
   link: ServerLink
-  /** Grows with each start of this agent. */
+  /** A number that increases with each start of this agent. */
   epoch: number
-  /** What the node runs now. */
+  /** Returns the node's current services and checks. */
   current: () => Omit<NodeSet, 'epoch' | 'sequence'>
   clock: Clock
   logger: Logger
 }
 
-/** A registration is answered when a server has it, or after this time. */
+/** The longest time that a registration request waits for a server to accept the report. */
 const maxWaitMs = 2000
 const repeatEveryMs = 60_000
 const retryMs = 1000
@@ -28,7 +28,7 @@ export class Reporter {
   readonly #options: ReporterOptions
   readonly #waiting = new Set<{ from: number; done: () => void }>()
   #sequence = 0
-  /** The last set that a server has. */
+  /** Sequence number of the last report that a server accepted. */
   #known = 0
   #sending = false
   #wasAccepted = false
@@ -45,13 +45,13 @@ export class Reporter {
     })
   }
 
-  /** Sends the set soon. */
+  /** Records a change, and sends a report as soon as possible. */
   changed(): void {
     this.#sequence += 1
     void this.#send()
   }
 
-  /** Resolves when a server has what is registered now, or after a while: the set is sent later then. */
+  /** Resolves when a server has the current registrations, or after `maxWaitMs`. In that case they are reported later. */
   async settled(): Promise<void> {
     if (!this.#options.link.isUp || this.#known >= this.#sequence || this.#closed) return
     await new Promise<void>(resolve => {
@@ -64,7 +64,7 @@ export class Reporter {
     })
   }
 
-  /** Why the server did not take services or checks, by their id, as it last said. */
+  /** The services and checks that the server refused in its last response: the reason by id. */
   get refused(): Readonly<Record<string, string>> {
     return this.#refused
   }
@@ -76,7 +76,10 @@ export class Reporter {
     this.#answer(Number.POSITIVE_INFINITY)
   }
 
-  /** An agent that has lost its store starts from its clock, which may have been ahead before. A process that a later one has replaced must not do this. */
+  /**
+   * Raises the epoch above the one that the server has stored. An agent that lost its store derives the epoch from its clock, which may
+   * have been ahead before. A process that a newer one has replaced must not call this.
+   */
   async #passServersEpoch(): Promise<void> {
     try {
       const answer = await this.#options.link.call(nodeApi.epoch, Buffer.from('{}'))
@@ -137,7 +140,7 @@ export class Reporter {
   }
 }
 
-/** The catalog of the own node, whose changes are reported. */
+/** Wraps the catalog of this agent's node, and reports each write to a server. */
 export class ReportedCatalog implements Pick<Catalog, 'register' | 'change' | 'deregister'> {
   readonly #catalog: Catalog
   readonly #reporter: () => Reporter | undefined

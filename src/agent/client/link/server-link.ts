@@ -1,4 +1,4 @@
-/** How the parts of an agent on another host reach one of its servers. */
+/** The interface through which the components of a client agent reach a server. */
 import type { Duplex } from 'node:stream'
 
 export interface ServerLink {

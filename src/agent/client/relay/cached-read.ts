@@ -1,6 +1,6 @@
 /**
- * One response of the server's HTTP API, kept up to date by a blocking query while clients ask for it. Without a server it stays as it is, and
- * tells its age.
+ * One cached response of the server's HTTP API. A blocking query keeps it up to date for as long as clients request it. Without a server it
+ * stays unchanged and reports its age.
  */
 import { pause } from '../../../lib/time/abort.ts'
 import { Backoff } from '../../../lib/time/backoff.ts'
@@ -9,7 +9,7 @@ import { ChangeSignal } from '../../lib/change-signal.ts'
 
 export interface ServerAnswer {
   status: number
-  /** Names and values in turn, without those of the connection. */
+  /** Alternating names and values, without hop-by-hop headers. */
   headers: readonly string[]
   body: Buffer
   /** X-Consul-Index; 0 without one. */
@@ -17,18 +17,20 @@ export interface ServerAnswer {
 }
 
 export interface CachedReadOptions {
-  /** Asks a server. With an index, the server answers when it has something newer. Fails if no server answers. */
+  /** Fetches the response. A nonzero index makes it a blocking query. Rejects if no server responds. */
   fetch: (index: number, signal: AbortSignal) => Promise<ServerAnswer>
-  /** Resolves when a connection to a server opens, or after the time. */
+  /** Resolves when a connection to a server opens, or after `waitMs`. */
   reconnected: (waitMs: number, signal: AbortSignal) => Promise<void>
-  /** The answer is another one; undefined: the server refuses it now, so it must not be shown any more. */
+  /**
+   * Called with each changed response. Undefined means that the server now refuses the request, so the cached response must not be served.
+   */
   onChange: (answer: ServerAnswer | undefined) => void
   clock: Clock
 }
 
-/** A blocking query for an answer that nobody asked for in this time ends. */
+/** The blocking query stops when no client has requested the response for this long. */
 const usedMs = 10 * 60_000
-/** An answer that changes all the time is fetched at most this often, one that a server gives again without a change less often. */
+/** Minimum time between fetches, depending on whether the last fetch returned a change. */
 const minIntervalMs = { changed: 50, unchanged: 1000 }
 
 export class CachedRead {
@@ -36,9 +38,9 @@ export class CachedRead {
   readonly #ended = new AbortController()
   readonly #changed: ChangeSignal
   #usedMs: number
-  /** A blocking query waits for changes. */
+  /** Whether a blocking query is waiting for changes. */
   #isWatched = false
-  /** `watch` runs: without a server it tries again and again. */
+  /** Whether `watch` is running. This stays true while it retries during an outage. */
   isWatching = false
   /** When the server last confirmed the answer, in monotonic ms. */
   #confirmedMs: number
@@ -69,7 +71,7 @@ export class CachedRead {
     while (!signal.aborted && clock.monotonicMs() - this.#usedMs < usedMs) {
       const began = clock.monotonicMs()
       try {
-        // After an outage the server answers at once, and so confirms the answer.
+        // After an outage, fetch without blocking, so that the cached response is confirmed at once.
         const index = this.#isWatched ? this.answer.index : 0
         const answer = await fetch(index, signal)
         if (answer.status >= 500) throw new Error(`the server answered ${answer.status}`)
@@ -89,7 +91,7 @@ export class CachedRead {
     this.#isWatched = this.isWatching = false
   }
 
-  /** Resolves when the answer is newer than `index`, or after the time. */
+  /** Resolves when the answer is newer than `index`, or after `waitMs`. */
   async newerThan(index: number, waitMs: number, signal: AbortSignal): Promise<void> {
     const { clock } = this.#options
     const deadlineMs = clock.monotonicMs() + waitMs

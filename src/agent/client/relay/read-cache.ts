@@ -1,7 +1,7 @@
 /**
- * `?cached` on an agent that is not a server, for the endpoints that Consul's agents cache. Most are kept up to date by a blocking query; the
- * others are fetched again as `Cache-Control` demands. Everything else is relayed. An answer is shown only to requests with the token for which
- * a server gave it.
+ * Serves `?cached` requests on a client agent, for the endpoints that Consul's agents cache. A blocking query keeps most responses up to
+ * date, and the others are fetched again as `Cache-Control` demands. All other requests are relayed. A response is served only to requests
+ * with the token that it was fetched with.
  */
 import { request as sendRequest, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { Clock } from '../../../lib/clock.ts'
@@ -22,29 +22,29 @@ export interface ReadCacheOptions {
 export const readCacheLimits = {
   answers: 512,
   bytes: 64 * 1024 * 1024,
-  /** Not kept beyond this time without a server. */
+  /** Maximum age of a response that is served without a server. */
   ageMs: 72 * 3_600_000,
 } as const
 
-/** Kept up to date by a blocking query. */
+/** Paths whose responses a blocking query keeps up to date. */
 const watched =
   /^\/v1\/(?:catalog\/services$|catalog\/(?:service|connect)\/|health\/(?:service|connect|ingress)\/|connect\/intentions\/match$|discovery-chain\/)/
-/** Fetched again on demand. */
+/** Paths whose responses are fetched again on demand. */
 const fetched = /^\/v1\/(?:catalog\/datacenters$|query\/[^/]+\/execute$)/
-/** They say how to answer, not what. */
+/** Query parameters that affect how a request is served, not its content. */
 const notPartOfKey = ['index', 'wait', 'cached', 'stale', 'leader']
 const tokenHeaders = ['x-consul-token', 'authorization'] as const
 const defaultWaitMs = 5 * 60_000
 const maxWaitMs = 10 * 60_000
-/** Without data. */
+/** Idle timeout of a fetch: each chunk of the response restarts it. */
 const fetchTimeoutMs = 10_000
-/** About one connection, one time, or written anew. */
+/** Headers that are not cached: they are hop-by-hop, or are generated for each response. */
 const ownHeaders = new Set(['connection', 'keep-alive', 'transfer-encoding', 'content-length', 'date', 'x-cache', 'age'])
 
 /** A request for a cached answer. */
 interface Read {
   key: string
-  /** The path with the parameters of the key. */
+  /** The path with the query parameters that are part of the cache key. */
   path: string
   headers: Record<string, string>
   isWatched: boolean
@@ -61,10 +61,10 @@ interface Control {
 
 export class ReadCache {
   readonly #options: ReadCacheOptions
-  /** The answers used last come last. */
+  /** Cached responses, least recently used first. */
   readonly #kept = new Map<string, CachedRead>()
   readonly #sizes = new Map<string, number>()
-  /** Fetches under way, so that many clients that start together cause one. */
+  /** In-flight fetches, so that concurrent requests for one key share a single fetch. */
   readonly #fetching = new Map<string, Promise<ServerAnswer>>()
   #bytes = 0
 
@@ -81,7 +81,7 @@ export class ReadCache {
     const read = this.#options.isEnabled ? this.#readOf(request) : undefined
     if (!read) return this.#options.relay(request, response)
     this.#answer(read, response).catch(() => {
-      // The relay knows how to say that no server answers.
+      // Fall back to the relay, which also writes the error if no server is reachable.
       if (response.headersSent) response.destroy()
       else this.#options.relay(request, response)
     })
@@ -116,7 +116,7 @@ export class ReadCache {
       const gone = new AbortController()
       response.once('close', () => gone.abort())
       await kept!.newerThan(read.index, read.waitMs, gone.signal)
-      // Perhaps the token may not see the answer any more.
+      // The entry was removed during the wait, perhaps because the token lost its permission.
       if (this.#kept.get(read.key) !== kept) throw new Error('the response is no longer cached')
       isHit = kept!.ageMs > 0
     }
@@ -161,7 +161,7 @@ export class ReadCache {
     this.#kept.set(key, kept)
   }
 
-  /** Notes the size of an answer, and makes room. */
+  /** Records the size of a response, and evicts the least recently used ones to stay within the limits. */
   #measure(key: string, { body }: ServerAnswer): void {
     const size = body.length + key.length + 1024
     this.#bytes += size - (this.#sizes.get(key) ?? 0)
@@ -179,7 +179,7 @@ export class ReadCache {
     this.#sizes.delete(key)
   }
 
-  /** Undefined for a request that is not answered from the cache, also if the server will refuse it. */
+  /** Returns undefined for a request that must be relayed instead. That includes a malformed one, which the server will refuse. */
   #readOf(request: IncomingMessage): Read | undefined {
     const { method, url = '/', headers } = request
     if (method !== 'GET') return undefined
@@ -219,13 +219,13 @@ export class ReadCache {
     }
   }
 
-  /** One request on a tunnel of its own. */
+  /** Sends one request to the server, on a dedicated tunnel. */
   #fetch({ path, headers }: Read, index: number, signal: AbortSignal, onData?: () => void): Promise<ServerAnswer> {
     const { link } = this.#options
     const blocking = index > 0 ? `&index=${index}&wait=${maxWaitMs / 1000}s` : ''
     return new Promise((resolve, reject) => {
       const request = sendRequest({
-        // Used only without an agent.
+        // node:http uses this option only if no `agent` is set.
         createConnection: () => link.tunnel(),
         path: `${path}&cached${blocking}`,
         headers: { ...headers, connection: 'close' },
@@ -269,12 +269,12 @@ export class ReadCache {
   }
 }
 
-/** A watched answer is as new as it can be, also without a server. */
+/** A watched response needs no new fetch, even during an outage, because its watch is already retrying. */
 function isFreshEnough(kept: CachedRead, { isWatched, control }: Read): boolean {
   return isWatched ? kept.isWatching && kept.ageMs <= readCacheLimits.ageMs : kept.ageMs <= control.maxAgeMs
 }
 
-/** As Consul's agents read it; undefined if it is malformed. */
+/** Parses Cache-Control as Consul's agents do. Returns undefined if the header is malformed. */
 function controlOf(header = ''): Control | undefined {
   const control: Control = { maxAgeMs: readCacheLimits.ageMs, staleIfErrorMs: 0 }
   for (const directive of header.toLowerCase().split(',')) {

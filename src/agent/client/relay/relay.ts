@@ -1,6 +1,6 @@
 /**
- * Relays HTTP requests that this agent cannot answer to its server, unchanged: the server judges the token and writes the answer, so framing,
- * filters and errors are its own. A request without a token gets the agent's default one.
+ * Relays the HTTP requests that a client agent cannot answer to its server, unchanged. The server authorizes them and writes the response,
+ * including framing, filtering and errors. A request without a token gets the agent's default token.
  */
 import {
   Agent,
@@ -20,9 +20,9 @@ import type { ServerLink } from '../link/server-link.ts'
 
 export interface RelayOptions {
   link: ServerLink
-  /** The name of this host's node, whose proxies ask for their snapshots. */
+  /** The name of this host's node. It is added to the requests of proxies, such as those for snapshots. */
   node: string
-  /** That of the node. Default: the default one. */
+  /** The node's partition; the default partition if absent. */
   partition?: string
   /** Empty if the agent has none. */
   defaultToken: () => string
@@ -32,27 +32,27 @@ export interface RelayOptions {
 }
 
 /**
- * Requests of programs at a time. A server takes 1,024 streams of an agent, and node:http2 lets more of them wait without a word: so would the reports of the
- * agent itself, and the snapshots of its proxies.
+ * Limit of concurrent relayed requests. A server allows an agent 1,024 streams, and node:http2 silently queues any more. The limit leaves
+ * room for the agent's own reports and the snapshots of its proxies.
  */
 export const maxUnderWay = 896
 
-/** Requests wait so long for the next server after the connection to one has ended, as in Consul (`rpc_hold_timeout`). */
+/** How long requests wait for a new connection after the previous one has closed, like Consul's `rpc_hold_timeout`. */
 const holdMs = 7000
-/** A read whose server ended before it answered is repeated. */
+/** Maximum attempts of a read whose connection closes before the response. */
 const maxReads = 5
 const againMs = 100
 
-/** They are about one connection (RFC 9110, 7.6.1), or written anew for the next. */
+/** Headers that are not forwarded: they are hop-by-hop (RFC 9110, 7.6.1), or are generated again for the next hop. */
 const ofConnection = new Set(['connection', 'keep-alive', 'proxy-connection', 'te', 'upgrade', 'transfer-encoding', 'expect'])
-/** As Consul's agents answer; clients look for the beginning. */
+/** The same error prefix as in Consul, because clients match on it. */
 const noServer = 'No known Consul servers'
 const idleTunnels = 16
 
 export class Relay {
   readonly #options: RelayOptions
   readonly #tunnels: Agent
-  /** Reads without a token of their own that a server has not answered yet, with the default token that they have instead. */
+  /** Pending reads that carry no token of their own, each with the default token that it was sent with. */
   readonly #byDefault = new Map<ClientRequest, string>()
   #underWay = 0
   /** When the last connection to a server ended, in monotonic ms. */
@@ -67,7 +67,7 @@ export class Relay {
     })
   }
 
-  /** Requests of programs are under way. They fail if the connection to the server ends. */
+  /** Whether relayed requests are in flight. They fail if the connection to the server closes. */
   get isBusy(): boolean {
     return this.#underWay > 0
   }
@@ -80,7 +80,7 @@ export class Relay {
       endAnswer(request, response, text)
       return
     }
-    // Each part of a long way adds some.
+    // Each stage of the relay adds listeners, which would trigger Node's leak warning.
     response.setMaxListeners(0)
     this.#underWay += 1
     response.once('close', () => (this.#underWay -= 1))
@@ -89,7 +89,7 @@ export class Relay {
 
   #whenUp(request: IncomingMessage, response: ServerResponse, attempt: number): void {
     const { link, clock = systemClock } = this.#options
-    // The connection may have ended a moment ago without a word yet.
+    // The connection may have just closed without an event yet, so also count from when the server was last heard.
     const leftMs = Math.max(link.lastHeardMs ?? Number.NEGATIVE_INFINITY, this.#lostMs) + holdMs - clock.monotonicMs()
     if (link.isUp || leftMs <= 0) return this.#send(request, response, attempt)
     const end = () => {
@@ -113,7 +113,7 @@ export class Relay {
     const failed = (error: unknown, wasSent = true) => {
       request.unpipe()
       if (response.headersSent || response.destroyed) return void response.destroy()
-      // The server has ended, or is about to. Another one answers.
+      // The server has stopped, or is stopping. Retry the read, which another server may answer.
       if (wasSent && isRead && attempt < maxReads) return void clock.after(againMs, () => this.#whenUp(request, response, attempt + 1))
       const text = `${noServer}: ${messageOf(error)}${wasSent && !isRead ? '; the request was sent, and may still take effect' : ''}`
       response.writeHead(500, plainText(text))
@@ -147,17 +147,21 @@ export class Relay {
     })
     response.once('close', () => relayed.destroy())
     if (isRead) relayed.end()
-    // Not `pipeline`: it would end the client's connection with the one to the server, which may answer before it has the whole request.
+    // Avoid `pipeline`: it would close the client's connection together with the server's, and the server may respond before it has read
+    // the whole request.
     else request.pipe(relayed)
   }
 
-  /** Sends reads again that wait with another default token: the server would judge them by that one when ACLs are enforced. */
+  /**
+   * Resends pending reads that carry a previous default token. Otherwise the server would authorize them by that token when ACLs are
+   * enforced.
+   */
   renewDefaultToken(): void {
     const present = this.#options.defaultToken()
     for (const [relayed, token] of this.#byDefault) if (token !== present) relayed.destroy(new Error('the default token has changed'))
   }
 
-  /** A request of this agent itself. The caller ends it. */
+  /** Starts a request on behalf of this agent. The caller must call `end` on it. */
   request(path: string, headers: Record<string, string>, method = 'GET'): ClientRequest {
     const { partition = defaultPartition } = this.#options
     // Otherwise the token of a proxy would choose the partition.
@@ -165,7 +169,7 @@ export class Relay {
     return sendRequest({ agent: this.#tunnels, method, path, headers: { host: 'localhost', ...own, ...headers } })
   }
 
-  /** A server has proxies of many nodes. */
+  /** Adds the node name to a proxy's request, because a server serves the proxies of many nodes. */
   #pathOf(url: string): string {
     if (!url.startsWith('/v1/internal/isthmus/') || new URLSearchParams(url.split('?')[1]).has(proxyNode)) return url
     return `${url}${url.includes('?') ? '&' : '?'}${proxyNode}=${encodeURIComponent(this.#options.node)}`
@@ -185,7 +189,8 @@ export class TunnelAgent extends Agent {
   readonly #open: () => Duplex
 
   constructor(open: () => Duplex) {
-    // Node closes an idle connection before its server does, but only if that is sooner than a time of its own. A write could meet the end of the connection.
+    // Node honours the server's keep-alive hint only if it is shorter than the agent's own `timeout`, so set one. Otherwise a write could
+    // race with the server closing an idle connection.
     super({ keepAlive: true, maxFreeSockets: idleTunnels, timeout: 24 * 3_600_000 })
     this.#open = open
   }
@@ -195,7 +200,7 @@ export class TunnelAgent extends Agent {
   }
 }
 
-/** The headers of a message that is passed on, as node:http takes them. */
+/** Returns the headers to forward, as the flat list of names and values that node:http accepts. */
 export function forwarded(raw: readonly string[]): string[] {
   const kept: string[] = []
   for (let i = 0; i < raw.length; i += 2) if (!ofConnection.has(raw[i]!.toLowerCase())) kept.push(raw[i]!, raw[i + 1]!)

@@ -1,6 +1,6 @@
 /**
- * Takes the changes of names (wire/name-subscriptions.ts) that the processes of this host's proxies send. A key is a secret of a stream whose token was
- * accepted, so it authorizes the change.
+ * Handles the requests by which proxy processes change the names that their snapshot stream subscribes to (wire/name-subscriptions.ts).
+ * Each request carries a single-use key that was sent on an authorized stream, and that key authorizes the change.
  */
 import { randomUUID } from 'node:crypto'
 import type { IncomingMessage } from 'node:http'

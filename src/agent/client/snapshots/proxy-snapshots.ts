@@ -1,6 +1,6 @@
 /**
- * Serves the snapshots of this host's proxies, from a server or as they were kept. A server judges the token of each; while none answers, the rules
- * that this agent remembers do.
+ * Serves the snapshots of this host's proxies, live from a server or from the cache. The server authorizes each proxy's token. While no
+ * server is reachable, the agent authorizes it with the cached ACL rules.
  */
 import type { ClientRequest, IncomingMessage, ServerResponse } from 'node:http'
 import type { Clock } from '../../../lib/clock.ts'
@@ -40,13 +40,13 @@ export interface ProxySnapshotsOptions {
   link: ServerLink
   /** The name of this host's node. */
   node: string
-  /** That of the node. Default: the default one. */
+  /** The node's partition; the default partition if absent. */
   partition?: string
   kept: SnapshotCache
   corrections: Corrections
   localAgent: Pick<LocalAgent, 'services' | 'runChecksNow' | 'tokens' | 'followExposure'>
   resolver: Resolver
-  /** `acl.down_policy`: while no server answers, tokens keep the permissions that they had. */
+  /** Whether `acl.down_policy` lets tokens keep their cached permissions while no server is reachable. */
   extendsTokens: boolean
   defaultToken: () => string
   /** Called when a proxy of this host begins a stream whose token a server has accepted. */
@@ -59,9 +59,9 @@ export interface ProxySnapshotsOptions {
   logger: Logger
 }
 
-/** How long a starting proxy waits for a server while there is a kept snapshot, and while there is none. */
+/** How long a starting proxy waits for a server: `keptMs` if a cached snapshot exists, else `firstMs`. */
 const patience = { keptMs: 300, firstMs: 3000 }
-/** Of one stream whose reader is slow. */
+/** Limit of the data buffered for one slow stream. Above it, the stream is closed. */
 const maxUnsentBytes = 16 * 1024 * 1024
 
 export class ProxySnapshots {
@@ -70,7 +70,7 @@ export class ProxySnapshots {
   readonly #nameChanges = new NameChanges()
   /** Streams of proxies without a token of their own, with the default token that they began with. */
   readonly #byDefault = new Map<ServerResponse, string>()
-  /** They may still be writing. */
+  /** Pending `close` calls of removed feeds, which may still be writing to disk. */
   readonly #ended = new Set<Promise<void>>()
 
   constructor(options: ProxySnapshotsOptions) {
@@ -90,7 +90,10 @@ export class ProxySnapshots {
     })
   }
 
-  /** False if the request is not for a snapshot, and has to be relayed. One that may name a linked service gets the token of the proxy's registration. */
+  /**
+   * Returns false if the caller must relay the request. A request that may name a linked service first gets the token of the proxy's
+   * registration as a header.
+   */
   serve(request: IncomingMessage, response: ServerResponse, isRemote = false): boolean {
     const proxy = this.#ownerOf(request, 'PUT', internalApi.sign('')) ?? this.#ownerOf(request, 'PUT', internalApi.defaultCall(''))
     if (proxy) request.rawHeaders.push(...Object.entries(this.#registrationHeader(proxy)).flat())
@@ -116,8 +119,8 @@ export class ProxySnapshots {
   }
 
   /**
-   * Ends the streams of proxies without a token of their own if they began with another default token. The proxies open them again at once, and a server judges
-   * them by the present one.
+   * Closes the streams that were opened with a previous default token. Their proxies reconnect at once, and a server authorizes them by the
+   * current one.
    */
   renewDefaultToken(): void {
     const present = this.#options.defaultToken()
@@ -128,7 +131,7 @@ export class ProxySnapshots {
     await Promise.all([...this.#ended, ...[...this.#feeds.values()].map(each => each.close())])
   }
 
-  /** The processes of a proxy share one stream of the server, which must get only the confirmation of the last one. */
+  /** Whether to withhold a confirmation. A proxy's processes share one server stream, so only the last process's confirmation is relayed. */
   #holdsBack(request: IncomingMessage, isRemote: boolean): boolean {
     const [prefix, ask, process] = /^\/v1\/internal\/isthmus\/confirm\/([^/]+)\/([^/]+)\//.exec(request.url ?? '') ?? []
     const owner = prefix && this.#ownerOf(request, 'PUT', prefix)
@@ -138,12 +141,12 @@ export class ProxySnapshots {
     )
   }
 
-  /** Undefined if another program asks: proxies send their token in one header. */
+  /** Identifies the proxy behind a request. Returns undefined for other requests: a proxy sends its token only in `X-Consul-Token`. */
   #ownerOf({ method, url = '', headers }: IncomingMessage, wanted: string, prefix: string): SnapshotOwner | undefined {
     const [path, query] = url.split('?') as [string, string | undefined]
     const parameters = new URLSearchParams(query)
     if (method !== wanted || !path.startsWith(prefix) || headers.authorization !== undefined || parameters.has('token')) return undefined
-    // The proxies of this host are in its partition. A server answers for others.
+    // This host's proxies are in its own partition. Requests for other partitions are relayed.
     const named = parameters.get('partition') || headers['x-consul-partition']?.toString()
     if (otherPartition(named, this.#options.partition ?? defaultPartition) !== undefined) return undefined
     try {
@@ -159,7 +162,7 @@ export class ProxySnapshots {
     const { localAgent } = this.#options
     // Earlier releases left tokens under ids that are not registered here, and anyone may take such an id in the catalog.
     const token = isSameName(node, this.#options.node) && localAgent.services().get(proxyId)?.kind && localAgent.tokens?.of(proxyId)
-    // A definition may have any text as its token.
+    // A service definition may have any text as its token, but a header may not.
     return token && /^[!-~]{1,1024}$/.test(token) ? { [registrationTokenHeader]: token } : {}
   }
 
@@ -204,7 +207,7 @@ export class ProxySnapshots {
       names: new Set(names),
       onChange: (added: readonly string[]) => {
         const releaseFormer = release
-        // At the limit, the names that come first are kept.
+        // The added names go first, because the last ones are dropped at the limit.
         release = feed.hold([...added, ...stream.names])
         releaseFormer()
         void feed.settled(patience, added).then(() => response.destroyed || reader.sendKey((key = this.#nameChanges.newKey(stream))))
@@ -224,7 +227,10 @@ export class ProxySnapshots {
     })
   }
 
-  /** `features`: the headers that announce them. Processes of an earlier release have a separate feed, so that the server knows of them. */
+  /**
+   * `features` are the headers by which the process announces its capabilities. Processes of an earlier release get a separate feed, so
+   * that the server knows of them.
+   */
   #feedOf(owner: SnapshotOwner, features: readonly string[], isRegisteredHere: () => boolean): SnapshotFeed {
     const key = feedKey(owner, features)
     const known = this.#feeds.get(key)
@@ -269,7 +275,7 @@ export class ProxySnapshots {
     this.#ended.add(ended)
   }
 
-  /** Why the token may not have what was kept. */
+  /** Returns why the token may not read the cached snapshot, or undefined if it may. */
   async #denialOf({ token }: SnapshotOwner, snapshot: SnapshotText): Promise<MeshError | undefined> {
     const { resolver, clock, extendsTokens } = this.#options
     if (resolver.mode === 'off') return undefined
@@ -278,7 +284,8 @@ export class ProxySnapshots {
     const resolved = resolver.resolve(token)
     if (resolver.mode !== 'enforce') return undefined
     if (resolved instanceof MeshError) {
-      // This agent has restarted and remembers no token. A server has allowed this one what was kept for it.
+      // After a restart the agent may not know the token. A server authorized it for this cached snapshot, so `down_policy` may extend
+      // that.
       const ageMs = Math.abs(clock.nowMs() - snapshot.confirmedAtMs)
       const isExtended = resolved.code === 'unavailable' && extendsTokens && ageMs < maxExtendedMs
       return isExtended ? undefined : resolved

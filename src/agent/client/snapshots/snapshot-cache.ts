@@ -1,7 +1,7 @@
 /**
- * Keeps the last snapshot of each proxy of this host, in memory and in the data_dir, so that proxies can start while no server answers. The name of a
- * file depends on the token that the snapshot was made for: another token finds nothing. A file is complete if it ends with a `sync`, and its
- * time of change says when a server last confirmed it.
+ * Caches the last snapshot of each proxy of this host, in memory and in the data_dir, so that proxies can start while no server is
+ * reachable. The file name depends on the token that the snapshot was built for, so another token finds nothing. A file is complete if it
+ * ends with a `sync` line, and its mtime is the time at which a server last confirmed it.
  */
 import { createHmac } from 'node:crypto'
 import { readdir, readFile, rm, stat, utimes } from 'node:fs/promises'
@@ -30,9 +30,9 @@ export function ownerKey({ node, proxyId, token, isRemote }: SnapshotOwner): str
 }
 
 export interface SnapshotCacheOptions {
-  /** Undefined: they are kept in memory only. */
+  /** If undefined, snapshots are cached in memory only. */
   directory: string | undefined
-  /** Known to this agent alone, so that the name of a file does not reveal the token. */
+  /** HMAC key that only this agent knows, so that a file name does not reveal the token. */
   secret: string
   logger: Logger
   limits?: Partial<typeof keptLimits>
@@ -62,7 +62,7 @@ export class SnapshotCache {
     return this.#recent.get(name) ?? (this.#options.directory === undefined ? undefined : this.#readFile(this.#pathOf(name)))
   }
 
-  /** For the time until it is written. */
+  /** Caches a snapshot in memory only, until `write` is called. */
   remember(owner: SnapshotOwner, snapshot: SnapshotText): void {
     this.#recent.set(this.#nameOf(owner), snapshot)
   }
@@ -90,7 +90,7 @@ export class SnapshotCache {
     })
   }
 
-  /** A server has confirmed what is kept. */
+  /** Records that a server has confirmed the cached snapshot, by updating the file's mtime. */
   async confirm(owner: SnapshotOwner, snapshot: SnapshotText): Promise<void> {
     this.remember(owner, snapshot)
     const { directory } = this.#options
@@ -100,7 +100,7 @@ export class SnapshotCache {
     }
   }
 
-  /** The token may not read it any more. */
+  /** Deletes a snapshot that its token may no longer read. */
   async remove(owner: SnapshotOwner): Promise<void> {
     const name = this.#nameOf(owner)
     this.#recent.delete(name)
@@ -145,7 +145,7 @@ export class SnapshotCache {
       await this.#locks.run(path, write)
       this.#isFailing = false
     } catch (error) {
-      // Once, and not for each change.
+      // Log only the first of consecutive failures.
       if (!this.#isFailing)
         this.#options.logger.error(
           { path, error: messageOf(error) },
@@ -155,7 +155,7 @@ export class SnapshotCache {
     }
   }
 
-  /** Removes those that were confirmed longest ago, of proxies that are gone or of former tokens. */
+  /** Removes the least recently confirmed files above the limits. They belong to removed proxies or to previous tokens. */
   async #prune(directory: string): Promise<void> {
     const names = (await readdir(directory)).filter(name => name.endsWith(suffix))
     const found = await Promise.all(

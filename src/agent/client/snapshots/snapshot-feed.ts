@@ -1,6 +1,7 @@
 /**
- * The snapshot of one proxy on its way from a server to the processes of the proxy. The streams of the processes go on whatever happens to the stream of
- * the server: they get what has changed since, and the age of what they have. The first snapshot is the kept one if no server sends another.
+ * Relays the snapshot of one proxy from a server to the processes of that proxy. Their streams stay open whatever happens to the server's
+ * stream: they receive the resources that changed, and the age of their snapshot. If no server responds, they start with the cached
+ * snapshot.
  */
 import type { ClientRequest, IncomingMessage } from 'node:http'
 import { Backoff } from '../../../lib/time/backoff.ts'
@@ -18,32 +19,32 @@ import type { ServerLink } from '../link/server-link.ts'
 import { difference, hasNewRules, isSame, isUsable, syncText, textReader, type ResourceText, type SnapshotText } from './snapshot-lines.ts'
 import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
 
-/** What this agent knows better than a server. */
+/** Corrects resources with this host's current services and checks, which the agent knows before a server does. */
 export interface Corrections {
   onChange(listener: () => void): { close(): void }
-  /** `isConfirmed`: a server answers, and has sent this resource. */
+  /** `isConfirmed` is true if the resource came from a server that is still connected. */
   correct(resource: ResourceText, isConfirmed: boolean): ResourceText
 }
 
 export interface SnapshotFeedOptions {
   owner: SnapshotOwner
   link: ServerLink
-  /** Asks a server for the stream. `held` describes the snapshot that is kept. */
+  /** Opens the snapshot stream at a server. `held` identifies the snapshot that this agent already has. */
   request: (held: { digest: string; revision: number } | undefined, names: readonly string[]) => ClientRequest
   /** Sends a change of names to the server. Rejects unless the server accepts it. */
   changeNames: (change: NameChange) => Promise<void>
   kept: SnapshotCache
   corrections: Corrections
-  /** Whether the proxy is registered with this agent, so that a server which does not know it will hear of it soon. */
+  /** Whether the proxy is registered with this agent. If so, a server's 404 is temporary, because the registration will be reported. */
   isRegisteredHere: () => boolean
-  /** Called when a server has refused the stream for good, or nothing holds the feed. The caller closes it. */
+  /** Called when a server has refused the stream permanently, or the last holder has released the feed. The callback must close the feed. */
   onEnd: () => void
   clock: Clock
   clusterClock: ClusterClock
   logger: Logger
 }
 
-/** The answer of a server that sends no snapshot. */
+/** A server's error response to the request for a snapshot. */
 export interface Refusal {
   status: number
   text: string
@@ -51,7 +52,7 @@ export interface Refusal {
 
 const silenceMs = snapshotHeartbeatMs * 5
 const coalesceMs = 20
-/** A server that is heard confirms the snapshot more often. */
+/** A snapshot that was confirmed within this time is reported with age 0. A healthy server confirms it more often than that. */
 const freshMs = snapshotHeartbeatMs * 2
 const writeAfterMs = 500
 const writeEveryMs = 10_000
@@ -66,7 +67,7 @@ export class SnapshotFeed {
   readonly #changed: ChangeSignal
   #snapshot: SnapshotText | undefined
   #request: ClientRequest | undefined
-  /** The server's stream has sent a whole snapshot and goes on. */
+  /** Whether the server's stream is open and has delivered a complete snapshot. */
   #isConfirmed = false
   #asks: Asks | undefined
   #isLoaded = false
@@ -81,17 +82,20 @@ export class SnapshotFeed {
   #writtenMs = Number.NEGATIVE_INFINITY
   #timeSetMs = 0
   #closed = false
-  /** Each with the names that it subscribes to. */
+  /** The callers of `hold`, each with the names that it subscribes to. */
   readonly #holders = new Set<{ names: readonly string[] }>()
   /** The names of the last request that a server has answered. */
   #answered: ReadonlySet<string> = new Set()
   /** The names of a request or change that the server has not answered yet. */
   #asked: ReadonlySet<string> | undefined
-  /** Set while the server's stream accepts a change of names. */
+  /** Key that authorizes the next change of names. Set while the server's stream accepts one. */
   #namesKey: string | undefined
-  /** A stream with fewer names. It stays open until its replacement has begun, because a server takes the end of all streams for the end of the proxy. */
+  /**
+   * The previous stream, which has fewer names. It stays open until its replacement has started, because a server assumes that a proxy has
+   * stopped when all of its streams close.
+   */
   #replaced: ClientRequest | undefined
-  /** Why the server sends no snapshot. */
+  /** The server's last refusal, until it sends a snapshot. */
   refusal: Refusal | undefined
 
   constructor(options: SnapshotFeedOptions) {
@@ -119,7 +123,10 @@ export class SnapshotFeed {
     return this.#isConfirmed
   }
 
-  /** Resolves when a server has sent the snapshot or refused it, when none can be asked, or after the time for a kept or a first snapshot. */
+  /**
+   * Resolves when a server has sent or refused the snapshot, or none is reachable. Waits at most `keptMs` if the cached snapshot has all
+   * `names`, else `firstMs`.
+   */
   async settled({ keptMs, firstMs }: { keptMs: number; firstMs: number }, names: readonly string[] = []): Promise<void> {
     const { clock, link } = this.#options
     const sinceMs = clock.monotonicMs()
@@ -135,7 +142,10 @@ export class SnapshotFeed {
     }
   }
 
-  /** Sends the whole snapshot, then what changes. `end` is called if the feed ends. `namesKey` is for the first `sync`; `sendKey` sends another. */
+  /**
+   * Sends the whole snapshot to `write`, then each change. `end` is called if the feed closes. `namesKey` goes into the first `sync` line,
+   * and `sendKey` sends a new key.
+   */
   follow(
     write: (text: string) => void,
     end: () => void,
@@ -151,9 +161,9 @@ export class SnapshotFeed {
     }
   }
 
-  /** Notes the confirmation of one process. True if others of the proxy have not confirmed yet. */
+  /** Records the confirmation of one process. Returns true if other processes of the proxy have not confirmed yet. */
   awaitsOthers(ask: string, process: string): boolean {
-    // The answer to an earlier ask says nothing about the other processes.
+    // A confirmation of an outdated request says nothing about the other processes.
     if (ask !== this.#asks?.['confirm']) return true
     for (const reader of this.#readers) if (reader.process === process) reader.confirmed = ask
     return [...this.#readers].some(each => each.confirmed !== ask)
@@ -163,7 +173,10 @@ export class SnapshotFeed {
     return this.#readers.size > 0
   }
 
-  /** Keeps the feed open. The last holder that releases it closes it: a server takes the end of the stream for the end of the proxy. */
+  /**
+   * Keeps the feed open until the returned function is called. The last release closes the feed, which tells the server that the proxy has
+   * stopped.
+   */
   hold(names: readonly string[] = []): () => void {
     const holder = { names }
     this.#holders.add(holder)
@@ -174,7 +187,7 @@ export class SnapshotFeed {
     }
   }
 
-  /** Keeps what is not written yet. */
+  /** Closes all streams, and writes unsaved changes to the cache. */
   async close(): Promise<void> {
     if (this.#closed) return
     this.#closed = true
@@ -190,7 +203,10 @@ export class SnapshotFeed {
     await (this.#unwritten ? kept.write(owner, this.#snapshot) : kept.confirm(owner, this.#snapshot))
   }
 
-  /** Those of all processes of the proxy, then those that earlier ones have used, so that they are still cached when an outage begins. */
+  /**
+   * Returns the names to subscribe to: those of the proxy's current processes, then those that earlier processes used, so that they are
+   * still cached when an outage begins.
+   */
   #names(): string[] {
     const names = [...this.#holders].reverse().flatMap(each => each.names)
     for (const [key, each] of this.#snapshot?.resources ?? [])
@@ -198,7 +214,7 @@ export class SnapshotFeed {
     return withinNameLimits(names)
   }
 
-  /** Changes the names of the server's stream if it lacks one. */
+  /** Updates the subscription at the server if a holder needs a name that it lacks. */
   #subscribe(): void {
     if (!this.#isConfirmed || this.#asked || !this.#options.link.isUp) return
     if ([...this.#holders].every(({ names }) => names.every(name => this.#answered.has(name)))) return
@@ -312,7 +328,7 @@ export class SnapshotFeed {
     if (isChanged || asksDiffer || !wasConfirmed) this.#send(this.#readers)
   }
 
-  /** A server that was restored or has just started may not know a proxy of this host yet. */
+  /** Handles an error response. A 404 for a local proxy is retried, because a restored or just started server may not know it yet. */
   #refused(answer: IncomingMessage, end: (problem: string) => void): void {
     const chunks: Buffer[] = []
     answer.on('data', (chunk: Buffer) => {
@@ -349,7 +365,7 @@ export class SnapshotFeed {
     })
   }
 
-  /** Sends each reader what it does not have yet, and a `sync`. */
+  /** Sends each reader the resources that it lacks, followed by a `sync` line. */
   #send(readers: Iterable<Reader>, namesKey?: string): void {
     const snapshot = this.#snapshot
     if (!snapshot || this.#closed) return
@@ -367,7 +383,10 @@ export class SnapshotFeed {
     return syncText(revision, { ...age, nowMs, namesKey })
   }
 
-  /** Endpoints may change many times a second. New rules are written at once, or a crash of this host would undo them. */
+  /**
+   * Schedules a write to disk. Endpoint changes are batched, because they may come many times a second. New rules are written at once, or a
+   * crash of this host would undo them.
+   */
   #writeSoon(isUrgent: boolean): void {
     const { clock, kept, owner } = this.#options
     kept.remember(owner, this.#snapshot!)
@@ -400,8 +419,8 @@ interface Reader {
   write: (text: string) => void
   end: () => void
   process: string | undefined
-  /** The last `asks.confirm` that it has answered. */
+  /** The last `asks.confirm` value that this process has confirmed. */
   confirmed?: string
-  /** Versions by key. */
+  /** Version of each resource that was sent to this process, by key. */
   sent: Map<string, string>
 }

@@ -1,15 +1,15 @@
 /**
- * Reads the snapshot of a proxy as text, whether it comes from a server or from a file. Only what identifies a resource is parsed, so that this agent
- * passes on what a newer server says to a newer proxy.
+ * Reads a proxy's snapshot as lines of text, from a server or from a file. Only the fields that identify a resource are parsed, so that
+ * this agent drops nothing that a newer server sends to a newer proxy.
  */
 import type { SyncMarker } from '../../../mesh/snapshot/snapshot.ts'
 import { SnapshotReader, type SnapshotReaderOptions } from '../../../wire/snapshot-reader.ts'
 
 export interface SnapshotText {
-  /** By kind and name. Never modified. */
+  /** Resources by `kind/name`. The map is never modified. */
   resources: ReadonlyMap<string, ResourceText>
   revision: number
-  /** When a server last confirmed it (wall clock). */
+  /** When a server last confirmed the snapshot, by the wall clock. */
   confirmedAtMs: number
 }
 
@@ -38,12 +38,12 @@ export function lengthOf(resources: ReadonlyMap<string, ResourceText>): number {
   return length
 }
 
-/** In files, only the revision is given. */
+/** Formats a `sync` line. In a cache file, it has only the revision. */
 export function syncText(revision: number, more: Pick<SyncMarker, 'ageMs' | 'asks' | 'nowMs' | 'namesKey'> = {}): string {
   return JSON.stringify({ kind: 'sync', revision, ...more })
 }
 
-/** Resources that the reader does not have, and deletions. */
+/** Returns the lines for changed and deleted resources, and updates `sent` to match. */
 export function difference(sent: Map<string, string>, current: readonly (readonly [string, ResourceText])[]): string[] {
   const lines: string[] = []
   for (const [key, { version, text }] of current) {
@@ -68,7 +68,10 @@ export function isSame(before: Resources, after: Resources): boolean {
   return before.size === after.size && [...after].every(([key, { version }]) => before.get(key)?.version === version)
 }
 
-/** Changed endpoints are no new rules. Nor are refused names that come and go with their subscriptions. */
+/**
+ * Whether rules differ between two snapshots. Changed endpoints do not count, nor do refused names that come and go with their
+ * subscriptions.
+ */
 export function hasNewRules(before: Resources, after: Resources): boolean {
   const differs = (one: Resources, other: Resources) =>
     [...one].some(([key, each]) => {

@@ -2,8 +2,8 @@
 import type { Command } from 'commander'
 
 const tasks = {
-  'Run a cluster and its services:': 'dev agent run sidecar gateway join-token services inject',
-  'Work with partners:': 'peering share unshare audit',
+  'Run a cluster and its services:': 'dev agent run sidecar gateway join-token services inject preflight',
+  'Work with partners:': 'peering guest share unshare import unimport audit',
   'Control traffic and access:': 'intention config connect acl login logout evict partition',
   'Observe and diagnose:': 'check top why tap whatif catalog members monitor info',
   'Operate:': 'snapshot operator validate reload maint leave force-leave tls keygen',
@@ -24,6 +24,11 @@ export const examples: Readonly<Record<string, readonly string[]>> = {
   'peering generate-token': ['--name east > west.peering'],
   'peering establish': ['--name west --peering-token @west.peering'],
   'peering limit': ['--name east --rate 500/s --connections 200 --bandwidth 100Mbit/s'],
+  'guest create': [
+    'acme --domain partners.example.com --caller billing=@billing.pem',
+    'acme --ca @ca.pem --caller billing=spiffe://acme.example/billing',
+  ],
+  'guest update': ['acme --caller billing=@new.pem', 'acme --remove @old.pem'],
   share: ['api db --with web@east', 'api --with web@east --path /v1 --method GET --rate 100/s --for 30d', 'api --with web@east --for 30d'],
   unshare: ['api --with web@east', '--peer east'],
   audit: ['--format json'],

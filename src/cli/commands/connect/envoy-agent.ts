@@ -1,4 +1,5 @@
 /** Helpers for `connect envoy` and `connect grpc`: find the agent's xDS address, and run the program that is the xDS client. */
+import type { GroupSignals } from '../../process/group-signals.ts'
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Command } from 'commander'
@@ -90,11 +91,14 @@ const passedOn = ['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGUSR1'] as const
 
 /**
  * Forwards signals to the program until it exits, and throws with its exit code if it fails. `ifMissing` is advice to append to the error
- * if the program cannot be started.
+ * if the program cannot be started. Pass `group` if the program is in the process group of this process, and so gets Ctrl-C by itself.
  */
-export async function runToItsEnd(child: Child, name: string, ifMissing = ''): Promise<void> {
+export async function runToItsEnd(child: Child, name: string, ifMissing = '', group?: GroupSignals): Promise<void> {
   child.guard()
-  const passOn = (signal: NodeJS.Signals) => child.kill(signal)
+  const passOn = (signal: NodeJS.Signals) => {
+    if (signal === 'SIGINT' && group) void group.reachedGroup().then(hasIt => hasIt || child.kill(signal))
+    else child.kill(signal)
+  }
   for (const signal of passedOn) process.on(signal, passOn)
   const { code, problem } = await child.exited
   for (const signal of passedOn) process.off(signal, passOn)

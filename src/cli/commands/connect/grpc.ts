@@ -12,6 +12,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { Child } from '../../process/child.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
+import { GroupSignals } from '../../process/group-signals.ts'
 import { agentPlace, runToItsEnd, withGrpcFlags, type AgentSelf, type GrpcFlags } from './envoy-agent.ts'
 import { proxyIdOf } from '../sidecar.ts'
 
@@ -47,7 +48,7 @@ export function registerGrpc(connect: Command, context: CliContext): void {
       try {
         const env = { GRPC_XDS_BOOTSTRAP: await files.written, GRPC_EXPERIMENTAL_XDS_SNI: 'true' }
         const options = { shell: false, env, stdin: 'inherit', ownGroup: false, descriptors: context.descriptors } as const
-        if (args.length > 0) return await runToItsEnd(new Child(args, options, context), args[0]!)
+        if (args.length > 0) return await runToItsEnd(new Child(args, options, context), args[0]!, '', new GroupSignals())
         for (const [name, value] of Object.entries(env)) say(context, `${name}=${value}`)
         await new Promise(stop => process.once('SIGTERM', stop).once('SIGINT', stop))
       } finally {

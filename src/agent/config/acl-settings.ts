@@ -1,6 +1,6 @@
 /**
- * The block `acl` of a configuration file: its supported keys, and the names that they had before Consul 1.4 and 1.11. Former names are replaced in
- * each file before it is checked.
+ * The `acl` block of a configuration file: its supported keys, and their deprecated names from before Consul 1.4 and 1.11. Deprecated names
+ * are replaced in each file before it is validated.
  */
 import * as z from 'zod'
 import { duration, isObject } from '../../lib/shape.ts'
@@ -36,7 +36,7 @@ export const AclConfig = z.object({
 
 export function aclSettings({ tokens, tokenTtlMs, policyTtlMs, roleTtlMs, downPolicy, ...rest }: z.infer<typeof AclConfig>): AclSettings {
   const given = Object.entries(tokens).filter(([, secret]) => secret !== undefined && secret !== '')
-  // A server answers for a token with its policies and roles.
+  // A client agent caches a token together with its policies and roles, so the shortest TTL applies.
   const remote = {
     ttlMs: Math.min(tokenTtlMs, policyTtlMs, roleTtlMs ?? tokenTtlMs),
     downPolicy: downPolicies.find(each => each === downPolicy) ?? 'extend-cache',
@@ -44,7 +44,7 @@ export function aclSettings({ tokens, tokenTtlMs, policyTtlMs, roleTtlMs, downPo
   return { ...rest, remote, enabled: rest.enabled, defaultPolicy: rest.defaultPolicy, tokens: Object.fromEntries(given) }
 }
 
-/** Former keys and the present ones. If a file has two former names of a key, the first in this list wins: it is the newer one. */
+/** Deprecated keys and their replacements. If a file has two deprecated names of one key, the first in this list wins, as it is the newer. */
 const former: readonly [from: string, to: string][] = [
   ['acl.tokens.agent_master', 'acl.tokens.agent_recovery'],
   ['acl.tokens.master', 'acl.tokens.initial_management'],
@@ -62,14 +62,14 @@ const former: readonly [from: string, to: string][] = [
 
 type Settings = Record<string, unknown>
 
-/** Returns the settings with the present names, and adds a warning for each former one. */
+/** Returns the settings with deprecated keys renamed, and adds a warning for each. */
 export function withPresentAclNames(file: Settings, warnings: string[]): Settings {
   const out = { ...file }
   for (const [from, to] of former) {
     const value = take(out, from.split('.'))
     if (value === undefined) continue
     warnings.push(`${from} is a deprecated alias of ${to}; rename it`)
-    // If the file has both, the present name wins.
+    // If the file has both, the current name wins.
     put(out, to.split('.'), value)
   }
   const datacenter = take(out, ['acl_datacenter'])
@@ -88,7 +88,7 @@ function keyOf(settings: Settings, name: string): string | undefined {
   return Object.keys(settings).find(key => key.toLowerCase().replaceAll('_', '') === folded)
 }
 
-/** Removes a value. Copies the blocks around it, because the caller's settings must not change. */
+/** Removes and returns the value at a key path. Copies the enclosing blocks, because the caller's settings must not change. */
 function take(settings: Settings, [name = '', ...rest]: string[]): unknown {
   const key = keyOf(settings, name)
   if (key === undefined) return undefined
@@ -109,7 +109,7 @@ function blockOf(settings: Settings, name: string): Settings {
   const value = settings[key]
   const maps = Array.isArray(value) ? (value as unknown[]).filter(isObject) : isObject(value) ? [value] : []
   const block: Settings = Object.assign({}, ...maps)
-  // A value that is no map stays, and the schema refuses it.
+  // Leave a value that is not a map in place, so that the schema refuses it.
   if (value === undefined || maps.length > 0) settings[key] = block
   return block
 }

@@ -13,11 +13,11 @@ type Settings = Record<string, unknown>
 
 const addressKey = /^(?:bind_?addr|client_?addr|advertise_?addr(?:_?wan)?(?:_?ipv[46])?|recursors|(?:retry|start)_?join|serf_?[lw]an)$/i
 
-/** A file's settings with the templates of all its addresses filled in. */
+/** Returns a file's settings with all address templates expanded. */
 export function withAddresses(settings: Settings, addresses: () => readonly HostAddress[]): Settings {
   const expand = (value: unknown, key: string): unknown => {
     if (typeof value === 'string') return withoutBrackets(expandAddressTemplate(value, key, addresses), key)
-    // A template in a list may give several addresses. Files made from templates often have an empty text in place of none.
+    // A template in a list may expand to several addresses. Empty strings are dropped, because generated files often use one for "none".
     if (Array.isArray(value)) {
       const all = value.flatMap(each => (isTemplate(each) ? String(expand(each, key)).split(/\s+/) : [expand(each, key)]))
       return all.filter(each => each !== '')
@@ -28,7 +28,10 @@ export function withAddresses(settings: Settings, addresses: () => readonly Host
   return withoutEmpty(Object.entries(settings).map(([key, value]) => [key, isAddressKey(key) ? expand(value, key) : value]))
 }
 
-/** Leaves out empty addresses to advertise and of single servers, so that their defaults apply. An empty `client_addr` stays: it turns HTTP and DNS off. */
+/**
+ * Drops empty `advertise_*` and `addresses.*` values, so that their defaults apply. An empty `client_addr` stays: it turns HTTP and DNS
+ * off.
+ */
 function withoutEmpty(entries: [string, unknown][]): Settings {
   return Object.fromEntries(entries.filter(([key, value]) => value !== '' || !(/^advertise/i.test(key) || isServer(key))))
 }
@@ -164,7 +167,7 @@ function matcher(attribute: string, wanted: string, refuse: Refuse): (each: Host
   }
 }
 
-/** A regular expression for names of interfaces and for addresses. Safe to run: operators write it, and it is matched against short texts. */
+/** Compiles a pattern for interface names or addresses. It is safe to run: operators write it, and it is matched against short strings. */
 function expression(text: string, refuse: Refuse): RegExp {
   try {
     return new RegExp(text)

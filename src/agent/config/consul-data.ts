@@ -9,8 +9,8 @@ import { hasOwnData } from './own-data.ts'
 const marks = ['raft', 'serf']
 
 /**
- * Returns a warning if the directory has data of Consul and a store of isthmus. Throws if it has data of Consul only, but not for a client,
- * which loses nothing except services that were registered over the API.
+ * Throws if a server's directory has only Consul's data. Returns a warning if it also has a store of isthmus, or if the agent is a client,
+ * which loses only the services that were registered over the API.
  */
 export function judgeConsulData(dataDir: string | undefined, role: Role = 'server'): string | undefined {
   const found = dataDir === undefined ? [] : marks.filter(name => existsSync(join(dataDir, name)))

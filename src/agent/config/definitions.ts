@@ -20,7 +20,7 @@ export function hasScriptChecks({ services, checks }: Pick<Definitions, 'service
   return [...checks, ...ofServices].some(isScriptCheck)
 }
 
-/** Throws if a definition names another partition than that of the agent. */
+/** Throws if a definition names a partition other than the agent's. */
 export function checkPartitions({ services, checks }: Pick<Definitions, 'services' | 'checks'>, own: string): void {
   const named = [
     ...services.flatMap(({ name, partition, connect }) =>

@@ -1,12 +1,12 @@
-/** Settings of the agent in the environment: ISTHMUS_AGENT_<KEY> sets a scalar, nested keys joined by one underscore. */
+/** Reads agent settings from the environment. ISTHMUS_AGENT_<KEY> sets a scalar, and nested keys are joined by one underscore. */
 import { parseYaml } from '../../lib/text/yaml-on-demand.ts'
 
 const environmentPrefix = 'ISTHMUS_AGENT_'
-/** Lists of addresses, which are written between commas. */
+/** Variables whose value is a comma-separated list of addresses. */
 const lists: ReadonlySet<string> = new Set(['RETRY_JOIN', 'START_JOIN', 'RECURSORS', 'STORE_ETCD_ENDPOINTS'])
-/** Taken as they are: a password of digits is no number. */
+/** Variables that are not parsed as YAML, so that a password of digits stays a string. */
 const texts: ReadonlySet<string> = new Set(['STORE_ETCD_USERNAME', 'STORE_ETCD_PASSWORD'])
-/** Blocks whose keys can be set. */
+/** Configuration blocks whose keys can be set through the environment. */
 const blocks = [['PORTS'], ['ADDRESSES'], ['PEERING'], ['CONNECT'], ['DNS_CONFIG'], ['HTTP_CONFIG'], ['STORE', 'ETCD']]
 
 /** Values are parsed as YAML, so `true` becomes a boolean and `8500` a number. */
@@ -28,13 +28,16 @@ export function environmentFragment(env: Record<string, string | undefined>): Re
   return fragment
 }
 
-/** Kubernetes sets these in every pod for each Service of its namespace, such as one named isthmus-agent. */
+/**
+ * Whether Kubernetes set this variable. It adds such variables to every pod for each Service of the namespace, such as one named
+ * isthmus-agent.
+ */
 function isServiceLink(name: string, env: Record<string, string | undefined>): boolean {
   const suffixes = name.matchAll(/_(?=(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)?)$)/g)
   return [...suffixes].some(({ index }) => env[`${name.slice(0, index)}_SERVICE_HOST`] !== undefined)
 }
 
-/** A text that is no YAML stands for itself, as `@FILE`. */
+/** A value that is not valid YAML, such as `@FILE`, is used as a plain string. */
 function valueOf(text: string): unknown {
   try {
     return parseYaml(text)

@@ -85,7 +85,7 @@ export function parseConfigFile(text: string, path: string, format: ConfigFormat
   return { path, value, text }
 }
 
-/** The line of a key, from 1. Undefined if the word stands elsewhere in the text, too, or if there is only one line. */
+/** Returns the 1-based line of a key. Returns undefined if the word occurs more than once, or if the text has only one line. */
 export function lineOfKey(text: string, key: string): number | undefined {
   const places = [...text.matchAll(/[\w-]+/g)].filter(([word]) => word === key)
   const [place] = places

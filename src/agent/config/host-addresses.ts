@@ -5,18 +5,18 @@ import { networkInterfaces, type NetworkInterfaceInfo } from 'node:os'
 import { parseNetwork } from '../../lib/net/network.ts'
 
 export interface HostAddress {
-  /** Name of its interface. */
+  /** Name of the network interface. */
   name: string
   address: string
   type: 'ipv4' | 'ipv6'
-  /** Prefix length of its network. */
+  /** Prefix length of the address's network. */
   size: number
-  /** Its interface has the default route. */
+  /** Whether the interface has the default route. */
   isDefault: boolean
-  /** In a special-purpose range of RFC 6890. */
+  /** Whether the address is in a special-purpose range of RFC 6890. */
   isPrivate: boolean
   isLoopback: boolean
-  /** Neither loopback nor link-local, so routers forward packets to it. */
+  /** Whether the address is neither loopback nor link-local, so that routers forward packets to it. */
   isForwardable: boolean
 }
 
@@ -51,7 +51,7 @@ for (const each of `${special4} ${more4} ${special6}`.split(' ')) {
   special.addSubnet(address, bits, family)
 }
 
-/** Private networks (RFC 1918). Their addresses may be advertised without being configured. */
+/** Private networks (RFC 1918). The agent may pick an address in them when `advertise_addr` is not set. */
 const ownNetworks = new BlockList()
 ownNetworks.addSubnet('10.0.0.0', 8)
 ownNetworks.addSubnet('172.16.0.0', 12)
@@ -61,7 +61,7 @@ const linkLocal = new BlockList()
 linkLocal.addSubnet('169.254.0.0', 16)
 linkLocal.addSubnet('fe80::', 10, 'ipv6')
 
-/** Sorted: the default route's interface, then IPv4, then the system's own order. */
+/** Returns the host's addresses: those on the default route's interface first, then IPv4 before IPv6, otherwise in the system's order. */
 export function hostAddresses(network: HostNetwork): HostAddress[] {
   const default4 = defaultInterface(network.routes)
   const default6 = defaultInterface6(network.routes6)
@@ -83,7 +83,7 @@ export function hostAddresses(network: HostNetwork): HostAddress[] {
   return all.sort((a, b) => Number(b.isDefault) - Number(a.isDefault) || a.type.localeCompare(b.type))
 }
 
-/** The interface with the lowest metric among the routes to everywhere: `Iface Destination Gateway Flags RefCnt Use Metric Mask`. */
+/** Returns the interface of the default route with the lowest metric. Columns: `Iface Destination Gateway Flags RefCnt Use Metric Mask`. */
 function defaultInterface(routes: string): string | undefined {
   const found = rowsOf(routes).filter(([, destination, , , , , , mask]) => destination === '00000000' && mask === '00000000')
   return found.sort((a, b) => Number(a[6]) - Number(b[6]))[0]?.[0]

@@ -1,6 +1,6 @@
 /**
- * Decides whether an agent is a server or a client of other servers, and how a client joins. A configuration that asks to join others never
- * makes a new cluster by itself.
+ * Decides whether an agent is a server or a client of other servers, and how a client joins. A configuration that asks to join other agents
+ * never silently starts a new cluster.
  */
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { isIP } from 'node:net'
@@ -31,23 +31,23 @@ export interface JoinSettings {
   /** PEM files with CAs of the servers' certificates; absolute paths. */
   caFiles: string[]
   aclToken?: string
-  /** Undefined: that of the servers. */
+  /** If undefined, the servers' datacenter is used. */
   datacenter?: string
-  /** Undefined: that of the join token or of an earlier join, else the default one. */
+  /** If undefined, the partition of the join token or of an earlier join is used, else the default partition. */
   partition?: string
   retryIntervalMs: number
-  /** Infinity: it tries until it has joined. */
+  /** Infinity means that the agent retries until it has joined. */
   maxAttempts: number
 }
 
-/** Consul's agents gossip on this port. */
+/** Consul's default LAN gossip port. */
 const gossipPort = 8301
-/** Servers are never asked without a pause. */
+/** Lower limit of `retry_interval`, so that retries never run in a tight loop. */
 const minRetryMs = 100
 
 /**
- * `server` decides. Without it, an agent that has joined or is to join others is a client, unless it has a cluster already or is told to start
- * one.
+ * The `server` key decides the role. Without it, an agent that has joined or is configured to join is a client, unless it already has a
+ * cluster's data or is configured to start a cluster.
  */
 export function isClient(file: FileConfig, { autoConfig, autoEncrypt }: UnservedConfig, dev: boolean): boolean {
   if (file.server !== undefined) return !file.server
@@ -65,7 +65,7 @@ export function refusePartitionOfServer({ partition }: FileConfig): void {
   )
 }
 
-/** The settings of a client. Reads no files: `withFiles` does. */
+/** Returns a client's join settings. Reads no files: the caller must pass the result to `withFiles` for that. */
 export function joinSettings(file: FileConfig, unserved: UnservedConfig, warnings: string[]): JoinSettings {
   const { joinToken: token, encrypt, datacenter, partition } = file
   const knowsServers = Boolean(token) || hasJoined(file.dataDir)
@@ -95,14 +95,14 @@ export function joinSettings(file: FileConfig, unserved: UnservedConfig, warning
   }
 }
 
-/** The servers of `retry_join` and `start_join`, without those that only a provider knows. Throws for a text that is no address. */
+/** Returns the servers of `retry_join` and `start_join`, without cloud auto-join entries (`provider=`). Throws for a malformed address. */
 function addressesOf({ startJoin, retryJoin, ports }: FileConfig, unserved: UnservedConfig): ServerAddress[] {
   const nodePort = ports.server !== undefined && ports.server > 0 ? ports.server : defaultNodePort
   const gossipPorts = [gossipPort, unserved.ports?.serfLan]
   return [...startJoin, ...retryJoin].filter(each => providerOf(each) === undefined).map(text => addressOf(text, nodePort, gossipPorts))
 }
 
-/** Those in the file of a server, which does not need them: a text that is no address is passed over. */
+/** Returns the join addresses in a server's configuration. A server does not depend on them, so it gets none if one is malformed. */
 export function namedServers(file: FileConfig, unserved: UnservedConfig): ServerAddress[] {
   try {
     return addressesOf(file, unserved)
@@ -113,13 +113,13 @@ export function namedServers(file: FileConfig, unserved: UnservedConfig): Server
 
 const withToken = 'make a join token on a server (isthmus join-token create) and start this agent with --join @FILE'
 
-/** Says what a client lacks to join; undefined if it knows a server. */
+/** Returns an error message if a client has no server to join, else undefined. */
 export function missingServers({ addresses, token }: JoinSettings, dataDir: string | undefined): string | undefined {
   if (addresses.length > 0 || token || hasJoined(dataDir)) return undefined
   return `this agent is a client, and no server is named; set retry_join, or ${withToken}; server = true makes a cluster of its own`
 }
 
-/** Reads the files that the settings name: a join token, and the directory of `ca_path`. The token's may be gone once the agent has joined. */
+/** Reads the join token file, and lists the `ca_path` directory. The token file may be missing once the agent has joined. */
 export function withFiles(join: JoinSettings, dataDir: string | undefined): JoinSettings {
   const { token, ...rest } = join
   const caFiles = join.caFiles.flatMap(path => {
@@ -135,10 +135,13 @@ export function withFiles(join: JoinSettings, dataDir: string | undefined): Join
   }
 }
 
-/** Only its name: the rest of the text may have secrets. */
+/** Extracts only the name of a cloud auto-join provider, because the rest of the entry may contain secrets. */
 const providerOf = (text: string) => /(?:^|\s)"?provider"?="?([\w-]*)/.exec(text)?.[1]
 
-/** The port of gossip stands for the node port, as it does for Consul's clients: they learn the other ports of a server by gossip. */
+/**
+ * Parses a join address. A gossip port is replaced by the node port, because configurations for Consul name only the gossip port of a
+ * server.
+ */
 function addressOf(text: string, nodePort: number, gossipPorts: readonly unknown[]): ServerAddress {
   const bare = text.replace(/^\[(.*)\]$/, '$1')
   if (isIP(bare) !== 0 || /^[\w.-]+$/.test(bare)) return { host: bare, port: nodePort }

@@ -1,9 +1,11 @@
-/** For an unknown key of a configuration file: the known key that was probably meant. */
+/** Suggests the known key that was probably meant by an unknown key of a configuration file. */
 import * as z from 'zod'
 import { nearName } from '../../lib/text/near-name.ts'
 import { fileKeys, memberOf } from './split-unsupported.ts'
 
-/** `path` as in the file, such as `ports.htp`. The text is appended to the error; empty if no known key is within two edits. */
+/**
+ * Returns a hint to append to the error, or '' if no known key is within two edits. `path` is spelled as in the file, such as `ports.htp`.
+ */
 export function nearKeyHint(path: string, schemas: readonly z.ZodObject[]): string {
   const names = path.replaceAll(/\[\d+\]/g, '').split('.')
   const key = names.pop() ?? ''
@@ -14,7 +16,7 @@ export function nearKeyHint(path: string, schemas: readonly z.ZodObject[]): stri
   return near === undefined ? '' : `; did you mean ${near}?`
 }
 
-/** Of a block or of a list of blocks. */
+/** Returns the object schema of a block, or of the elements of a list of blocks. */
 function objectIn(schema: z.core.$ZodType | undefined): z.ZodObject | undefined {
   if (schema === undefined || schema instanceof z.ZodObject) return schema
   const { innerType, element } = schema._zod.def as { innerType?: z.core.$ZodType; element?: z.core.$ZodType }

@@ -68,18 +68,18 @@ export function loadConfig(sources: ConfigSources, network: HostNetwork = readHo
   if (dev && !join) judgeDevServer(file)
   const joins = join ? undefined : joinSetting(file, unserved)
   if (joins !== undefined && !dev) warnings.push(judgeMembership(joins, file.dataDir))
-  // Only a file without a role may be meant for a client.
+  // Only a configuration that omits `server` may have been meant for a client.
   if (joins !== undefined && dev && file.server === undefined) {
     warnings.push(`${joins} has no meaning here: --dev starts a cluster of its own; set server = false to join as a client`)
   }
   return { ...settled, join: join && withFiles(join, file.dataDir), warnings: [...warnings, ...settled.warnings] }
 }
 
-/** Checks files alone. The agent may have other files and flags, too, and run on another host. */
+/** Validates configuration files on their own. The agent that uses them may have more files and flags, and may run on another host. */
 export function judgeConfig(sources: Pick<ConfigSources, 'files' | 'format'>, network: HostNetwork = readHostNetwork()): AgentConfig {
   const { file, unserved, warnings, hasSettings } = readSources(sources, addressesOf(network))
   if (!hasSettings && hasScriptChecks(file)) {
-    // Another file of the agent may enable them.
+    // Another file of the agent may enable script checks.
     file.enableLocalScriptChecks = true
     warnings.push('script checks run only if the agent has enable_local_script_checks = true, which is not in these files')
   }
@@ -89,7 +89,7 @@ export function judgeConfig(sources: Pick<ConfigSources, 'files' | 'format'>, ne
   return { ...settled, warnings: [...warnings, ...settled.warnings, ...judgeRole(file, unserved, settled)] }
 }
 
-/** What keeps an agent with these files from starting unless flags, other files, its cluster or its data help. */
+/** Returns the problems that would stop an agent with these files, unless flags, other files, its cluster or its data resolve them. */
 function judgeRole(file: FileConfig, unserved: UnservedConfig, settled: AgentConfig): string[] {
   const { join, needsAcls } = settled
   const joins = join ? undefined : joinSetting(file, unserved)
@@ -102,7 +102,7 @@ function judgeRole(file: FileConfig, unserved: UnservedConfig, settled: AgentCon
   return problems.filter(each => each !== undefined)
 }
 
-/** Reads the addresses of the host at the first call. */
+/** Returns a function that lists the host's addresses lazily, and only once. */
 function addressesOf(network: HostNetwork): () => readonly HostAddress[] {
   let known: HostAddress[] | undefined
   return () => (known ??= hostAddresses(network))
@@ -247,7 +247,7 @@ function repeatedIds(files: readonly { path: string; defined: readonly string[] 
   return warnings
 }
 
-/** `text`: of the file. */
+/** Formats a schema error. `text` is the content of the file, used to find the line number. */
 function issueText({ path, message, unknownKey }: DecodeIssue, text = ''): string {
   if (unknownKey !== undefined) {
     const key = fileKey(path)

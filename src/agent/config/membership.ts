@@ -1,7 +1,7 @@
 /**
- * Decides whether a server may start if its configuration is that of a server among several. With `store.etcd` it meets them in the store that they
- * share. Without it, it continues as its own cluster if its data_dir has data; otherwise it would become a new cluster, which its operator does not
- * expect, so it refuses to start.
+ * Decides whether a server may start when its configuration expects other servers. With `store.etcd`, it finds them in the shared store.
+ * Without it, the server continues as its own cluster if its data_dir has data. With an empty data_dir it refuses to start, because it
+ * would unexpectedly become a new cluster.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { judgeConsulData } from './consul-data.ts'
@@ -10,7 +10,10 @@ import type { FileConfig } from './schema.ts'
 import type { AgentConfig } from './resolve.ts'
 import type { UnservedConfig } from './unserved.ts'
 
-/** The setting for which a server lacks a shared store. Undefined if there is none, or if `bootstrap` or `bootstrap_expect = 1` lets it start alone. */
+/**
+ * Returns the setting that expects other servers although `store.etcd` is not set. Returns undefined if there is none, or if `bootstrap` or
+ * `bootstrap_expect = 1` lets the server start alone.
+ */
 export function joinSetting(file: FileConfig, { autoConfig, autoEncrypt }: UnservedConfig): string | undefined {
   const { store, bootstrap, bootstrapExpect, retryJoin, startJoin } = file
   if (store.etcd || bootstrap || bootstrapExpect === 1) return undefined
@@ -42,7 +45,9 @@ export function judgeMembership(setting: string, dataDir: string | undefined): s
   throw new MeshError('unsupported', `${setting}: ${missing}. ${dataDir} is empty, and it would become a new cluster; ${choices}`)
 }
 
-/** What a server of several lacks to get the cluster key, with which the secrets in the store are sealed. Undefined if nothing. */
+/**
+ * Returns an error message if a server on etcd lacks `encrypt`. It needs that to get the cluster key, which seals the secrets in the store.
+ */
 export function lackingKey({ etcd, encryptKey }: Pick<AgentConfig, 'etcd' | 'encryptKey'>): string | undefined {
   if (!etcd || encryptKey) return undefined
   return 'store.etcd needs encrypt: servers use it to share the cluster key. Set encrypt to the same key on all servers; "isthmus keygen" makes one'

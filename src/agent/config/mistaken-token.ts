@@ -1,16 +1,16 @@
-/** `--join FILE` without the @ names a server, because it is no join token. Says so where an agent cannot join. */
+/** Detects `--join FILE` without the `@`, which is treated as a server address, and explains the mistake when the agent cannot join. */
 import { statSync } from 'node:fs'
 import { isIP } from 'node:net'
 import { MeshError } from '../../lib/errors.ts'
 import type { JoinSettings } from './join-settings.ts'
 
-/** Of the first address that is also the name of a file; undefined if none is. */
+/** Returns a hint about the first address that is also the name of a file, or undefined if there is none. */
 export function mistakenFile({ addresses }: Pick<JoinSettings, 'addresses'>): string | undefined {
   const name = bareNames(addresses).find(each => statSync(each, { throwIfNoEntry: false })?.isFile())
   return name && `"${name}" is treated as a server address, and there is a file ${name}; to join with the token in it, write @${name}`
 }
 
-/** The error of an agent that has nothing to join with, after what it was given instead. */
+/** If the agent has no join credentials, prefixes the error with a hint that one of its addresses may have been meant as a token. */
 export function withMistakenToken(error: unknown, join: JoinSettings): unknown {
   const { token, encryptKey, aclToken, addresses } = join
   const [name] = bareNames(addresses)

@@ -1,18 +1,18 @@
 /** Helpers for the schemas of keys that are accepted without effect, by all agents or by those of one role. */
 import * as z from 'zod'
 
-/** What an agent is to its cluster: a server holds the data, a client asks the servers. */
+/** An agent's role in its cluster: a server holds the data, and a client queries the servers. */
 export type Role = 'server' | 'client'
 
-/** Metadata of a key. Each text explains in a warning why the key has no effect; empty: it has one, or needs no warning. */
+/** Metadata of a key. Each string is the reason, shown in a warning, why the key has no effect. An empty string suppresses the warning. */
 export interface KeyNotes {
-  /** For both roles. */
+  /** The reason for both roles. */
   note?: string
-  /** In place of `note`, for a server. */
+  /** Overrides `note` on a server. */
   server?: string
-  /** In place of `note`, for a client. */
+  /** Overrides `note` on a client. */
   client?: string
-  /** There is no warning for this value, because it asks for what the agent does anyway. */
+  /** A value that causes no warning, because it asks for what the agent does anyway. */
   always?: unknown
 }
 
@@ -27,7 +27,7 @@ export const ofServers = <Schema extends z.ZodType>(schema: Schema, client = 'th
 export const ofClients = <Schema extends z.ZodType>(schema: Schema, server: string, always?: unknown): Schema =>
   schema.meta({ server, ...(always !== undefined && { always }) })
 
-/** Every member may be missing. */
+/** An object schema whose members are all optional. */
 export const block = <Shape extends z.core.$ZodLooseShape>(shape: Shape) => {
   const members = Object.fromEntries(Object.entries(shape).map(([key, schema]) => [key, z.optional(schema)]))
   return z.object(members as { [Key in keyof Shape]: z.ZodOptional<Shape[Key]> })

@@ -1,6 +1,7 @@
 /**
- * Tells what a data directory holds: a cluster of isthmus, with which a server goes on whatever would keep a new one from starting, the part of a server
- * in a cluster whose store is elsewhere, or what a client agent got when it joined. An agent that would not see data that are there is refused.
+ * Detects what a data directory holds: a cluster's store, the files of a server whose store is in etcd, or a client agent's identity. An
+ * existing cluster starts despite some mistakes that stop a new one. An agent whose configuration would ignore the existing data is
+ * refused.
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
@@ -15,7 +16,7 @@ export function hasOwnData(dataDir: string | undefined): boolean {
 /** The directory in a client agent's data_dir for its certificate and the addresses of its servers. */
 export const clientDirectory = 'client'
 
-/** Throws if the data belong to an agent of the other role, which would not be seen again. */
+/** Throws if the directory belongs to an agent of the other role, because its data would be ignored. */
 export function judgeDataOf(role: Role, dataDir: string | undefined): void {
   if (role === 'client' && (hasOwnData(dataDir) || sharesStore(dataDir))) {
     throw new MeshError(
@@ -31,7 +32,7 @@ export function judgeDataOf(role: Role, dataDir: string | undefined): void {
   }
 }
 
-/** Throws if the cluster of a server's data_dir would not be seen, because `store.etcd` was added or removed. */
+/** Throws if the server would ignore its existing cluster because `store.etcd` was added or removed. */
 export function judgeStoreOf(store: 'etcd' | 'own', dataDir: string | undefined): void {
   const restore = '--restore-snapshot FILE (docs/high-availability.md#move-a-cluster-to-etcd-and-back)'
   if (store === 'etcd' && hasOwnData(dataDir)) {
@@ -48,12 +49,12 @@ export function judgeStoreOf(store: 'etcd' | 'own', dataDir: string | undefined)
   }
 }
 
-/** Whether a server with this data_dir has been one of those that share a store. */
+/** Whether this data_dir belongs to a server that has used a shared store (etcd). */
 export function sharesStore(dataDir: string | undefined): boolean {
   return dataDir !== undefined && existsSync(join(dataDir, 'server-id'))
 }
 
-/** Without it, a server of several needs `encrypt` to get the key of the cluster. */
+/** Whether the data_dir holds the cluster key. Without it, a server on etcd needs `encrypt` to get that key. */
 export function hasClusterKey(dataDir: string | undefined): boolean {
   return dataDir !== undefined && existsSync(join(dataDir, 'cluster-key'))
 }

@@ -1,4 +1,6 @@
-/** Turns the settings of the files into those that the agent runs with: defaults that depend on the host, addresses, and rules across keys. */
+/**
+ * Derives the agent's effective configuration from the parsed settings: host-dependent defaults, listener addresses, and rules across keys.
+ */
 import { isLoopbackHost } from '../../lib/net/address.ts'
 import { hostname } from 'node:os'
 import { MeshError } from '../../lib/errors.ts'
@@ -36,32 +38,32 @@ export interface AgentConfig extends Omit<
   | TlsKey
   | JoinKey
 > {
-  /** How a client agent joins its cluster. Undefined: the agent is a server. */
+  /** How a client agent joins its cluster. Undefined on a server. */
   join: JoinSettings | undefined
-  /** Where a server listens for agents of other hosts. `isExplicit`: the configuration names the port. */
+  /** Where a server listens for client agents. `isExplicit` is true if the configuration sets the port. */
   nodePort: { host: string; port: number; isExplicit: boolean; encryptKey?: Buffer } | undefined
-  /** The store that this server shares with others. Undefined: it has one of its own, or is a client. */
+  /** The store that this server shares with other servers. Undefined if it has a local store, or if the agent is a client. */
   etcd: EtcdSettings | undefined
-  /** Other servers that the file of a server names. */
+  /** The servers that a server's own `retry_join` and `start_join` name. */
   namedServers: readonly ServerAddress[]
   /** The key of `encrypt`, on a server. */
   encryptKey: Buffer | undefined
-  /** The signals at which a client agent removes its node from the catalog before it ends. */
+  /** The signals on which a client agent removes its node from the catalog before it exits. */
   leavesOn: { SIGTERM: boolean; SIGINT: boolean }
-  /** After this time, a server removes a node that failed. */
+  /** How long after a node has failed a server removes it. */
   reconnectTimeoutMs: number
   datacenter: string
   nodeName: string
-  /** Undefined in --dev: the store lies in a temporary directory that goes with the agent. */
+  /** Undefined with --dev, where the store is in a temporary directory that is removed when the agent stops. */
   dataDir: string | undefined
   advertiseAddr: string
   advertiseAddrWan: string
-  /** Set if `advertiseAddr` was chosen among the addresses of the host: the `bind_addr` that it was chosen for. */
+  /** The `bind_addr` for which `advertiseAddr` was chosen automatically. Absent unless the agent chose it among the host's addresses. */
   advertisesFor?: string
   acl: AclSettings
-  /** The setting and address that accept clients of other hosts, if ACLs must deny by default because of it. */
+  /** The setting and address that expose an API beyond loopback, if that requires ACLs that deny by default. */
   needsAcls: string | undefined
-  /** The address of each server; undefined if it is off. */
+  /** The address of each listener; undefined if it is disabled. */
   listeners: {
     http: HttpAddress | undefined
     https: HttpAddress | undefined
@@ -69,17 +71,17 @@ export interface AgentConfig extends Omit<
     grpc: TcpAddress | undefined
     grpcTls: TcpAddress | undefined
   }
-  /** Further addresses of the servers, if a setting has several. */
+  /** Additional addresses of each listener, if its setting lists several. */
   moreListeners: { http: HttpAddress[]; https: HttpAddress[]; dns: TcpAddress[]; grpc: TcpAddress[]; grpcTls: TcpAddress[] }
   tls: TlsSettings
   sidecarPorts: { min: number; max: number }
   exposePorts: { min: number; max: number }
   dev: boolean
-  /** For the operator: settings without effect, and choices that the agent made. */
+  /** Warnings for the operator, about settings without effect and choices that the agent made. */
   warnings: string[]
 }
 
-/** `encrypt` in the documentation and the examples. */
+/** The `encrypt` key that the documentation and the examples show. */
 const exampleKey = 'bWFrZSB5b3VyIG93biBieTogaXN0aG11cyBrZXlnZW4='
 
 export function resolveConfig(given: FileConfig, unserved: UnservedConfig, dev: boolean, host: () => readonly HostAddress[]): AgentConfig {
@@ -118,7 +120,7 @@ export function resolveConfig(given: FileConfig, unserved: UnservedConfig, dev: 
     https: splitAddresses(addresses.https ?? file.clientAddr),
     dns: splitAddresses(addresses.dns ?? file.clientAddr),
     grpc: splitAddresses(addresses.grpc ?? file.clientAddr),
-    // Peers must reach a server. It uses TLS and asks for a secret, so its address follows bind_addr, not client_addr.
+    // Peers must reach this port of a server. It uses TLS and requires a secret, so its address follows bind_addr, not client_addr.
     grpcTls: splitAddresses(addresses.grpcTls ?? (join ? file.clientAddr : bind)),
   }
   const grpcPort = ports.grpc ?? (dev && !join ? 8502 : -1)
@@ -132,7 +134,8 @@ export function resolveConfig(given: FileConfig, unserved: UnservedConfig, dev: 
     grpcTls: join !== undefined && grpcTlsPort >= 0 && hosts.grpcTls,
   }
   const beyondLoopback = file.allowUnauthenticatedClients ? undefined : openAddress(open, addresses)
-  // A cluster that has data has an ACL mode of its own, which counts: AccessControl checks it before anything listens. A client asks its servers.
+  // An existing cluster has its ACL mode in the store, and AccessControl checks that before anything listens. A client gets the mode from
+  // its servers.
   const startsCluster = !join && !etcd && !hasOwnData(file.dataDir)
   if (beyondLoopback !== undefined && startsCluster && !(acl.enabled && acl.defaultPolicy === 'deny')) throw refuseOpen(beyondLoopback)
   const tcpAddress = (each: string | undefined, port: number) => (port < 0 || each === undefined ? undefined : { host: each, port })
@@ -191,7 +194,10 @@ const advertised = {
   advertiseAddrWanIpv6: 'advertise_addr_wan_ipv6',
 } as const
 
-/** Leaves out wildcard addresses to advertise, so that their defaults apply. Not an error, because earlier releases started with them. */
+/**
+ * Drops advertise addresses that are wildcards, so that their defaults apply. This is only a warning, because earlier releases accepted
+ * them.
+ */
 function withoutWildcards(file: FileConfig, warnings: string[]): FileConfig {
   const out = { ...file }
   for (const [name, key] of Object.entries(advertised) as [keyof typeof advertised, string][]) {
@@ -220,7 +226,7 @@ function nodePortOf(host: string, port: number | undefined, encryptKey: Buffer |
   return { host, port: port ?? defaultNodePort, isExplicit: port !== undefined, ...(encryptKey && { encryptKey }) }
 }
 
-/** The first address beyond loopback at which any client is served, with its key. */
+/** Returns the configuration key and value of the first non-loopback address that accepts any client. */
 function openAddress(
   open: Record<'http' | 'https' | 'grpc' | 'grpcTls', readonly string[] | false>,
   addresses: FileConfig['addresses'],

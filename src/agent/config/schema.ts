@@ -18,9 +18,9 @@ import { tlsKeys } from './tls-settings.ts'
 import { uiKeys } from './ui-settings.ts'
 import type { UnservedConfig } from './unserved.ts'
 
-/** A negative number turns the server off. 0 means any free port. */
+/** A negative number disables the listener. 0 means any free port. */
 const port = z.number().int().max(65_535)
-/** Checked after templates were expanded. */
+/** An IP address, validated after templates are expanded. */
 const address = z.string().refine(text => isIP(text) !== 0, 'must be an IP address')
 /** One address, or several separated by blanks. */
 const addresses = z
@@ -72,7 +72,7 @@ export const DnsConfig = z.object({
 })
 export type DnsConfig = z.infer<typeof DnsConfig>
 
-/** In a file, a definition may name the partition of the agent. */
+/** A check in a configuration file, which may also name the agent's partition. */
 const FileCheck = CheckDefinition.extend({ partition: z.string().optional() })
 
 export const FileConfig = z.object({
@@ -98,7 +98,7 @@ export const FileConfig = z.object({
   advertiseAddrWanIpv6: address.optional(),
   /** Further addresses of this node, by name. */
   taggedAddresses: stringMap.default({}),
-  /** Region and zone of this server. Its node has them, and peers receive them. */
+  /** Region and zone of this server. They are recorded on its node and sent to peers. */
   locality: z
     .object({ region: z.string().default(''), zone: z.string().default('') })
     .refine(({ region, zone }) => region !== '' || zone === '', 'zone cannot be set without region')
@@ -120,7 +120,7 @@ export const FileConfig = z.object({
       grpc: port.optional(),
       /** Default: 8503 on a server, closed on a client. */
       grpcTls: port.optional(),
-      /** For agents of other hosts. Default: 8300. On a client: the port of its servers. */
+      /** The node port, on which a server accepts client agents. Default: 8300. On a client, this is the port of its servers. */
       server: port.optional(),
       sidecarMinPort: port.default(21_000),
       sidecarMaxPort: port.default(21_255),
@@ -146,7 +146,10 @@ export const FileConfig = z.object({
     })
     .prefault({}),
   acl: AclConfig.prefault({}),
-  /** Applies to calls within this cluster that match no intention. Default: `acl.defaultPolicy`. Calls from peers are denied in any case. */
+  /**
+   * The policy for calls within this cluster that match no intention. Default: `acl.defaultPolicy`. Calls from peers are denied in any
+   * case.
+   */
   defaultIntentionPolicy: ofServers(z.enum(['allow', 'deny']).optional()),
   service: FileService.optional(),
   services: z.array(FileService).default([]),
@@ -162,7 +165,7 @@ export const FileConfig = z.object({
       blockEndpoints: z.array(z.string()).default([]),
       /** Networks whose clients may write by the API. Empty: all clients may. */
       allowWriteHttpFrom: z.array(network).default([]),
-      /** Whether responses to `?cached` have the headers of a cache hit. The data is the same. */
+      /** Whether responses to `?cached` carry the headers of a cache hit. The data is the same either way. */
       useCache: z.boolean().default(true),
     })
     .prefault({}),
@@ -200,7 +203,7 @@ export const FileConfig = z.object({
   checkOutputMaxSize: z.number().int().min(1, 'must be positive; discard_check_output keeps none').default(4096),
   discardCheckOutput: z.boolean().default(false),
   sessionTtlMinMs: ofServers(duration('session_ttl_min').default(10_000)),
-  /** Either key enables script checks in configuration files. Those registered by the API never run. */
+  /** Either key enables script checks in configuration files. Script checks that are registered over the API never run. */
   enableLocalScriptChecks: z.boolean().default(false),
   enableScriptChecks: z.boolean().default(false),
   /** Reloads the configuration when a file changes. */
@@ -220,7 +223,7 @@ type SnakeCase<Text extends string> = Text extends `${infer First}${infer Rest}`
   ? `${First extends Lowercase<First> ? First : `_${Lowercase<First>}`}${SnakeCase<Rest>}`
   : Text
 
-/** A value of the schema with the keys of a file. Keys of maps are unchanged. */
+/** Converts a type of the schema to the key spelling of a file. Keys of maps are unchanged. */
 type InFile<Value> = Value extends readonly (infer Element)[]
   ? InFile<Element>[]
   : Value extends object
@@ -229,8 +232,8 @@ type InFile<Value> = Value extends readonly (infer Element)[]
       : { [Key in keyof Value as FileKey<Key & string>]: Key extends `${string}Ms` ? DurationsIn<Value[Key]> : InFile<Value[Key]> }
     : Value
 
-/** Durations are texts such as `10s`. */
+/** Durations are strings such as `10s`. */
 type DurationsIn<Value> = Value extends number ? string : Value extends object ? { [Key in keyof Value]: DurationsIn<Value[Key]> } : Value
 
-/** An agent's configuration with the keys of a file: Consul's, in lower case with underscores. */
+/** An agent's configuration with keys spelled as in a file: Consul's snake_case names. */
 export type AgentSettings = InFile<z.input<typeof FileConfig>> & InFile<z.input<typeof UnservedConfig>>

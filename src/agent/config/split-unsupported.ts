@@ -7,9 +7,11 @@ type Settings = Record<string, unknown>
 
 export interface Divided {
   served: Settings
-  /** Keys of the schema `unserved`. Blocks that only this schema has are taken whole; decoding them reports unknown keys. */
+  /**
+   * The settings that match the `unserved` schema. A block that only this schema has is copied whole, and decoding it reports unknown keys.
+   */
   unserved: Settings
-  /** One for each key that is set without effect, for an agent of each role. */
+  /** For each role, one warning per key that is set but has no effect. */
   notes: Record<Role, string[]>
 }
 
@@ -63,7 +65,7 @@ function notesOf(value: unknown, schema: z.core.$ZodType, name: string, role: Ro
   )
 }
 
-/** HCL may repeat a block. Merges the blocks into one map, as which the other files have it, too. */
+/** Merges a block that HCL repeats into one map, so that it has the same shape as in other files. */
 function oneMap(value: unknown): unknown {
   return Array.isArray(value) && value.every(isObject) ? Object.assign({}, ...value) : value
 }
@@ -72,7 +74,7 @@ function isMap(schema: z.core.$ZodType | undefined): boolean {
   return schema !== undefined && (isWrapper(schema) ? isMap(schema.def.innerType) : schema instanceof z.ZodRecord)
 }
 
-/** Ignores the case of texts. An empty text is the same as none. */
+/** Compares a value with the one that needs no warning. Ignores case, and treats an empty string as unset. */
 function isSame(value: unknown, always: unknown): boolean {
   return value === '' || (typeof value === 'string' && typeof always === 'string' ? value.toLowerCase() === always : value === always)
 }
@@ -107,7 +109,7 @@ function fold(name: string): string {
   return name.toLowerCase().replaceAll('_', '')
 }
 
-/** `HTTPConfig.UseCache` as the file spells it: lower case with underscores. */
+/** Converts a key path to the spelling of a file, such as `HTTPConfig.UseCache` to `http_config.use_cache`. */
 export function fileKey(path: string): string {
   return path
     .replaceAll('GRPCTLS', 'GRPC_TLS')

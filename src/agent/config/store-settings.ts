@@ -1,4 +1,7 @@
-/** The block `store`: where a server keeps the data of its cluster. Without it they lie in its data_dir, and the cluster has this one server. */
+/**
+ * The `store` block: where a server stores its cluster's data. Without the block, the data is in the data_dir, and the cluster has one
+ * server.
+ */
 import { resolve } from 'node:path'
 import * as z from 'zod'
 import { hostOfUrl, isLoopbackHost } from '../../lib/net/address.ts'
@@ -11,7 +14,7 @@ const endpoint = z
   .refine(text => isEndpoint(text), 'must be a URL such as https://10.0.0.1:2379, without credentials; set those in username and password')
 
 const EtcdBlock = z.object({
-  /** Another file may have them. */
+  /** May be empty here, because another file may list the endpoints. */
   endpoints: z.array(endpoint).default([]),
   caFile: z.string().optional(),
   certFile: z.string().optional(),
@@ -36,7 +39,7 @@ export interface EtcdSettings {
   keyFile: string | undefined
   username: string | undefined
   password: string | undefined
-  /** All keys of the cluster begin with it. */
+  /** Prefix of all etcd keys of the cluster. */
   prefix: string
 }
 
@@ -61,7 +64,7 @@ export function etcdSettings(
     warnings.push(`store.etcd.endpoints: ${open} has no TLS, so the network can read and change the data of the cluster; use https://`)
   }
   return {
-    // One that two files name would be tried twice.
+    // Deduplicate, or an endpoint that two files list would be tried twice.
     endpoints: [...new Set(endpoints)],
     caFile: path(block.caFile),
     certFile: path(block.certFile),

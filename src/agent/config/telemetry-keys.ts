@@ -1,4 +1,4 @@
-/** The keys of `telemetry` that have an effect. The others are in unserved.ts. */
+/** The keys of `telemetry` that have an effect. The keys that are accepted without effect are in unserved.ts. */
 import * as z from 'zod'
 import { splitHostPort } from '../../lib/net/address.ts'
 
@@ -11,7 +11,7 @@ export const Telemetry = z.object({
 })
 export type Telemetry = z.infer<typeof Telemetry>
 
-/** Warnings and no errors, because earlier releases started with any address. */
+/** A malformed address is only a warning, because earlier releases accepted any address. */
 export function telemetryWarnings({ statsdAddress, dogstatsdAddr }: Telemetry): string[] {
   return Object.entries({ statsd_address: statsdAddress, dogstatsd_addr: dogstatsdAddr })
     .filter(([, address]) => address && !splitHostPort(address))

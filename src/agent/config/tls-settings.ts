@@ -1,6 +1,6 @@
 /**
- * Reads the TLS settings of an agent: the `tls` stanza and the older keys at the top level.
- * As in Consul, a key of `tls.https` or `tls.internal_rpc` wins over one of `tls.defaults`, and that over the older key.
+ * Reads the TLS settings of an agent: the `tls` stanza and the older keys at the top level. As in Consul, `tls.https` and
+ * `tls.internal_rpc` override `tls.defaults`, which overrides the top-level keys.
  */
 import { isAbsolute, resolve } from 'node:path'
 import * as z from 'zod'
@@ -69,7 +69,7 @@ export const unservedTls = {
 /** Keys that only one part of the `tls` stanza has. */
 const onlyIn: Record<string, string> = { verify_server_hostname: 'tls.internal_rpc', use_auto_cert: 'tls.grpc' }
 
-/** For an unknown key: where it belongs, to append to the error. */
+/** Returns a hint to append to the error if an unknown key belongs in another part of the `tls` stanza. */
 export function tlsKeyHint(key: string): string {
   const [, name = ''] = /^tls\.\w+\.(\w+)$/.exec(key) ?? []
   const place = Object.hasOwn(onlyIn, name) ? onlyIn[name] : undefined
@@ -81,24 +81,27 @@ type Keys = z.infer<z.ZodObject<typeof tlsKeys>>
 
 /** The certificate of the HTTPS listener, and its rules for clients. Paths are absolute. */
 export interface ListenerTls extends TlsRules {
-  /** Undefined: a certificate of the cluster's own CA. */
+  /** If undefined, the listener uses a certificate from the cluster's own CA. */
   pair: { certFile: string; keyFile: string } | undefined
-  /** CAs of clients: one file, or all files of a directory. */
+  /** The CAs that verify client certificates: one file, or all files of a directory. */
   authorities: { file: string } | { directory: string } | undefined
   verifyIncoming: boolean
 }
 
 export interface TlsSettings {
   https: ListenerTls
-  /** For the gRPC port. Peers always get a certificate of the cluster there. */
+  /** TLS rules of the gRPC port. Peers are always shown a certificate from the cluster's CA there. */
   grpc: TlsRules
-  /** What Envoys get there. Undefined: one of the cluster, too. */
+  /** The certificate that the gRPC port shows to Envoys. If undefined, they also see one from the cluster's CA. */
   envoys: ListenerTls['pair']
-  /** For agents that join by `ca_file`. Undefined: a server has no certificate that they accept. */
+  /** The certificate shown to agents that join with `ca_file`. Without a pair, the server has no certificate that they accept. */
   internalRpc: Pick<ListenerTls, 'pair'>
 }
 
-/** `open`: the agent has an HTTPS port, so that a missing file is an error; it is a server, whose port for other agents may open at any time. */
+/**
+ * Resolves the TLS settings. `open.https` means that the HTTPS port is enabled, so a missing file is an error. `open.nodes` means that the
+ * agent is a server, whose node port may open at any time.
+ */
 export function settleTls(keys: Keys, open: { https: boolean; nodes: boolean }, warnings: string[]): TlsSettings {
   const { tls } = keys
   const defaults = { ...tls.defaults }
@@ -135,7 +138,7 @@ function given<T extends object>(values: T): Partial<T> {
   return Object.fromEntries(Object.entries(values).filter(([, value]) => value !== undefined)) as Partial<T>
 }
 
-/** Keeps later reads independent of the working directory. */
+/** Makes a path absolute, so that later reads do not depend on the working directory. */
 function absolute(path: string): string {
   return isAbsolute(path) ? path : resolve(path)
 }
@@ -146,7 +149,7 @@ function pairOf({ certFile, keyFile }: Files): ListenerTls['pair'] {
   return certFile && keyFile ? { certFile: absolute(certFile), keyFile: absolute(keyFile) } : undefined
 }
 
-/** The key that is not set although the other one is. */
+/** Returns which of `cert_file` and `key_file` is missing if only one is set. */
 function missingOf({ certFile, keyFile }: Files): 'cert_file' | 'key_file' | undefined {
   return Boolean(certFile) === Boolean(keyFile) ? undefined : certFile ? 'key_file' : 'cert_file'
 }
@@ -158,7 +161,7 @@ function httpsPairOf(files: Files, isOpen: boolean): ListenerTls['pair'] {
   throw new MeshError('invalid', `tls.https has a ${there} and no ${missing}; set both, or neither for a certificate of the cluster's CA`)
 }
 
-/** Former values of `tls_min_version` at the top level. */
+/** Deprecated values of the top-level `tls_min_version`. */
 const olderVersions: Record<string, string> = { tls10: 'TLSv1_0', tls11: 'TLSv1_1', tls12: 'TLSv1_2', tls13: 'TLSv1_3' }
 const versions = ['TLSv1_0', 'TLSv1_1', 'TLSv1_2', 'TLSv1_3', 'TLS_AUTO']
 

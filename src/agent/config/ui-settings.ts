@@ -10,12 +10,12 @@ const contentPath = z
 
 export const uiKeys = {
   uiConfig: z.object({ enabled: z.boolean().optional(), contentPath: contentPath.optional() }).prefault({}),
-  /** Former names of the two above. */
+  /** Deprecated aliases of `ui_config.enabled` and `ui_config.content_path`. */
   ui: z.boolean().optional(),
   uiContentPath: contentPath.optional(),
 }
 
-/** With a slash at both ends; undefined if the UI is off. */
+/** Returns the UI's path with a slash at both ends, or undefined if the UI is off. */
 export function uiPathOf({ uiConfig, ui, uiContentPath, dev }: z.infer<z.ZodObject<typeof uiKeys>> & { dev: boolean }): string | undefined {
   if (!(uiConfig.enabled ?? ui ?? dev)) return undefined
   return `/${uiConfig.contentPath || uiContentPath || 'ui'}/`.replaceAll('//', '/')

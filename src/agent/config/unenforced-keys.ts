@@ -3,7 +3,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { hasJoined, hasOwnData, sharesStore } from './own-data.ts'
 import type { UnservedConfig } from './unserved.ts'
 
-/** Returns the warnings. */
+/** Returns the warnings, or throws if the agent has no data yet. */
 export function checkUnenforcedKeys({ serfLanAllowedCidrs, tls, limits }: UnservedConfig, dataDir: string | undefined): string[] {
   const rows = [
     ['serf_lan_allowed_cidrs', Boolean(serfLanAllowedCidrs?.length), 'restrict ports.server with a firewall'],

@@ -42,7 +42,7 @@ const acl = {
       agentMaster: noted(text, former),
     }),
   }).optional(),
-  /** Former names. `acl-settings.ts` replaces them before this schema is applied. */
+  /** Deprecated names. `acl-settings.ts` renames them before this schema is applied. */
   aclAgentMasterToken: noted(text, former),
   aclAgentToken: noted(text, former),
   aclToken: noted(text, former),
@@ -57,7 +57,7 @@ const acl = {
   aclEnforceVersion8: flag.optional().meta({ wire: 'acl_enforce_version_8', note: 'Consul also ignores it; remove it' }),
 }
 
-/** Other ways to join than those of `join-keys.ts`. An agent that is told to use `autoConfig` is refused. */
+/** Consul's join methods that are not supported. An agent that depends on `autoConfig` to join is refused. */
 const joining = {
   rejoinAfterLeave: noted(flag, 'a client always joins again, and servers discover each other through etcd', false, { client: '' }),
   serverRejoinAgeMax: noted(span, 'servers discover each other through etcd'),
@@ -181,7 +181,7 @@ const webUi = {
   }).optional(),
 }
 
-/** Consul does not let operators set these either. */
+/** Internal settings, which Consul does not let operators set either. */
 const fixed = {
   aeInterval: noted(span, timing),
   checkDeregisterIntervalMin: noted(span, timing),
@@ -224,7 +224,7 @@ const enterpriseKeys = {
   ),
 }
 
-/** Keys of blocks that have supported keys, too. */
+/** Keys without effect in blocks that also have supported keys. */
 const besideServed = {
   ports: block({
     serfLan: noted(whole, gossip, -1),
@@ -301,7 +301,8 @@ export const UnservedConfig = z.object({
   enableDebug: noted(flag, 'there are no debug endpoints', false),
   experiments: noted(texts, 'there are no experiments to choose'),
   rpc: noted(block({ enableStreaming: flag }), 'there is no RPC between servers'),
-  // It takes effect. It is listed here so that a malformed value, which earlier releases ignored, does not stop an agent with data.
+  // This key does take effect. It is listed here so that a malformed value, which earlier releases ignored, does not stop an agent with
+  // data.
   unixSockets: block({ group: text, mode: z.string().regex(/^0*[0-7]{0,4}$/, 'must be octal, such as "0660"'), user: text }).optional(),
   useStreamingBackend: noted(flag, 'reads are always streamed from memory', true),
   xds: noted(block({ updateMaxPerSecond: z.number() }), 'proxies receive each change at once'),

@@ -7,7 +7,7 @@ import { LRUCache } from 'lru-cache'
 import type { Tables } from '../catalog/tables.ts'
 import type { AddressPool } from './hosts.ts'
 
-/** The last revision that touched one of the topics, and the last one of all. */
+/** The catalog's current revision, and the last revision that changed any of the given topics. */
 export type Versions = Pick<Tables, 'revision' | 'indexOf'>
 
 /** A finished reply, and the positions of what differs each time it is sent. */
@@ -18,7 +18,7 @@ export interface Template {
   serialAt: number
   /** Address records picked at random for each reply, `stride` bytes apart; the first address is at `firstAt`. */
   draw: { pool: AddressPool; count: number; firstAt: number; stride: number } | undefined
-  /** The records are in random order: other orders are cached beside this one. */
+  /** Whether the records are in random order. If so, several orders are cached. */
   shuffled: boolean
 }
 
@@ -29,21 +29,21 @@ interface CacheEntry extends Template {
   nextOrder: number
   /** Number of hits. */
   hits: number
-  /** The topics' index when the reply was made. */
+  /** Index of the topics when the reply was built. */
   index: number
   /** The tables' revision at which `index` was last found valid. */
   checkedAtRevision: number
-  /** By address: the hit that included it last, so that a reply has each address once. */
+  /** For each address, the number of the hit that last included it, so that no reply repeats an address. */
   lastHitOf: Float64Array
 }
 
-/** Enough for the longest name with an OPT record. Longer queries are not cached. */
+/** Size limit of a cached query, enough for the longest name with an OPT record. */
 const maxKeyBytes = 300
 const maxReplies = 4096
 const maxBytes = 32 * 1024 * 1024
 /** Failed lookups have a small cache of their own, so that a flood of unknown names does not evict useful replies. */
 const maxErrors = 512
-/** Orders cached of one answer. One is replaced by a new order every 8 hits. */
+/** Number of record orders that are cached for one answer. Every 8th hit replaces one with a new order. */
 const maxOrders = 8
 const rcodeMask = 0x0f
 
@@ -90,7 +90,7 @@ export class AnswerCache {
 
   set(message: Buffer, template: Template): void {
     if (message.length > maxKeyBytes) return
-    // Not from Node's shared buffer pool: a small slice of it would keep the whole pool in memory.
+    // Avoid Node's shared buffer pool: a small slice of it would keep the whole pool in memory.
     const bytes = Buffer.allocUnsafeSlow(template.bytes.length)
     template.bytes.copy(bytes)
     const place = (template.bytes[3]! & rcodeMask) === 0 ? this.#answers : this.#errors

@@ -1,6 +1,6 @@
 /**
- * Reads from the catalog what a name stands for, with the topics that the answer depends on. Critical instances are never returned.
- * Instances of a peer are only found under the name of that peer.
+ * Resolves DNS names from the catalog, and returns the topics that each answer depends on. Critical instances are never returned. Instances
+ * of a peer are found only under the name of that peer.
  */
 import { LRUCache } from 'lru-cache'
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
@@ -21,11 +21,11 @@ import { canonicalAddress, type WholeCatalog } from './whole-catalog.ts'
 export interface QueryResult extends Omit<NamedQuery, 'instances'> {
   /** Usable instances, in the order in which to try them. */
   nodes: readonly CheckServiceNode[]
-  /** Set if another partition exports them. */
+  /** The exporting partition, if the instances come from another one. */
   partition?: string | undefined
 }
 
-/** What the names of one admin partition are read from. */
+/** The sources from which the names of one admin partition are resolved. */
 export interface DnsPartition {
   tables: Tables
   resolver: Resolver
@@ -37,7 +37,7 @@ export interface DnsPartition {
 
 export type VisibleTo = (secretId: string) => (nodes: CheckServiceNode[]) => CheckServiceNode[]
 
-/** What the catalog says to one viewer; without a viewer, everything. */
+/** Returns the names that a viewer's token may read. Without a viewer, nothing is filtered. */
 export function namesFor(
   viewer: DnsViewer | undefined,
   options: Pick<DnsPartition, 'tables' | 'query'> & Omit<CatalogNamesOptions, 'tables' | 'query' | 'partition'>,
@@ -49,17 +49,17 @@ export function namesFor(
 }
 
 interface CatalogNamesOptions {
-  /** What the agent's default token may read. */
+  /** The catalog, filtered to what the viewer's token may read. */
   tables: ReadTables
   whole: WholeCatalog
   /** Executes the prepared query of this name or id; undefined when there is none. */
   query: (nameOrId: string) => QueryResult | undefined
   freshness: (peer: string, service: string) => Freshness
   datacenter: string
-  /** That of the tables. */
+  /** The partition that the tables belong to. */
   partition: string
   onlyPassing: boolean
-  /** Without it, other partitions have no names. */
+  /** Resolves names of other partitions. If absent, such names do not exist. */
   foreign?: Pick<Names, 'of'>
 }
 
@@ -145,7 +145,10 @@ export class CatalogNames implements Names {
   }
 }
 
-/** An export does not open the node, whose name would not resolve. With an address of its own, an instance gets an `addr` name in SRV records. */
+/**
+ * Hides the node of an exported instance: an export does not grant access to it, so its name would not resolve. The instance inherits the
+ * node's address, and so gets an `addr` name in SRV records.
+ */
 export function withoutNode({ instance: { node, service }, ...rest }: NamedInstance): NamedInstance {
   const { port, tags } = service
   const address = service.address || node.address
@@ -157,7 +160,7 @@ export function withoutNode({ instance: { node, service }, ...rest }: NamedInsta
   return { ...rest, instance: { node: { node: '', address, meta: null }, service: { address, port, tags, taggedAddresses } } }
 }
 
-/** Those without a critical check. */
+/** Returns the instances without a critical check, or only the passing ones with `onlyPassing`. */
 export function usableOf(all: readonly CheckServiceNode[], onlyPassing: boolean): NamedInstance[] {
   const instances: NamedInstance[] = []
   for (const instance of all) {
@@ -173,7 +176,7 @@ export function readInstances(tables: ReadTables, kind: InstanceKind, service: s
   return kind === 'service' ? tables.instances(service, peer) : tables.connectInstances(service, peer)
 }
 
-/** Only checks of the node and of this service count. */
+/** Returns the instance's SRV weight. Only the checks of its node and of its own service count. */
 function weightOf({ service, checks }: CheckServiceNode): number {
   const counted = checks.filter(check => check.serviceName === service.service || check.serviceName === '')
   return aggregateStatus(counted) === 'warning' ? service.weights.warning : service.weights.passing

@@ -20,7 +20,7 @@ export class DnsViewer implements Viewer {
     this.#token = this.#resolve(secretId)
   }
 
-  /** False if the permissions of the token or the mode have changed. */
+  /** Returns false if the token's permissions or the ACL mode have changed since this viewer was created. */
   isCurrent(secretId: string): boolean {
     if (this.#resolver.mode !== this.#mode) return false
     if (this.#mode === 'off') return true

@@ -1,6 +1,6 @@
 /**
- * What names of other admin partitions stand for, to one token: what it may read there, and the services that are exported to the partition of the
- * agent. A partition that does not exist answers like one in which the token may read nothing.
+ * Resolves DNS names in other admin partitions for one token. It sees what it may read there, and the services that are exported to the
+ * agent's partition. A partition that does not exist looks like one in which the token may read nothing.
  */
 import { LRUCache } from 'lru-cache'
 import { MeshError } from '../../lib/errors.ts'
@@ -16,7 +16,7 @@ import { DnsViewer } from './dns-viewer.ts'
 import { noNames, type Found, type Names } from './names.ts'
 import { WholeCatalog } from './whole-catalog.ts'
 
-/** With the tables and the resolver of the agent's partition. */
+/** `tables` and `resolver` belong to the agent's own partition. */
 export interface ForeignNamesOptions extends Pick<DnsPartition, 'tables' | 'resolver'> {
   partitionOf?: ((name: string) => DnsPartition | undefined) | undefined
   token: () => string
@@ -43,7 +43,10 @@ export class ForeignNames {
     this.#options = options
   }
 
-  /** For one question: a later one may find other permissions. The topics are those of the agent's partition. */
+  /**
+   * Returns the names of a partition. Use the result for one query only, because permissions may change. Its topics refer to the tables of
+   * the agent's partition.
+   */
   of(partition: string): Names {
     const view = this.#viewOf(partition)
     const there = view?.names ?? noNames
@@ -52,7 +55,7 @@ export class ForeignNames {
       ...noNames,
       instances: (kind, service, peer) => {
         const imported = peer === '' && kind !== 'ingress' ? this.#imported(partition, kind, service) : nothing
-        // While ACLs only report, an export must not be noted as a denial.
+        // In the ACL mode `report`, skip the token's own lookup, which would report an exported service as a denial.
         const isAnswered = imported.value.length > 0 && view?.viewer.overlooks
         const own = isAnswered ? nothing : there.instances(kind, service, peer)
         const { value, topics } = this.#found(partition, view, own)
@@ -83,7 +86,7 @@ export class ForeignNames {
     return { value: usableOf(found.value, onlyPassing).map(withoutNode), topics: [...topics, ...found.topics] }
   }
 
-  /** Adds what the answer depends on besides: whether the partition exists, and what the token may do there. */
+  /** Adds the topics that the answer also depends on: the existence of the partition, and the token's permissions there. */
   #found<T>(partition: string, view: View | undefined, { value, topics }: Found<T>): Found<T> {
     if (!topics) return { value, topics }
     const ofToken = view ? topicsOfToken(view.partition.resolver, this.#options.token()) : []
@@ -98,7 +101,7 @@ export class ForeignNames {
     const known = this.#views.get(name)
     if (known?.partition.tables === partition.tables && known.viewer.isCurrent(token())) return known
     const viewer = new DnsViewer(withoutDenials(partition.resolver), token())
-    // The token that is stored with a query lends its rights to its own partition only.
+    // The token stored with a prepared query grants access only within its own partition, so the agent's token must also allow the result.
     const query: DnsPartition['query'] = nameOrId =>
       partition.query(nameOrId, secretId => nodes => viewer.filter('')(viewer.filter(secretId)(nodes)))
     const { tables, freshness } = partition
@@ -109,7 +112,9 @@ export class ForeignNames {
   }
 }
 
-/** What the permissions of a token depend on. One that is unknown may be created, in this partition or in the default one. */
+/**
+ * Returns the topics that a token's permissions depend on. An unknown token may still be created, in this partition or in the default one.
+ */
 export function topicsOfToken(resolver: Resolver, secretId: string): readonly string[] {
   const resolved = resolver.resolve(secretId)
   return resolved instanceof MeshError ? anyToken : resolved.topics
@@ -117,7 +122,10 @@ export function topicsOfToken(resolver: Resolver, secretId: string): readonly st
 
 const anyToken = [...unrestricted.topics, 'acl-token', foreignTopic(defaultPartition, 'acl-token')]
 
-/** The report of a partition would show the tokens of others. In the mode `report` it has to: their lookups would fail once ACLs are enforced. */
+/**
+ * Hides enforced denials, because a partition's report would reveal the tokens of other partitions. In the mode `report`, they are still
+ * recorded, since those lookups would fail once ACLs are enforced.
+ */
 function withoutDenials(resolver: Resolver): Resolver {
   return {
     get mode() {

@@ -36,7 +36,10 @@ export function addressPoolOf(
   return { width: family === 4 ? 4 : 16, all: Buffer.concat([...addresses.keys()].map(addressBytes)), instances: owners }
 }
 
-/** The instance's own address, else its node's. The node's also when the service's address is the queried name itself, which would loop. */
+/**
+ * Returns the instance's address, else its node's. The node's address is also used if the instance's is the queried name itself, which
+ * would loop.
+ */
 export function hostOf({ node, service }: NamedInstance['instance'], asked: string, choice: AddressChoice): string | undefined {
   const serviceAddress = selectServiceAddress(service, choice)
   const nodeAddress = selectNodeAddress(node, choice)

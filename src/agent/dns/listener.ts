@@ -18,7 +18,7 @@ export type DnsSettings = Pick<AgentConfig, 'domain' | 'altDomain' | 'recursors'
 
 export interface DnsListenerOptions {
   address: string
-  /** 0 takes any port that is free for both UDP and TCP. */
+  /** Port 0 picks any port that is free for both UDP and TCP. */
   port: number
   config: DnsSettings
   /** Called for the first configuration and after each reload. The result returns the responder for the next query. */
@@ -94,7 +94,7 @@ export async function startDnsListener(options: DnsListenerOptions): Promise<Dns
   }
 }
 
-/** Creates what answers queries under one configuration. */
+/** Creates the responder and the recursors for one configuration. */
 function createAnswerer({ responders, clock = systemClock, random = Math.random }: DnsListenerOptions, config: DnsSettings) {
   const { recursors: addresses, dnsConfig } = config
   const timeoutMs = dnsConfig.recursorTimeoutMs

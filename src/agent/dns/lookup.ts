@@ -1,4 +1,4 @@
-/** Finds what a parsed name asks for: names of other datacenters do not exist here, tags select instances, and their order is random. */
+/** Looks up a parsed DNS name. Names of other datacenters do not exist here, tags filter the instances, and their order is random. */
 import type { Freshness } from '../../mesh/peering/freshness.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
@@ -8,7 +8,7 @@ import type { Form } from './question.ts'
 export interface LookupOptions {
   names: Names
   datacenter: string
-  /** That of the agent. */
+  /** The agent's partition. */
   partition: string
   random: () => number
 }
@@ -26,7 +26,7 @@ export class Lookup {
     this.#random = random
   }
 
-  /** Usable instances, by node name, then service id. */
+  /** Returns the usable instances, sorted by node name, then by service id. */
   instances(form: Extract<Form, { form: InstanceKind }>): Found<readonly NamedInstance[]> {
     if (!this.#isOurs(form.datacenter)) return { value: [], topics: [] }
     const { value, topics } = this.#namesOf(form.partition).instances(form.form, form.service, form.form === 'service' ? form.peer : '')
@@ -39,7 +39,7 @@ export class Lookup {
     return this.#isOurs(form.datacenter) ? this.#namesOf(form.partition).query(form.query) : undefined
   }
 
-  /** All in random order, picked one at a time: taking 3 of 10,000 costs 3 picks. */
+  /** Yields the items in random order, lazily: taking 3 of 10,000 costs 3 picks. */
   *drawn<T>(all: readonly T[]): Generator<T> {
     const pool = [...all]
     for (let left = pool.length; left > 0; left--) {
@@ -70,7 +70,7 @@ export class Lookup {
     }
   }
 
-  /** The name of an address of our own cluster. */
+  /** Returns the reverse (PTR) name of an address in this cluster. */
   reverse(address: string): string | undefined {
     return this.#names.reverse(address)
   }

@@ -1,6 +1,6 @@
 /**
- * Tells agents on other hosts what names stand for, for their DNS servers, as far as the default token of each may see it. A name that was asked for
- * is watched from then on, and the agent is told when its answer is another one.
+ * Resolves DNS names on a server for client agents, filtered by each agent's default token. Once an agent has requested a name, the server
+ * watches it and notifies the agent when the answer changes.
  */
 import { pause } from '../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -19,21 +19,21 @@ export type NameServiceOptions = Pick<DnsServerOptions, 'tables' | 'resolver' | 
   clock: Clock
 }
 
-/** An agent is told at most this often, so that a busy catalog costs few calls. */
+/** Minimum time between two notifications of one agent, so that a busy catalog causes few calls. */
 const minIntervalMs = 40
-/** An agent waits for changes again as soon as it was told about some. */
+/** A session expires after this long without a call. A healthy agent polls again as soon as it gets a response. */
 const idleMs = 30_000
-/** Changes that fill an answer of this size are followed by the rest in the next one. */
+/** Size limit of one response with changes. The remaining changes follow in the next response. */
 const answerBytes = 1024 * 1024
 
 /** The names that one agent asked for. */
 interface Session {
   id: string
   access: Access
-  /** With the version that the agent has. */
+  /** The watched names, each with the version that the agent has. */
   names: Map<string, string>
   changed: Set<string>
-  /** When the agent was last told about a change, in monotonic ms. */
+  /** When the agent was last notified, in monotonic ms. */
   toldMs: number
   /** Set while the agent waits for a change. */
   wake: (() => void) | undefined
@@ -44,9 +44,9 @@ interface Session {
 export class NameService {
   readonly #options: NameServiceOptions & { whole: WholeCatalog }
   readonly #watched: WatchedNames<Session>
-  /** By token. */
+  /** One `Access` per token, shared by the sessions that use it. */
   readonly #access = new Map<string, Access>()
-  /** By the id of the node. */
+  /** Sessions by node id. */
   readonly #sessions = new Map<string, Session>()
   #told = 0
 
@@ -57,7 +57,7 @@ export class NameService {
     this.#watched = new WatchedNames({ tables, names, onChange: (key, sessions) => note(sessions, [key]) })
   }
 
-  /** Answers `nodeApi.dns`. `signal` is aborted when the agent gives up the call. */
+  /** Answers `nodeApi.dns`. `signal` is aborted when the agent cancels the call. */
   async answer(body: Buffer, from: { id: string }, signal: AbortSignal): Promise<Buffer> {
     const call = parseCall(body)
     if (call.begin) this.#begin(call.session, call.begin.token, from.id)
@@ -71,7 +71,7 @@ export class NameService {
     }
     if (call.watch) {
       const changes = await this.#changes(from.id, session, signal)
-      // The changes are lost, and the agent begins another session.
+      // The cancelled response is lost with its changes, so the agent must start a new session.
       if (signal.aborted) this.#end(from.id, session)
       return changes
     }
@@ -94,7 +94,7 @@ export class NameService {
     this.#sessions.set(node, session)
   }
 
-  /** Ends the session if no call is made, nor waits, after a while. */
+  /** Restarts the idle timer, which closes the session unless a call arrives or a long poll is open. */
   #expect(node: string, session: Session): void {
     session.idle?.cancel()
     session.idle = this.#options.clock.after(idleMs, () => (session.wake ? this.#expect(node, session) : this.#end(node, session)))
@@ -118,7 +118,7 @@ export class NameService {
     session.access.foreign.watched.unwatch(key, session)
   }
 
-  /** The present answer for a name, as a part of a NamesReply. The name is watched from now on. */
+  /** Returns the current answer for a name, as one JSON element of a NamesReply, and watches the name from now on. */
   #tell(session: Session, key: string, known: string): string {
     const subject = parseNameKey(key)
     if (!subject) throw new MeshError('bad-request', `${JSON.stringify(key)} names nothing that DNS asks for`)
@@ -182,7 +182,7 @@ export class NameService {
   }
 }
 
-/** What a token may see now. */
+/** The names that one token may read, kept current as its permissions change. */
 class Access {
   readonly #options: NameServiceOptions & { whole: WholeCatalog }
   readonly #subscription: { close(): void }
@@ -190,7 +190,7 @@ class Access {
   #names: CatalogNames | undefined
   readonly token: string
   readonly sessions = new Set<Session>()
-  /** Names of other partitions are watched as this token sees them: a change that it may not see must not wake its agents. */
+  /** Names of other partitions, watched separately for each token: a change that the token may not see must not wake its agents. */
   readonly foreign: { names: Names; watched: WatchedNames<Session> }
 
   constructor(options: NameServiceOptions & { whole: WholeCatalog }, token: string) {
@@ -215,7 +215,7 @@ class Access {
     return this.#viewer.isUnrestricted ? tables : new VisibleTables(tables, this.#viewer)
   }
 
-  /** Made only if needed: most tokens see all of a name, or nothing. */
+  /** The names filtered by the token. They are built lazily, because most tokens see either all of a name or none of it. */
   get names(): CatalogNames {
     this.#check()
     // The agents apply `only_passing` of their own configuration.
@@ -226,7 +226,7 @@ class Access {
     this.#subscription.close()
   }
 
-  /** If the token may see something else than before, its agents are told about all of their names. */
+  /** If the token's permissions have changed, marks all names of its sessions as changed. */
   #check(): void {
     if (this.#viewer.isCurrent(this.token)) return
     this.#viewer = new DnsViewer(this.#options.resolver, this.token)
@@ -235,7 +235,7 @@ class Access {
   }
 }
 
-/** The answers for these names may be others now. */
+/** Marks these names as possibly changed, and wakes the long polls of the sessions. */
 function note(sessions: Iterable<Session>, keys: Iterable<string>): void {
   for (const session of sessions) {
     for (const key of keys) session.changed.add(key)

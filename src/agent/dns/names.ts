@@ -1,4 +1,4 @@
-/** Where the DNS server finds out what a name stands for: in the catalog on a server (`catalog-names.ts`), from a server on other hosts. */
+/** The interface through which the DNS server resolves names: from the catalog on a server, and from a server's answers on a client agent. */
 import { unknownFreshness, type Freshness } from '../../mesh/peering/freshness.ts'
 import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
 
@@ -8,23 +8,26 @@ export interface Found<T> {
   topics: readonly string[] | undefined
 }
 
-/** All may throw a `NameAwaited`. Names are lower case; an empty `peer` is the local cluster. */
+/** Every method may throw `NameAwaited`. Names are lower case, and an empty `peer` means the local cluster. */
 export interface Names {
-  /** Usable instances, by node name, then service id. */
+  /** Returns the usable instances, sorted by node name, then by service id. */
   instances(kind: InstanceKind, service: string, peer: string): Found<readonly NamedInstance[]>
   node(node: string, peer: string): Found<NamedNode | undefined>
   virtualAddress(service: string, peer: string): Found<string | undefined>
   /** Executes the prepared query of this name or id; undefined when there is none. */
   query(nameOrId: string): NamedQuery | undefined
-  /** `NODE.node.DC` or `SERVICE.service.DC` for an address of the agent's partition, outside the default one with `PARTITION.ap.DC.dc`; imported addresses have no reverse name. */
+  /**
+   * Returns `NODE.node.DC` or `SERVICE.service.DC` for an address in the agent's partition. Outside the default partition,
+   * `PARTITION.ap.DC.dc` replaces `DC`. Imported addresses have no reverse name.
+   */
   reverse(address: string): string | undefined
   /** How old the imported data of a peer's service may be. */
   freshness(peer: string, service: string): Freshness
-  /** The names of another partition than that of the agent. */
+  /** Returns the names of a partition other than the agent's. */
   of(partition: string): Names
 }
 
-/** Of a partition that does not exist, or in which nothing may be read. */
+/** The names of a partition that does not exist, or in which nothing may be read. */
 export const noNames: Names = {
   instances: () => ({ value: [], topics: [] }),
   node: () => ({ value: undefined, topics: [] }),
@@ -35,7 +38,7 @@ export const noNames: Names = {
   of: () => noNames,
 }
 
-/** Thrown when a server has to be asked first. `resume` asks it and then runs `again`; it rejects if no server answers. */
+/** Thrown when a name must first be fetched from a server. `resume` fetches it and then runs `again`, or rejects if no server responds. */
 export class NameAwaited extends Error {
   override readonly name = 'NameAwaited'
   readonly resume: <T>(again: () => T | Promise<T>) => Promise<T>

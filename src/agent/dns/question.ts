@@ -9,11 +9,11 @@ import { addressText } from '../../lib/net/address-bytes.ts'
 import { textOf } from '../../mesh/match/text.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 
-/** Where to look a name up. An empty `datacenter` is our own; at most one of it and `peer` is set. */
+/** Where to look a name up. An empty `datacenter` means the local one. At most one of `datacenter` and `peer` is set. */
 export interface Locality {
   datacenter: string
   peer: string
-  /** Absent for that of the agent. */
+  /** Absent for the agent's own partition. */
   partition?: string
 }
 
@@ -26,7 +26,7 @@ export type Form =
   | ({ form: 'node'; node: string } & Locality)
   /** A prepared query, by name or id. */
   | ({ form: 'query'; query: string } & Omit<Locality, 'peer'>)
-  /** `name` is the owner of the record: lower case left of the zone. */
+  /** An `addr` name. `name` is the owner name of the record, with the labels left of the zone in lower case. */
   | { form: 'address'; address: string; name: string }
   /** An `addr` name whose length fits no address: an empty answer without an error. */
   | { form: 'nothing' }
@@ -56,7 +56,7 @@ export function zonesOf(domain: string, altDomain: string | undefined): Zones {
   return { primary: labels(domain), alternative: altDomain ? labels(altDomain) : undefined }
 }
 
-/** If one zone contains the other, the longer one wins. */
+/** Finds the zone that a name is in. If one zone contains the other, the longer one wins. */
 export function matchZone(labels: readonly string[], zones: Zones): ZoneMatch | undefined {
   // DNS labels are bytes; service names in them are UTF-8.
   const lower = labels.map(label => nameKey(textOf(label)))
@@ -78,7 +78,7 @@ const keywords = new Set(['service', 'connect', 'virtual', 'ingress', 'node', 'q
 const pairKinds = new Set(['ns', 'ap', 'dc', 'peer'])
 const unknown: Form = { form: 'unknown' }
 
-/** The form of a name inside a zone. Reads keywords from the right, so that a service may be called `node`. `datacenter` is our own. */
+/** Parses a name inside a zone. Keywords are read from the right, so that a service may be called `node`. `datacenter` is the local one. */
 export function parseForm(match: ZoneMatch, type: number, datacenter = ''): Form {
   const { rest } = match
   for (let i = rest.length - 1; i >= 0; i--) {
@@ -90,7 +90,10 @@ export function parseForm(match: ZoneMatch, type: number, datacenter = ''): Form
   return unknown
 }
 
-/** A partition may be called `node`, too: `web.service.node.ap`. Not in a datacenter called `ap`, where that is the name of a node. */
+/**
+ * Whether a label is a keyword rather than a partition's name, as `node` is in `web.service.node.ap`. In a datacenter called `ap`, that
+ * example names a node instead.
+ */
 function isKeyword(labels: readonly string[], at: number, datacenter: string): boolean {
   if (!keywords.has(labels[at]!)) return false
   return labels[at + 1] !== 'ap' || datacenter === 'ap' || !labels.slice(0, at).some(label => keywords.has(label))
@@ -100,7 +103,8 @@ function isKeyword(labels: readonly string[], at: number, datacenter: string): b
 export function isEmptyNonTerminal({ rest }: ZoneMatch, datacenter: string): boolean {
   const at = rest.findLastIndex((_, i) => isKeyword(rest, i, datacenter))
   if (at > 1 || (at === 1 && rest[0] !== '_tcp')) return false
-  // The second half of a pair. `ns.consul` is the name server in the SOA, and does not exist, as in Consul.
+  // The name may start with the second half of a pair, as in `peer.consul`. `ns.consul` is excluded: it is the name server in the SOA, and
+  // does not exist, as in Consul.
   const isHalf = at === -1 && rest.length % 2 === 1 && pairKinds.has(rest[0]!) && (rest.length > 1 || rest[0] !== 'ns')
   const locality = parseLocality(rest.slice(isHalf ? 1 : at + 1), 'datacenter')
   return locality !== undefined && (locality.datacenter === '' || locality.datacenter === nameKey(datacenter))
@@ -155,7 +159,10 @@ function serviceForm(parts: string[], suffix: string[]): Form {
   return { form: 'service', service: parts.at(-1)!, tag: parts.slice(0, -1).join('.'), ...locality }
 }
 
-/** The end of a name: pairs such as `dc1.dc`, each kind once and in any order, or a lone label. `single` says what that means. */
+/**
+ * Parses the labels right of the keyword: pairs such as `dc1.dc`, each kind once and in any order, or one label, whose meaning `single`
+ * gives.
+ */
 function parseLocality(suffix: string[], single: 'datacenter' | 'peer'): Locality | undefined {
   const locality: Locality = { datacenter: '', peer: '' }
   if (suffix.length === 1) return { ...locality, [single]: suffix[0]! }
@@ -176,8 +183,8 @@ function withoutPeer({ datacenter, partition }: Locality): Omit<Locality, 'peer'
 }
 
 /**
- * The labels that say where a node or service is, for names in answers. `own` is the partition of the agent. They name the partition unless both are
- * the default one, so that other agents resolve them, too.
+ * Returns the labels that locate a node or service in an answer's name. `own` is the agent's partition. The labels include the partition
+ * unless both it and `own` are the default one, so that other agents can resolve the name, too.
  */
 export function placeLabels({ datacenter, peer, partition }: Locality, own: string): string {
   const named = partition ?? own
@@ -187,7 +194,7 @@ export function placeLabels({ datacenter, peer, partition }: Locality, own: stri
 
 /** 8 hex digits are an IPv4 address, 32 an IPv6 address. Labels to the right of `addr` are ignored. */
 function addressForm(hex: string, match: ZoneMatch): Form {
-  // As Consul, which halves the length first: 9 digits are a malformed IPv4 address (NXDOMAIN), 7 digits get an empty answer.
+  // Like Consul, halve the length first: 9 digits are a malformed IPv4 address (NXDOMAIN), 7 digits get an empty answer.
   const bytes = Math.floor(hex.length / 2)
   if (bytes !== 4 && bytes !== 16) return { form: 'nothing' }
   if (hex.length % 2 === 1 || !/^[0-9a-f]+$/.test(hex)) return unknown

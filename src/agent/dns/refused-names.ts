@@ -1,6 +1,6 @@
 /**
- * The names of an agent whose default token is refused: none, with an error and not as names that do not exist. Consul answers SERVFAIL, too: resolvers
- * then ask another server, and remember nothing. Only prepared queries with a token of their own are answered.
+ * The names of an agent whose default token is refused: every lookup fails with SERVFAIL rather than NXDOMAIN, as in Consul. Resolvers then
+ * try another server and cache nothing. Only prepared queries with their own token are answered.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { Freshness } from '../../mesh/peering/freshness.ts'
@@ -8,7 +8,7 @@ import type { NamedQuery } from '../../wire/dns/remote-names.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { Names } from './names.ts'
 
-/** Why the token counts for nothing; `unavailable` if no server can say what it may do. */
+/** Returns why the token is refused while ACLs are enforced. The code is `unavailable` if no server can resolve it. */
 export function problemOfToken(resolver: Resolver, secretId: string): MeshError | undefined {
   if (resolver.mode !== 'enforce') return undefined
   const found = resolver.resolve(secretId)
@@ -44,7 +44,7 @@ export class RefusedNames implements Names {
     return found && found.instances.length > 0 ? found : this.#refuse()
   }
 
-  /** Recursors may know the address. */
+  /** Finds nothing instead of failing, because a recursor may know the address. */
   reverse(): undefined {
     return undefined
   }

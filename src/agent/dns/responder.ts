@@ -20,21 +20,21 @@ import type { Recursors } from '../../wire/dns/recursors.ts'
 import { fitReply, roomFor, type Transport, withAliases } from './trim.ts'
 import { maxChasedRecords, withinTtl, Zone, type Chase, type ZoneAnswer } from './zone.ts'
 
-/** Names outside our zones that may be looked up for one query. */
+/** Maximum number of names outside our zones that are looked up for one query. */
 const maxChases = 5
 const truncatedFlag = 0x02
 const headerBytes = 12
-/** An OPT record without options; the five numbers at the end of an SOA record. */
+/** Size of an OPT record without options, and of the five numbers at the end of an SOA record. */
 const optBytes = 11
 const soaNumbersBytes = 20
 
 export interface ResponderOptions {
   names: Names
-  /** Tells whether what a cached reply was made from has changed. */
+  /** Catalog revisions, which show whether a cached reply is outdated. */
   versions: Versions
   config: DnsSettings
   datacenter: string
-  /** That of the agent. Default: the default one. */
+  /** The agent's partition; the default partition if absent. */
   partition?: string
   recursors: Recursors
   logger: Logger
@@ -67,7 +67,7 @@ export class Responder {
     this.#logger = options.logger
   }
 
-  /** The reply; undefined if the message gets none. A promise only if a recursor or a server has to be asked. */
+  /** Returns the reply, or undefined if the message gets none. Returns a promise only if a recursor or a server must be queried. */
   respond(message: Buffer, transport: Transport): Buffer | undefined | Promise<Buffer | undefined> {
     const caches = this.#kept[transport].get(message)
     if (caches) return caches
@@ -140,7 +140,7 @@ export class Responder {
     const reply = await this.#recursors.ask(query, transport)
     if (!reply) return this.#bare(query, rcodes.serverFailure, true)
     const { bytes } = roomFor(query, transport, this.#config.udpAnswerLimit)
-    // Longer than the client accepts: set TC, so that it asks again over TCP.
+    // If the reply is longer than the client accepts, set TC, so that it retries over TCP.
     const fitting = transport === 'udp' && reply.length > bytes ? truncate(reply, query) : Buffer.from(reply)
     fitting.writeUInt16BE(query.id, 0)
     // Repeat the client's spelling: some clients compare the case of letters.
@@ -170,7 +170,7 @@ export class Responder {
   }
 
   #failed(query: Query, error: unknown): Buffer | undefined {
-    // No server could be asked, or the token of the agent is refused. That is logged once for all queries.
+    // No server is reachable, or the agent's token is refused. Both are logged elsewhere, once rather than per query.
     if (error instanceof MeshError && (error.code === 'unavailable' || error.code === 'permission-denied'))
       return this.#bare(query, rcodes.serverFailure, this.#recursors.configured)
     logInternalError(this.#logger, error, 'answering a DNS query; replied SERVFAIL', { type: query.type })
@@ -189,13 +189,13 @@ function keyOf(message: Buffer, { edns, question }: Query): Buffer | undefined {
   return plain
 }
 
-/** The cacheable form of a reply; undefined if the answer must be made anew each time. */
+/** The cacheable form of a reply; undefined if the answer must be rebuilt each time. */
 function templateOf(query: Query, reply: Buffer, found: ZoneAnswer): Template | undefined {
   const { topics, pool, authority, additional, shuffled } = found
   if (!topics) return undefined
   const end = reply.length - (query.edns ? optBytes : 0)
   const count = reply.readUInt16BE(6)
-  // Some answers were left out: each reply picks others.
+  // Some answers were left out, and each reply must pick different ones, so do not cache.
   if (shuffled && count < found.answer.length) return undefined
   if (!pool || pool.instances.length < 2 || count === 0) {
     const [soa] = authority

@@ -1,4 +1,7 @@
-/** The DNS server of a server: answers from the catalog. DNS queries carry no token, so they see what the agent's DNS token may read. */
+/**
+ * The DNS server of a server agent, which answers from the catalog. DNS queries carry no token, so they see what the agent's DNS token may
+ * read.
+ */
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Registry } from '../../lib/metrics.ts'
@@ -13,16 +16,16 @@ import { WholeCatalog } from './whole-catalog.ts'
 export type { DnsPartition, VisibleTo } from './catalog-names.ts'
 export type { DnsServer } from './listener.ts'
 
-/** With the parts of the default partition. */
+/** The inherited `DnsPartition` fields describe the default partition. */
 export interface DnsServerOptions extends DnsPartition {
   address: string
-  /** 0 takes any port that is free for both UDP and TCP. */
+  /** Port 0 picks any port that is free for both UDP and TCP. */
   port: number
   /** The current DNS token, or else the default token; empty if the agent has none. */
   defaultToken: () => string
   config: DnsSettings
   datacenter: string
-  /** Any partition, for names with `.ap`; undefined if it does not exist. Its resolver judges any token for that partition. */
+  /** Finds a partition for names with `.ap`; undefined if it does not exist. Its resolver authorizes any token for that partition. */
   partitionOf?: ((name: string) => DnsPartition | undefined) | undefined
   logger: Logger
   metrics: Registry
@@ -47,7 +50,7 @@ export function startDnsServer(options: DnsServerOptions): Promise<DnsServer> {
       }
       let viewer = new DnsViewer(resolver, defaultToken())
       let responder = create(viewer)
-      // Another token gets a new responder, so that the cache never shows what it may not read.
+      // A changed token gets a new responder, so that cached replies never show what the token may not read.
       return () => {
         if (viewer.isCurrent(defaultToken())) return responder
         viewer = new DnsViewer(resolver, defaultToken())

@@ -68,7 +68,7 @@ function cutToRoom(query: Query, reply: Reply, room: Room, compress: boolean): R
     return { ...reply, answer, additional: addressesOf(answer, addresses) }
   }
   const all = allowed.length
-  // After a cut by number, measure without compression: forwarders may send the reply on uncompressed.
+  // If the answer limit cut the list, measure without compression, because forwarders may pass the reply on uncompressed.
   const measured = { compress: compress && !(all < reply.answer.length && room.bytes === plainUdpBytes) }
   const bytesOf = (candidate: Reply) => replyBytes(query, candidate, measured)
   const most = upTo(all)

@@ -1,6 +1,6 @@
 /**
- * The answers for names that agents of other hosts asked for. Each is read again when one of its topics changes, once for all agents that may see all
- * of it; for other agents it is made as they may see it.
+ * The answers for the DNS names that client agents watch. Each is read again when one of its topics changes, once for all agents that may
+ * see the whole answer. Other agents get an answer filtered by their token.
  */
 import { hash } from 'node:crypto'
 import { selectedTags } from '../../mesh/catalog/tagged-addresses.ts'
@@ -11,25 +11,25 @@ import { readInstances } from './catalog-names.ts'
 import type { Names } from './names.ts'
 
 export interface WrittenAnswer {
-  /** Digest of `text`: the same on each server. */
+  /** Digest of `text`, which is the same on every server. */
   version: string
-  /** As JSON. */
+  /** The answer as JSON. */
   text: string
-  /** The items of a list, as JSON, of the last few versions. */
+  /** If the answer is a list: its items as JSON, for each of the last few versions. */
   lists: ReadonlyMap<string, readonly string[]>
-  /** Changes from earlier versions to this one, as JSON. */
+  /** Deltas from earlier versions to this one, as JSON, by earlier version. */
   changes: Map<string, string>
 }
 
 interface Watched<Watcher> extends WrittenAnswer {
   topics: readonly string[]
-  /** Of the topics, when the answer was made. */
+  /** Index of the topics when the answer was built. */
   index: number
   readonly watchers: Set<Watcher>
   readonly subscription: { close(): void }
 }
 
-/** Versions of a list that an agent may have to get only what has changed. */
+/** Number of list versions that are retained. An agent that has one of them gets a delta instead of the whole list. */
 const maxLists = 4
 
 export class WatchedNames<Watcher> {
@@ -38,14 +38,14 @@ export class WatchedNames<Watcher> {
   readonly #onChange: (key: string, watchers: Iterable<Watcher>) => void
   readonly #watched = new Map<string, Watched<Watcher>>()
 
-  /** `names` shows all that any watcher may see. `onChange` is called when an answer is another one. */
+  /** `names` must include everything that any watcher may see. `onChange` is called when an answer changes. */
   constructor(options: { tables: Tables; names: Names; onChange: (key: string, watchers: Iterable<Watcher>) => void }) {
     this.#tables = options.tables
     this.#names = options.names
     this.#onChange = options.onChange
   }
 
-  /** The present answer of `names`. The watcher is told about changes from now on. */
+  /** Returns the current answer, and notifies the watcher of changes from now on. */
   watch(key: string, subject: NameSubject, watcher: Watcher): WrittenAnswer {
     const watched = this.#watched.get(key) ?? this.#add(key, subject)
     watched.watchers.add(watcher)
@@ -101,7 +101,7 @@ export function write(value: NameAnswer<NameKind>): WrittenAnswer {
   return { version, text, lists: new Map(items && [[version, items]]), changes: new Map() }
 }
 
-/** Reads what a name stands for. */
+/** Resolves a name to its answer and the topics that the answer depends on. */
 export function read(own: Names, { kind, peer, name, partition }: NameSubject): { value: NameAnswer<NameKind>; topics: readonly string[] } {
   const names = partition === undefined ? own : own.of(partition)
   switch (kind) {
@@ -131,7 +131,7 @@ export function read(own: Names, { kind, peer, name, partition }: NameSubject): 
   }
 }
 
-/** Only what DNS answers are made of: a change of anything else is none. */
+/** Keeps only the fields that DNS answers use, so that a change of any other field causes no update. */
 function instanceOf({ instance: { node, service }, weight, isPassing }: NamedInstance): NamedInstance {
   const { address, port, tags } = service
   const taggedAddresses = relevantTags(service.taggedAddresses, each => each.address !== address || each.port !== (port ?? 0))
@@ -142,13 +142,13 @@ function nodeOf({ node, address, meta, taggedAddresses }: NamedNode): NamedNode 
   return { node, address, meta, taggedAddresses: relevantTags(taggedAddresses, each => each !== address) }
 }
 
-/** Undefined in the usual case that all tags repeat the address. */
+/** Returns the tagged addresses that DNS may use, or undefined in the usual case that they all equal the main address. */
 function relevantTags<T>(all: Record<string, T> | null | undefined, differs: (each: T) => boolean): Record<string, T> | undefined {
   const entries = selectedTags.flatMap(tag => (all?.[tag] ? [[tag, all[tag]] as const] : []))
   return entries.some(([, each]) => differs(each)) ? Object.fromEntries(entries) : undefined
 }
 
-/** What an agent lacks that has the version `known`: members of a name in a NamesReply; empty if it lacks nothing. */
+/** Returns the JSON member of a NamesReply that updates an agent from version `known`: a delta, the whole value, or '' if it is current. */
 export function lacking({ version, text, lists, changes }: WrittenAnswer, known: string): string {
   if (known === version) return ''
   const [before, after] = [lists.get(known), lists.get(version)]
@@ -158,7 +158,7 @@ export function lacking({ version, text, lists, changes }: WrittenAnswer, known:
   return `"change":${change}`
 }
 
-/** A ListChange. */
+/** Encodes the difference between two lists as a `ListChange` in JSON. */
 function changeOf(version: string, before: readonly string[], after: readonly string[]): string {
   const places = new Map(before.map((item, i) => [item, i]))
   const parts: ({ from: number; count: number } | { insert: string[] })[] = []

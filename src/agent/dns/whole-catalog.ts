@@ -7,7 +7,7 @@ import { addressBytes, addressText } from '../../lib/net/address-bytes.ts'
 import type { Node } from '../../mesh/catalog/node.ts'
 import type { Tables } from '../catalog/tables.ts'
 
-/** A node or a service with that address. */
+/** A node or a service that has a given address. */
 export type Owner = { node: string } | { service: string }
 
 export class WholeCatalog {
@@ -22,12 +22,12 @@ export class WholeCatalog {
     this.#peerNodes = derived(() => this.#buildPeerNodes())
   }
 
-  /** Of an address in canonical form: nodes first. Imported addresses have no owner. */
+  /** Returns the nodes, then the services, that have an address. It must be in canonical form. Imported addresses have no owner. */
   owners(address: string): readonly Owner[] {
     return this.#owners.get().get(address) ?? []
   }
 
-  /** `node` is lower case. */
+  /** `node` must be lower case. */
   peerNode(peer: string, node: string): Node | undefined {
     return this.#peerNodes.get().get(`${peer}/${node}`)
   }
@@ -60,7 +60,10 @@ export class WholeCatalog {
   }
 }
 
-/** A value computed from the whole catalog. It is rebuilt on demand when outdated, but rebuilding takes at most 1/20 of the time. */
+/**
+ * A value computed from the whole catalog. It is rebuilt on demand when outdated, but so seldom that rebuilding takes at most 5 % of the
+ * elapsed time.
+ */
 class Derived<T> {
   readonly #revision: () => number
   readonly #monotonicMs: () => number

@@ -20,13 +20,13 @@ import { isEmptyNonTerminal, matchZone, parseForm, placeLabels, type Form, type 
 
 export interface ZoneQuestion {
   labels: readonly string[]
-  /** As received, with its final dot. */
+  /** The queried name as received, with its final dot. */
   name: string
   type: number
   edns: Edns | undefined
-  /** Answers to build: one more than can be sent. */
+  /** Number of answers to build: one more than can be sent, so that truncation is detected. */
   wanted: number
-  /** Bytes that can be sent. */
+  /** Size limit of the reply. */
   bytes: number
 }
 
@@ -34,7 +34,7 @@ export interface ZoneQuestion {
 export interface Chase {
   name: string
   into: 'answer' | 'additional'
-  /** The records keep their own TTL if that is shorter. */
+  /** Upper limit of the TTL of the added records. */
   maxTtl: number
 }
 
@@ -48,9 +48,9 @@ export interface ZoneAnswer {
   topics: readonly string[] | undefined
   /** The addresses that an A or AAAA reply picks from. */
   pool: AddressPool | undefined
-  /** The answers are in random order: all there are, or more than can be sent. */
+  /** Whether the answers are in random order. They are then either complete, or more than can be sent. */
   shuffled: boolean
-  /** The answer depends on the client's subnet (RFC 7871). */
+  /** Whether the answer depends on the client's subnet (RFC 7871). */
   scoped: boolean
 }
 
@@ -61,11 +61,11 @@ const maxServers = 3
 /** Records taken from a chased name if the client has no EDNS. */
 export const maxChasedRecords = 5
 
-/** What remains of the limits for following names: nesting depth, and lookups for the whole query. */
+/** The remaining limits for resolving an address that is itself a name: nesting depth, and lookups for the whole query. */
 interface FollowLimits {
   depth: number
   budget: { inner: number }
-  /** Of the client's query; names are followed with type ANY. */
+  /** The address family of the client's query. It is needed because names are followed with type ANY. */
   family: AddressChoice['family']
 }
 
@@ -359,7 +359,7 @@ export class Zone {
     return { ns, glue }
   }
 
-  /** The SOA of the zone's apex. For the apex of the alternative domain Consul returns the primary domain's, and so does this. */
+  /** The SOA of the zone's apex. For the apex of the alternative domain Consul returns the primary domain's, and so does this method. */
   #soa(match: ZoneMatch): SoaRecord {
     const labels = match.zone === 'alternative' && match.rest.length > 0 ? this.zones.alternative! : this.zones.primary
     const domain = `${labels.join('.')}.`
@@ -382,7 +382,7 @@ export class Zone {
     return seconds(this.#config.nodeTtlMs)
   }
 
-  /** By exact name, else by the longest matching `prefix*`. */
+  /** Returns a service's TTL, by exact name, else by the longest matching `prefix*`. */
   #serviceTtl(service: string): number {
     return this.#ttls.get(service) ?? this.#ttlPrefixes.find(([prefix]) => service.startsWith(prefix))?.[1] ?? 0
   }
@@ -394,7 +394,7 @@ interface ServiceContext extends FollowLimits {
   /** Datacenter of the instances; not used for a peer's. */
   datacenter: string
   peer: string
-  /** Undefined for that of the agent. */
+  /** Undefined for the agent's own partition. */
   partition: string | undefined
   ttl: number
   out: ZoneAnswer
@@ -419,7 +419,7 @@ function mayFit({ answer, additional }: ZoneAnswer, question: ZoneQuestion): boo
   return 13 * (answer.length + additional.length) <= question.bytes
 }
 
-/** No cache keeps a record for longer than its own zone allows, or the service that points at it. */
+/** Caps a record's TTL, so that it is cached no longer than its own zone or the service that points at it allows. */
 export function withinTtl(record: DnsRecord, maxTtl: number): DnsRecord {
   return { ...record, ttl: Math.min(record.ttl, maxTtl) }
 }

@@ -1,6 +1,6 @@
 /**
- * Does for an Envoy what a proxy of isthmus does for itself: follows its snapshot and keeps its certificate valid, by the same calls of the API and with the
- * Envoy's token. So the same rules decide, and the agent of a host serves it while no server answers.
+ * Follows an Envoy's snapshot and renews its certificate, as a built-in proxy does for itself: through the same API calls, with the Envoy's
+ * token. The same authorization therefore applies, and a client agent can serve the Envoy while no server is reachable.
  */
 import { hash } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
@@ -31,21 +31,21 @@ import { RevocationWatch } from './revocation-watch.ts'
 export interface EnvoyPlanOptions {
   agent: InternalClient
   proxyId: string
-  /** Set for a gRPC client: the certificate providers that it has. It keeps its certificate itself. */
+  /** Set only for a proxyless gRPC client: the names of its certificate providers. Such a client manages its own certificate. */
   grpcProviders: readonly string[] | undefined
   traits: Pick<Surroundings, 'hasExclusivePorts' | 'joinsHeaders'>
   logger: Logger
   onResources(resources: Resources): void
   /** Whether the Envoy has accepted the last resources. */
   isApplied(): boolean
-  /** Nothing more will come. */
+  /** Called on a fatal error. No more resources follow. */
   onFailure(error: MeshError): void
 }
 
-/** An Envoy cannot resolve the names of Destinations when a connection arrives. */
+/** How often the agent resolves the host names of Destinations, because an Envoy cannot do so when a connection arrives. */
 const resolveEveryMs = 10_000
 
-/** Each change of a plan reads the texts of its operator again. */
+/** Cache of parsed JSON from the operator's configuration, which each change of a plan would otherwise parse again. */
 const readTexts = new LRUCache<string, Json>({ maxSize: 4_000_000, sizeCalculation: (_, key) => key.length })
 
 export const surroundings: Surroundings = {
@@ -68,7 +68,7 @@ export class EnvoyPlan {
   #plan: Plan | undefined
   #snapshot: Snapshot = new Map()
   #configuration: Configuration | undefined
-  /** What the configuration of an Envoy was made from, and its bytes. */
+  /** The snapshot and plan of the last translation, and the encoded resources that it produced. */
   #translated: (Compiled & { resources: Resources }) | undefined
   readonly #refused: RefusedSettings
   readonly #expiring = new ExpiringIntentions()
@@ -105,15 +105,15 @@ export class EnvoyPlan {
     return this.#plan?.self.partition
   }
 
-  /** Settings that could not be used, and the lack of a registration. */
+  /** Number of settings that could not be used. A missing registration also counts as one. */
   get problems(): number {
     const self = this.#plan?.self
-    // A gRPC client has no access log and no listener of an operator.
+    // A gRPC client has no access log and no operator-defined listener that it could refuse.
     const lacksSettings = self !== undefined && this.#keyring !== undefined && this.#refused.usable(self) !== self
     return (this.#configuration?.problems.size ?? 0) + Number(self?.deregistered === true || lacksSettings)
   }
 
-  /** Call it after each request of the Envoy. */
+  /** Confirms the snapshot once the Envoy has applied it. Call this after each xDS request. */
   confirm(): void {
     this.#snapshots.confirm()
   }
@@ -122,7 +122,7 @@ export class EnvoyPlan {
     if (this.#plan && this.#refused.answered(this.#plan.self, error)) this.#translate()
   }
 
-  /** `held`: the versions of the route tables that the Envoy has from an earlier stream. */
+  /** Handles a reconnect. `held` has the versions of the route tables that the Envoy received on an earlier stream. */
   resumes(held: Readonly<Record<string, string>>): void {
     this.#formerRoutes = held
     this.#translate()
@@ -170,7 +170,9 @@ export class EnvoyPlan {
     if (isNew) this.#translate()
   }
 
-  /** `isForPlan`: nothing but the plan has changed, unless another translation is due. */
+  /**
+   * Translates the plan into xDS resources. `isForPlan` means that only the plan has changed, which may allow updating only the endpoints.
+   */
   #translate(isForPlan = false): void {
     const mayAmend = isForPlan && this.#soon === undefined && this.#keyring !== undefined
     clearImmediate(this.#soon)
@@ -191,7 +193,7 @@ export class EnvoyPlan {
     }
   }
 
-  /** What has changed between two streams is not known, so it counts as a revocation. */
+  /** Treats route tables that changed between two streams as a revocation, because it is unknown what changed. Returns true in that case. */
   #hasMissedChange({ routes }: Resources): boolean {
     const former = this.#formerRoutes
     this.#formerRoutes = {}
@@ -200,7 +202,7 @@ export class EnvoyPlan {
     return true
   }
 
-  /** Returns false if more than endpoints has changed. */
+  /** Updates only the endpoints. Returns false if anything else has changed, too. */
   #amend(): boolean {
     const [configuration, before] = [this.#configuration!, this.#translated]
     if (before === undefined || !takeNewEndpoints(configuration, before, { snapshot: this.#snapshot, plan: this.#plan! })) return false
@@ -240,7 +242,10 @@ function versioned(type: ResourceType, name: string, json: Json): Versioned {
   return { name, bytes, ...source, hasRules, isComposed: 'cluster_type' in json, version: hash('sha256', bytes, 'hex').slice(0, 32) }
 }
 
-/** By their JSON, which has the name. All Envoys that call a service get the same bytes for a change of its health. */
+/**
+ * Encoded endpoints by their JSON, which includes the cluster name. A health change is thus encoded once for all Envoys that call the
+ * service.
+ */
 const recentEndpoints = new LRUCache<string, Versioned>({ maxSize: 2_000_000, sizeCalculation: (_, key) => key.length })
 
 function sharedEndpoints(name: string, json: Json): Versioned {
@@ -259,7 +264,7 @@ function encodedOf(configuration: Configuration, type: ResourceType): Map<string
   return resources
 }
 
-/** A version depends only on the content, so an Envoy that connects again is sent only what differs. */
+/** Encodes all resources. A version depends only on the content, so a reconnecting Envoy is sent only what differs. */
 export function encoded(configuration: Configuration): Resources {
   const ofType = (type: ResourceType) => encodedOf(configuration, type)
   return {

@@ -1,4 +1,4 @@
-/** Serves one stream of an Envoy: its first request names the proxy, and its metadata has the token. */
+/** Serves one xDS stream of an Envoy. The first request names the proxy, and the stream's metadata carries the token. */
 import type { Duplex } from 'node:stream'
 import { status } from '@grpc/grpc-js'
 import { systemClock } from '../../lib/clock.ts'
@@ -21,7 +21,7 @@ export interface EnvoyStreamOptions {
   isDelta: boolean
   /** Serves the HTTP API of this agent on a connection. */
   serveApi(connection: Duplex, origin: Origin): void
-  /** Why Envoys are not served at this port now; undefined if they are. */
+  /** Returns why this port does not serve Envoys at the moment, or undefined if it does. */
   refusal(): string | undefined
   metrics: EnvoyMetrics
   logger: Logger
@@ -129,7 +129,7 @@ export class EnvoyStream {
     this.#proxy!.plan.listenersAnswered(error)
     if (error !== undefined || this.#isServing) return
     this.#isServing = true
-    // Its checks run now. If this fails, they run at their next interval.
+    // The Envoy now listens, so have its health checks run at once. If this call fails, they run at their next interval.
     this.#proxy!.agent.put(internalApi.serving(this.#proxy!.proxyId), {}, this.#abort.signal).catch(() => {})
   }
 

@@ -1,6 +1,6 @@
 /**
- * One stream of xDS: what the client has asked for, what it has, and what it is sent next. Clusters are usable before a route leads to them, and are removed only
- * after the last such route.
+ * The state of one xDS stream: the client's subscriptions, the versions that it has, and what to send next. Updates are ordered so that a
+ * cluster is usable before a route points to it, and is removed only after the last such route.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
@@ -9,15 +9,21 @@ import type { DiscoveryRequest, DiscoveryResponse, Versioned } from '../../wire/
 import { StaleGuards, type Sent } from './stale-guards.ts'
 
 export const exchangeLimits = {
-  /** Of one type. */
+  /** Maximum number of resources of one type that a stream may subscribe to. */
   names: 100_000,
-  /** Responses of one type that are remembered until their answer. */
+  /** Maximum number of responses per type that are tracked until their ACK or NACK. */
   unanswered: 1000,
-  /** Longest wait for the client's answer to one step. It withholds that while a cluster is warming, and new intentions must not wait for long. */
+  /** Longest wait for the ACK of one step. Envoy withholds it while a cluster is warming, and new intentions must not wait long. */
   stepMs: 2000,
-  /** The same for all that has no intentions. Calls fail on a route whose cluster is still warming, which Envoy allows 15 s. */
+  /**
+   * Longest wait for the cluster ACK before sending resources without intentions. Calls fail on a route whose cluster is still warming,
+   * which Envoy allows to take 15 s.
+   */
   warmingMs: 20_000,
-  /** Envoy serves the connections of a replaced listener for ten minutes, by the routes and clusters that they had. */
+  /**
+   * How long removed clusters are retained. Envoy serves the connections of a replaced listener for ten minutes, with their old routes and
+   * clusters.
+   */
   drainMs: 660_000,
 } as const
 
@@ -26,11 +32,11 @@ export type Resources = Readonly<Record<ResourceType, ReadonlyMap<string, Versio
 export interface ExchangeOptions {
   isDelta: boolean
   clock: Clock
-  /** Returns false if the client does not read; nothing more is sent until `resume`. */
+  /** Returns false on backpressure. Nothing more is then sent until `resume` is called. */
   send(response: DiscoveryResponse): boolean
-  /** An assignment without endpoints. */
+  /** Builds a ClusterLoadAssignment without endpoints. */
   noEndpoints(cluster: string): Versioned
-  /** A route table that serves no request. */
+  /** Builds a route table that serves no request. */
   noRoutes(name: string): Versioned
   onAnswer(type: ResourceType, error: string | undefined): void
 }
@@ -38,17 +44,17 @@ export interface ExchangeOptions {
 class Subscription {
   isWildcard = false
   names = new Set<string>()
-  /** Without bytes if it is from an earlier stream. */
+  /** The resources that the client has, by name. Only the version is known for those from an earlier stream. */
   readonly held = new Map<string, Versioned | Pick<Versioned, 'version'>>()
-  /** The first request for all resources of a type is answered even if there is none. */
+  /** Whether a response is due even without resources, as it is for the first wildcard request of a type. */
   isOwed = false
-  /** Of the last response, until it is answered. */
+  /** The nonce of the last response, and when the wait began. Cleared by its ACK or NACK. */
   awaited: { nonce: string; sinceMs: number } | undefined
-  /** The resources in each response that is not answered yet, by its nonce. */
+  /** The resources of each response that awaits its ACK or NACK, by nonce. */
   readonly sent = new Map<string, readonly Sent[]>()
-  /** Those in a response that was refused, until one with them is accepted. */
+  /** Names of the resources in a rejected response, until a response with them is accepted. */
   readonly refused = new Set<string>()
-  /** For listeners and route tables. */
+  /** Closes resources whose outdated access rules the Envoy would keep. Set only for listeners and route tables. */
   guards: StaleGuards | undefined
 }
 
@@ -56,7 +62,7 @@ const types = new Map<string, ResourceType>(Object.entries(resourceTypes).map(([
 const isListed = (type: ResourceType) => type === 'cluster' || type === 'listener'
 
 export class Exchange {
-  /** A gRPC client asks for a cluster only when a route leads to it. */
+  /** Set for a gRPC client, which requests a cluster only when a route points to it. */
   asksForListenersFirst = false
   readonly #options: ExchangeOptions
   readonly #subscriptions = new Map<ResourceType, Subscription>()
@@ -64,10 +70,10 @@ export class Exchange {
   #nonce = 0
   #isBlocked = false
   #timer: Timer | undefined
-  /** When the first resources came, and when a listener was last replaced or removed. */
+  /** When the first resources were available, and when a listener was last replaced or removed. */
   #beganMs: number | undefined
   #replacedMs = -Infinity
-  /** When each cluster that is gone may be removed. */
+  /** For each cluster that left the configuration: the earliest time at which to remove it from the client. */
   readonly #removals = new Map<string, number>()
   #removalTimer: Timer | undefined
 
@@ -75,7 +81,7 @@ export class Exchange {
     this.#options = options
   }
 
-  /** Throws for a request beyond the limits. One for an unknown type is ignored. */
+  /** Handles a discovery request. Throws if it exceeds the limits, and ignores unknown resource types. */
   receive(request: DiscoveryRequest): void {
     const type = types.get(request.typeName)
     if (type === undefined) return
@@ -103,13 +109,13 @@ export class Exchange {
     this.#flush()
   }
 
-  /** The number of resources that the client has refused, or that came with such a one. */
+  /** The number of current resources that were part of a response which the client rejected. */
   get refused(): number {
     const present = (type: ResourceType, { refused }: Subscription) => [...refused].filter(name => this.#resources?.[type].has(name)).length
     return [...this.#subscriptions].reduce((sum, each) => sum + present(...each), 0)
   }
 
-  /** Whether the client has accepted the present listeners, route tables and endpoints, or what closes those that it has refused. */
+  /** Whether the client has accepted the current listeners, route tables and endpoints. A rejected one counts once it has been closed. */
   get isApplied(): boolean {
     const resources = this.#resources
     const isApplied = (type: ResourceType) => {
@@ -141,13 +147,13 @@ export class Exchange {
     for (const [name, version] of Object.entries(held)) subscription.held.set(name, { version })
     if (type === 'listener') subscription.guards = new StaleGuards(held)
     if (type === 'routes') subscription.guards = new StaleGuards(held, name => this.#options.noRoutes(name))
-    // The earlier stream may have replaced one.
+    // The earlier stream may have replaced a listener that is still draining.
     if (type === 'listener' && subscription.held.size > 0) this.#replacedMs = this.#options.clock.monotonicMs()
     this.#subscriptions.set(type, subscription)
     return subscription
   }
 
-  /** A name that is asked for again is sent again, unless the request says which version the client has. */
+  /** Applies a delta request. A name that is subscribed again is sent again, unless the request states the version that the client has. */
   #change(subscription: Subscription, { names, dropped, held }: DiscoveryRequest): void {
     for (const name of [...dropped, ...names]) if (!Object.hasOwn(held, name)) subscription.held.delete(name)
     for (const name of dropped) subscription.names.delete(name)
@@ -163,7 +169,7 @@ export class Exchange {
   #flush(): void {
     if (this.#resources === undefined || this.#isBlocked) return
     this.#send('secret')
-    // A cluster that has changed warms until it gets its endpoints again.
+    // A changed cluster stays in warming until it gets its endpoints again, so resend them.
     for (const { name } of this.#send('cluster', 'parts')) this.#subscriptions.get('endpoints')?.held.delete(name)
     this.#send('endpoints')
     if (this.#awaits('cluster')) return
@@ -180,7 +186,7 @@ export class Exchange {
   #awaits(type: ResourceType, patienceMs: number = exchangeLimits.stepMs): boolean {
     const { clock } = this.#options
     const subscription = this.#subscriptions.get(type)
-    // An Envoy that connects while a cluster is warming asks for clusters only after that.
+    // An Envoy that connects while a cluster is warming subscribes to clusters only once warming has finished.
     const sinceMs =
       subscription?.awaited?.sinceMs ?? (type === 'cluster' && !subscription && !this.asksForListenersFirst ? this.#beganMs! : -Infinity)
     const leftMs = sinceMs + patienceMs - clock.monotonicMs()
@@ -191,8 +197,10 @@ export class Exchange {
   }
 
   /**
-   * Returns the resources that have changed. `parts`: none that is composed, but in a first response. `rules`: those with intentions.
-   * `removals`: those that are gone, too; the client itself drops what no cluster or listener refers to any more.
+   * Sends the changed resources of a type, and returns them. `step` modifies the selection:
+   * - `parts`: skip composed (aggregate) clusters, except in the first response.
+   * - `rules`: send only resources with intentions.
+   * - `removals`: also remove deleted resources. The client itself drops those that no cluster or listener refers to any more.
    */
   #send(type: ResourceType, step?: 'parts' | 'rules' | 'removals'): Versioned[] {
     const subscription = this.#subscriptions.get(type)
@@ -201,10 +209,10 @@ export class Exchange {
     const present = subscription.guards?.apply(this.#resources![type]) ?? this.#resources![type]
     const changed: Versioned[] = []
     for (const name of isWildcard ? present.keys() : names) {
-      // Without an answer, a cluster that is gone would warm for 15 s and hold up the others.
+      // Answer with empty endpoints, or a removed cluster would warm for 15 s and delay the others.
       const resource = present.get(name) ?? (type === 'endpoints' && !held.has(name) ? this.#options.noEndpoints(name) : undefined)
       if (resource === undefined || held.get(name)?.version === resource.version) continue
-      // A first response with whole states removes what it lacks.
+      // A first state-of-the-world response must be complete, because it removes whatever it omits.
       if (step === 'rules' && !resource.hasRules && (this.#options.isDelta || !subscription.isOwed)) continue
       if (step === 'parts' && resource.isComposed && !subscription.isOwed) continue
       if (type === 'listener' && held.has(name)) this.#replacedMs = this.#options.clock.monotonicMs()
@@ -218,7 +226,8 @@ export class Exchange {
     if (changed.length + removed.length === 0 && !subscription.isOwed) return changed
     subscription.isOwed = false
     const isWhole = !this.#options.isDelta && isListed(type)
-    // Envoy stops at the first route table or secret that it refuses, and another one has the intentions or its certificate.
+    // Send route tables and secrets one by one: Envoy stops at the first that it rejects, and a later one may have the intentions or its
+    // certificate.
     const goesAlone = type === 'routes' || type === 'secret'
     const parts = isWhole ? [[...held.values()] as Versioned[]] : goesAlone ? changed.map(each => [each]) : [changed]
     for (const resources of parts) {
@@ -234,7 +243,7 @@ export class Exchange {
     return changed
   }
 
-  /** Those of the clusters that no connection of a replaced listener can still need. */
+  /** Returns the clusters that no connection of a replaced listener can still need, and schedules the removal of the others. */
   #unused(clusters: readonly string[]): string[] {
     const { clock } = this.#options
     const nowMs = clock.monotonicMs()

@@ -13,7 +13,10 @@ export interface KeyringOptions {
   onChange(): void
 }
 
-/** An Envoy that connects again would lose the listeners whose certificates are not there yet. So its first configuration waits this long for all. */
+/**
+ * How long the first configuration waits for all certificates. A reconnecting Envoy would otherwise lose the listeners whose certificates
+ * are missing.
+ */
 const patienceMs = 10_000
 
 export class Keyring {
@@ -30,7 +33,7 @@ export class Keyring {
     this.#own = this.#leafOf()
   }
 
-  /** Undefined until they can be used. */
+  /** The certificates and keys; undefined until enough of them are available to configure the Envoy. */
   get keys(): EnvoyKeys | undefined {
     const leaf = this.#own.identity
     if (leaf === undefined || leaf.uri !== this.#plan?.self.spiffeId) return undefined
@@ -72,7 +75,10 @@ export class Keyring {
 
   readonly #told = new WeakMap<Leaf, readonly unknown[]>()
 
-  /** A leaf verifies its chain whenever it is told its identity, which would be most of the work for a change of health. */
+  /**
+   * Whether the identity facts of a leaf have changed. `setIdentity` verifies the chain on every call, which would dominate the cost of a
+   * health change.
+   */
   #isNew(leaf: Leaf, ...facts: unknown[]): boolean {
     const before = this.#told.get(leaf)
     this.#told.set(leaf, facts)

@@ -1,15 +1,15 @@
-/** The metrics of the streams of Envoys. */
+/** Metrics of the xDS streams. */
 import { Gauge, type Registry } from '../../lib/metrics.ts'
 
 export interface EnvoyState {
   proxyId: string
-  /** Undefined for `default`. */
+  /** The proxy's partition; undefined for `default`. */
   partition(): string | undefined
-  /** The names of what it has refused, or did not get because a setting cannot be used. */
+  /** Number of resources that the Envoy has rejected, plus settings that cannot be used. */
   problems(): number
 }
 
-/** The streams that are open. Each adds and removes itself. */
+/** The open xDS streams. Each stream adds and removes itself. */
 export type EnvoyMetrics = Set<EnvoyState>
 
 export function envoyMetrics(registry: Registry): EnvoyMetrics {

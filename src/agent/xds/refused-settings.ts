@@ -1,6 +1,7 @@
 /**
- * An Envoy that refuses a listener keeps the former one, with the former intentions. So the listener is sent again without what only the Envoy can check: the format
- * and the file of its access log, and the operator's own JSON. An access log in a directory that this host does not allow is never sent.
+ * An Envoy that rejects a listener keeps the previous one, with its outdated intentions. This class lets the listener be sent again without
+ * the settings that only the Envoy can validate: the format and file of its access log, and the operator's own JSON. An access log in a
+ * directory that this host does not allow is never sent.
  */
 import { accessLogDirectories, accessLogVariable, isAllowedLogPath } from '../../lib/output/access-log-directories.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -12,10 +13,13 @@ export class RefusedSettings {
   readonly #directories: readonly string[]
   /** The path of the access log, while this host does not allow it. */
   #forbiddenPath: string | undefined
-  /** The settings for access logs, as text. */
+  /** The rejected access log settings, as JSON. */
   #logs: string | undefined
   #publicListener: string | undefined
-  /** The `envoy_public_listener_json` that the Envoy has; undefined for the usual listener. Until its first answer that is not known, so the port is closed. */
+  /**
+   * The `envoy_public_listener_json` that the Envoy has accepted; undefined for the generated listener. It is unknown before the first ACK,
+   * so the initial value closes the port.
+   */
   #accepted: string | undefined = refusedText
   #usable: { of: Self; self: Self } | undefined
 
@@ -24,7 +28,7 @@ export class RefusedSettings {
     this.#directories = accessLogDirectories(env)
   }
 
-  /** `self` without what was refused. The same object until either changes. */
+  /** Returns `self` without the rejected settings. The result is the same object until `self` or the rejections change. */
   usable(self: Self): Self {
     const lacksLogs = this.#isLogForbidden(self) || (self.accessLogs !== undefined && JSON.stringify(self.accessLogs) === this.#logs)
     const lacksListener = this.#publicListener !== undefined && self.envoy?.publicListenerJson === this.#publicListener
@@ -34,7 +38,7 @@ export class RefusedSettings {
     return this.#usable.self
   }
 
-  /** Takes the answer to listeners, which were made from `self`. Returns true if they have to be sent again. */
+  /** Handles the ACK or NACK of the listeners that were built from `self`. Returns true if they must be sent again. */
   answered(self: Self, error: string | undefined): boolean {
     const { accessLogs, envoy } = this.usable(self)
     const text = envoy?.publicListenerJson
@@ -50,7 +54,7 @@ export class RefusedSettings {
     return this.#leftOut('this Envoy gets no access log until AccessLogs changes or it connects again, because it has refused a listener')
   }
 
-  /** Logs a forbidden path once. */
+  /** Whether the access log's path is outside the allowed directories. Each such path is logged once. */
   #isLogForbidden({ accessLogs }: Self): boolean {
     const file = accessLogs?.type === 'file' ? (accessLogs.path ?? '') : undefined
     const path = file === undefined || isAllowedLogPath(file, this.#directories) ? undefined : file
@@ -70,7 +74,7 @@ export class RefusedSettings {
   }
 }
 
-/** No listener has the name that this returns for a text which cannot be read. */
+/** Returns the listener name in an operator's JSON. For invalid JSON, returns a name that no listener has. */
 function nameIn(text: string): string {
   try {
     return String((JSON.parse(text) as { name?: unknown }).name)

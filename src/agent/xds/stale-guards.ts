@@ -1,6 +1,6 @@
 /**
- * An Envoy that rejects a listener or a route table keeps the former one. If the two differ in who is let in, the former one must not stay: the
- * listener is removed, or the table emptied, until there is another version to try.
+ * An Envoy that rejects a listener or a route table keeps the previous one. If the two differ in whom they admit, the previous one must not
+ * stay. This class then closes it, by removing the listener or emptying the table, until there is a new version to try.
  */
 import { isDeepStrictEqual } from 'node:util'
 import { passThrough } from '../../mesh/envoy/capture.ts'
@@ -9,7 +9,7 @@ import type { Versioned } from '../../wire/envoy/discovery.ts'
 export type Sent = Pick<Versioned, 'name' | 'version' | 'json'>
 
 export class StaleGuards {
-  /** What the Envoy uses, by name. Only the version is known of a resource from an earlier stream. */
+  /** The resources that the Envoy uses, by name. Only the version is known for those from an earlier stream. */
   readonly #active = new Map<string, Pick<Versioned, 'version' | 'json'>>()
   /** The rejected version of each closed resource. */
   readonly #closed = new Map<string, string>()
@@ -22,7 +22,7 @@ export class StaleGuards {
   }
 
   answered(sent: readonly Sent[], error: string | undefined): void {
-    // Envoy applies each listener of a response by itself, and names those that it rejects.
+    // Envoy applies each listener of a response separately, and its NACK names the ones that it rejects.
     const named = sent.filter(({ name }) => error?.includes(`${name}: `))
     const rejected = new Set(error === undefined || named.length > 0 ? named : sent)
     for (const resource of sent) {
@@ -35,7 +35,7 @@ export class StaleGuards {
     return this.#closed.has(name)
   }
 
-  /** What the Envoy is to have in place of `wanted`. */
+  /** Returns the resources to send instead of `wanted`: closed listeners are left out, and closed route tables are empty. */
   apply(wanted: ReadonlyMap<string, Versioned>): ReadonlyMap<string, Versioned> {
     for (const [name, { version }] of this.#active) {
       const resource = wanted.get(name)
@@ -54,12 +54,15 @@ export class StaleGuards {
 
   #differs({ name, json }: Sent): boolean {
     const [before, now] = [guardsOf(this.#active.get(name)?.json), guardsOf(json)]
-    // In a table, the match of each route decides which rules apply.
+    // In a route table, any change can alter which rules apply to a request, so every table with rules counts as different.
     return this.#emptyTable ? before.length + now.length > 0 : !isDeepStrictEqual(before, now)
   }
 }
 
-/** Intentions, JWT rules, TLS settings, the server names that a gateway accepts, and the ways past mTLS of a transparent sidecar. */
+/**
+ * Collects the parts of a resource that control access: intentions, JWT rules, TLS settings, the server names that a gateway accepts, and
+ * the mTLS bypasses of a transparent sidecar.
+ */
 function guardsOf(json: unknown): unknown[] {
   if (typeof json !== 'object' || json === null) return []
   const type = (json as Record<string, unknown>)['@type']

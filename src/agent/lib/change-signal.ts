@@ -1,4 +1,4 @@
-/** Lets many wait for the next change of something, each for a limited time. */
+/** Lets several callers wait for the next change, each with its own timeout. */
 import type { Clock } from '../../lib/clock.ts'
 
 export class ChangeSignal {
@@ -9,12 +9,12 @@ export class ChangeSignal {
     this.#clock = clock
   }
 
-  /** Something has changed. */
+  /** Signals a change, which wakes all waiters. */
   tell(): void {
     for (const done of this.#waiting) done()
   }
 
-  /** Resolves with the next change, after that time, or when `signal` aborts. */
+  /** Resolves on the next change, after `ms`, or when `signal` aborts. */
   within(ms: number, signal?: AbortSignal): Promise<void> {
     return new Promise(resolve => {
       const done = () => {

@@ -1,4 +1,4 @@
-/** The reason in the details of a failed gRPC call, without what grpc-js puts around it. */
+/** Extracts the reason from the details of a failed gRPC call, without the boilerplate that grpc-js adds. */
 export function grpcReason(details: string): string {
   return details
     .replace(/^No connection established\. Last error: (?:Error: )?/, '')

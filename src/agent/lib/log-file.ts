@@ -56,7 +56,7 @@ export class LogFile implements LogSink {
     mkdirSync(dirname(this.path), { recursive: true })
     this.#descriptor = openSync(this.path, 'a', 0o640)
     const { size, ino } = fstatSync(this.#descriptor)
-    // The age of a file goes on when it is opened again.
+    // Reopening the same file does not reset its age.
     if (ino !== this.#inode || size === 0) this.#openedMs = this.#now()
     this.#bytes = size
     this.#inode = ino
@@ -71,12 +71,12 @@ export class LogFile implements LogSink {
     }
   }
 
-  /** If that fails, continue with the present file. */
+  /** Rotates the file. If that fails, logging continues in the current file. */
   #rotate(): void {
     const ending = extname(this.path)
     const stem = this.path.slice(0, -ending.length)
     try {
-      // The names keep their order if the clock is set back, or the newest files would be removed first.
+      // Keep the timestamps increasing even if the clock was set back, or the newest files would be removed first.
       const times = this.#rotatedTimes(basename(stem), ending)
       const time = Math.max(this.#now(), (times.at(-1) ?? 0) + 1)
       renameSync(this.path, `${stem}-${time}${ending}`)
@@ -89,7 +89,7 @@ export class LogFile implements LogSink {
     }
   }
 
-  /** From the names of the rotated files, oldest first. */
+  /** Returns the timestamps in the names of the rotated files, oldest first. */
   #rotatedTimes(stem: string, ending: string): number[] {
     const names = readdirSync(dirname(this.path)).filter(name => name.startsWith(`${stem}-`) && name.endsWith(ending))
     const times = names.map(name => name.slice(stem.length + 1, -ending.length)).filter(text => /^\d+$/.test(text))

@@ -1,4 +1,4 @@
-/** Creates directories for data of this user. */
+/** Creates data directories that only this user can access. */
 import { mkdirSync, statSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { MeshError, messageOf } from '../../lib/errors.ts'

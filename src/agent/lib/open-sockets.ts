@@ -1,6 +1,6 @@
 /**
- * The connections of listeners from the moment they are accepted. A listener closes only after all of them, and `closeAllConnections` or a list of
- * sessions misses those that are still in a TLS handshake.
+ * Tracks the connections of listeners from the moment they are accepted. A listener closes only after all its connections, and
+ * `closeAllConnections` or a list of sessions misses those still in a TLS handshake.
  */
 import type { Server, Socket } from 'node:net'
 

@@ -1,6 +1,6 @@
 /**
- * node:http2 stops reading while a write is blocked. Two such ends deadlock when both send more than the kernel buffers, which their windows allow. One end
- * that keeps reading up to its window prevents that.
+ * Prevents a deadlock of node:http2, which stops reading while a write is blocked. Two such peers block each other when both send more than
+ * the kernel buffers, which their flow-control windows allow. It suffices that one of them keeps reading up to its window.
  */
 import type { Socket } from 'node:net'
 import { Duplex } from 'node:stream'
@@ -22,7 +22,7 @@ export function readAhead(socket: Socket, bytes: number): Duplex {
   socket.on('end', () => stream.push(null))
   socket.on('error', (error: Error) => stream.destroy(error))
   socket.on('close', () => stream.destroy())
-  // node:http2 does both only for sockets that it is given directly.
+  // node:http2 applies these two settings only to sockets that it is given directly.
   socket.setNoDelay(true)
   if (socket instanceof TLSSocket) socket.disableRenegotiation()
   return stream

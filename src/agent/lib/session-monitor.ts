@@ -13,14 +13,17 @@ export const receiveWindow = { initialBytes: 1024 * 1024, maxBytes: 8 * 1024 * 1
 const stepMs = 1000
 /** Consul disconnects a client at its third PING that comes within 15 s of the previous one. */
 const pingEveryMs = 20_000
-/** The first sample includes the work of connecting. */
+/** Delay of the second PING. It comes early, because the first RTT sample includes the work of connecting. */
 const secondPingMs = 2000
 const rttSamples = 3
-/** The window doubles only if the link delivers the result in so many steps, because other implementations allow a PING to queue for only 10 s. */
+/**
+ * The window doubles only if the link can deliver the doubled window within this many steps, because other implementations let a PING queue
+ * for only 10 s.
+ */
 const windowSteps = 4
-/** More than this in one step is data, not only control frames. */
+/** Receiving more bytes than this in one step means data, not only control frames. */
 const controlBytes = 1024
-/** A black-out of 20 s, TCP's retransmission back-off after it, and the quiet time before it. */
+/** Long enough to survive an outage of 20 s, TCP's retransmission backoff after it, and the idle time before it. */
 const defaultTimeoutMs = 50_000
 
 export interface MonitorOptions {
@@ -40,9 +43,9 @@ export class SessionMonitor {
   #silentMs = 0
   #bytesRead: number
   #windowBytes = 0
-  /** Set once the other side is authenticated. */
+  /** The caller sets this once the other side is authenticated. */
   mayGrowWindow = false
-  /** Time since data arrived, also as part of an incomplete message. */
+  /** Time since data last arrived, including parts of an incomplete message. */
   sinceDataMs = Infinity
 
   constructor(session: Http2Session, socket: Socket, options: MonitorOptions) {
@@ -57,7 +60,7 @@ export class SessionMonitor {
     this.#ping(secondPingMs)
   }
 
-  /** The lowest of the last samples, which leaves out queueing and retransmissions. */
+  /** The round-trip time: the lowest of the last samples, which excludes queueing and retransmissions. */
   get rttMs(): number | undefined {
     return this.#rtts.length === 0 ? undefined : Math.round(Math.min(...this.#rtts) * 100) / 100
   }

@@ -5,7 +5,7 @@
  */
 import type { Clock } from '../../lib/clock.ts'
 
-/** Smaller jumps are corrections of the wall clock. */
+/** Smaller jumps are treated as corrections of the wall clock, not as sleep. */
 const jumpMs = 10_000
 
 export function sleepAware(clock: Clock): Clock {

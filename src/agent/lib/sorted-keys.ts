@@ -1,10 +1,12 @@
-/** A set of keys in byte order, for prefixes and ranges. They lie in blocks, so that adding one moves few others. */
+/**
+ * A set of keys in byte order, for prefix and range queries. The keys are stored in blocks, so that an insertion moves only a few of them.
+ */
 import { compareUtf8, partitionPoint } from '../../lib/collections/order.ts'
 
 const maxBlock = 1024
 
 export class SortedKeys {
-  /** None is empty. */
+  /** Sorted blocks of keys. No block is empty. */
   #blocks: string[][] = []
 
   /** The key must not be in the set. */
@@ -12,7 +14,7 @@ export class SortedKeys {
     const at = this.#blockOf(key)
     const block = this.#blocks[at]
     if (!block) {
-      // Keys that arrive in order fill their blocks.
+      // The key sorts last. Appending lets keys that arrive in order fill each block completely.
       const last = this.#blocks.at(-1)
       if (last && last.length < maxBlock) last.push(key)
       else this.#blocks.push([key])
@@ -41,14 +43,14 @@ export class SortedKeys {
     return removed
   }
 
-  /** The last key before this one. */
+  /** Returns the greatest key that is less than `key`. */
   before(key: string): string | undefined {
     const at = this.#blockOf(key)
     const block = this.#blocks[at] ?? []
     return block[positionIn(block, key) - 1] ?? this.#blocks[at - 1]?.at(-1)
   }
 
-  /** The keys from this one on. */
+  /** Yields the keys from `key` on, in order. */
   *from(key: string): Generator<string, void> {
     let at = this.#blockOf(key)
     const first = this.#blocks[at]
@@ -59,7 +61,7 @@ export class SortedKeys {
     }
   }
 
-  /** Compares only the last key of each block that lies within the prefix. */
+  /** Returns the keys with this prefix. For a block that is entirely within the prefix, only the last key is compared. */
   under(prefix: string): string[] {
     const first = this.#blockOf(prefix)
     const parts: string[][] = []
@@ -74,7 +76,7 @@ export class SortedKeys {
     return ([] as string[]).concat(...parts)
   }
 
-  /** The first block that ends with this key or a later one. */
+  /** Returns the index of the first block whose last key is not less than `key`. */
   #blockOf(key: string): number {
     return partitionPoint(this.#blocks, block => compareUtf8(block.at(-1)!, key) < 0)
   }

@@ -16,11 +16,11 @@ const maxWaitingBytes = 1024 * 1024
 export class Syslog implements LogSink {
   readonly #facility: string
   readonly #program: string
-  /** The `logger` of util-linux reads the severity from each line. Those of BusyBox and BSD need one process per severity. */
+  /** Whether `logger` reads the severity from each line, as util-linux's does. The BusyBox and BSD versions need one process per severity. */
   readonly #readsPrefix: boolean
   readonly #inputs = new Map<Severity, Socket>()
 
-  /** Undefined if this system has no syslog. `program` replaces `logger`. */
+  /** Returns undefined if this system has no syslog. `program` is run instead of `logger`. */
   static open(facility: string, program?: string): Syslog | undefined {
     if (program === undefined && !existsSync('/dev/log') && !existsSync('/var/run/syslog')) return undefined
     return new Syslog(facility, program ?? 'logger')
@@ -48,7 +48,7 @@ export class Syslog implements LogSink {
     if (!this.#inputs.has(severity)) {
       const args = ['-t', 'isthmus', '-p', `${this.#facility}.${severity}`, ...(this.#readsPrefix ? ['--prio-prefix'] : [])]
       const child = spawn(this.#program, args, { stdio: ['pipe', 'ignore', 'ignore'] }).on('error', () => {})
-      // It exits when its input is closed, at the latest with this process, and must not keep this process alive.
+      // The child exits when its input closes, at the latest with this process, so it must not keep this process alive.
       child.unref()
       // There is no pipe if this process has run out of file descriptors.
       const input = child.stdin as Socket | undefined

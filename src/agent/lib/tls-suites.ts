@@ -1,11 +1,8 @@
-/**
- * TLS versions and cipher suites of the servers of an agent. All suites have forward secrecy and authenticated encryption; the names are
- * IANA's, as configuration files spell them, and OpenSSL's.
- */
+/** TLS versions and cipher suites of an agent's listeners. All suites have forward secrecy and authenticated encryption. */
 import { constants } from 'node:crypto'
 import type { SecureContextOptions, SecureVersion } from 'node:tls'
 
-/** Suites of TLS 1.2. Those of TLS 1.3 are always offered. */
+/** The TLS 1.2 suites: from the IANA name, which configuration files use, to the OpenSSL name. The TLS 1.3 suites are always offered. */
 const suites = {
   TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256: 'ECDHE-ECDSA-AES128-GCM-SHA256',
   TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256: 'ECDHE-RSA-AES128-GCM-SHA256',
@@ -27,15 +24,15 @@ export interface TlsRules {
 
 export const defaultTlsRules: TlsRules = { minVersion: 'TLSv1.2', cipherSuites }
 
-/** For a secure context of node:tls. */
+/** Converts the rules to options for a secure context of node:tls. */
 export function ruleOptions({ minVersion, cipherSuites: names }: TlsRules): SecureContextOptions {
   return {
     minVersion,
     ciphers: [suites13, ...names.map(name => suites[name])].join(':'),
     honorCipherOrder: true,
-    // X25519 first; without groups of finite fields.
+    // Prefer X25519, and offer no finite-field groups.
     ecdhCurve: 'X25519:P-256:P-384',
-    // A client could make the server shake hands again and again on one connection.
+    // Otherwise a client could make the server repeat the handshake endlessly on one connection.
     secureOptions: constants.SSL_OP_NO_RENEGOTIATION,
   }
 }

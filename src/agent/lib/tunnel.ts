@@ -1,25 +1,28 @@
 /**
- * An HTTP/2 stream as a connection for node:http, on either side. node:http writes texts, which node:http2 does not send whole, and it calls
- * members of sockets that streams of HTTP/2 do not have.
+ * Wraps an HTTP/2 stream as a connection for node:http, on the client or the server. The wrapper is needed because node:http writes
+ * strings, which node:http2 does not send completely, and calls socket methods that HTTP/2 streams lack.
  */
 import { constants, type Http2Stream, type IncomingHttpStatusHeader } from 'node:http2'
 import { Duplex } from 'node:stream'
 
-/** Those of all tunnels that a session may have are less than its memory. */
+/** Size of one write. One piece for each tunnel that a session may have must fit into the session's memory limit. */
 const pieceBytes = 64 * 1024
-/** Time for the server to end its side. */
+/** How long the server gets to close its side of a tunnel before the stream is reset. */
 const leaveMs = 5000
 const maxRefusalLength = 1024
 
 export class Tunnel extends Duplex {
   readonly #stream: Http2Stream
-  /** Over a JavaScript stream instead of a socket, node:http2 would emit data before the response. */
+  /**
+   * Whether a client still holds back data until the response headers. Over a JavaScript stream instead of a socket, node:http2 would emit
+   * data first.
+   */
   #awaitsResponse: boolean
 
   constructor(stream: Http2Stream) {
     super({ allowHalfOpen: true })
     this.#stream = stream
-    // The body of a refused CONNECT is the reason, and no HTTP response.
+    // The body of a refused CONNECT is the reason for the refusal, not a tunnelled HTTP response.
     let refusal: string | undefined
     const refused = () => (refusal === undefined ? undefined : new Error(refusal || 'the server refused the connection'))
     this.#awaitsResponse = stream.session?.type === constants.NGHTTP2_SESSION_CLIENT
@@ -51,7 +54,10 @@ export class Tunnel extends Duplex {
     this.#send(Buffer.concat(chunks.map(each => each.chunk)), done)
   }
 
-  /** In pieces, each after the last one was sent. A session refuses new streams while more than its `maxSessionMemory` waits in node:http2. */
+  /**
+   * Writes in pieces, each after the previous one was sent. A session refuses new streams while more than its `maxSessionMemory` is queued
+   * in node:http2.
+   */
   #send(bytes: Buffer, done: (error?: Error | null) => void): void {
     const rest = bytes.subarray(pieceBytes)
     this.#stream.write(bytes.subarray(0, pieceBytes), error => (error || rest.length === 0 ? done(error) : this.#send(rest, done)))

@@ -38,17 +38,17 @@ export interface AcceptorOptions {
   records: PeeringRecords
   clock: Clock
   logger: Logger
-  /** False while another server of this cluster leads: only that one has streams. */
+  /** Whether this server is the leader. Only the leader runs peering streams. */
   leads: () => boolean
-  /** Resolves when it is decided which server leads. */
+  /** Resolves when the leader election has a result. */
   leaderSettled: () => Promise<void>
-  /** Of the servers of this cluster, as peers dial them. */
+  /** Returns the addresses of this cluster's servers, as peers dial them. */
   addresses: () => string[]
   /** False until the certificate authority has a root. */
   ready: () => boolean
-  /** True while a stream of this peering runs that a dialer with this term must not replace. */
+  /** Whether this peering has a live stream that a dialer with this leadership term must not replace. */
   isBusy: (peeringId: string, term: number) => boolean
-  /** The acceptor of the other partition that has a peering with this id. */
+  /** Returns the acceptor of another partition, if that partition has a peering with this id. */
   elsewhere?: (peeringId: string) => Acceptor | undefined
   /** Takes over a stream whose Open was accepted. */
   begin: (peering: Peering, link: Link, opened: OpenedStream) => StreamHandler
@@ -66,17 +66,18 @@ type Judgement = { peering: Peering; anew: boolean; open: ReplicationMessage_Ope
 
 /** The Open message must arrive within this time. Consul would hold the call open for ever. */
 const openTimeoutMs = 30_000
-/** For a dialer that was kept waiting: it has sent its Open long ago. */
+/** Timeout for the Open message of a dialer that was held during an election. It is short, because the dialer has already sent it. */
 const waitedOpenTimeoutMs = 1000
 /**
- * Consul's dialer waits the longer the more streams have ended in the life of a peering: 64 s from the sixth on. It forgets them when it sees a change of the
- * peering while it has no stream. It looks when the addresses are written, whether they differ or not, and one of several times is after the end of the stream.
+ * How many times a redirected Consul dialer is sent the server addresses. Its reconnect delay grows with each closed stream of a peering,
+ * to 64 s from the sixth on. The delay resets when it sees the peering change while it has no stream. Every write of the addresses counts
+ * as a change, even if they are the same, and with several writes one lands after the stream has closed.
  */
 const timesToldConsul = 6
 
 export class Acceptor implements PeerStreamHandlers {
   readonly #options: AcceptorOptions
-  /** By peering, the revision of its secrets at the last refusal: a dialer that retries is logged once. */
+  /** For each peering, the revision of its secrets at the last refusal, so that a dialer that retries is logged only once. */
   readonly #refusedAt = new Map<string, number>()
 
   constructor(options: AcceptorOptions) {
@@ -106,7 +107,7 @@ export class Acceptor implements PeerStreamHandlers {
     return (isUuid(peeringId) && !tables.peeringById(peeringId) && elsewhere?.(peeringId)) || this
   }
 
-  /** `hasWaited`: it came while this server did not lead. */
+  /** Waits for the stream's Open message. `hasWaited` is true if the stream arrived while this server was not the leader. */
   #take(stream: AcceptedStream, hasWaited: boolean): void {
     const { clock, logger, leads } = this.#options
     const timer = clock.after(hasWaited ? waitedOpenTimeoutMs : openTimeoutMs, () =>
@@ -124,14 +125,17 @@ export class Acceptor implements PeerStreamHandlers {
     })
   }
 
-  /** A Consul is turned away once after each election, also by the server that leads now: see `timesToldConsul`. */
+  /**
+   * Whether to accept a stream that was held during an election. Even the new leader redirects a Consul dialer once, to reset its reconnect
+   * delay.
+   */
   #takesWaiting({ Payload: payload }: ReplicationMessage): boolean {
     return this.#options.leads() && payload?.$case === 'open' && isMarked(payload.value)
   }
 
   /**
-   * Sends a dialer to the server that leads. If it is a peer, it is told the present addresses before: it may not know that server, and every stream from
-   * which it could learn them would end here.
+   * Refuses a stream so that the dialer tries the leader. An authenticated peer first gets the current server addresses: it may not know
+   * the leader's, and it cannot learn them from a stream if every stream is refused.
    */
   async #turnAway({ Payload: payload }: ReplicationMessage, stream: AcceptedStream): Promise<void> {
     const { records, addresses, logger } = this.#options
@@ -203,7 +207,7 @@ export class Acceptor implements PeerStreamHandlers {
     stream.serve(handler)
   }
 
-  /** Checks in the same order as Consul. */
+  /** Authorizes an Open message, with the checks in the same order as in Consul. */
   async #judge(open: ReplicationMessage_Open): Promise<Judgement> {
     const { PeerID: id, StreamSecretID: secret } = open
     if (id === '') return invalid('initial subscription request must specify a PeerID')
@@ -240,7 +244,7 @@ export class Acceptor implements PeerStreamHandlers {
   }
 }
 
-/** A dialer that gets this code tries the next address within milliseconds. */
+/** The refusal of a server that is not the leader. A dialer that gets this code tries the next address within milliseconds. */
 const ofFollower: Status = { code: grpcCodes.failedPrecondition, message: 'cannot establish a peering stream on a follower node' }
 
 function invalid(message: string): Status {

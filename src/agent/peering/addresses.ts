@@ -6,16 +6,16 @@ import type { ServerRecord } from '../servers/server-table.ts'
 import type { Servers } from '../servers/servers.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
 
-/** The most that isthmus accepts as a dialer. */
+/** Limit of the address list, which is also the most that isthmus accepts as a dialer. */
 const maxServers = 64
-/** A peer that knows fewer may lose its way when all of them are replaced. While fewer servers run, those that ended are named, too. */
+/** While fewer servers run, stopped ones are listed too. A peer that knows fewer addresses may lose contact when all of them are replaced. */
 const fewestServers = 3
 
 export interface PeeringServersOptions {
   tables: Tables
-  /** host:port of the own grpc_tls listener, as peers dial it. */
+  /** Returns host:port of this server's grpc_tls listener, as peers dial it. */
   addresses: () => string[]
-  /** The servers that share the store; undefined for a server that has its own. */
+  /** The servers that share the store; undefined for a single server with a local store. */
   servers?: Pick<Servers, 'own' | 'list' | 'leader'> | undefined
 }
 
@@ -26,8 +26,8 @@ function throughGateways(tables: Tables): Reading<boolean> {
 }
 
 /**
- * Addresses that peers dial: one for each server, or the WAN addresses of the mesh gateways. Empty when peering must pass the gateways and
- * none is registered. Servers, the setting and these gateways are those of the default partition.
+ * Returns the addresses that peers dial: one for each server, or the WAN addresses of the mesh gateways. The list is empty when peering
+ * must go through gateways and none is registered. The servers, the setting and the gateways are always read from the default partition.
  */
 export function serverAddresses(options: PeeringServersOptions): Reading<string[]> & { throughGateways: boolean } {
   const { tables } = options
@@ -61,9 +61,9 @@ function addressesInDefault(options: PeeringServersOptions): Reading<string[]> &
 }
 
 /**
- * The addresses of several servers, in the order in which a dialer should try them. One that gets them from the leader needs them when that stream has ended,
- * which most often means that the leader is gone, and Consul's dialer waits up to 64 s after an address that does not answer: the leader is last. One
- * that gets them from another server is looking for the leader, which is first.
+ * Orders the addresses of several servers for a dialer. The leader lists itself last: the dialer needs the list once that stream has
+ * closed, which usually means that the leader is gone, and Consul's dialer waits up to 64 s after an unresponsive address. A follower lists
+ * the leader first, because the dialer is looking for it.
  */
 function inOrder(living: readonly ServerRecord[], known: readonly string[], { addresses, servers }: PeeringServersOptions): string[] {
   const { own, leader } = servers!
@@ -83,7 +83,7 @@ function grpcAddress({ node, service }: CheckServiceNode): string[] {
   return Number.isInteger(port) && port >= 1 && port <= 65_535 ? [hostPort(node.taggedAddresses?.['wan'] || node.address, port)] : []
 }
 
-/** LAN addresses of the local mesh gateways, which a dialer tries first when peering passes them. */
+/** LAN addresses of the local mesh gateways, which a dialer tries first when peering goes through gateways. */
 export function localGatewayAddresses(own: Tables): string[] {
   const tables = own.partition(defaultPartition)!
   return throughGateways(tables).value ? unique(tables.gateways().value.map(lanAddress)) : []

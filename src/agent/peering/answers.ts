@@ -1,17 +1,17 @@
 /**
- * Holds acknowledgements and refusals while the transport is full, so that reading never waits for them. Beyond `maxOwed` the oldest are
- * dropped: exporters keep no state by nonce, so a later answer replaces earlier ones.
+ * Buffers ACKs and NACKs while the transport is full, so that reading never waits for them. Beyond `maxOwed`, the oldest are dropped. That
+ * is safe because exporters keep no state by nonce, so a later answer replaces earlier ones.
  */
 import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
 
-/** Answers wait here once this many messages are queued in the transport. */
+/** Answers are buffered once the transport has this many unwritten messages. */
 const maxUntaken = 8192
 const maxOwed = 1024
 
 export class OwedAnswers {
   #owed: ReplicationMessage[] = []
 
-  /** Keeps an answer that must wait. Returns false for other messages, and while the transport has room. */
+  /** Buffers the message and returns true if it is an ACK or NACK and the transport is full. Otherwise the caller must send it. */
   keep(message: ReplicationMessage, untaken: number): boolean {
     const payload = message.Payload
     if (untaken < maxUntaken || payload?.$case !== 'request' || payload.value.ResponseNonce === '') return false

@@ -1,7 +1,7 @@
 /**
- * Dials a peer and keeps one stream open. After a stream ends, it soon dials the next address: of several servers, one takes streams. Once all have
- * failed, the wait grows with each failure; a stream that received something resets it. When the peer stops listing the address in use, the dialer opens a stream to a listed one while the old
- * stream still works.
+ * Dials a peer and keeps one stream open. When a stream closes, the dialer soon tries the next address, because only the peer's leader
+ * accepts streams. Once all addresses have failed, the backoff grows with each failure, until a stream receives something. When the peer
+ * stops listing the address in use, the dialer moves to a listed one without waiting for the stream to fail.
  */
 import { Backoff } from '../../lib/time/backoff.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -24,11 +24,11 @@ export interface DialerOptions {
   peer: string
   /** Addresses in the order to dial them, read before every attempt. */
   targets: () => Target[]
-  /** Nothing is dialled while it does not hold. */
+  /** This server's leadership term. Nothing is dialled unless it holds. */
   term: Pick<Term, 'holds'>
   /** Called when a stream is up; returns the handler of its messages. */
   begin: (link: Link) => StreamHandler
-  /** The first message of a stream arrived. */
+  /** Called when the first message of a stream arrives. */
   onAnswer?: (target: Target) => void
 }
 
@@ -39,22 +39,24 @@ export interface DialerOptions {
 const waits = {
   // At most 3 s, so that a peer that returns after an hour is found within seconds. An attempt costs both sides little.
   ordinary: { firstMs: 300, maxMs: 3000, jitter: 0.5 },
-  // The servers of the peer refuse streams until one is elected.
+  // The peer's servers refuse streams until they have elected a leader.
   again: { firstMs: 8, maxMs: 1000, jitter: 0.25 },
-  // Other addresses are left. Before the first one is dialled again, its server must have noticed that the former stream has ended.
+  // Used while untried addresses remain. It is not zero: a server must notice that the previous stream has closed before it is dialled
+  // again.
   next: { firstMs: 100, maxMs: 100, jitter: 0.5 },
   oversized: { firstMs: 8192, maxMs: 8192, jitter: 0.1 },
   unwanted: { firstMs: 60_000, maxMs: 300_000, jitter: 0.25 },
 } as const
 type WaitKind = keyof typeof waits
 
-/** Time for a connection while other addresses are left; it grows each time that all have failed. */
+/** Connect timeout when there are several addresses. It grows each time that all of them have failed. */
 const connectMs = 3000
 /** Delay before moving to a newly listed address, so that the initial data has been exchanged and the address list has settled. */
 const moveAfterMs = 30_000
 /**
- * Consul keeps the stream of a dialer whose host vanished for 50 s. It refuses the first new one, takes the second, and shows the peering as FAILING once
- * the old one has ended. Another stream after that time mends this.
+ * When to renew a stream after the peer reported a duplicate. Consul keeps the stream of a vanished dialer for 50 s. It refuses the first
+ * new stream, accepts the second, and shows the peering as FAILING once the old one has closed. Another stream after that time fixes the
+ * state.
  */
 const doubledMs = 60_000
 
@@ -62,18 +64,18 @@ export class Dialer {
   readonly #options: DialerOptions
   readonly #backoffs: Record<WaitKind, Backoff>
   #attempt = 0
-  /** Attempts since a stream lived. */
+  /** Failed attempts since the last stream that worked. */
   #failures = 0
-  /** The present stream has received something from a server that took it. */
+  /** Whether the current stream has received a message from a server that accepted it. */
   #hasLived = false
   /** The address list of the last attempts. When it changes, dialling starts with its first address. */
   #ring: readonly string[] = []
   #timer: Timer | undefined
   #current: { link: Link; ended: Promise<void>; target: Target } | undefined
-  /** This dialer ended the stream to open another one, after this wait. */
+  /** Set if this dialer closed the stream in order to open another: the kind of backoff to apply. */
   #reopening: WaitKind | undefined
   #moveTimer: Timer | undefined
-  /** The peer refused a stream because it still had another one. */
+  /** Whether the peer refused a stream because it still had another one. */
   #isDoubled = false
   #doubledTimer: Timer | undefined
   #stopped = false
@@ -165,12 +167,12 @@ export class Dialer {
       open: marked => handler.open(marked),
       ended: error => handler.ended(error),
       receive: message => {
-        // A server that does not lead sends its peers the present addresses before it refuses the stream.
+        // A follower sends the current server addresses before it refuses the stream.
         const isTurnedAway = !answered && isAddresses(message)
         if (!answered && !isTurnedAway) {
           this.#outage.over(target.address)
           onAnswer?.(target)
-          // An isthmus begins with the mark of its digests.
+          // An isthmus peer starts with a heartbeat that announces digest support, and needs no renewal.
           if (readHeartbeat(message)?.marked) this.#isDoubled = false
           if (this.#isDoubled) this.#doubledTimer = this.#options.clock.after(doubledMs, () => this.#renew(link))
         }

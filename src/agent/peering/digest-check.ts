@@ -1,8 +1,8 @@
 /**
- * Checks the peer's digests and tracks when each imported service was last confirmed, and by which evidence (mesh/peering/freshness.ts). A digest
- * covers what was received before it on the same stream, so it is compared at once. It counts for a service once that service is stored,
- * from the time the digest was requested, so that network delay never makes data look fresher. Where a bucket differs it is requested
- * again; resources that then arrive changed count as repairs.
+ * Checks the peer's digests and tracks when each imported service was last confirmed, and by which evidence (mesh/peering/freshness.ts). A
+ * digest has one hash per bucket of resources. It covers what was received before it on the same stream, so it is compared at once. It
+ * confirms a service only once that service is stored, and as of the time of the digest request, so that network delay never makes data
+ * look fresher. A bucket that differs is requested again, and resources that then arrive changed count as repairs.
  */
 import { freshnessLimits, type Confirmed, type Evidence } from '../../mesh/peering/freshness.ts'
 import { buckets } from '../../wire/freshness.ts'
@@ -26,20 +26,23 @@ import type { Now } from './session-state.ts'
 /** Wait before a differing bucket is requested again. It doubles after each failure, since a refused resource stays different. */
 const firstAskMs = 10_000
 const maxAskMs = 16 * 60_000
-/** Names that a peer may mention before a list drops some, including empty sets. Higher than twice the number of services it may export. */
+/**
+ * Limit of the names, including those without instances, that a peer may send before its service list drops some. It exceeds twice the
+ * number of services that a peer may export.
+ */
 const maxNames = 32_768
 
 interface BucketState {
   agreedMs: number
   disagreedMs: number
-  /** Requested again, and still different. */
+  /** Whether the bucket was requested again and has not matched since. */
   asked: boolean
   nextAskMs: number
   waitMs: number
 }
 
 export interface DigestCheck {
-  /** The peer sends digests on this stream. */
+  /** Whether the peer sends digests on this stream. */
   confirms: boolean
   /** Hashes of what was accepted on this stream. */
   resourceDigest: ResourceDigest
@@ -47,18 +50,21 @@ export interface DigestCheck {
   buckets: Map<number, BucketState>
   /** When the last compared digest was requested. It confirmed every bucket that is not in `buckets`. */
   comparedMs: number
-  /** Monotonic time of the latest digest requests, by number; the last number; and when the next request is due. */
+  /**
+   * Monotonic times of the latest digest requests, by request number. The next fields are the last number, and when the next request is
+   * due.
+   */
   requests: Map<number, number>
   digestRequest: number
   nextRequestMs: number
-  /** Evidence other than digests of this stream, by folded id. Holds stored services only. */
+  /** Confirmations from sources other than this stream's digests, by lower-case service id. Only stored services are included. */
   services: Map<string, Confirmed>
-  /** Accepted, but not stored yet. */
+  /** Lower-case ids of the services that were accepted but are not stored yet. */
   pending: Set<string>
   /** The last time that everything exported by the peer was confirmed. */
   whole: Confirmed | undefined
   contradictedMs: number
-  /** A digest matched while some resources were not stored yet. */
+  /** The request time of a digest that matched while some resources were not stored yet. */
   agreedMs: number | undefined
   openedMs: number
   lastHeartbeatMs: number
@@ -77,7 +83,7 @@ const maxRequests = 8
 /** State for a new stream: ages carry over, digests start again. */
 export function newDigestCheck(now: Now, before?: DigestCheck): DigestCheck {
   const services = new Map(before?.services)
-  // Store what digests of the previous stream confirmed with each service.
+  // Carry over to each service what the previous stream's digests confirmed.
   for (const id of services.keys()) services.set(id, confirmedOf(before!, id)!)
   return {
     confirms: false,
@@ -132,7 +138,10 @@ export function contradictedMsOf(digestCheck: DigestCheck, id: string): number {
   return digestCheck.buckets.get(bucketOf(typeUrls.service, id))?.disagreedMs ?? -Infinity
 }
 
-/** Explains why one more name cannot be accepted, or returns undefined. An empty set takes no room in the store, but takes some here. */
+/**
+ * Returns why one more name cannot be accepted, or undefined. A service without instances takes no room in the store, but its hash takes
+ * memory.
+ */
 export function overFull({ resourceDigest }: DigestCheck, { url, id }: Item): string | undefined {
   if (url !== typeUrls.service || resourceDigest.size < maxNames || entryOf(resourceDigest, url, id)) return undefined
   return `a peer may reference ${maxNames} names at most; a list of what is exported drops others`
@@ -195,8 +204,8 @@ function agree(digestCheck: DigestCheck, atMs: number): void {
 }
 
 /**
- * Takes the result of an audit of the store: `altered` services differ from what was stored, `held` are all that are there. Call only while
- * nothing waits to be stored.
+ * Applies the result of an audit of the store. `altered` are the services that differ from what was written, and `held` are all that the
+ * store has. Call this only while the import queue is empty.
  */
 export function audited(digestCheck: DigestCheck, altered: readonly string[], held: readonly string[]): void {
   for (const id of altered) forget(digestCheck.resourceDigest, typeUrls.service, id)

@@ -5,14 +5,14 @@
 import type { Now } from './session-state.ts'
 
 export interface DigestReply {
-  /** The latest request of the peer, and the one that the running read will answer. */
+  /** The number of the peer's latest digest request, and of the request that the running read will answer. */
   asked: number
   answering: number
   /** When the exports are read next. */
   nextMs: number
-  /** The exports are being read. No digest is sent until that ends. */
+  /** Whether the exports are being read. No digest is sent until that has finished. */
   reading: boolean
-  /** The last digest was held back because resources were still due. */
+  /** Whether the last digest was withheld because resources still had to be sent. */
   heldBack: boolean
   lastReadMs: number
   lastResendMs: number
@@ -20,7 +20,7 @@ export interface DigestReply {
 
 /** Shortest time between two reads. Also the delay after a digest was held back or resources were sent again. */
 const soonMs = 1000
-/** Requests to send again are honoured at most this often, because each may cost a large part of all exports. */
+/** Minimum time between two resend requests that are honoured, because each may cover a large part of all exports. */
 const resendSpacingMs = 5000
 
 export function newDigestReply(): DigestReply {
@@ -56,7 +56,7 @@ export function nextReadMs({ reading, nextMs }: DigestReply): number {
   return reading ? Infinity : nextMs
 }
 
-/** Schedules a read soon: everything due was sent, or resources are sent again. */
+/** Schedules a read soon. Call this once all pending resources were sent, or when resources are being resent. */
 export function scheduleRead(digestReply: DigestReply, now: Now): void {
   digestReply.nextMs = Math.min(digestReply.nextMs, now.monoMs + soonMs)
 }

@@ -1,7 +1,7 @@
 /**
- * Connects a session's state machine to its gRPC stream, timer, importer and exporter. It takes no decisions. Reading pauses while the
- * import queue is full or the peer has used up its share of time, but never because of data to send: two peers that each stop reading until their own writes are taken would
- * deadlock.
+ * Connects a session's state machine to its gRPC stream, timer, importer and exporter, and makes no protocol decisions itself. Reading
+ * pauses while the import queue is full or the peer has used up its CPU budget. It never pauses because of unsent data: two peers that each
+ * stop reading until their own writes complete would deadlock.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
@@ -28,13 +28,16 @@ export interface Link {
   close(status: Status): void
   pause(): void
   resume(): void
-  /** Of its connection; absent until that is up. */
+  /** Monitor of the stream's connection; absent until the connection is up. */
   monitor?: Pick<SessionMonitor, 'rttMs' | 'sinceDataMs'> | undefined
 }
 
 /** Receives what happens on a stream. */
 export interface StreamHandler {
-  /** `marked`: the accepted Open carried the digest mark of wire/freshness.ts. `sendsTerms`: it asked for terms. */
+  /**
+   * `marked` is true if the accepted Open announced digest support (wire/freshness.ts). `sendsTerms` is true if it asked for the terms of
+   * shares.
+   */
   open(marked?: boolean, sendsTerms?: boolean): void
   receive(message: ReplicationMessage): void
   ended(error: Status | undefined): void
@@ -43,7 +46,7 @@ export interface StreamHandler {
 export interface DriverOptions {
   identity: Identity
   link: Link
-  /** The stream ends with it: a process that stood still must not send what it knew before. */
+  /** This server's leadership term. The stream closes with it, so that a process that was paused does not send outdated data. */
   term: Pick<Term, 'holds'>
   tables: Tables
   exporter: Exporter
@@ -52,7 +55,7 @@ export interface DriverOptions {
   logger: Logger
   /** Status of the previous stream of this peering. */
   previous?: SessionStatus
-  /** The peer deleted the peering. */
+  /** Called when the peer has deleted the peering. */
   onTerminated: () => void
   /** Called once, after the last effect. */
   onClosed: (status: SessionStatus) => void
@@ -64,8 +67,8 @@ const auditSpacingMs = 500
 const maxNotices = 20
 const noticeWindowMs = 10_000
 /**
- * Time for reading one peer's messages, in ms. Storing them and updating snapshots take about twice as much again. `perMessage` is for the transport.
- * A pause stays far below the timeout of heartbeats.
+ * CPU budget for reading one peer's messages, in ms. Storing them and updating snapshots takes about twice as much again. `perMessage`
+ * accounts for the transport. `maxPause` stays far below the heartbeat timeout.
  */
 const importTime = { burst: 3000, perSecond: 100, perMessage: 0.1, maxPause: 5000 }
 
@@ -139,7 +142,7 @@ export class SessionDriver {
   #chargeImport(sinceMs: number): void {
     const { clock } = this.#options
     const nowMs = clock.monotonicMs()
-    // A process that was suspended has not worked for so long.
+    // Cap the charge, because the process may have been suspended rather than working.
     this.#importTime.charge(nowMs, Math.min(nowMs - sinceMs, importTime.burst) + importTime.perMessage)
     const waitMs = Math.min(this.#importTime.waitMs(nowMs), importTime.maxPause)
     if (waitMs === 0 || this.#throttle || this.#state.phase === 'closed') return

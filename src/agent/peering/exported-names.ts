@@ -19,7 +19,7 @@ export function exportable(name: string, instances: readonly CheckServiceNode[])
 /** Sorted service names: those listed by name, registered or not, and for `*` all ordinary ones. `note` receives every table reading. */
 export function exportedNames(
   tables: Tables,
-  /** Undefined: for any consumer. */
+  /** The peer's name, or undefined for the services that are exported to any consumer. */
   peer: string | undefined,
   note: <T>(reading: Reading<T>) => T,
   isOrdinary: (name: string) => boolean,

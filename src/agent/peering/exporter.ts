@@ -37,19 +37,19 @@ export interface ExporterOptions {
   serverAddresses: (() => Reading<string[]>) | undefined
 }
 
-/** What is known of one service until one of its topics changes. */
+/** Cached facts about one service, valid until one of its topics changes. */
 interface Row {
   name: string
   topics: readonly string[]
   index: number
-  /** It has ordinary instances. */
+  /** Whether the service has ordinary instances, as opposed to proxies and gateways. */
   ordinary: boolean
-  /** It has a sidecar, a native instance or a discovery chain. */
+  /** Whether the service has a sidecar, a native instance or a discovery chain. */
   mesh: boolean
   protocol: string
-  /** Other services that its callers may reach: the target to which its chain passes connections. */
+  /** Other identities that callers may see: the target to which the service's discovery chain passes connections. */
   others: readonly string[]
-  /** See `ExportedName`. */
+  /** The services whose intentions authorize calls to this name: itself, or else the local targets of its discovery chain. */
   authorizedBy: readonly string[]
   plain: readonly CheckServiceNode[]
 }
@@ -69,14 +69,14 @@ interface Made {
 
 export class Exporter {
   readonly #options: ExporterOptions
-  /** By name, for every service that may be exported. */
+  /** A row for every service that may be exported, by name. */
   #rows = new Map<string, Row>()
   #exportedNames: ReadonlySet<string> = new Set()
   #services = new Map<string, ExportedResource>()
   #exported: ExportedResources | undefined
-  /** The peer of the present stream has shown the mark of an isthmus. */
+  /** Whether the peer of the current stream has identified itself as isthmus. */
   isMarked = false
-  /** The peer has asked for the terms of its shares. */
+  /** Whether the peer has asked for the terms of its shares. */
   sendsTerms = false
   #made = new Map<string, Made>()
   #gateways: Reading<readonly CheckServiceNode[]> = { value: [], index: 0, topics: [] }
@@ -86,7 +86,7 @@ export class Exporter {
   /** Topics of each part of the last reading, and all of them. */
   #parts: (readonly string[])[] = []
   #topics: readonly string[] = []
-  /** Names of the rows that depend on a topic. Only topics that nothing else depends on are in here. */
+  /** For each topic, the names of the rows that depend on it. Topics that anything besides rows depends on are left out. */
   #rowsOf = new Map<string, string[]>()
   /** Encoded instances by service name. */
   readonly #sets = new Map<string, EncodedSet & { sharings: number }>()
@@ -139,7 +139,7 @@ export class Exporter {
     return { ...this.#exported!, changed }
   }
 
-  /** Replaces a row. Returns true when inputs of other rows changed with it. */
+  /** Replaces a row. Returns true if that changed which node ids are shared, which affects the encoding of other rows. */
   #keep(row: Row): boolean {
     const before = this.#rows.get(row.name)
     this.#rows.set(row.name, row)
@@ -214,7 +214,7 @@ export class Exporter {
     return exported
   }
 
-  /** As JSON; undefined if the mesh entry hides them. */
+  /** Returns the terms of the peer's shares as JSON, or undefined if the mesh config entry hides them. */
   #terms(rows: readonly Row[], note: <T>(reading: Reading<T>) => T): string | undefined {
     const { tables, peer } = this.#options
     const mesh = note(tables.configEntry('mesh', 'mesh'))
@@ -252,8 +252,8 @@ export class Exporter {
   }
 
   /**
-   * Sent empty when there is no proxy. The list carries plain names only, so it cannot tell the peer that a proxy disappeared while no
-   * stream was up.
+   * Encodes a service's virtual proxy. It is sent empty if the service is not in the mesh: the list carries only plain names, so it cannot
+   * tell the peer that a proxy disappeared while no stream was up.
    */
   #virtual(row: Row, into: Map<string, Made>): ExportedResource {
     const { name, mesh, protocol, others } = row
@@ -271,7 +271,10 @@ export class Exporter {
     })
   }
 
-  /** A real service called `x-sidecar-proxy` would contradict the virtual proxy of `x`. Consul exports both. */
+  /**
+   * Whether the name is taken by a virtual proxy. A real service called `x-sidecar-proxy` would conflict with the virtual proxy of `x`.
+   * Consul exports both.
+   */
   #isVirtual(name: string): boolean {
     return name.endsWith(sidecarSuffix) && this.#exportedNames.has(name.slice(0, -sidecarSuffix.length))
   }

@@ -14,7 +14,7 @@ interface ChannelInternals {
 
 const accepted = new WeakMap<Http2Session, { monitor: SessionMonitor; address: string | undefined }>()
 
-/** Monitors the session that `inject` makes of `socket`. The server must have one connection injector. */
+/** Monitors the HTTP/2 session that `inject` creates for `socket`. The server must have exactly one connection injector. */
 export function monitorAccepted(server: Server, socket: Socket, inject: () => void): void {
   const [http2] = (server as unknown as { http2Servers?: Map<Http2Server, unknown> }).http2Servers?.keys() ?? []
   const attach = (session: Http2Session) => {
@@ -30,7 +30,7 @@ export function monitorOfCall(call: object): SessionMonitor | undefined {
   return sessionOf(call)?.monitor
 }
 
-/** `getPeer` does not know it where the socket is wrapped. */
+/** Returns the caller's address. `getPeer` does not know it when the socket is wrapped. */
 export function addressOfCall(call: object): string {
   return sessionOf(call)?.address ?? 'unknown'
 }
@@ -40,7 +40,7 @@ function sessionOf(call: object) {
   return session && accepted.get(session)
 }
 
-/** The client must be connected, and have a subchannel pool of its own. */
+/** Monitors a client's connection. The client must be connected, and must have its own subchannel pool. */
 export function monitorDialled(client: Client, timeoutMs: number | undefined): SessionMonitor | undefined {
   const pool = (client.getChannel() as ChannelInternals).internalChannel?.subchannelPool?.pool ?? {}
   const sessions = Object.values(pool).flatMap(all => all.map(each => each.subchannel?.transport?.session))

@@ -1,4 +1,7 @@
-/** Validates the certificates and names of a guest when they are written, so that a mistake is not first noticed as a refused call. */
+/**
+ * Validates the certificates and names of a guest (a partner that calls with client certificates and has no peering stream) when they are
+ * written, so that a mistake is not first noticed as a refused call.
+ */
 import { X509Certificate } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
 import { MeshError } from '../../lib/errors.ts'

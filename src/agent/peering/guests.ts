@@ -21,7 +21,7 @@ export function checkGuestName(name: string): void {
     throw new MeshError('bad-request', `${JSON.stringify(name)} is not a name for a guest: use up to 40 of a-z, 0-9 and single hyphens`)
 }
 
-/** The caller must hold the lock of the name. */
+/** Creates or updates a guest. The caller must hold the lock for its name. */
 export async function putGuest({ created, guest, cas, nowMs }: GuestWrite, records: PeeringRecords): Promise<void> {
   const { name } = created
   checkGuestName(name)
@@ -43,7 +43,7 @@ export async function markConverting(name: string, records: PeeringRecords): Pro
   })
 }
 
-/** A peer under the name of a guest would inherit its shares unnoticed. */
+/** Throws if the name belongs to a guest, because a new peer with that name would silently inherit the guest's shares. */
 export function refuseGuest(peering: StoredPeering | undefined): void {
   if (peering?.guest)
     throw new MeshError(

@@ -32,7 +32,7 @@ export interface Item {
   /** Encoded size. */
   bytes: number
   nonces: string[]
-  /** How it counts for freshness once it is stored. */
+  /** The evidence to record for the resource's freshness once it is stored. */
   freshness?: FreshnessEvidence
 }
 
@@ -40,25 +40,25 @@ export interface FreshnessEvidence {
   hash: Buffer
   takenMs: number
   evidence: Evidence
-  /** It was requested again, and differs from what was held. */
+  /** Whether the resource was requested again and differs from the earlier version. */
   repairs: boolean
 }
 
 export interface ImportQueue {
   received: ReceivedSets
-  /** Accepted, waiting to be stored; ordered by arrival of the newest state. */
+  /** Accepted items that wait to be stored, ordered by the arrival of their newest state. */
   waiting: Map<string, Item>
-  /** Being stored, by ticket. */
+  /** Items that are being stored, by ticket. */
   running: Map<number, Item>
   nextTicket: number
 }
 
-/** Resources that are stored at the same time. On a slow disk, one transaction then takes all that arrived in the meantime. */
+/** Number of resources that are stored concurrently. On a slow disk, one transaction then batches all that arrived in the meantime. */
 const concurrency = 128
-/** Acknowledgements kept for a resource that is replaced faster than it can be stored. */
+/** Limit of the pending acknowledgements for a resource that is replaced faster than it can be stored. */
 const owedAnswers = 32
 const maxTextLength = 256
-/** Tags and lengths that may be read in a resource other than a service. */
+/** Limit of the protobuf tags and lengths that are decoded in a resource other than a service. */
 const maxReads = 1_000_000
 
 export function newImportQueue(): ImportQueue {
@@ -181,7 +181,7 @@ export function rejection({ url, id, nonces }: Item, message: string): Replicati
   return refusal(url, nonces[0]!, grpcCodes.internal, upsertError(url, id, message))
 }
 
-/** Deletes a stored service that the peer does not have. No acknowledgement is due. */
+/** Returns an item that deletes a stored service which the peer does not have. It needs no acknowledgement. */
 export function excess(id: string): Item {
   const change: Change = { kind: 'service', name: id, instances: [], bytes: 0 }
   return { change, key: keyOf(change), url: typeUrls.service, id, bytes: 0, nonces: [] }
@@ -208,7 +208,7 @@ export function startNext(importQueue: ImportQueue): { ticket: number; change: C
   return started
 }
 
-/** Ends an item that was stored, or refused with `error`. Returns the answers to send. */
+/** Completes an item that was stored, or refused with `error`. Returns the ACKs or NACKs to send. */
 export function finish(
   importQueue: ImportQueue,
   ticket: number,

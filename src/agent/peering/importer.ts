@@ -49,7 +49,7 @@ export class Importer {
   readonly #held = new Map<string, { instances: number; bytes: number }>()
   #instances = 0
   #bytes = 0
-  /** Digest of each set that this process stored, by folded name. */
+  /** Digest of the instances that this process stored for each service, by lower-case name. */
   readonly #digests = new Map<string, string>()
   readonly #busy = new Set<Promise<unknown>>()
   #closed = false
@@ -158,7 +158,7 @@ export class Importer {
     if (exportedPartition !== '' && partitionNameProblem(exportedPartition)) return `"${clip(exportedPartition)}" is not a partition`
     if (stored && !this.mayChangeTrustDomain && partitionOf(stored.exportedPartition) !== partition)
       return `partition "${partition}" is not "${partitionOf(stored.exportedPartition)}", by which this peer is known; peer again to accept it`
-    // Whoever hands a token over can change what it says, and operators check what the peering shows.
+    // Whoever passes on a token can alter its partition, and operators rely on what the peering shows, so the bundle must match it.
     const remote = tables.peering(peer).value?.remote
     if ((!stored || this.mayChangeTrustDomain) && (remote?.partition || remote?.datacenter) && partitionOf(remote.partition) !== partition)
       return `it is of the partition "${partition}", but the peering was made with "${clip(partitionOf(remote.partition))}"; peer again with a token as it was generated`
@@ -167,7 +167,7 @@ export class Importer {
     return undefined
   }
 
-  /** A server that does not lead sends addresses without an offer: the last one stays. */
+  /** Stores the peer's server addresses. A follower sends them without a gateway offer, and the previous offer then stays. */
   async #storeAddresses({ addresses, offer }: Extract<Change, { kind: 'addresses' }>): Promise<string | undefined> {
     const bad = addresses.length > maxAddresses ? `${addresses.length} addresses` : addresses.find(address => !isHostPort(address))
     if (bad !== undefined) return `${clip(bad)} is not a valid peering server address`

@@ -203,7 +203,7 @@ function problemOf(node: wire.Node, service: wire.NodeService, checks: wire.Heal
   return undefined
 }
 
-/** Consul's prefix, including its mistaken wording. */
+/** Adds Consul's error prefix, including its misleading wording. */
 function register(name: string, message: string): string {
   return `did not increment imported services count for service="${name}": ${message}`
 }

@@ -1,6 +1,6 @@
 /**
- * Tells a server that does not lead when to send a dialer to the others. During an election, none of them would take its stream, and it would also try the
- * leader that has just ended. Consul's dialer then waits up to 64 s. So a dialer is kept waiting until a leader is there.
+ * Decides when a follower redirects a dialer to the other servers. During an election no server would accept the stream, and the dialer
+ * would also try the leader that has just stopped. Consul's dialer then waits up to 64 s. So the dialer is held until there is a leader.
  */
 import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
@@ -8,14 +8,17 @@ import type { Servers } from '../servers/servers.ts'
 import type { PeerTransport } from './transport.ts'
 
 export interface LeaderWatchOptions {
-  /** This server leads and takes streams. */
+  /** Whether this server is the leader, and accepts streams. */
   leads: () => boolean
   servers: Pick<Servers, 'own' | 'leader'> | undefined
   transport: Pick<PeerTransport, 'reaches'>
   clock: Clock
 }
 
-/** Longer than the lease of a leader that was killed, and shorter than a dialer of isthmus waits for an answer. */
+/**
+ * Longest time that a dialer is held. It is longer than the lease of a killed leader, and shorter than an isthmus dialer's response
+ * timeout.
+ */
 const patienceMs = 8000
 const lookEveryMs = 100
 const probeMs = 1000
@@ -47,7 +50,7 @@ export class LeaderWatch {
     }
   }
 
-  /** The record of a leader stays for seconds after its end, so it counts only if it accepts connections. */
+  /** Whether another server is the leader. A leader's record outlives it by seconds, so it counts only if the server accepts connections. */
   async #isElsewhere(): Promise<boolean> {
     const { servers, transport } = this.#options
     const leader = servers?.leader

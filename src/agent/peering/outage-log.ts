@@ -27,7 +27,7 @@ export class OutageLog {
     logger[isKnown ? 'debug' : 'info']({ peer, address, code, error: message }, 'stream to peer ended')
   }
 
-  /** The peer answered on a new stream. */
+  /** Call this when the peer has responded on a new stream. */
   over(address: string): void {
     if (this.#downSinceMs === undefined) return
     const { logger, clock, peer } = this.#options

@@ -1,6 +1,6 @@
 /**
- * What is sent to a peer on one stream: its subscriptions, what it was sent and what is due. There is no queue of messages: a resource that
- * changes while the stream is full is sent once, in its latest state. Identical content is not sent twice on a stream.
+ * The sending side of one peering stream: the peer's subscriptions, what it was sent, and what is still due. There is no queue of messages:
+ * a resource that changes while the stream is full is sent once, in its latest state. Identical content is not sent twice on a stream.
  */
 import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { formatNonce, isTypeUrl, messageLimits, resourceIds, typeUrls, upsert, type TypeUrl } from '../../wire/peer-stream.ts'
@@ -15,14 +15,14 @@ export interface ExportedResource {
 
 /** Everything that is exported to one peer. */
 export interface ExportedResources {
-  /** Sorted, without virtual proxies. */
+  /** Names of the exported services, sorted, without virtual proxies. */
   names: readonly string[]
   list: ExportedResource
-  /** By ResourceID: services, and their virtual proxies with `-sidecar-proxy`. */
+  /** The services and their virtual proxies (`NAME-sidecar-proxy`), by ResourceID. */
   services: ReadonlyMap<string, ExportedResource>
   /** Absent while Connect is disabled. */
   bundle?: ExportedResource
-  /** Set by acceptors only; never empty. */
+  /** The server addresses. Only acceptors set them, and the list is never empty. */
   addresses?: ExportedResource
   /** Ids of the services that changed since the previous reading, which had the same names. Absent when anything may have changed. */
   changed?: readonly string[]
@@ -59,9 +59,9 @@ interface Due {
   services: Set<string>
 }
 
-/** Nothing more is handed to the transport above this size. */
+/** Nothing more is handed to the transport while it has this many unwritten bytes. */
 const highWaterBytes = 1024 * 1024
-/** Room in a message for everything but the value. */
+/** Bytes reserved in a message for everything but the value. */
 const envelopeBytes = 512
 
 /** On the wire, a service is deleted by sending it without instances. */

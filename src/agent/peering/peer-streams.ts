@@ -1,6 +1,6 @@
 /**
- * The streams to peers, and what they store, for as long as this server leads its cluster. Each term of leading has its own: once the term is over, the
- * streams end and nothing that they received is written any more.
+ * The peering streams of this cluster, and their writes to the store, for one leadership term of this server. Each term has its own
+ * instance. Once the term is over, the streams close and nothing that they received is written any more.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -31,16 +31,16 @@ export interface PeerStreamsOptions extends PeeringServersOptions {
   importLimits?: ImportLimits
   transport: PeerTransport
   random: () => number
-  /** The peer deleted the peering. */
+  /** Called when the peer has deleted the peering. */
   onTerminated: (runtime: PeeringRuntime) => void
 }
 
 export class PeerStreams {
   readonly #options: PeerStreamsOptions
-  /** By peering id. */
+  /** The running peerings, by peering id. */
   readonly #runtimes = new Map<string, PeeringRuntime>()
   #isOver = false
-  /** Their writes are refused after the term. */
+  /** `records` and `catalog` write through the term's store, which refuses writes once the term is over. */
   readonly records: PeeringRecords
   readonly catalog: Catalog
 
@@ -63,7 +63,7 @@ export class PeerStreams {
     this.#runtimes.delete(peeringId)
   }
 
-  /** For good. */
+  /** Stops all streams permanently. */
   async stop(): Promise<void> {
     this.#isOver = true
     const runtimes = this.all()
@@ -126,7 +126,7 @@ export class PeerStreams {
     return runtime
   }
 
-  /** Former addresses of a peer are kept until a listed one has answered. */
+  /** Forgets the peer's former addresses once a currently listed one has responded. */
   async #answered({ id, name }: Peering, { address, former }: Target): Promise<void> {
     const { tables, logger } = this.#options
     const current: StoredPeering | undefined = tables.peeringById(id)

@@ -1,4 +1,4 @@
-/** Computes freshness on reading: of a peering, of one imported service, and a summary of all services of a peer. */
+/** Computes on demand how fresh imported data is: for a peering, for one imported service, and as a summary of all services of a peer. */
 import {
   freshnessStates,
   judgeFreshness,
@@ -14,7 +14,7 @@ import { confirmedOf, contradictedMsOf } from './digest-check.ts'
 import { foldId } from './resource-digest.ts'
 import type { SessionStatus } from './session-state.ts'
 
-/** `told` is what another server found out before this one led. */
+/** `told` is the freshness that a previous leader published. It applies until this server has its own confirmation. */
 export function peeringFreshness(status: SessionStatus | undefined, nowMs: number, told = unknownFreshness): PeeringFreshness {
   if (!status) return { ...told, repairs: 0, disagreements: 0 }
   const { repairs, disagreements } = status.digestCheck
@@ -22,13 +22,13 @@ export function peeringFreshness(status: SessionStatus | undefined, nowMs: numbe
   return { ...(found.ageMs === null ? told : found), repairs, disagreements }
 }
 
-/** What is known of a peer's data as a whole. */
+/** Returns the freshness facts of a peer's data as a whole. */
 export function factsOf(status: SessionStatus): FreshnessFacts {
   const { whole, contradictedMs } = status.digestCheck
   return { confirmed: whole, contradictedMs, stream: streamOf(status) }
 }
 
-/** Freshness of each service of a peer, from facts about its data as a whole. Only digests cover all services. */
+/** Derives the freshness of any one service from the facts about the peer's data as a whole. Only a digest confirms all services. */
 export function toldFreshness(facts: FreshnessFacts | undefined, nowMs: number): Freshness {
   return facts?.confirmed?.evidence === 'digest' ? judgeFreshness(facts, nowMs) : unknownFreshness
 }

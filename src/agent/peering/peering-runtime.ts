@@ -18,7 +18,7 @@ import type { PeerTransport, Target } from './transport.ts'
 export interface LiveOptions {
   id: string
   name: string
-  /** The streams end with it. */
+  /** This server's leadership term. The streams close when it is over. */
   term: Pick<Term, 'holds' | 'number'>
   tables: Tables
   importer: Importer
@@ -30,11 +30,11 @@ export interface LiveOptions {
   onTerminated: () => void
 }
 
-/** What the Open of a dialer said. */
+/** Facts from a dialer's Open message. */
 export interface OpenedStream {
-  /** It is the first one after a token was redeemed. */
+  /** Whether this is the first stream after a token was redeemed. */
   anew: boolean
-  /** Of the leader of the dialer's cluster; 0 if unknown. */
+  /** The leadership term in the dialer's cluster; 0 if unknown. */
   term: number
 }
 
@@ -90,7 +90,10 @@ export class PeeringRuntime {
     return this.#driver?.rttMs
   }
 
-  /** True while a stream is up that a dialer of this term must not replace. A later leader of the dialer's cluster may always do so. */
+  /**
+   * Whether a live stream exists that a dialer of this leadership term must not replace. A later leader of the dialer's cluster may always
+   * replace it.
+   */
   isBusyFor(term: number): boolean {
     return this.#driver !== undefined && this.#driver.silentMs < presumedDeadMs && term <= this.#peerTerm
   }

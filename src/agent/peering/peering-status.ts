@@ -15,9 +15,9 @@ import { waysOf } from './ways.ts'
 export interface PeeringStatusOptions {
   tables: Tables
   clock: Clock
-  /** By peering id. */
+  /** Returns the running peering with this id, if this server runs it. */
   live: (id: string) => PeeringRuntime | undefined
-  /** What the server that leads, or led before, has told about the data of a peer, by peering id. */
+  /** Returns the freshness facts that the current or a previous leader published for the peering with this id. */
   told: (id: string) => FreshnessFacts | undefined
   /** True if the secrets of a peering are lost. */
   needsToken: (id: string) => boolean
@@ -53,7 +53,7 @@ export class PeeringStatus {
     return this.#options.live(id)?.silentMs
   }
 
-  /** The roots of this cluster that a peer has acknowledged since this server leads, by peering id. */
+  /** Returns the roots of this cluster that the peer has acknowledged since this server became the leader. `id` is the peering's id. */
   acknowledgedRoots(id: string): string[] {
     const bundle = this.#options.live(id)?.status?.acknowledgedBundle
     return bundle ? PeeringTrustBundle.decode(bundle).RootPEMs : []
@@ -79,7 +79,10 @@ export class PeeringStatus {
     return toldFreshness(this.#options.told(id), this.#nowMs)
   }
 
-  /** For the other servers, by peering id. What this one does not know yet is what it was told itself. */
+  /**
+   * Returns the freshness facts to publish to the other servers, by peering id. Without its own confirmation, this server passes on the
+   * facts of the previous leader.
+   */
   facts(): Map<string, FreshnessFacts> {
     const { tables, live, told } = this.#options
     const known = tables.peerings().value.flatMap((peering): [string, FreshnessFacts][] => {
@@ -91,7 +94,7 @@ export class PeeringStatus {
     return new Map(known)
   }
 
-  /** For metrics. */
+  /** Returns the state of each peering for the metrics. Guests are left out. */
   conditions(): PeeringCondition[] {
     const peers = this.#options.tables.peerings().value.filter(each => !each.guest)
     return peers.map(peering => {
@@ -110,7 +113,7 @@ export class PeeringStatus {
     })
   }
 
-  /** Leaves out the terms, which are large, and need `mesh:read`. */
+  /** Converts a stored peering to its API form. The terms of shares are left out, because they are large and require `mesh:read`. */
   #seen({ terms: _terms, guest, ...peering }: StoredPeering): Peering {
     if (guest)
       return { ...peering, isGuest: true, state: hasEnded(peering) ? peering.state : 'ACTIVE', streamStatus: streamStatusOf(undefined) }
@@ -132,7 +135,10 @@ export class PeeringStatus {
     return { ...seen, freshness: hasEnded(peering) ? { ...freshness, ...unknownFreshness } : freshness }
   }
 
-  /** Services by the peer's list, or by the store until a list arrived; without virtual proxies. */
+  /**
+   * Returns the freshness of each imported service, without virtual proxies. The names come from the peer's list, or from the store until a
+   * list has arrived.
+   */
   #imported(peering: Peering, status: SessionStatus | undefined): ReturnType<typeof importedFreshness> {
     const held = () => this.#options.tables.importedServices(peering.name).value.map(record => record.service)
     const names = status?.importedServices ?? held().filter(name => !name.endsWith(sidecarSuffix))

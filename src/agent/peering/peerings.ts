@@ -1,7 +1,7 @@
 /**
  * The peerings of this cluster: generating and redeeming tokens, deleting, and starting streams. Stored states change only here; ACTIVE and
- * FAILING are computed on reading. Deleting or losing a peer removes only data stored under that peer. Of several servers, only the one that
- * leads does any of this; the others answer the exchange of secrets and refuse streams.
+ * FAILING are computed on reading. Deleting or losing a peer removes only data stored under that peer. With several servers, only the
+ * leader does any of this. Followers answer the secret exchange and refuse streams.
  */
 import { randomUUID } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
@@ -50,7 +50,7 @@ import { partitionOf } from '../../mesh/names/partition-name.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'
 import { markConverting, putGuest, refuseGuest } from './guests.ts'
 
-/** With `servers`, this one leads between `start` and `halt`. Without, it always does. */
+/** With `servers`, this server is the leader between `start` and `halt`. Without, it always is. */
 export interface PeeringsOptions extends PeeringServersOptions {
   store: Store
   ca: Pick<CertificateAuthority, 'trustDomain' | 'roots'>
@@ -59,7 +59,7 @@ export interface PeeringsOptions extends PeeringServersOptions {
   locality?: Locality | undefined
   clock: Clock
   logger: Logger
-  /** Absent for other partitions than the default one, whose series that one reports. */
+  /** Set only for the default partition, which also reports the series of all other partitions. */
   metrics?: Registry | undefined
   enabled: PeeringSwitches
   allowPlaintext: boolean
@@ -74,21 +74,21 @@ export class Peerings {
   readonly #options: PeeringsOptions
   readonly #transport: PeerTransport
   readonly #random: () => number
-  /** Undefined while another server leads. */
+  /** The streams of the current leadership term; undefined while another server is the leader. */
   #present: PeerStreams | undefined
   /** Ids of peerings whose secrets are lost. */
   readonly #needToken = new Set<string>()
   readonly #view: PeeringStatus
   readonly #cleaning = new Set<Promise<void>>()
-  /** By name: generating, establishing and deleting never overlap. */
+  /** One lock per peering name, so that generating a token, establishing and deleting never overlap. */
   readonly #locks = new KeyedMutex()
   readonly #leaderWatch: LeaderWatch
   readonly #told: SharedFreshness | undefined
   #closed = false
-  /** Peers were asked to reconnect. */
+  /** Whether any peer was asked to reconnect. */
   #hasLeft = false
   readonly #acceptor: Acceptor
-  /** Of the other partitions. Their peers dial the same port. */
+  /** The peerings of the other partitions, whose peers dial the same port. */
   readonly #others = new Set<Peerings>()
   #onClose = () => {}
 
@@ -123,7 +123,7 @@ export class Peerings {
       told: id => this.#told?.of(id),
       needsToken: id => this.#needToken.has(id),
     })
-    // Of several servers, the one that leads has them.
+    // With several servers, only the leader reports peering metrics.
     if (options.metrics) peeringMetrics(options.metrics, () => (leads() ? this.#conditions() : []))
     this.#told = options.servers && new SharedFreshness({ ...this.#options, known: () => this.#view.facts() })
   }
@@ -132,13 +132,13 @@ export class Peerings {
     return this.#acceptor
   }
 
-  /** The open streams that peers have dialled and authenticated, in all partitions. */
+  /** Number of open, authenticated streams that peers have dialled, in all partitions. */
   get acceptedStreams(): number {
     const own = this.#present?.all().filter(each => each.isDialled).length ?? 0
     return [...this.#others].reduce((sum, other) => sum + other.acceptedStreams, own)
   }
 
-  /** The peerings of another partition, with the same settings. */
+  /** Creates the peerings of another partition, with the same settings. */
   ofPartition(own: Pick<PeeringsOptions, 'store' | 'tables' | 'logger'>): Peerings {
     const other = new Peerings({ ...this.#options, ...own, metrics: undefined })
     this.#others.add(other)
@@ -153,7 +153,7 @@ export class Peerings {
     return [...this.#view.conditions(), ...ofOthers]
   }
 
-  /** The server of a store that no other one shares leads from the beginning, and in one term. */
+  /** A single server with a local store is always the leader, in one endless term. Returns undefined if servers share the store. */
   #streamsWithoutTerm(): PeerStreams | undefined {
     const { servers, store } = this.#options
     return servers ? undefined : this.#streamsOf({ holds: true, number: 0, store })
@@ -185,7 +185,7 @@ export class Peerings {
 
   async #resume(name: string): Promise<void> {
     const peering = this.#options.tables.peering(name).value
-    // A request may have come first.
+    // A request may have deleted or started the peering already.
     if (!peering || this.#streams.get(peering.id)) return
     await this.#checkSecrets(peering)
     if (peering.state === 'DELETING') this.#clean(peering)
@@ -202,8 +202,8 @@ export class Peerings {
   }
 
   /**
-   * Refuses new streams and asks the peers that dialled this cluster to reconnect. Returns true if there were any; their last messages need
-   * a moment to leave.
+   * Refuses new streams and asks the peers that dialled this cluster to reconnect. Returns true if there were any, in which case the caller
+   * should allow a moment for the last messages to be sent.
    */
   release(): boolean {
     this.#closed = true
@@ -221,7 +221,7 @@ export class Peerings {
     }
   }
 
-  /** Ends every stream. Another server goes on with them, or `start` does. */
+  /** Closes every stream. The next leader reopens them, or a later `start` does. */
   async halt(): Promise<void> {
     this.#askToReturn()
     const ended = this.#present
@@ -258,7 +258,7 @@ export class Peerings {
     await this.#locks.run(name, () => putGuest({ created: newPeering(name, meta), guest, cas, nowMs }, this.#records))
   }
 
-  /** `convertsGuest`: the name is that of a guest, which becomes a peer once the token is used. */
+  /** With `convertsGuest`, the name belongs to a guest, which becomes a peer once the token is used. */
   async generateToken(request: GenerateTokenRequest, { convertsGuest = false } = {}): Promise<string> {
     const { tables, ca, datacenter } = this.#options
     checkTokenRequest(request, this.#options.enabled)
@@ -353,8 +353,8 @@ export class Peerings {
   }
 
   /**
-   * Where peering passes the local mesh gateways, they need the server name and addresses of the token before they can forward the
-   * exchange. Store them in the record first.
+   * Redeems the token. If peering goes through the local mesh gateways, they need the token's server name and addresses to forward the
+   * exchange, so these are stored in the record first.
    */
   async #redeem(name: string, token: PeeringToken): Promise<string> {
     const gateways = localGatewayAddresses(this.#options.tables)
@@ -468,7 +468,7 @@ export class Peerings {
     logger.warn({ peer: peering.name }, 'the peer deleted this peering; delete it here or establish it again with a new token')
   }
 
-  /** Any server takes the report of a gateway. */
+  /** Stores a gateway's report of whether it reaches a peer directly. Followers accept such reports, too. */
   noteWay(report: WayReport): Promise<void> {
     const { store, tables } = this.#options
     return noteWay(report, new PeeringRecords(store, tables), tables)
@@ -478,7 +478,7 @@ export class Peerings {
     return this.#view.read(name)
   }
 
-  /** Time since the last message on the open stream of the peering with this id. */
+  /** Returns the roots of this cluster that the peer has acknowledged. `id` is the peering's id. */
   acknowledgedRoots(id: string): string[] {
     return this.#view.acknowledgedRoots(id)
   }
@@ -495,7 +495,7 @@ export class Peerings {
     return this.#view.list()
   }
 
-  /** Freshness of one imported set of a peer: a service, or with the suffix its virtual proxies. */
+  /** Returns the freshness of one imported service. An `id` that ends in `-sidecar-proxy` selects the service's virtual proxies. */
   freshness(peer: string, id: string): Freshness {
     return this.#view.freshness(peer, id)
   }

@@ -19,18 +19,24 @@ interface ReceivedSet {
   fields: number
 }
 
-/** Smaller messages are decoded faster than compared. */
+/** Smaller messages are not remembered, because decoding them is faster than comparing them. */
 const smallestBytes = 4096
-/** Total size of remembered messages. Counted in encoded bytes: an instance of a few bytes may take 2,000 in memory. */
+/**
+ * Limits of the remembered messages. Instances are limited separately from encoded bytes, because an instance of a few bytes may take 2,000
+ * in memory.
+ */
 const maxBytes = 32 * 1024 * 1024
 const maxInstances = 32_768
-/** Tags and lengths that may be read in one service: about 20,000 instances as Consul sends them, which fill a message. */
+/**
+ * Limit of the protobuf tags and lengths that are decoded in one service: about 20,000 instances as Consul sends them, which fill a
+ * message.
+ */
 const maxReads = 1_000_000
-/** Tag of field 1 with a length, the only field of such a message. */
+/** Protobuf tag of the length-delimited field 1, which is the only field of an ExportedService. */
 const instanceTag = 0x0a
 
 export class ReceivedSets {
-  /** By folded id, least recently received first. */
+  /** The remembered services by lower-case id, least recently received first. */
   readonly #sets = new Map<string, ReceivedSet>()
   #bytes = 0
   #instances = 0

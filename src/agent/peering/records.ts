@@ -67,7 +67,10 @@ export class PeeringRecords {
     return ok
   }
 
-  /** Stores the trust bundle and the roots used to dial the peer in one transaction. A guest that is being converted loses its callers in it. */
+  /**
+   * Stores the trust bundle and the roots used to dial the peer in one transaction. The same transaction removes the callers of a guest
+   * that is being converted to a peer.
+   */
   putTrustBundle(bundle: TrustBundle): Promise<void> {
     return actingAs({ operation: 'peer-ca import', name: `peer ${bundle.peer}` }, () => this.#putTrustBundle(bundle))
   }

@@ -13,7 +13,7 @@ import { readRootCertificate } from './root-certificates.ts'
 import type { Status } from './session-state.ts'
 import type { PeerTransport, Target } from './transport.ts'
 
-/** Attempts begin within this time, as in Consul. */
+/** Retries start only within this time, as in Consul. */
 const windowMs = 3000
 /** Connecting takes three or four round trips, of up to 800 ms, and perhaps a retransmission. */
 const connectMs = 5000
@@ -47,9 +47,7 @@ export function dialledAddresses({ manualServerAddresses: manual, serverAddresse
   return manual.length > 0 ? manual : serverAddresses
 }
 
-/**
- * Returns the secret of the stream. Where peering passes the local mesh gateways, those are tried first, then the addresses of the token.
- */
+/** Returns the stream secret. If peering goes through the local mesh gateways, they are tried first, then the addresses of the token. */
 export async function redeemToken(token: PeeringToken, gateways: readonly string[], options: RedeemOptions): Promise<string> {
   const addresses = dialledAddresses(token)
   const targets = (list: readonly string[]): Target[] =>
@@ -72,7 +70,7 @@ export interface RedeemOptions {
 
 type Exchange = { ok: true; streamSecret: string } | { ok: false; code: number; attempts: { address: string; error: Status }[] }
 
-/** So many addresses are tried even after the time is up: one silent server uses all of it. */
+/** At least this many addresses are tried even after `windowMs`, because one silent server uses up the whole window. */
 const leastAddresses = 5
 
 /** Tries the addresses in turn, every 150 to 190 ms for 3 s. A refused secret ends the attempts. */
@@ -124,7 +122,7 @@ function nextStep({ code, message }: Status, address: string): string {
   return 'check that the peer runs and that this server can reach the address, or generate a new token at the peer with other -server-external-addresses. If nothing can dial into the peer, make the token here and have the peer establish'
 }
 
-/** A code as Go prints it: failedPrecondition becomes FailedPrecondition. */
+/** Formats a gRPC code as Go prints it: failedPrecondition becomes FailedPrecondition. */
 function codeName(code: number): string {
   const entry = Object.entries(grpcCodes).find(([, value]) => value === code)
   return entry ? entry[0][0]!.toUpperCase() + entry[0].slice(1) : `Code(${code})`

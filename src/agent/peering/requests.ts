@@ -1,4 +1,4 @@
-/** Checks of peering requests that need no stored peering, in Consul's order and words. */
+/** Validates peering requests as far as that needs no stored peering, in Consul's order and with its error messages. */
 import { MeshError } from '../../lib/errors.ts'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import { peerNamePattern } from '../../mesh/names/service-name.ts'

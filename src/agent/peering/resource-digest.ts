@@ -9,20 +9,23 @@ import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { typeUrls } from '../../wire/peer-stream.ts'
 
 export interface ResourceHash {
-  /** In the spelling in which it was sent. */
+  /** The resource id, in the spelling in which it was sent. */
   id: string
   hash: Buffer
-  /** Deleted. The entry stays until a list drops the name, so that a lost deletion is noticed, too. */
+  /**
+   * Whether the resource was sent empty, which deletes it. The entry stays until a list drops the name, so that a lost deletion is noticed,
+   * too.
+   */
   empty: boolean
 }
 
 export interface ResourceDigest {
-  /** By bucket, then by folded id. Sparse: most buckets stay unused. */
+  /** Hashes by bucket, then by lower-case id. The map is sparse, because most buckets stay unused. */
   buckets: Map<number, Map<string, ResourceHash>>
   /** The concatenated hashes of all buckets, outdated for those in `changed`; undefined until first requested. */
   digest: Buffer | undefined
   changed: Set<number>
-  /** Entries in all buckets. */
+  /** Total number of entries in all buckets. */
   size: number
 }
 
@@ -34,7 +37,7 @@ export function foldId(id: string): string {
   return id.toLowerCase()
 }
 
-/** The bucket of a resource. For services: FNV-1a over the UTF-16 code units of the folded name. Both peers must compute the same. */
+/** The bucket of a resource. For services: FNV-1a over the UTF-16 code units of the lower-case name. Both peers must compute the same. */
 export function bucketOf(url: string, id: string): number {
   if (url === typeUrls.list) return buckets.list
   if (url === typeUrls.bundle) return buckets.bundle

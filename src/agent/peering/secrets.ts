@@ -7,7 +7,7 @@ import { createHash, randomUUID, timingSafeEqual } from 'node:crypto'
 import * as z from 'zod'
 import { Locality } from '../../mesh/catalog/node.ts'
 
-/** Digests in base64. */
+/** An acceptor's secrets, each as a SHA-256 digest in base64. */
 export const AcceptorSecrets = z.object({
   role: z.literal('acceptor'),
   establishment: z.string().optional(),
@@ -19,9 +19,11 @@ export type AcceptorSecrets = z.infer<typeof AcceptorSecrets>
 /** A dialer needs its stream secret in the clear. The roots of its token are kept with it. */
 export const DialerSecrets = z.object({
   role: z.literal('dialer'),
-  /** Absent until the exchange succeeded. Without it the peering is not dialled. */
+  /** The stream secret. It is absent until the exchange has succeeded, and the peering is not dialled without it. */
   stream: z.string().optional(),
-  /** Roots of the token, trusted in addition to those of the trust bundle. Empty: plaintext. */
+  /**
+   * The roots in the token. They verify the peer's servers if the peering has no server name or no roots of its own. Empty means plaintext.
+   */
   tokenCa: z.array(z.string()),
   locality: Locality.optional(),
 })
@@ -45,7 +47,7 @@ export function exchange(secrets: AcceptorSecrets | undefined, offered: string, 
   return { role: 'acceptor', active: secrets.active, pending: digest(pending) }
 }
 
-/** Checks the secret of an Open. When the pending secret was used, it becomes the active one in the returned secrets. */
+/** Checks the secret of an Open message. When the pending secret was used, it becomes the active one in the returned secrets. */
 export function authorize(secrets: AcceptorSecrets, offered: string): { secrets: AcceptorSecrets; promoted: boolean } | undefined {
   // Always run both comparisons, so that timing does not reveal which secret exists.
   const isPending = matches(secrets.pending, offered)

@@ -25,7 +25,7 @@ export interface Identity {
   /** Sent in Open by dialers; empty for acceptors. */
   streamSecret: string
   remote: { partition: string; datacenter: string; locality?: { region?: string; zone?: string } }
-  /** Of the leading server, sent in Open by dialers. */
+  /** This server's leadership term, which dialers send in Open. */
   term?: number
 }
 
@@ -42,14 +42,14 @@ export interface SessionStatus {
   clockOffsetMs: number
   /** How far the peer's clock is ahead of this one. Undefined if it has not sent its time on this stream. */
   peerSkewMs?: number | undefined
-  /** The peer has sent at least one message on this stream. */
+  /** Whether the peer has sent at least one message on this stream. */
   alive: boolean
   importedServices: string[] | undefined
   exportedServices: string[] | undefined
-  /** Some received resources are not durable yet, though readers may see them. */
+  /** Whether some received resources are not durable yet, though readers may see them. */
   storing: boolean
   lastHeartbeatMs: number | undefined
-  /** Of the last heartbeat or resource. Unlike in Consul, a stream that fails does not set it. */
+  /** When the last heartbeat or resource arrived. Unlike in Consul, a stream that fails does not set it. */
   lastReceiveMs: number | undefined
   lastSendMs: number | undefined
   /** The last refusal by the peer; cleared when it accepts a resource of the same type. */
@@ -72,7 +72,7 @@ export interface SessionState {
   phase: 'new' | 'open' | 'closing' | 'closed'
   outbox: Outbox
   importQueue: ImportQueue
-  /** Reading is paused because the import queue is full. Never set because of data to send. */
+  /** Whether reading is paused because the import queue is full. It is never paused because of unsent data. */
   holding: boolean
   digestReply: DigestReply
   status: SessionStatus
@@ -93,14 +93,14 @@ export type Event =
   /** The result of `read-exports`. */
   | { type: 'exports-read'; exported: ExportedResources }
   /**
-   * What the store holds of this peer, by folded name, and which of it differs from what was stored. Sent before a message with a digest;
-   * without it, digests are compared with what was stored.
+   * The result of an audit of the store, as lower-case names: `held` are the peer's services in the store, and `altered` those that differ
+   * from what was written. It precedes a message with a digest. Without it, digests are compared with what was written.
    */
   | { type: 'audited'; altered: readonly string[]; held: readonly string[] }
   | { type: 'stored'; ticket: number; error?: string }
   /** The transport has written everything. */
   | { type: 'drained' }
-  /** `sinceDataMs`: since the connection received bulk data, behind which heartbeats may wait. */
+  /** `sinceDataMs` is the time since the connection last received bulk data, behind which heartbeats may be queued. */
   | { type: 'tick'; sinceDataMs?: number }
   /** The operator deleted this peering. */
   | { type: 'terminate' }
@@ -122,7 +122,7 @@ export type Effect =
   | { type: 'read-exports' }
   /** The peer deleted this peering: mark it and delete its data. */
   | { type: 'terminated' }
-  /** Dialers: end the sending side (END_STREAM). */
+  /** For dialers only: close the sending side (END_STREAM). */
   | { type: 'half-close' }
   /** The stream is over: an acceptor sends this status, a dialer cancels the call. */
   | { type: 'close'; status: Status }
@@ -170,7 +170,7 @@ export function newSession(identity: Identity, now: Now, previous?: SessionStatu
 /** Smaller corrections of the wall clock do not move dates. */
 const clockStepMs = 1000
 
-/** Moves the dates after the wall clock was set. Otherwise the last heartbeat of a dead peer could lie in the future for days. */
+/** Shifts the status dates when the wall clock was set. Otherwise the last heartbeat of a dead peer could lie in the future for days. */
 export function followClock(status: SessionStatus, { monoMs, wallMs }: Now): void {
   const stepMs = wallMs - monoMs - status.clockOffsetMs
   if (Math.abs(stepMs) < clockStepMs) return
@@ -182,7 +182,10 @@ export function followClock(status: SessionStatus, { monoMs, wallMs }: Now): voi
   }
 }
 
-/** The peer read its clock at some time since the request. The smallest skew that fits counts, so that a slow link shows none. */
+/**
+ * Estimates the peer's clock skew. The peer read its clock at some time since the request, and the smallest possible skew is used, so that
+ * a slow link does not look like skew.
+ */
 export function compareClocks(status: SessionStatus, peerMs: number | undefined, requestedMs: number | undefined, now: Now): void {
   if (peerMs === undefined || requestedMs === undefined) return
   const leastMs = peerMs - now.wallMs

@@ -24,9 +24,9 @@ import {
   type Status,
 } from './session-state.ts'
 
-/** Time for the peer to finish after Terminated. */
+/** How long the peer gets to close the stream after a Terminated message. */
 const graceMs = 1000
-/** Longer texts of a peer's refusal are cut. */
+/** The message of a peer's NACK is truncated to this length. */
 const maxReasonLength = 1000
 
 export function step(state: SessionState, event: Event, now: Now): [SessionState, Effect[]] {
@@ -141,7 +141,10 @@ function receive(state: SessionState, message: ReplicationMessage, effects: Effe
   }
 }
 
-/** Handles the digest fields that isthmus adds to Heartbeat. An acceptor receives them only from a dialer whose Open carried the mark. */
+/**
+ * Handles the digest fields that isthmus adds to Heartbeat. An acceptor receives them only from a dialer whose Open announced digest
+ * support.
+ */
 function receiveFields(state: SessionState, message: ReplicationMessage, effects: Effect[], now: Now): void {
   const fields = readHeartbeat(message)
   if (!fields) return
@@ -341,7 +344,7 @@ function ended(state: SessionState, error: Status | undefined, effects: Effect[]
   close(state, effects, now, { code: grpcCodes.unknown, message }, error?.message ?? message)
 }
 
-/** With this status code a Consul dialer reconnects within 8 s instead of up to 64 s. */
+/** Closes the stream with the status code that makes a Consul dialer reconnect within 8 s instead of up to 64 s. */
 function leave(state: SessionState, effects: Effect[], now: Now): void {
   const message = 'node is not a leader anymore; cannot continue streaming'
   close(state, effects, now, { code: grpcCodes.failedPrecondition, message }, 'this agent is shutting down')

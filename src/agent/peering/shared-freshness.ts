@@ -1,6 +1,7 @@
 /**
- * Tells all servers how fresh the data of peers is, which only the leading one finds out. It writes one record for all peers from time to time. Each server
- * counts the ages on from there, so they are right while no server leads. Only the age of a peer's whole data is told; it is never less than that of one service.
+ * Publishes to all servers how fresh the data imported from peers is, which only the leader knows. The leader periodically writes one
+ * record for all peers. Each server adds the time since that write, so the ages stay right while there is no leader. Only the age of a
+ * peer's data as a whole is published, which is never less than the age of any one service.
  */
 import * as z from 'zod'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -13,14 +14,14 @@ import { keepWatching } from '../store/keep-watching.ts'
 import type { Store, Watch } from '../store/store.ts'
 import type { Term } from '../store/leader-election.ts'
 
-/** Below the time for which data counts as fresh, less the interval of digests. */
+/** The write interval plus the digest interval must stay below the time for which data counts as fresh. */
 const writeEveryMs = 10_000
 
 const age = z.number().nonnegative()
 const Report = z.object({
-  /** By the wall clock of the server that wrote it. */
+  /** When the record was written, by the wall clock of the leader. */
   writtenMs: z.number(),
-  /** By the id of the peering, because another one may get its name. Ages are in ms. */
+  /** Keyed by peering id, because a later peering may reuse the name. Ages are in ms. */
   peers: z.record(
     z.string(),
     z.object({
@@ -34,7 +35,7 @@ type Report = z.infer<typeof Report>
 
 export interface SharedFreshnessOptions {
   store: Store
-  /** What the leading server knows, by the id of the peering. */
+  /** Returns the leader's freshness facts, by peering id. */
   known: () => Map<string, FreshnessFacts>
   clock: Clock
   logger: Logger
@@ -55,7 +56,7 @@ export class SharedFreshness {
     this.#watch = keepWatching(options.store, key, onBatch)
   }
 
-  /** What is known of a peer's data as a whole; undefined if the leader has said nothing since this process started. */
+  /** Returns the published facts about a peer's data as a whole; undefined if the leader has published none since this process started. */
   of(id: string): FreshnessFacts | undefined {
     const known = this.#report?.peers[id]
     if (!known) return undefined
@@ -68,7 +69,7 @@ export class SharedFreshness {
     }
   }
 
-  /** This server leads, and tells the others until `stop`. */
+  /** Publishes periodically until `stop`. Call this when this server becomes the leader. */
   start(term: Term): void {
     const { clock, logger } = this.#options
     this.stop()

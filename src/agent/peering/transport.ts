@@ -19,13 +19,13 @@ export interface Target {
   address: string
   /** SNI, and the name that the certificate must carry. */
   serverName: string
-  /** Empty: plaintext. */
+  /** The roots that verify the server. Empty means plaintext. */
   caPems: readonly string[]
-  /** A mesh gateway of this cluster, which is never dialled through the egress proxy. */
+  /** Whether the address is a mesh gateway of this cluster, which is never dialled through the egress proxy. */
   isLocal?: boolean
-  /** The peer no longer lists this address; it is dialled only while no other answers. */
+  /** Whether the peer no longer lists this address. It is then dialled only while no other responds. */
   former?: boolean
-  /** The attempt fails if there is no connection by then, because there are other addresses to try. */
+  /** Connect timeout. It is set when there are other addresses to try. */
   connectMs?: number
 }
 
@@ -43,15 +43,15 @@ export interface PeerTransport {
     clock: Clock,
     over: (status: Status) => void,
   ): { link: Link; ended: Promise<void> }
-  /** True if a connection is accepted in time. */
+  /** Whether the address accepts a TCP connection within the timeout. */
   reaches(host: string, port: number, timeoutMs: number): Promise<boolean>
 }
 
-/** Deadline for the first message. Acceptors subscribe at once, so silence means that the server hangs or is something else. */
+/** Deadline for the first message. Acceptors subscribe at once, so silence means that the server hangs or is not a peering server. */
 const answerMs = 10_000
-/** A silent connection is closed sooner than usual if there are other addresses to try. */
+/** Timeout of a silent connection when there are other addresses to try. It is shorter than the default. */
 const failoverMs = 30_000
-/** Once connected, an exchange has this long: the peer accepts the secret only once, so giving up wastes the token. */
+/** Deadline of the secret exchange. It is long, because the peer accepts the secret only once, so giving up wastes the token. */
 const exchangeMs = 20_000
 
 const { exchangeSecret, streamResources } = peerStreamService

@@ -15,12 +15,12 @@ function adviceOn(error: string): string {
   return isDateError(error) ? '; check the clock of this server and of the peer' : ''
 }
 
-/** gRPC reports a failed handshake only as a text. */
+/** Whether an error is about a certificate's validity period. gRPC reports a failed handshake only as a message. */
 export function isDateError(error: string): boolean {
   return /certificate (?:is not yet valid|has expired)/.test(error)
 }
 
-/** For a peering whose secrets were lost, by a restore without the cluster key or with the key itself. */
+/** Returns the warning for a peering whose secrets were lost, by a restore without the cluster key or by the loss of that key. */
 export function tokenWarning({ name, peerId = '' }: Peering): string {
   const step =
     peerId === ''

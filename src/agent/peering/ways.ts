@@ -1,6 +1,7 @@
 /**
- * Which way the calls between two clusters go. The gateways of the cluster that made the token find that out and report it; the peering keeps it, so that
- * it holds while the link or a gateway is away. Calls of the cluster that dials are always direct.
+ * Tracks whether calls between two clusters go directly, or over reverse sessions that the dialing cluster's gateways open. The gateways of
+ * the cluster that generated the token detect this and report it. The peering stores the result, so that it survives an outage of the link
+ * or of a gateway. Calls from the dialing cluster are always direct.
  */
 import { hostPort, isLoopbackHost, isPrivateAddress, splitHostPort } from '../../lib/net/address.ts'
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
@@ -17,7 +18,10 @@ export interface WayReport {
   gateway: string
 }
 
-/** As long as one gateway reaches the peer directly, the others do not send all sidecars over sessions. */
+/**
+ * Stores a gateway's report. While one healthy gateway reaches the peer directly, other gateways cannot switch all sidecars to reverse
+ * sessions.
+ */
 export async function noteWay({ peer, way, gateway }: WayReport, records: PeeringRecords, tables: Tables): Promise<void> {
   const serves = (name: string) =>
     tables
@@ -33,7 +37,9 @@ export async function noteWay({ peer, way, gateway }: WayReport, records: Peerin
   })
 }
 
-/** What an acceptor tells an isthmus that dials it. */
+/**
+ * Builds the offer that an acceptor sends to an isthmus dialer: its gateway addresses for reverse sessions, and how it reaches the dialer.
+ */
 export function gatewayOffer(tables: Tables, peer: string): Reading<GatewayOffer> {
   const readings = [tables.gateways(), tables.peering(peer), tables.configEntry('proxy-defaults', 'global')] as const
   const [gateways, peering, defaults] = readings
@@ -47,17 +53,17 @@ export function gatewayOffer(tables: Tables, peer: string): Reading<GatewayOffer
   return { value, index: Math.max(...readings.map(each => each.index)), topics: readings.flatMap(each => each.topics) }
 }
 
-/** Undefined if both are direct, so that the answer is that of Consul. */
+/** Returns how calls travel in each direction, or undefined if both are direct, so that the API response then matches Consul's. */
 export function waysOf({ found, offer }: StoredPeering, tables: Tables): Peering['ways'] {
   if (!allowsReverse(tables.configEntry('proxy-defaults', 'global').value)) return undefined
   const ways = { outgoing: found?.way ?? 'direct', incoming: offer?.way ?? 'direct' }
   return ways.outgoing === 'reverse' || ways.incoming === 'reverse' ? ways : undefined
 }
 
-/** Says so if the addresses of a token cannot be dialled from another network. */
+/** Returns notes for the operator if the addresses of a token cannot be dialled from another network. */
 export function tokenNotes(addresses: readonly string[]): string[] {
   const hosts = addresses.map(each => splitHostPort(each)?.host ?? '')
-  // Clusters on one host are for trying things out; the attempt to establish from elsewhere explains itself.
+  // Clusters on one host are only for trying things out, and establishing from another host fails with a clear error.
   if (hosts.every(isLoopbackHost) || !hosts.every(host => isLoopbackHost(host) || isPrivateAddress(host))) return []
   return [
     `this token has only private addresses (${addresses.join(', ')}), so it works only for a peer that can reach them`,

@@ -20,11 +20,11 @@ import { startTelemetry } from './telemetry.ts'
 export interface AgentOptions {
   logger?: Logger
   clock?: Clock
-  /** Called with the configuration before the agent starts and after each reload. If it throws, the start or the reload fails. */
+  /** Called with the configuration before the agent starts and on each reload. If it throws, the start or the reload fails. */
   onConfig?: (config: AgentConfig) => void
-  /** Ends a start that waits for others: a client agent tries to join its cluster until a server answers. */
+  /** Aborts a start that waits for other hosts, as when a client agent retries joining until a server responds. */
   signal?: AbortSignal
-  /** Not a stable API. */
+  /** Platform integration for a server. This is not a stable API. */
   extension?: ServerExtension
 }
 
@@ -44,11 +44,11 @@ export interface Agent {
   readonly httpUrl: string
   /** `https://host:port`; undefined if HTTPS is not served. */
   readonly httpsUrl: string | undefined
-  /** For proxies and other clients of this user, on this host. */
+  /** The address and credentials with which this user's proxies and other local clients reach the agent. */
   readonly address: AgentAddress
   readonly dnsPort: number | undefined
   readonly grpcTlsPort: number | undefined
-  /** This start found no data, and has created a cluster with a new CA. */
+  /** Whether this start found no data, and created a cluster with a new CA. */
   readonly isNewCluster: boolean
   /** Resolves when a client has asked the agent to leave. The program that started it must then close it. */
   readonly left: Promise<void>
@@ -77,12 +77,12 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
   const reread = async () => {
     log?.reopen()
     const next = loadConfig(sources)
-    // Throws if the listener could not use them, before anything has changed.
+    // Validate the TLS files first, so that unusable ones fail the reload before anything has changed.
     if (config.listeners.https) loadTlsFiles(next.tls.https)
     options.onConfig?.(next)
     await listeners?.reload(next)
     warnOf(next, logger)
-    // Only for the agent's own logger: one that was passed in keeps its level.
+    // This applies only to the agent's own logger. A logger that was passed in keeps its level.
     log?.tap.setLevel(logLevel(next.logLevel) ?? logger.level)
     return next
   }
@@ -105,7 +105,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
     logger.info(facts, 'agent is up')
     if (config.autoReloadConfig) closing.keep(reloadOnChange(sources, parts, logger))
     return {
-      // A client agent is told the datacenter when it joins.
+      // A client agent learns the datacenter when it joins.
       config: { ...config, datacenter },
       logger,
       httpUrl,
@@ -127,7 +127,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
   }
 }
 
-/** What the listeners of an agent need of it. */
+/** The parts of a server or client agent that its listeners need. */
 export interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'relay' | 'startDns' | 'peerings' | 'peerPort'> {
   left: Promise<void>
   grpcTlsPort?: number | undefined
@@ -142,7 +142,7 @@ async function openClient(config: AgentConfig, means: JoinSettings, context: Cli
   const { metrics, resolver } = parts
   const dns = { names, metrics, resolver, defaultToken: dnsToken, logger: context.logger, datacenter: parts.config.datacenter }
   return {
-    // Requests that need the other parts are relayed.
+    // A client agent has only the local parts. Requests that need the others are relayed.
     parts: parts as AgentParts,
     ca,
     relay,

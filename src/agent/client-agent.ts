@@ -1,6 +1,6 @@
 /**
- * Wires the agent of a host that joined a cluster: it runs the services and checks of its host, and asks its servers for everything else. It has
- * a store of its own for what it runs, and none of the cluster's data.
+ * Wires a client agent. It runs the services and checks of its host, and relies on its servers for everything else. Its own store holds
+ * only the local registrations, and none of the cluster's data.
  */
 import { join } from 'node:path'
 import { systemClock, type Clock } from '../lib/clock.ts'
@@ -64,7 +64,7 @@ export interface ClientOptions {
   logs?: LogTap | undefined
   clock?: Clock
   closing: Closing
-  /** Ends the attempts to join. */
+  /** Aborts the attempts to join. */
   signal?: AbortSignal | undefined
   /** Reads the configuration again and applies what the listeners use. */
   reread: () => Promise<AgentConfig>
@@ -79,7 +79,7 @@ export interface WiredClient {
   left: Promise<void>
 }
 
-/** Not the data_dir itself: a server would take what is there for a cluster. */
+/** The store is in this subdirectory, because a server would mistake a store directly in the data_dir for a cluster's. */
 const storeDirectory = 'node'
 
 export async function wireClient(given: AgentConfig, means: JoinSettings, options: ClientOptions): Promise<WiredClient> {
@@ -144,7 +144,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const { downPolicy } = config.acl.remote
   const onDisk = dataDir ? closing.keep(new TokenCache(join(dataDir, clientDirectory, 'tokens.json'), secret, logger)) : undefined
   const keptTokens = extendsTokens(downPolicy) ? onDisk : undefined
-  // What is not kept up to date must not count again under another policy.
+  // Clear the file: it is not updated under this `down_policy`, so its stale tokens must not apply if the policy changes back.
   if (!keptTokens) onDisk?.save([])
   const acl = closing.keep(
     new ClientAccess({
@@ -194,7 +194,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     checkTokens: acl.checkTokens(files.checks),
   })
   reporter = closing.keep(new Reporter({ link: connection, epoch: await nextEpoch(store, clock), current, clock, logger }))
-  // A server that does not answer must not keep this host from its own services.
+  // An unresponsive server must not delay the start of this host's own services.
   await Promise.race([connection.open(), new Promise<void>(resolve => clock.after(serverPatienceMs, resolve))])
   await acl.start()
   await reporter.settled()
@@ -205,7 +205,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     const followsWan = given.advertiseAddrWan === given.advertiseAddr
     const derive = () => advertisedAddress(hostAddresses(readHostNetwork()), advertisesFor).address
     const move = async (address: string) => {
-      // A reload compares its configuration with `given`.
+      // Update `given` too, because a reload compares the new configuration with it.
       for (const each of [given, config]) Object.assign(each, { advertiseAddr: address }, followsWan && { advertiseAddrWan: address })
       facts.advertiseAddr = address
       await localAgent.moveNode(ownNode(config, node.id))
@@ -223,7 +223,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       await files.apply(next)
       facts.nodeMeta = next.nodeMeta
       const notes = warnOfRestartSettings(given, next, logger)
-      // With other tokens the server may take what it refused before.
+      // With new tokens, the server may accept registrations that it refused before.
       reporter?.changed()
       await reporter?.settled()
       logger.info('configuration reloaded')
@@ -295,7 +295,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     const { updates } = names
     closing.keep(new NameDiskCache({ updates, path, secret, defaultToken: dnsToken, clock, logger }))
   }
-  // What began with the former one would be judged by it when ACLs are enforced.
+  // Restart open streams and reads, or they would stay authorized by the previous default token when ACLs are enforced.
   acl.agentTokens.onChange(() => {
     snapshots.renewDefaultToken()
     relay.renewDefaultToken()
@@ -303,7 +303,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     reporter?.changed()
   })
   const relayRequest: RelayRequest = (request, response, origin) => {
-    // Only a server may judge a request that came through another proxy.
+    // Only a server may authorize a request that came through another proxy.
     if (!isForwarded(request.headers) && snapshots.serve(request, response, !isFromThisHost(origin, request.headers))) return 'stream'
     return reads.relay(request, response)
   }
@@ -313,13 +313,13 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
 const leaveTimeoutMs = 5000
 const serverPatienceMs = 1000
 
-/** Without the check that the server itself makes of the node. */
+/** Builds the node's report. It omits the node's liveness check, which the server maintains itself. */
 function setOf(agent: LocalAgent, node: Node, tokenOf: (serviceId: string) => string): Omit<NodeSet, 'epoch' | 'sequence'> {
   const services = [...agent.services().values()].map(service => ({ service, token: tokenOf(service.id) }))
   return { node, services, checks: [...agent.checks().values()] }
 }
 
-/** What the server did not take, without the checks of services that it did not take. */
+/** Lists the services and checks that the server refused, omitting the checks of refused services. */
 function refusedOf(agent: LocalAgent, refused: Readonly<Record<string, string>>): Record<string, string> {
   const [services, checks] = [agent.services(), agent.checks()]
   return Object.fromEntries(

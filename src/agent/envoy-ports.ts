@@ -1,6 +1,6 @@
 /**
- * Opens the ports at which an agent serves Envoys. A server shares the one with TLS with its peers. Other clusters reach that one, and through a mesh gateway they look
- * like a program of this host; so it serves Envoys only while the ACLs deny by default.
+ * Opens the ports on which an agent serves xDS to Envoys. A server shares its TLS port with its peers. Other clusters reach that port, and
+ * through a mesh gateway they look like local programs, so it serves Envoys only while the ACLs deny by default.
  */
 import type { Closing } from '../lib/closing.ts'
 import { messageOf } from '../lib/errors.ts'

@@ -46,7 +46,8 @@ export async function startHttpApi(
     closing.keep(certificates)
     closing.keep(watchExpiry(certificates, { logger, clock, metrics: parts.metrics }))
   }
-  // A server does not start in this case. A client agent does not decide about the ACLs of its cluster, which may also change while it runs.
+  // A server refuses to start with an exposed address and open ACLs. A client agent checks each request instead, because it does not
+  // control the cluster's ACLs, which may change while it runs.
   const closedToOthers = () =>
     config.needsAcls === undefined || parts.resolver.deniesByDefault
       ? undefined
@@ -101,7 +102,10 @@ export function httpOptions(config: AgentConfig): Pick<HttpServerOptions, 'confi
   }
 }
 
-/** Names of this host, and those that the DNS of the cluster gives to it. Nobody else can point them here. */
+/**
+ * Returns this host's own names, and its names in the cluster's DNS. They are safe as Host headers, because nobody else can point them
+ * here.
+ */
 function namesInDns({ nodeName, datacenter, domain, altDomain }: AgentConfig): string[] {
   const names = ['consul.service', `consul.service.${datacenter}`, `${nodeName}.node`, `${nodeName}.node.${datacenter}`]
   const domains = [domain, altDomain ?? ''].map(each => each.replace(/\.$/, '')).filter(each => each !== '')
@@ -130,7 +134,7 @@ export function openCertificates(
   })
 }
 
-/** What clients may call this agent: a certificate of the cluster holds all of it. */
+/** Returns the names and addresses by which clients may reach this agent. A certificate from the cluster's CA includes them all. */
 function ownNames({ nodeName, datacenter, domain, advertiseAddr, listeners, moreListeners }: AgentConfig): string[] {
   const server = `server.${datacenter}.${domain.replace(/\.$/, '')}`
   const isName = /^[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?$/.test(nodeName)

@@ -19,7 +19,7 @@ export interface ListenerOptions {
   relay?: RelayRequest
   dnsNames?: readonly string[]
   peerings?: PeerHandlers | undefined
-  /** A server's port with TLS. */
+  /** A server's gRPC port with TLS, which peers and Envoys share. */
   peerPort?: GrpcServer | undefined
   startDns: (listener: { address: string; port: number; config: DnsSettings }) => Promise<DnsServer>
   logger: Logger
@@ -29,7 +29,7 @@ export interface ListenerOptions {
 export interface Listeners {
   api: HttpApi
   dnsPort: number | undefined
-  /** If it throws, nothing has changed. */
+  /** Applies a reloaded configuration. If this throws, nothing has changed. */
   reload(next: AgentConfig): Promise<void>
 }
 
@@ -56,7 +56,7 @@ export async function startListeners(config: AgentConfig, options: ListenerOptio
     api,
     dnsPort,
     async reload(next) {
-      // First, because it throws if a certificate cannot be used.
+      // Reload the API first, because that throws if a certificate cannot be used.
       await api.reload(next)
       const recursors = await resolveRecursors(next.recursors, logger)
       for (const server of dnsServers) server.reload({ recursors, dnsConfig: next.dnsConfig })

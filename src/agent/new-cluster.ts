@@ -1,6 +1,7 @@
 /**
- * Keeps a server with a wrong datacenter from beginning a cluster of its own beside the one that it is to join: in the store that servers share, each
- * datacenter has a place of its own, which is empty then. Servers that the configuration names say which datacenter they are in.
+ * Stops a server with a mistyped datacenter from starting a second cluster next to the one that it should join. Each datacenter has its own
+ * prefix in the shared store, so such a server would find an empty store. It therefore checks the datacenter of the servers in its
+ * configuration.
  */
 import { abortAfter } from '../lib/time/abort.ts'
 import { hostPort } from '../lib/net/address.ts'
@@ -8,10 +9,10 @@ import { MeshError } from '../lib/errors.ts'
 import { parseSpiffeId } from '../mesh/names/spiffe.ts'
 import { dial, type ServerAddress } from './client/link/dial.ts'
 
-/** Servers that start together do not answer each other yet, so nobody waits long for them. */
+/** The timeout is short, because servers that start together cannot answer each other yet. */
 const askMs = 3000
 
-/** Throws if one of the servers is in another datacenter. Those that do not answer count for nothing. */
+/** Throws if one of the servers is in another datacenter. Servers that do not respond are ignored. */
 export async function refuseOtherDatacenter(named: readonly ServerAddress[], datacenter: string): Promise<void> {
   const over = abortAfter(new AbortController().signal, askMs)
   const found = await Promise.all(
@@ -26,7 +27,7 @@ export async function refuseOtherDatacenter(named: readonly ServerAddress[], dat
   }
 }
 
-/** What the certificate says. Nothing is sent to the server, so it need not be trusted. */
+/** Reads a server's datacenter from its certificate. Nothing is sent to the server, so it need not be trusted. */
 async function datacenterAt(address: ServerAddress, over: AbortSignal): Promise<string | undefined> {
   const socket = await dial(address, { ca: undefined, serverName: 'server', problemOf: () => undefined }, undefined, over)
   const names = (socket.getPeerCertificate().subjectaltname ?? '').split(', ')

@@ -21,7 +21,7 @@ import { commitCountFileOf } from './store/commit-count.ts'
 import { Seal } from './store/seal.ts'
 import { isDamage } from './store/store-guard.ts'
 
-/** The archive contains the cluster key. */
+/** Saves a backup. The archive contains the cluster key. */
 export function saveOffline(sources: ConfigSources): Promise<{ archive: Buffer; revision: number }> {
   const config = loadConfig(sources)
   if (!config.join && !hasOwnData(config.dataDir) && !sharesStore(config.dataDir)) {
@@ -33,9 +33,9 @@ export function saveOffline(sources: ConfigSources): Promise<{ archive: Buffer; 
   })
 }
 
-/** Returns what was not restored, and the access that returns. */
+/** Restores a backup. Returns notes on what was not restored, and on access that the restore grants again. */
 export async function restoreOffline(sources: ConfigSources, archive: Buffer): Promise<string[]> {
-  // A damaged file creates no empty cluster.
+  // Validate the archive first, so that a damaged file does not leave an empty cluster behind.
   await readArchive(archive)
   const config = loadConfig(sources)
   const restore = () =>

@@ -39,13 +39,13 @@ import { LeaderElection } from './store/leader-election.ts'
 export interface DataOptions {
   logger: Logger
   clock: Clock
-  /** Opens the store that this server shares with others, in place of the etcd of the configuration. Without both, the server has one of its own. */
+  /** Opens the shared store, instead of the etcd in the configuration. With neither, the server uses a local store. */
   openEngine?: (() => Promise<Store>) | undefined
-  /** Ends the waiting for etcd. */
+  /** Aborts the wait for etcd. */
   signal?: AbortSignal | undefined
-  /** Called when other servers have brought the data to a format that this build cannot read. */
+  /** Called when other servers have migrated the data to a format that this build cannot read. */
   onOutdated?: (() => void) | undefined
-  /** Default: those of this build. */
+  /** The data migrations; by default, those of this build. */
   migrations?: readonly Migration[] | undefined
 }
 
@@ -121,7 +121,7 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
     servers,
     formatChange: sharedStore && new FormatChange({ format: sharedStore.format, servers, clock, logger }),
     autopilot: new Autopilot({ store, tables, table: autopilotTable }),
-    /** Tells the other servers what has changed here. */
+    /** Updates this server's record, and publishes it to the other servers. */
     showOwn: async (change: Partial<Pick<ServerRecord, 'grpcTlsPort' | 'nodePort' | 'meta'>>) => {
       Object.assign(own, change)
       await presence?.show()
@@ -142,7 +142,7 @@ export interface WriterOptions {
   logger: Logger
 }
 
-/** What writes to the store of one partition. */
+/** Creates the components that write to the store of one partition. */
 export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, options: WriterOptions, closing: Closing) {
   const { store, leaderStore, tables, shared, clock, logger } = options
   const catalog = new Catalog({ store, tables, datacenter })
@@ -172,7 +172,7 @@ async function openShared(openEngine: () => Promise<Store>, { namedServers, data
   }
 }
 
-/** Two clusters with one prefix would become one. */
+/** Throws if a server of another datacenter uses the same etcd prefix, because the two clusters would merge. */
 function refuseOtherCluster(tables: Tables, servers: ServerTable, datacenter: string, prefix: string): void {
   for (const { node } of servers.list().value) {
     const other = tables.node(node).value?.datacenter
@@ -184,7 +184,10 @@ function refuseOtherCluster(tables: Tables, servers: ServerTable, datacenter: st
   }
 }
 
-/** The name is in the certificates by which hosts and peers know the server, and a forgotten flag changes it. */
+/**
+ * Guards against an accidental rename of the datacenter, as by a forgotten flag. The name is in the certificates by which hosts and peers
+ * verify the server.
+ */
 function checkDatacenter(
   tables: Tables,
   members: MemberTable,

@@ -1,6 +1,6 @@
 /**
- * Opens the store in etcd that the configuration names. While etcd cannot be reached, as when a whole site boots, or is full, it is tried again for ever.
- * What an operator has to mend, such as a wrong password or certificate, ends the start.
+ * Opens the store in the configured etcd. While etcd is unreachable, as when a whole site boots, or is full, the server retries for ever.
+ * An error that an operator must fix, such as a wrong password or certificate, aborts the start.
  */
 import { X509Certificate } from 'node:crypto'
 import { readFileSync } from 'node:fs'
@@ -17,14 +17,14 @@ import type { Store } from './store/store.ts'
 export interface EngineOptions {
   logger: Logger
   clock: Clock
-  /** Ends the waiting. */
+  /** Aborts the wait for etcd. */
   signal?: AbortSignal | undefined
 }
 
 export async function openEtcd(settings: EtcdSettings, { logger, clock, signal }: EngineOptions): Promise<Store> {
   const { endpoints, prefix, username, password } = settings
   const tls = () => ({ ca: pemOf(settings, 'caFile'), cert: pemOf(settings, 'certFile'), key: pemOf(settings, 'keyFile') })
-  // Before anything else: a file that is missing ends the start.
+  // Read the files first, so that a missing one aborts the start.
   const { cert } = tls()
   if (cert !== undefined) warnBeforeEnd(settings, { logger, clock })
   const stopped = new Promise<never>((_resolve, reject) => {
@@ -46,7 +46,7 @@ export async function openEtcd(settings: EtcdSettings, { logger, clock, signal }
         )
         throw error
       }
-      // The certificate and the key are read before anything is sent.
+      // Any other error comes from parsing the certificate or the key, which happens before anything is sent.
       if (!(error instanceof MeshError)) {
         throw new MeshError('invalid', `store.etcd.cert_file and key_file: ${messageOf(error)}`, { cause: error })
       }
@@ -60,7 +60,7 @@ export async function openEtcd(settings: EtcdSettings, { logger, clock, signal }
 
 const retryMs = 2000
 
-/** A server writes as it starts. An etcd that is full grants no lease either. */
+/** Checks that etcd accepts writes, which a starting server needs. A lease is the probe, because a full etcd refuses leases, too. */
 async function ifWritable(store: Store): Promise<Store> {
   try {
     await (await store.lease(retryMs)).revoke()
@@ -71,7 +71,10 @@ async function ifWritable(store: Store): Promise<Store> {
   }
 }
 
-/** When the certificate in `cert_file` ends, in wall-clock ms. Undefined without one that can be read: the connection says what is wrong with it. */
+/**
+ * Returns when the certificate in `cert_file` expires, in wall-clock ms. Returns undefined if it cannot be read, which the connection
+ * reports.
+ */
 function certificateEndMs(settings: EtcdSettings): number | undefined {
   try {
     return Date.parse(new X509Certificate(pemOf(settings, 'certFile') ?? '').validTo)
@@ -88,7 +91,10 @@ export function certificateSeconds(settings: EtcdSettings | undefined, clock: Cl
 const hourMs = 3_600_000
 const warnedMs = 14 * 24 * hourMs
 
-/** Nothing renews this certificate, and without it a server loses the store. The file may be replaced at any time. */
+/**
+ * Warns before the etcd client certificate expires: nothing renews it, and without it a server loses its store. Each check rereads the
+ * file, which may be replaced at any time.
+ */
 function warnBeforeEnd(settings: EtcdSettings, { logger, clock }: Pick<EngineOptions, 'logger' | 'clock'>): void {
   const end = certificateEndMs(settings) ?? Infinity
   const leftMs = end - clock.nowMs()

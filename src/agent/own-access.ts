@@ -1,6 +1,6 @@
 /**
- * Access of the agent's own user. With `secure = true` the agent has a management token, kept beside its data, and leaves what programs of the
- * same user need in their home directory (lib/host/own-agents.ts).
+ * Access to the agent for the OS user who runs it. With `secure = true`, the agent stores a management token in its data_dir. It also
+ * writes what programs of that user need to connect into the user's home directory (lib/host/own-agents.ts).
  */
 import { randomUUID } from 'node:crypto'
 import { existsSync, readFileSync } from 'node:fs'
@@ -26,19 +26,22 @@ interface TokenContext {
   logger: Logger
 }
 
-/** The settings with a management token: that of the configuration, else the one beside the data, which the first start makes. */
+/** Returns the settings with a management token: the configured one, else the one in the data_dir, which the first start creates. */
 export function withManagementToken(settings: AclSettings, dataDir: string | undefined, cluster: TokenContext): AclSettings {
   if (settings.tokens.initialManagement) return settings
   return { ...settings, tokens: { ...settings.tokens, initialManagement: keptToken(dataDir, cluster) } }
 }
 
-/** The file of that token. It stays when `secure` is taken out of the configuration; undefined if there is none. */
+/**
+ * Returns the path of the management token's file, or undefined if there is none. The file stays when `secure` is removed from the
+ * configuration.
+ */
 export function managementTokenFile(dataDir: string | undefined): string | undefined {
   const path = join(dataDir ?? '', tokenFileName)
   return dataDir !== undefined && existsSync(path) ? path : undefined
 }
 
-/** A token that the cluster no longer has may have been deleted because it leaked, so its secret is not used again. */
+/** Reads or creates the token file. A token that the cluster no longer has is replaced, because it may have been deleted after a leak. */
 function keptToken(dataDir: string | undefined, { records, logger }: TokenContext): string {
   const token = randomUUID()
   if (dataDir === undefined) return token
@@ -64,7 +67,7 @@ interface Parts {
   home: string | undefined
 }
 
-/** How programs of this user reach the agent. With `secure = true` they find out by themselves. */
+/** Returns how programs of this user reach the agent. With `secure = true`, also writes the files by which they discover it. */
 export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closing): AgentAddress {
   const { httpUrl, httpsUrl } = parts.api
   const { authorities, verifyIncoming } = config.tls.https
@@ -109,7 +112,7 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
   }
 }
 
-/** The CA for other users and hosts, beside the management token. The agent starts without it if the disk is full. */
+/** Writes the CA file for other users and hosts, next to the management token. A failure, as on a full disk, does not stop the agent. */
 function writeSharedCa(path: string, pem: string, logger: Logger): void {
   try {
     replaceFile(path, `${pem}\n`, 0o644)
@@ -121,7 +124,7 @@ function writeSharedCa(path: string, pem: string, logger: Logger): void {
   }
 }
 
-/** Whoever listens on all addresses is reached over loopback. */
+/** Replaces a wildcard address in a URL by loopback. */
 function localUrl(url: string): string {
   return url.replace(/\/\/(?:0\.0\.0\.0|\[::\]):/, '//127.0.0.1:')
 }

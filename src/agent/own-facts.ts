@@ -1,4 +1,4 @@
-/** What an agent says of itself: to clients of its API, and in the catalog. */
+/** Describes this agent: the facts that its API returns, and its node in the catalog. */
 import { hostPort, isLoopbackHost } from '../lib/net/address.ts'
 import type { Clock } from '../lib/clock.ts'
 import { version } from '../lib/version.ts'

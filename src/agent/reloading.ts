@@ -1,9 +1,9 @@
-/** Tells which changed settings a reload applies and which need a restart. */
+/** Determines which changed settings a reload applies, and which need a restart. */
 import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from '../lib/log.ts'
 import type { AgentConfig } from './config/load.ts'
 
-/** Applied by a reload: the same keys as in Consul, as far as they exist here. */
+/** The settings that a reload applies: the same keys as in Consul, as far as they exist here. */
 const reloaded = new Set<keyof AgentConfig>([
   'services',
   'checks',
@@ -16,11 +16,11 @@ const reloaded = new Set<keyof AgentConfig>([
   'enableLocalScriptChecks',
   'enableScriptChecks',
   'tls',
-  // `advertiseAddr` has the same change.
+  // Skipped, because a change of it is already reported as a change of `advertiseAddr`.
   'advertisesFor',
-  // Of a client agent.
+  // The join settings of a client agent.
   'join',
-  // `warnOfRestartSettings` has a message of its own for them.
+  // Not applied, but `warnOfRestartSettings` has a separate message for changed entries.
   'configEntries',
   // Applied by the program that runs the agent.
   'watches',
@@ -50,7 +50,7 @@ function settingsThatNeedRestart(before: AgentConfig, next: AgentConfig): string
   return [...new Set(changed)]
 }
 
-/** Logs which changes were not applied, and how to apply them. Returns the same as notes for the caller of the reload. */
+/** Logs which changes were not applied, and how to apply them. Returns the same messages, for the response to the reload request. */
 export function warnOfRestartSettings(before: AgentConfig, next: AgentConfig, logger: Logger): string[] {
   // A reload applies the agent's tokens.
   const { tokens } = next.acl

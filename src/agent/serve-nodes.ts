@@ -1,4 +1,4 @@
-/** Wires what a server does for the agents of other hosts: the calls that they make, and the watch over which of them are alive. */
+/** Wires the services that a server offers to client agents: the calls of the node API, and the tracking of which agents are alive. */
 import { hostPort } from '../lib/net/address.ts'
 import type { Closing } from '../lib/closing.ts'
 import type { Clock } from '../lib/clock.ts'
@@ -45,18 +45,18 @@ export interface PartitionNodeOptions extends Pick<NameServiceOptions, 'query' |
   tables: Tables
   members: MemberTable
   catalog: Catalog
-  /** Judges any token of the cluster for this partition. */
+  /** The resolver authorizes any token of the cluster for this partition. */
   acl: Acl & { resolver: Resolver }
   traffic: Traffic
   snapshots: Pick<Snapshots, 'changeNames'>
   logger: Logger
 }
 
-/** With the parts of the default partition. */
+/** The inherited `PartitionNodeOptions` describe the default partition. */
 export interface NodeServiceOptions
   extends PartitionNodeOptions, Pick<NameServiceOptions, 'partitionOf'>, Pick<NodeAccessOptions, 'hasOtherServers' | 'opened'> {
   servers: Servers
-  /** Undefined for a server that is alone. */
+  /** The client for the other servers; undefined in a cluster with one server. */
   others: Pick<OtherServers, 'ask' | 'leaderProblem'> | undefined
   autopilot: Autopilot
   ca: CertificateAuthority
@@ -70,7 +70,7 @@ export interface PartitionNodes {
 }
 
 export interface NodeService extends PartitionNodes {
-  /** Undefined for a server that is alone. */
+  /** Undefined in a cluster with one server. */
   serverNodes: ServerNodes | undefined
   /** Serves the agents of another partition at the same port, until `closing` closes. */
   ofPartition: (options: PartitionNodeOptions, closing: Closing) => PartitionNodes
@@ -79,7 +79,7 @@ export interface NodeService extends PartitionNodes {
 export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions, closing: Closing): NodeService {
   const { servers, store, ca } = options
   const view = serverView(servers, store)
-  /** All but the default one. */
+  /** All partitions but the default one, by name. */
   const partitions = new Map<string, PartitionNodeOptions & { liveness: Liveness }>()
   const watching = {
     view,
@@ -146,7 +146,7 @@ export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions,
       ca.forgetPartition(name)
       return each.close()
     })
-    // A restored archive may have brought it, with nodes.
+    // The partition may come from a restored backup and already have nodes, which need the port open.
     own.openIfNeeded().catch((error: unknown) => parts.logger.error({ error: messageOf(error) }, 'agents of other hosts cannot connect'))
     return { nodes: own, roster: served.roster }
   }
@@ -155,7 +155,7 @@ export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions,
 
 type Watching = Pick<LivenessOptions, 'view' | 'serverEnded' | 'onBeat' | 'isDriven'> & { disconnect: (id: string) => void }
 
-/** Creates what each partition has of its own. */
+/** Creates the components that exist once per partition. */
 function servePartition(
   config: AgentConfig,
   cluster: NodeServiceOptions,
@@ -177,7 +177,7 @@ function servePartition(
     server: servers.isAlone ? undefined : servers.own.id,
   })
   const liveness = closing.keep(new Liveness({ ...watching, members, records, reconnectTimeoutMs, clock, logger }))
-  // Made for the first agent that asks.
+  // Created when the first agent requests a DNS name.
   let names: NameService | undefined
   closing.keep(undefined, () => names?.close())
   const calls: Record<string, NodeCall> = {

@@ -90,7 +90,7 @@ export async function openServer(config: AgentConfig, context: WiringOptions): P
 /** An agent without its HTTP and DNS servers. */
 export interface WiredAgent {
   parts: ServerParts
-  /** What DNS needs besides the catalog. */
+  /** The sources that DNS needs besides the catalog. */
   names: Pick<DnsServerOptions, 'freshness' | 'query' | 'partitionOf'>
   store: Store
   peerings: Peerings
@@ -102,15 +102,15 @@ export interface WiredAgent {
 
 interface WiringOptions extends AgentOptions {
   logger: Logger
-  /** Where the logger writes; clients can stream it. */
+  /** The logger's output, which API clients can stream. */
   logs?: LogTap
-  /** Reads the configuration again. Without it, a reload registers the present configuration once more. */
+  /** Reads the configuration again. Without it, a reload registers the current configuration once more. */
   reread?: () => Promise<AgentConfig>
-  /** Holds what is already open. It is closed after the parts that are created here. */
+  /** The resources that are already open. They are closed after the parts that are created here. */
   closing?: Closing
   /** Opens the store that this server shares with others. */
   openEngine?: () => Promise<Store>
-  /** Default: those of this build. */
+  /** The data migrations; by default, those of this build. */
   migrations?: readonly Migration[]
 }
 
@@ -282,7 +282,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     if (others) {
       const storeAgain = () => {
         localAgent.storeAgain()
-        // The agents of other hosts send all that they run when they connect.
+        // Disconnect the client agents, so that they reconnect and report all their registrations again.
         for (const { id } of members.values()) nodes.disconnect(id)
       }
       closing.keep(whenReadAgain(store, storeAgain))
@@ -330,7 +330,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
   }
 }
 
-/** How this server asks the others that share the store. */
+/** Creates the client through which this server queries the other servers. */
 function openOthers(options: ServerLinksOptions & Omit<ServerRelayOptions, 'links'>, closing: Closing): ServerRelay {
   const links = closing.keep(new ServerLinks(options))
   return closing.keep(new ServerRelay({ ...options, links }))

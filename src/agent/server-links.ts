@@ -1,4 +1,7 @@
-/** Connections from this server to the node ports of the others. Each is opened when it is first needed, and closed when that server has ended. */
+/**
+ * Connections from this server to the node ports of the other servers. Each is opened when it is first needed, and closed when its server
+ * has stopped.
+ */
 import type { Clock } from '../lib/clock.ts'
 import { messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
@@ -20,10 +23,10 @@ export interface ServerLinksOptions {
 }
 
 export interface ServerLink {
-  /** Differs between processes of one server. */
+  /** Identifies the server's process and address, so that a restarted server gets a new link. */
   key: string
   connection: Connection
-  /** For requests to its HTTP API. */
+  /** Tunnels for requests to that server's HTTP API. */
   tunnels: TunnelAgent
   /** Resolves after the first attempt to connect. */
   opened: Promise<void>
@@ -44,11 +47,11 @@ export class ServerLinks {
       () => [serversTopic],
       () => this.#closeEnded(),
     )
-    // Ready before it is needed: the first request need not wait for it.
+    // Request the certificate early, so that the first request need not wait for it.
     void this.#ready()
   }
 
-  /** Undefined if that server, or this one, is not ready for it. */
+  /** Returns the link to a server. Returns undefined if that server has no node port yet, or this one has no certificate or is closed. */
   async to(server: ServerRecord): Promise<ServerLink | undefined> {
     const { ca, datacenter, clock, logger } = this.#options
     if (!(await this.#ready()) || this.#closed || server.nodePort === 0) return undefined
@@ -89,7 +92,7 @@ export class ServerLinks {
     }
   }
 
-  /** False if there is no certificate yet. */
+  /** Obtains this server's certificate if necessary. Resolves to false if that fails. */
   #ready(): Promise<boolean> {
     this.#certificate ??= this.#firstCertificate()
     return this.#certificate.then(

@@ -1,6 +1,6 @@
 /**
- * Asks the other servers of the cluster for what only they know. Requests that only the leading server can answer are passed on to it. When another one is
- * elected meanwhile, they are repeated there, if that does no harm.
+ * Queries the other servers of the cluster for what only they know, and forwards to the leader the requests that only it can answer. If a
+ * new leader is elected meanwhile, a request is retried there, provided that this is safe.
  */
 import { setMaxListeners } from 'node:events'
 import { request as sendRequest, type IncomingMessage } from 'node:http'
@@ -37,27 +37,27 @@ export interface ServerRelayOptions {
   logger: Logger
 }
 
-/** Requests wait so long for a leader, as in Consul (`rpc_hold_timeout`). */
+/** How long requests wait for a leader, like Consul's `rpc_hold_timeout`. */
 const holdMs = 7000
-/** And so long if the leading server cannot be reached: its lease has to end first. */
+/** How long requests wait if the leader is unreachable. This is longer, because its lease must expire before an election. */
 const electionMs = sharedLeaseMs + 4000
-/** A server that has just been elected may not know it yet, and tells nobody when it does. */
+/** Polling interval while waiting for a leader. A newly elected server may not know it yet, and sends no event when it does. */
 const retryMs = 100
 const askMs = 1000
-/** A leading server that has ended is replaced by another one within this time. */
+/** An unreachable leader is reported as a problem only after this time, within which a stopped leader is replaced. */
 const unreachedMs = 5000
-/** Written anew for the leader. */
+/** Headers that are generated again for the request to the leader. */
 const ownHeaders = new Set(['content-length', askedNodeHeader.toLowerCase(), fromHeader.toLowerCase()])
 
 export class ServerRelay implements OtherServers {
   readonly #options: ServerRelayOptions
   readonly #subscription: { close(): void }
   readonly #changed: ChangeSignal
-  /** Ends the reads at this leader when another one is elected. */
+  /** The current leader, and the signal that aborts reads forwarded to it when another is elected. */
   #term: { leader: string; ended: AbortController } | undefined
-  /** The leading server without a connection, since when, in monotonic ms. */
+  /** The leader, and since when it has been unreachable, in monotonic ms. */
   #unreached: { leader: string; sinceMs: number } | undefined
-  /** To the leading server. */
+  /** The link to the leader. */
   #link: ServerLink | undefined
   #closed = false
 
@@ -89,7 +89,7 @@ export class ServerRelay implements OtherServers {
       const reply = link && (await this.#askLeader(link, leader!.id, passed))
       if (reply) return reply
       const nowMs = clock.monotonicMs()
-      // A blocking query that was cut off begins anew.
+      // A blocking query that was interrupted gets a new hold time.
       if (passed.request.method === 'GET' && nowMs - askedMs > holdMs) untilMs = nowMs + holdMs
       if (leader && !link) untilMs = Math.max(untilMs, beganMs + electionMs)
       if (nowMs >= untilMs) break
@@ -151,7 +151,7 @@ export class ServerRelay implements OtherServers {
     this.#changed.tell()
   }
 
-  /** Undefined if there is no connection within that time. */
+  /** Returns a connected link to the server, or undefined if there is none within `timeoutMs`. */
   async #connected(server: ServerRecord, timeoutMs: number): Promise<ServerLink | undefined> {
     const late = this.#after(timeoutMs)
     const link = await Promise.race([this.#options.links.to(server), late])
@@ -159,7 +159,10 @@ export class ServerRelay implements OtherServers {
     return link?.connection.isUp ? link : undefined
   }
 
-  /** Undefined if the request has to be repeated: the server leads no longer, or the connection broke and a repetition does no harm. */
+  /**
+   * Forwards a request. Returns undefined if it must be retried: the server is no longer the leader, or the connection broke and a retry is
+   * safe.
+   */
   async #askLeader(link: ServerLink, leader: string, passed: PassedOn): Promise<Reply | undefined> {
     const answer = await this.#send(link, leader, passed)
     if (!answer) return undefined

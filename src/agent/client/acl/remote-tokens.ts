@@ -273,7 +273,7 @@ export class RemoteTokens {
         if (before) before.confirmedMs = nowMs
         return
       }
-      // It is also a change when a token that was refused now exists.
+      // A token that was refused and now exists also counts as a change.
       if (before || (rules.refusal === undefined && this.#refused.has(secret))) isChanged = true
       if (before || rules.refusal === undefined) isUnsaved = true
       const [from, to] = rules.refusal === undefined ? [this.#refused, this.#known] : [this.#known, this.#refused]

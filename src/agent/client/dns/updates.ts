@@ -173,7 +173,7 @@ export class NameUpdates {
       } else this.#restart()
     } catch (error) {
       if (!(error instanceof MeshError && error.code === 'unavailable')) this.#fail(keys, messageOf(error))
-      // It is unknown whether the server processed the call, so start a new session.
+      // The server may or may not have processed the call, so start a new session.
       this.#restart()
     }
     // Unanswered names are requested again in the next session, which may be with another server.

@@ -29,7 +29,7 @@ export interface NodeIdentity {
   datacenter: string
 }
 
-/** What an agent remembers of the servers of its cluster. */
+/** The agent's stored knowledge of its cluster's servers, which each greeting updates. */
 export interface SeenServers {
   /** The highest cluster generation that this agent has seen. A server with a lower one was replaced by a restore from backup. */
   readonly generation: number

@@ -1,27 +1,30 @@
-/** What a request that ends or restores access says of it: which proxies enforce the change, and which access remains or has returned. */
+/**
+ * The report in the response to a request that revokes or restores access: which proxies enforce the change, and which access remains open
+ * or was granted again.
+ */
 import * as z from 'zod'
 
-/** Has the report as JSON, where the body is Consul's. */
+/** Response header with the report as JSON, for endpoints whose body must match Consul's. */
 export const accessHeader = 'X-Isthmus-Access'
 
 const Item = z.object({ Text: z.string(), Advice: z.string() })
 
 export const AccessReport = z.object({
-  /** False if calls that the change forbids may pass now. That lasts only if no proxy is unconfirmed. */
+  /** False if calls that the change forbids may still succeed. The value is final only if no proxy is unconfirmed. */
   IsEnforced: z.boolean(),
   /** The number of proxies that have applied the change. */
   Confirmed: z.number(),
   Unconfirmed: z.array(Item),
-  /** Each advice ends with the command that ends this access. */
+  /** Access that remains open. Each `Advice` ends with the command that revokes it. */
   Open: z.array(Item),
   /** The calls that a change of imports refuses. Absent if there are none. */
   Refused: z.array(Item).optional(),
-  /** The number of items that did not fit. */
+  /** The number of items that were left out to fit the size limit. */
   Omitted: z.number(),
 })
 export type AccessReport = z.infer<typeof AccessReport>
 
-/** The default buffer of nginx for all response headers is 4 KiB. */
+/** Size limit of the header. By default, nginx buffers only 4 KiB for all response headers. */
 const maxHeaderLength = 3000
 
 /** Keeps the first items of each list that fit into `length` characters together. Unconfirmed proxies get up to two thirds. */
@@ -48,7 +51,7 @@ export function readAccessHeader(text: string): AccessReport | undefined {
   }
 }
 
-/** For people. Empty if no proxy is concerned and nothing is open. */
+/** Formats the report for a person. Returns no lines if no proxy is affected and no access is open. */
 export function accessLines({ Confirmed, Unconfirmed, Open, Refused = [], Omitted }: AccessReport): string[] {
   return [
     ...(Confirmed > 0 ? [`Confirmed by ${Confirmed} ${Confirmed === 1 ? 'proxy' : 'proxies'}.`] : []),
@@ -65,7 +68,7 @@ function asciiJson(value: object): string {
 
 /** POST EvictRequest -> Removal. */
 export const evictPath = '/v1/isthmus/evict'
-/** `name`: a node, the accessor of an ACL token, or the id of a join token. */
+/** `name` is a node, the accessor of an ACL token, or the id of a join token. */
 export const EvictRequest = z.object({ name: z.string().min(1).max(256), dryRun: z.boolean().optional() })
 
 /** POST OffboardRequest -> Removal. */
@@ -73,7 +76,7 @@ export const offboardPath = '/v1/isthmus/offboard'
 export const OffboardRequest = z.object({ peer: z.string().min(1).max(256), dryRun: z.boolean().optional() })
 
 export interface Removal {
-  /** Such as `token ID (service api)`. */
+  /** Descriptions of what was removed, such as `token ID (service api)`. */
   Removed: string[]
   /** Absent after a dry run. */
   Access?: AccessReport | undefined

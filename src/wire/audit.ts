@@ -2,20 +2,23 @@
 
 export const auditPath = '/v1/isthmus/audit'
 
-/** Empty for a change that a server made by itself. */
+/** Who made a change. All fields are absent if a server made it on its own. */
 export interface AuditActor {
   /** Absent for an actor without an ACL token. */
   AccessorID?: string
-  /** The description or the identities of that token, at the time. Without a token: the join token, login, peer, node or Kubernetes resource. */
+  /**
+   * The token's description or identities at the time of the change. Without a token: the join token, login, peer, node or Kubernetes
+   * resource.
+   */
   Name?: string
   /** The client's address, or the node whose agent relayed the request. */
   From?: string
-  /** The method and the route's pattern. A URL could contain a secret. */
+  /** The HTTP method and the route's pattern. The URL is not recorded, because it could contain a secret. */
   Request?: string
 }
 
 export interface AuditRecord {
-  /** Unique, and kept by a restore. */
+  /** Unique id of the record, which a restore preserves. */
   ID: string
   /** The index of the write. Records of one transaction share it. */
   Index: number
@@ -23,15 +26,15 @@ export interface AuditRecord {
   Time: string
   Server: string
   Actor: AuditActor
-  /** What the actor did, such as `peering delete` or `share renewal`. Absent for a server's housekeeping. */
+  /** The actor's operation, such as `peering delete` or `share renewal`. Absent for a server's housekeeping. */
   Operation?: string | undefined
-  /** The effect on this record. */
+  /** The effect on the object that `Kind` and `Name` identify. */
   Action: 'create' | 'update' | 'delete'
   Kind: string
   Name: string
   Before?: unknown
   After?: unknown
-  /** What was left out of `Before` and `After` because of their size. */
+  /** The parts that were left out of `Before` and `After` because of their size. */
   Omitted?: 'unchanged' | 'all'
 }
 
@@ -44,7 +47,7 @@ export function actorText({ AccessorID, Name, From }: AuditActor): string {
   return `token ${AccessorID.slice(0, 8)}${Name ? ` (${Name})` : ''}`
 }
 
-/** Both values without the members and list elements that they have in common. A list that was only reordered stays whole. */
+/** Returns both values without the members and list elements that they have in common. A list that was only reordered stays whole. */
 export function changedParts(before: unknown, after: unknown): [unknown, unknown] {
   if (JSON.stringify(before) === JSON.stringify(after)) return [undefined, undefined]
   if (Array.isArray(before) && Array.isArray(after)) {

@@ -19,7 +19,10 @@ class BoundedReader extends BinaryReader {
   }
 }
 
-/** `maxReads` counts tags and lengths: a text field takes two. `fields` receives the number read. */
+/**
+ * Decodes a message, or throws TooManyFields. `maxReads` limits the tags and lengths, of which a string field takes two. `fields` receives
+ * the number read.
+ */
 export function decodeBounded<T>(
   codec: { decode(input: BinaryReader): T },
   bytes: Uint8Array,

@@ -1,4 +1,7 @@
-/** How an edge gateway gets the private key of an inline-certificate. Snapshots are kept on disk, so they contain none. */
+/**
+ * The route by which an edge gateway fetches the private key of an inline-certificate. Snapshots are cached on disk, so they contain no
+ * keys.
+ */
 import * as z from 'zod'
 
 /** PUT KeyRequest -> KeyResponse. 404 unless a listener of this gateway has the certificate. */

@@ -1,4 +1,4 @@
-/** The calls of etcd that the store uses, in the form that grpc-js takes. The messages are in `gen`. */
+/** The gRPC methods of etcd that the store uses, as method definitions for grpc-js. The message types are in `gen`. */
 import { BinaryReader } from '@bufbuild/protobuf/wire'
 import type { MethodDefinition } from '@grpc/grpc-js'
 import {
@@ -59,7 +59,7 @@ export const etcdApi = {
 
 const eventsField = 11
 
-/** Yields after each event: a response has one for every key of a deleted range. */
+/** Decodes a watch response, and yields after each event. A response can be huge, with one event for every key of a deleted range. */
 export function* decodeWatchResponse(bytes: Buffer): Generator<void, WatchResponse> {
   const reader = new BinaryReader(bytes)
   const events: Event[] = []

@@ -1,15 +1,15 @@
 /**
- * The fields that two isthmus clusters add to Consul's peering protocol to verify imported data; Consul ignores them as unknown fields. A
- * dialer marks its Open, and names the term of its cluster's leader; an acceptor that sees the mark sends a marked Heartbeat. Then Heartbeats carry digest requests, digests with the sender's time, and
- * requests to send buckets again.
- * Each side also says with its mark that it wants the terms of its shares (peer-terms.ts).
- * A digest names the request that it answers and confirms the state after that request was sent, so network delay cannot make data look
- * fresher. Apart from the mark in Open, no field is sent to a peer that has not shown the mark. All input is untrusted.
+ * The fields that isthmus clusters add to Consul's peering protocol to verify imported data. Consul ignores them as unknown fields.
+ * A dialer announces support with a "mark" field in its Open, which also carries its cluster's leadership term. An acceptor that sees the
+ * mark replies with a marked Heartbeat. With its mark, each side also asks for the terms of its shares (peer-terms.ts). From then on,
+ * Heartbeats carry digest requests, digests with the sender's time, and requests to resend buckets.
+ * A digest names the request that it answers, and confirms the state after that request was sent, so network delay cannot make data look
+ * fresher. Apart from the Open, no extra field is sent to a peer that has not sent the mark. All input is untrusted.
  */
 import { BinaryReader, BinaryWriter, WireType } from '@bufbuild/protobuf/wire'
 import type { ReplicationMessage, ReplicationMessage_Open } from './gen/peerstream.ts'
 
-/** Far from Consul's field numbers, and outside the range that protobuf reserves. */
+/** The field numbers are far from Consul's, and outside the range that protobuf reserves. */
 const markField = 1000
 const termField = 1001
 const openTermsField = 1002
@@ -42,13 +42,13 @@ export const bucketBytes = 8
 const digestBytes = bucketCount * bucketBytes
 const resendBytes = Math.ceil(bucketCount / 8)
 
-/** `term` grows with each election in the dialer's cluster; 0 for a cluster with one server. */
+/** Adds the mark to an Open. `term` increases with each election in the dialer's cluster, and is 0 for a cluster with one server. */
 export function markOpen(open: ReplicationMessage_Open, term = 0): ReplicationMessage_Open {
   const mark = { [markTag]: [number(version)], [openTermsTag]: [number(1)] }
   return { ...open, _unknownFields: term === 0 ? mark : { ...mark, [termTag]: [new BinaryWriter().uint64(term).finish()] } }
 }
 
-/** The term that an Open names; 0 for none. */
+/** Returns the leadership term in an Open, or 0 if it has none. */
 export function termOf(open: ReplicationMessage_Open): number {
   const raw = open._unknownFields?.[termTag]?.at(-1)
   return raw ? Number(new BinaryReader(raw).uint64()) : 0
@@ -59,7 +59,7 @@ export function isMarked(open: ReplicationMessage_Open): boolean {
   return raw?.length === 1 && raw[0] === version
 }
 
-/** True for the Open of a dialer, or the marked Heartbeat of an acceptor, that asks for terms. */
+/** Whether this Open of a dialer, or marked Heartbeat of an acceptor, asks for the terms of its shares. */
 export function wantsTerms({ Payload: payload }: ReplicationMessage): boolean {
   if (payload?.$case === 'open') return numberOf(payload.value._unknownFields?.[openTermsTag]) === 1
   return payload?.$case === 'heartbeat' && numberOf(payload.value._unknownFields?.[termsTag]) === 1

@@ -1,6 +1,6 @@
 /**
- * The field that an isthmus acceptor adds to its server addresses, for a dialer that has shown the mark of freshness.ts: where its mesh gateways take
- * reverse sessions, and which way its calls to the dialer go. The input is untrusted.
+ * The field that an isthmus acceptor adds to its server addresses when the dialer is also isthmus. It says where the acceptor's mesh
+ * gateways accept reverse sessions, and whether its calls to the dialer go directly or over such sessions. The input is untrusted.
  */
 import { BinaryReader, BinaryWriter, WireType } from '@bufbuild/protobuf/wire'
 import * as z from 'zod'
@@ -8,7 +8,7 @@ import { splitHostPort } from '../lib/net/address.ts'
 import { maxReverseGateways, peerWays, type GatewayOffer } from '../mesh/peering/peer-way.ts'
 import type { PeeringServerAddresses } from './gen/peering.ts'
 
-/** Far from Consul's field numbers. Its content is JSON. */
+/** The field number is far from Consul's. The field's content is JSON. */
 const offerTag = (1000 << 3) | WireType.LengthDelimited
 const maxBytes = 16_384
 
@@ -21,7 +21,7 @@ export function withOffer(addresses: PeeringServerAddresses, offer: GatewayOffer
   return { ...addresses, _unknownFields: { [offerTag]: [new BinaryWriter().string(JSON.stringify(offer)).finish()] } }
 }
 
-/** Undefined if there is none, or none that can be read. */
+/** Returns the offer in a message, or undefined if it is absent or invalid. */
 export function offerOf({ _unknownFields: fields }: PeeringServerAddresses): GatewayOffer | undefined {
   const raw = fields?.[offerTag]?.at(-1)
   if (raw === undefined || raw.length > maxBytes) return undefined

@@ -1,6 +1,7 @@
 /**
- * A gateway resets a connection that it refuses, and so does a firewall. To tell them apart, `why` and `check` offer this ALPN protocol, and a gateway
- * refuses them with a TLS alert. The alert is the same for all reasons, so it reveals no more than the reset.
+ * A gateway resets a connection that it refuses, and so does a firewall. To tell them apart, `isthmus why` and `isthmus check` offer this
+ * ALPN protocol, and a gateway refuses such connections with a TLS alert. The alert is the same for all reasons, so it reveals no more than
+ * the reset.
  */
 export const probeProtocol = 'isthmus-probe'
 

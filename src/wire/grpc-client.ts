@@ -1,6 +1,7 @@
 /**
- * A gRPC client that connects through the dialer. grpc-js has no option for that, so the TCP step of this channel's subchannels is replaced, through
- * internal fields. Where they do not exist, grpc-js connects directly.
+ * A gRPC client that opens its TCP connections through the dialer of `lib/dial`, and so can use the egress proxy. grpc-js has no option for
+ * that, so this replaces the TCP connect step of the channel's subchannels through internal fields. If those fields do not exist, grpc-js
+ * connects directly.
  */
 import { setMaxListeners } from 'node:events'
 import type { Socket } from 'node:net'
@@ -23,7 +24,7 @@ interface ChannelInternals {
   }
 }
 
-/** Leaves the name unresolved: it may be known only to the egress proxy. */
+/** A resolver that leaves the host name unresolved, because only the egress proxy may know it. */
 class PassthroughResolver implements experimental.Resolver {
   readonly #report: () => void
   #pending: NodeJS.Immediate | undefined
@@ -41,7 +42,7 @@ class PassthroughResolver implements experimental.Resolver {
     this.#pending ??= setImmediate(this.#report)
   }
 
-  /** Also called when the channel goes idle, after which it resolves again. */
+  /** grpc-js also calls this when the channel goes idle, and resolves again afterwards. */
   destroy(): void {
     clearImmediate(this.#pending)
     this.#pending = undefined
@@ -60,7 +61,7 @@ export class GrpcClient extends Client {
     options: ClientOptions,
   ) {
     super(`${scheme}:///${address}`, credentials, { ...options, 'grpc.use_local_subchannel_pool': 1, 'grpc.enable_http_proxy': 0 })
-    // Each dial listens until its timeout, and redials may be frequent.
+    // Each connection attempt listens on this signal until its timeout, and attempts may be frequent.
     setMaxListeners(0, this.#closed.signal)
     const pool = (this.getChannel() as ChannelInternals).internalChannel?.subchannelPool
     if (!pool?.getOrCreateSubchannel) return

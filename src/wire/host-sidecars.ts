@@ -10,16 +10,16 @@ export const HostSidecar = z.object({
   service: z.string(),
   listen: z.object({ address: z.string(), port: z.number() }),
   httpProxyPort: z.number().optional(),
-  /** Another process serves it. */
+  /** Whether a dedicated process runs this sidecar instead. */
   isDedicated: z.boolean(),
 })
 export type HostSidecar = z.infer<typeof HostSidecar>
 
 export const HostSidecars = z.object({
   hash: z.string(),
-  /** Only from a server, which starts a new cluster if it loses its data. */
+  /** Set only by a server. A change shows that the server has lost its data and started a new cluster. */
   trustDomain: z.string().optional(),
-  /** False if ACLs have hidden some. */
+  /** False if ACLs have hidden some sidecars from the list. */
   isComplete: z.boolean(),
   sidecars: z.array(HostSidecar),
 })

@@ -2,20 +2,29 @@
 
 export const importsPath = '/v1/isthmus/imports'
 
-/** Names and `Access` may come from a peer: show them as text. */
+/** One service of a peer and one local caller. The names and `Access` may come from a peer, so render them only as plain text. */
 export interface ImportRow {
-  /** Ends in `*` for an import that matches no service yet. */
+  /** The peer's service. It ends in `*` for an import that matches no service yet. */
   Service: string
-  /** `*` for an import that applies to all peers without an entry. */
+  /** The peer, or `*` for an import that applies to all peers without their own entry. */
   Peer: string
-  /** `*` for all callers without a row of their own. Empty for an import without callers. */
+  /** The local caller, or `*` for all callers without their own row. Empty for an import without callers. */
   Caller: string
-  /** `listed`: an import names this service and caller; `wildcard`: a wider one allows the call; `open`: no entry applies to the peer; `refused`: one does, and does not list the caller. */
+  /**
+   * Whether this cluster's imported-services entries allow the call:
+   * - `listed`: an import names this service and caller.
+   * - `wildcard`: a wider import allows the call.
+   * - `open`: no entry applies to the peer.
+   * - `refused`: an entry applies, and does not list the caller.
+   */
   Consent: 'listed' | 'wildcard' | 'open' | 'refused'
   Hosts: string[]
-  /** `none`: the peer does not share the service with this caller. `unknown`: it exports the service and sends no terms, or is not connected yet. */
+  /**
+   * The state of the peer's share. `none` means that it does not share the service with this caller. `unknown` means that it exports the
+   * service but sends no terms, or is not connected yet.
+   */
   Share: 'active' | 'expired' | 'withdrawn' | 'none' | 'unknown'
-  /** The active share is one with all services of this cluster. The peer may still deny this caller. */
+  /** Whether the active share is for all services of this cluster. The peer may still deny this caller. */
   IsForAll?: boolean
   /** The allowed requests of an active share: `all`, or methods and paths. */
   Access: string

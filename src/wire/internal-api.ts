@@ -9,24 +9,27 @@ import { peerWays } from '../mesh/peering/peer-way.ts'
 /** Query parameter with the node of the proxy. */
 export const proxyNode = 'proxy-node'
 
-/** In the snapshot request of a proxy that serves `self.exposedChecks`. Checks bypass the sidecars of earlier releases. */
+/** Header in the snapshot request of a proxy that serves `self.exposedChecks`. Checks bypass the sidecars of earlier releases. */
 export const exposesChecksHeader = 'x-isthmus-exposes-checks'
 
-/** In the snapshot request of a proxy that applies `self.importedHosts`, `self.hostHeader` and `self.app.sourceAddress`. */
+/** Header in the snapshot request of a proxy that applies `self.importedHosts`, `self.hostHeader` and `self.app.sourceAddress`. */
 export const appSettingsHeader = 'x-isthmus-app-settings'
 
-/** In a snapshot request: the revision of the snapshot in use. A server that is behind it must catch up first, or it would undo restrictions. */
+/**
+ * Header in a snapshot request, with the revision of the snapshot in use. A server that is behind that revision must catch up first, or it
+ * would undo restrictions.
+ */
 export const heldRevisionHeader = 'x-isthmus-held-revision'
 
-/** In the snapshot request of a proxy that answers `asks.confirm`: an id of its process. */
+/** Header in the snapshot request of a proxy that answers `asks.confirm`. Its value identifies the proxy's process. */
 export const confirmsHeader = 'x-isthmus-confirms'
-/** The value that a client agent sends, as for its other feature headers. */
+/** The value of `confirmsHeader` that a client agent sends instead of a process id, the same as for its other feature headers. */
 export const relayedProcess = '1'
 
-/** A client agent sets it in the snapshot request of a proxy that runs on another host. */
+/** Header that a client agent sets in the snapshot request of a proxy that runs on another host. */
 export const remoteProxyHeader = 'x-isthmus-remote-proxy'
 
-/** A client agent adds the token that registered a proxy to the proxy's requests for its snapshot and certificates. */
+/** Header in which a client agent adds the token that registered a proxy to that proxy's snapshot and certificate requests. */
 export const registrationTokenHeader = 'x-isthmus-registration-token'
 
 export const internalApi = {
@@ -44,9 +47,9 @@ export const internalApi = {
   /** PUT {} -> {}. The process has applied everything up to the `sync` line whose `asks.confirm` is `ask`. */
   confirm: (ask: string, process: string, proxyId: string) =>
     `/v1/internal/isthmus/confirm/${[ask, process, proxyId].map(each => encodeURIComponent(each)).join('/')}`,
-  /** PUT DefaultCall -> {}. No intention matches a caller. Only if `self.reportsDefaultCalls` asks for it. */
+  /** PUT DefaultCall -> {}. Reports a caller that no intention matches. A proxy sends it only if `self.reportsDefaultCalls` is set. */
   defaultCall: (proxyId: string) => `/v1/internal/isthmus/default-call/${encodeURIComponent(proxyId)}`,
-  /** PUT FoundWay -> {}. A gateway has found out which way calls to a peer have to take. */
+  /** PUT FoundWay -> {}. A gateway reports whether it reaches a peer directly or over reverse sessions. */
   way: (proxyId: string) => `/v1/internal/isthmus/way/${encodeURIComponent(proxyId)}`,
   /** PUT TapReport (mesh/records/tap.ts) -> {}. 404 once the tap is closed. */
   tap: (proxyId: string) => `/v1/internal/isthmus/tap/${encodeURIComponent(proxyId)}`,
@@ -54,13 +57,15 @@ export const internalApi = {
   proxyNode: (node: string) => `/v1/internal/isthmus/proxy-node/${encodeURIComponent(node)}`,
 } as const
 
-/** A proxy without an agent repeats its report after this time. */
+/** Interval at which an agentless proxy repeats its node report. */
 export const proxyReportMs = 5000
 
-/** A header of that report: the wall clock of the proxy, in ms. It is not in the body, which the server does not parse while it stays the same. */
+/**
+ * Header of the node report, with the proxy's wall clock in ms. It is not in the body, because the server skips parsing an unchanged body.
+ */
 export const clockHeader = 'x-isthmus-clock'
 
-/** A node whose name begins so belongs to the service: its token may register it. */
+/** A node whose name has this prefix belongs to the service, so the service's token may register it. */
 export function ownNodePrefix(service: string): string {
   return `${service}--`
 }
@@ -69,17 +74,17 @@ export function ownNodePrefix(service: string): string {
 export const snapshotHeartbeatMs = 2000
 
 /**
- * Early, so that a busy event loop does not exceed the promised interval. Heartbeats fall into slots, because a process with many streams handles
- * them much faster together.
+ * Returns the delay until the next heartbeat. It is early, so that a busy event loop does not exceed the promised interval. Heartbeats are
+ * aligned to 200 ms slots, because a process with many streams handles them much faster together.
  */
 export function nextHeartbeatMs(nowMs: number): number {
   return snapshotHeartbeatMs * 0.6 - (nowMs % 200)
 }
 
-/** The caller's SPIFFE id. */
+/** A call that no intention matches. `caller` is the caller's SPIFFE id. */
 export const DefaultCall = z.object({
   caller: z.string().max(2048),
-  /** From a terminating gateway: the linked service that was called. */
+  /** Set by a terminating gateway: the linked service that was called. */
   service: z.string().max(1024).optional(),
 })
 
@@ -87,9 +92,15 @@ export const FoundWay = z.object({ peer: z.string().max(64), way: z.enum(peerWay
 
 export const SignRequest = z.object({
   csr: z.string().max(16_384).meta({ wire: 'CSR' }),
-  /** From a terminating gateway: the linked service whose identity it asks for. Its token must be allowed to write that, too. */
+  /**
+   * Set by a terminating gateway: the linked service whose identity it requests. The gateway's token must be allowed to write that service,
+   * too.
+   */
   service: z.string().max(1024).optional(),
-  /** Required outside the default partition. A proxy that does not send it would take callers of `default` for local ones. */
+  /**
+   * The proxy's partition, required outside the default one. A proxy that does not send it would mistake callers from `default` for local
+   * ones.
+   */
   partition: z.string().max(64).optional(),
 })
 export const SignResponse = z.object({

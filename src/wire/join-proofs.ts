@@ -1,10 +1,10 @@
 /**
- * Proofs that are bound to one TLS connection. Each end computes them from bytes that only the two ends of the connection know (RFC 8446,
- * 7.5), so that a program in the middle, which has two other connections, cannot pass them on.
+ * Join proofs that are bound to one TLS connection. Each end computes them from the connection's exported keying material (RFC 8446, 7.5),
+ * so that a man in the middle, who has two different connections, cannot relay them.
  */
 import { createHmac, sign, timingSafeEqual, verify, type KeyObject } from 'node:crypto'
 
-/** Labels of the exported bytes. They differ, so that no end can send back what it received. */
+/** Labels of the exported keying material. They differ, so that neither end can reflect the proof that it received. */
 export const proofLabels = {
   serverEncrypt: 'EXPORTER-isthmus-node-server-encrypt',
   agentEncrypt: 'EXPORTER-isthmus-node-agent-encrypt',
@@ -13,7 +13,7 @@ export const proofLabels = {
 
 export const exportedBytes = 32
 
-/** Proves the key of `encrypt`, without revealing it. In base64. */
+/** Returns a base64 MAC that proves knowledge of the `encrypt` key without revealing it. */
 export function macOf(key: Uint8Array, exported: Uint8Array): string {
   return createHmac('sha256', key).update(exported).digest('base64')
 }
@@ -23,7 +23,7 @@ export function isMacOf(mac: string, key: Uint8Array, exported: Uint8Array): boo
   return given.length === expected.length && timingSafeEqual(given, expected)
 }
 
-/** Proves the key of a certificate. In base64. */
+/** Returns a base64 signature that proves possession of a certificate's private key. */
 export function signatureOf(key: KeyObject, exported: Uint8Array): string {
   return sign('sha256', exported, key).toString('base64')
 }

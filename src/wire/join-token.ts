@@ -13,15 +13,15 @@ import { partitionNameProblem } from '../mesh/names/partition-name.ts'
 export interface JoinToken {
   /** The id of the token, a dot, and its secret. */
   secret: string
-  /** Of the servers' node ports, `host:port`; for a workload, of the HTTPS API. */
+  /** `host:port` of the servers' node ports, or of the HTTPS API in a token for a workload. */
   addresses: string[]
   datacenter: string
   trustDomain: string
   /** Roots of the cluster, in PEM. */
   roots: string[]
-  /** The only partition that it admits to; absent for the default one. */
+  /** The only partition that the token admits to; absent for the default one. */
   partition?: string
-  /** Set if it enrols a workload with these identities, and no agent. */
+  /** Set if the token enrols a workload with these service identities, instead of admitting an agent. */
   services?: string[] | undefined
 }
 
@@ -79,7 +79,7 @@ export function decodeJoinToken(text: string, user: 'agent' | 'workload' = 'agen
   return { secret, addresses, datacenter, trustDomain, roots, ...(partition && { partition }), ...(services && { services }) }
 }
 
-/** Why agents of other hosts cannot use a token, and what to do. Undefined if it has an address other than loopback. */
+/** Explains why agents on other hosts cannot use a token, and what to do. Returns undefined if it has a non-loopback address. */
 export function loopbackAdvice({ addresses, services }: Pick<JoinToken, 'addresses' | 'services'>): string | undefined {
   if (!addresses.every(each => isLoopbackHost(splitHostPort(each)?.host ?? ''))) return undefined
   return `the join token names only ${addresses.join(', ')}, which other hosts cannot reach; for them, restart the server with ${services ? '--client' : '--bind'} and an address of its network, and create a new token`

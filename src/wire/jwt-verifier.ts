@@ -1,6 +1,6 @@
 /**
  * Verifies JSON web tokens with the keys of the plan's providers. A token is verified once and remembered until it expires. The key
- * determines the algorithm, never the token. A token counts only while its provider has the key that signed it.
+ * determines the algorithm, never the token. A token is valid only while its provider has the key that signed it.
  */
 import {
   createPublicKey,
@@ -65,7 +65,7 @@ export class JwtVerifier {
     this.#providers = new Map([...providers].map(([name, resource]) => [name, providerOf(resource, loaded?.get(name))]))
   }
 
-  /** Reads the tokens of a request. `now` returns the current providers, so that tokens of a removed provider or key stop counting. */
+  /** Reads the tokens of a request. `now` returns the current providers, so that tokens of a removed provider or key become invalid. */
   read(request: TokenFacts, now: () => JwtVerifier | undefined): Carried {
     const found = new Map<string, Valid>()
     for (const [name, provider] of this.#providers) {
@@ -75,7 +75,7 @@ export class JwtVerifier {
     return new Carried(found, now)
   }
 
-  /** The same, with reasons for rejected tokens. For diagnostics. */
+  /** Reads the tokens of a request like `read`, and also gives the reason for each rejection, for diagnostics. */
   explain(request: TokenFacts): ExplainedTokens {
     const carried = this.read(request, () => this)
     const problem = (name: string) => this.#providers.get(name)?.problem(request) ?? 'there is no such provider'
@@ -93,7 +93,7 @@ export class JwtVerifier {
     for (const [name, provider] of this.#providers) provider.pass(carried.found.get(name), head)
   }
 
-  /** For a request whose tokens are not read: removes the headers in which the app expects claims. */
+  /** Removes the headers in which the app expects claims. Call this for a request whose tokens are not read. */
   removeClaims(head: TokenHead): void {
     for (const provider of this.#providers.values()) provider.pass(undefined, head)
   }
@@ -128,23 +128,23 @@ type TokenHeader = NonNullable<JwtProviderResource['locations'][number]['header'
 interface Checked extends Pick<Token, 'header' | 'claims'> {
   /** Undefined if no key of the provider has signed the token. */
   signer: Key | undefined
-  /** The earliest end that the wall clock has implied for it, on the monotonic clock. */
+  /** The earliest expiry that the wall clock has ever implied for the token, on the monotonic clock. */
   endsByMs?: number
 }
 
 interface Valid extends Checked {
   signer: Key
   text: string
-  /** Wall-clock time. */
+  /** When the token expires, by the wall clock. */
   endsMs: number
 }
 
-/** By resource, so that verified tokens are remembered across plans. */
+/** Providers cached by resource, so that verified tokens are remembered across plans. */
 const providers = new WeakMap<JwtProviderResource, Provider>()
 
 function providerOf(resource: JwtProviderResource, loaded: LoadedKeys | undefined): Provider {
   let provider = providers.get(resource)
-  // Other keys make a new provider, which remembers no token.
+  // Changed keys need a new provider, whose cache of verified tokens is empty.
   if (provider === undefined || provider.loaded !== loaded) providers.set(resource, (provider = new Provider(resource, loaded)))
   return provider
 }
@@ -154,9 +154,9 @@ class Provider {
   readonly #resource: JwtProviderResource
   readonly #keys: readonly Key[]
   readonly #forwarding: JwtProviderResource['forwarding']
-  /** Where tokens are that must not be forwarded. */
+  /** The header locations whose tokens must not be forwarded to the app. */
   readonly #hidden: readonly { header: TokenHeader }[]
-  /** By token text; false for a text that is not a token. */
+  /** Cache of checked tokens, by token text. False marks a text that is not a token. */
   readonly #seen = new LRUCache<string, Checked | false>({ max: verifierLimits.remembered })
 
   constructor(resource: JwtProviderResource, loaded: LoadedKeys | undefined) {
@@ -187,7 +187,7 @@ class Provider {
     return this.#keys.includes(signer) || this.#keys.some(key => key.digest === signer.digest && isMeantFor(header, key))
   }
 
-  /** If only proxies have the keys: the claims of a token that is valid, provided that its signature is. */
+  /** Returns the claims of a token that is valid apart from its unchecked signature. This applies only if the keys are not loaded here. */
   uncheckedClaims(request: TokenFacts): Claims | undefined {
     if (!this.#keysAreElsewhere) return undefined
     const tokens = this.#textsOf(request).flatMap(text => this.#check(text) || [])
@@ -225,7 +225,7 @@ class Provider {
     return tokensOf(this.#resource, request).slice(0, verifierLimits.tokensPerRequest)
   }
 
-  /** A token stays expired if the clock is set back, for as long as it is remembered. */
+  /** Returns why the token's claims are invalid, if they are. A cached token stays expired even if the clock is set back. */
   #claimsProblem(token: Checked): string | undefined {
     const [nowMs, monotonicMs] = [Date.now(), performance.now()]
     token.endsByMs = Math.min(token.endsByMs ?? Infinity, monotonicMs + endOf(token.claims, this.#resource) - nowMs)
@@ -316,7 +316,7 @@ function keyOf(jwk: JsonWebKey): Key | undefined {
   }
 }
 
-/** An empty secret would accept tokens of anyone. */
+/** Refuses an empty HMAC secret, with which anyone could sign tokens. */
 function secretOf(k: unknown): KeyObject | undefined {
   const bytes = Buffer.from(typeof k === 'string' ? k : '', 'base64url')
   return bytes.length === 0 ? undefined : createSecretKey(bytes)

@@ -10,25 +10,25 @@ import type { KeySource } from '../mesh/config/key-source.ts'
 import { parseKeySet, verifierLimits, type Key } from './jwt-verifier.ts'
 
 export const refreshTimes = {
-  /** A file is polled: a watch misses replaced links and network file systems. */
+  /** Polling interval of a key file. A file watch would miss replaced links and network file systems. */
   fileMs: 1000,
-  /** Least time between two fetches that tokens have caused. */
+  /** Minimum time between two fetches caused by tokens with an unknown key. */
   unknownKeyMs: 10_000,
-  /** Waits after a failure, once the retries of RetryPolicy are used up. */
+  /** Backoff after a failure, once the retries of RetryPolicy are used up. */
   failed: { firstMs: 1000, maxMs: 30_000, jitter: 0.25 },
-  /** Least time between two log lines about failures. */
+  /** Minimum time between two log lines about failures. */
   logMs: 60_000,
 } as const
 
 export interface KeyRefresherOptions {
-  /** For the log. */
+  /** The owner of the keys, as log messages name it. */
   subject: 'a jwt-provider' | 'an auth method'
   provider: string
   source: KeySource
   read: (source: KeySource, signal: AbortSignal) => Promise<string>
-  /** Default: that of `refreshTimes`. */
+  /** Overrides `refreshTimes.unknownKeyMs`. */
   unknownKeyMs?: number
-  /** Asked before each attempt. False closes the refresher. */
+  /** Called before each attempt. Returning false closes the refresher. */
   isWanted?: () => boolean
   logger: Logger
   clock: Clock
@@ -45,15 +45,15 @@ export class KeyRefresher {
   readonly #closed = new AbortController()
   readonly #retryBackoff: Backoff
   readonly #failedBackoff = new Backoff(refreshTimes.failed)
-  /** Undefined during an attempt. */
+  /** The scheduled attempt; undefined while one is running. */
   #next: { timer: Timer; atMs: number } | undefined
   #text: string | undefined
   /** Failed attempts in a row. */
   #failures = 0
   #warnedMs = -Infinity
-  /** A failure was logged, and no success since. */
+  /** Whether a failure was logged since the last success. */
   #hasWarned = false
-  /** A token with an unknown key has arrived since the last attempt began. */
+  /** Whether a token with an unknown key has arrived since the last attempt began. */
   #isRequested = false
   /** Earliest time of the next attempt that a token may cause. */
   #requestAllowedMs = -Infinity

@@ -10,13 +10,16 @@ export const nameLimits = { count: 1024, nameLength: 320, headerLength: 48 * 102
 
 const nameList = z.array(z.string().max(nameLimits.nameLength)).max(nameLimits.count)
 
-/** A key is a secret of its stream, and is valid once. The `sync` line that completes the change has the next one. */
+/** `key` is a single-use secret that was sent on the stream. The `sync` line that completes the change carries the next key. */
 export const NameChange = z.object({ key: z.string().max(64), add: nameList, drop: nameList })
 export type NameChange = z.infer<typeof NameChange>
 
 export const namesRefusal = 'no snapshot stream accepts this change of names; request the snapshot again with all names'
 
-/** Undefined if nothing is to be changed. A name without an answer is added again, because a client agent may have left it out at its limit. */
+/**
+ * Returns the change from `before` to `after`, or undefined if there is none. A name without an answer is added again, because a client
+ * agent may have left it out at its limit.
+ */
 export function nameChange(
   key: string,
   before: ReadonlySet<string>,
@@ -45,7 +48,7 @@ export function withinNameLimits(names: Iterable<string>): string[] {
     .slice(0, nameLimits.count)
 }
 
-/** The same as the length of `encodeNames([name])`, but faster for the usual names and addresses. */
+/** Returns `encodeNames([name]).length`, but faster for the usual names and addresses. */
 function encodedLength(name: string): number {
   let length = name.length + 1
   for (let i = 0; i < name.length; i++) {

@@ -1,7 +1,7 @@
 /**
- * What an agent on another host and a server say to each other. The agent opens one TLS connection to the server's node port and speaks
- * HTTP/2 over it. Without a certificate it can only ask to join. With the certificate that it got then, it reports its services, and opens
- * tunnels: each carries HTTP/1.1 requests of its own clients, which the server answers like those that reach its HTTP API.
+ * The protocol between a client agent and a server. The agent opens one TLS connection to the server's node port and speaks HTTP/2 over it.
+ * Without a certificate it can only ask to join. With the certificate that it then receives, it reports its services and opens tunnels. A
+ * tunnel carries the HTTP/1.1 requests of the agent's clients, which the server answers like any request to its HTTP API.
  */
 import { hash } from 'node:crypto'
 import * as z from 'zod'
@@ -9,82 +9,88 @@ import { HealthCheck } from '../mesh/catalog/check.ts'
 import { Node } from '../mesh/catalog/node.ts'
 import { NodeService } from '../mesh/catalog/service.ts'
 
-/** ALPN protocols of the node port. A later, incompatible protocol gets another number. */
+/** ALPN protocol of the node port. A later, incompatible protocol gets another number. */
 export const nodeProtocol = 'isthmus-node/1'
 
-/** Servers and agents say their number when an agent joins or connects. A server serves every number up to its own. */
+/** Protocol version, which servers and agents exchange when an agent joins or connects. A server supports every version up to its own. */
 export const nodeLinkVersion = 1
 
-/** What an agent says that joins another partition than the default one. Servers without partitions refuse it; they would admit it to the default one. */
+/**
+ * The version that an agent sends to join a non-default partition. Servers without partitions refuse it, instead of admitting the agent to
+ * the default one.
+ */
 export const partitionLinkVersion = 2
 
-/** Consul's servers take their clients' calls on this port, so firewalls between such hosts are open for it. */
+/** The port of Consul's server RPC, so that firewalls set up for Consul already allow it. */
 export const defaultNodePort = 8300
 
 export const nodeApi = {
   /** POST Generations -> Greeting: the first call of each connection, repeated now and then. Needs no client certificate; older servers refuse it. */
   hello: '/hello',
-  /** POST JoinRequest -> JoinReply. Needs no client certificate, like the next one. */
+  /** POST JoinRequest -> JoinReply. Needs no client certificate, and neither does `proof`. */
   join: '/join',
   /** POST {} -> ServerProof: an agent that has only the key of `encrypt` asks the server for its proof before it shows its own. */
   proof: '/proof',
-  /** POST RenewRequest -> JoinReply: a new certificate for the node of the present one. */
+  /** POST RenewRequest -> JoinReply: issues a new certificate for the node that the current one identifies. */
   renew: '/renew',
   /** POST KnownRoots -> KnownRoots: reports the roots of the agent, and returns those of the cluster when they differ, or after `rootsWaitMs`. */
   roots: '/roots',
   /** PUT NodeSet -> NodeSetReply. */
   records: '/records',
-  /** POST {} -> { epoch }: that of the newest set which the server has of this node. */
+  /** POST {} -> { epoch }: the epoch of the newest NodeSet that the server has for this node. */
   epoch: '/epoch',
   /** POST LeaveRequest -> {}: the node leaves, and its services with it. */
   leave: '/leave',
-  /** POST TokenQuestion -> TokenAnswer: what a token may do. */
+  /** POST TokenQuestion -> TokenAnswer: fetches the rules of ACL tokens. */
   token: '/token',
-  /** POST DeniedRequests -> {}: for the report of the server. */
+  /** POST DeniedRequests -> {}: reports denied requests for the server's ACL report. */
   denied: '/denied',
-  /** POST NamesCall -> NamesReply (`dns/remote-names.ts`): what names stand for, for DNS on the host of the agent. */
+  /** POST NamesCall -> NamesReply (`dns/remote-names.ts`): resolves and watches names for the agent's DNS server. */
   dns: '/dns',
   /** The authority of CONNECT: a tunnel to the server's HTTP API. */
   tunnel: 'api',
 } as const
 
-/** A header of each request: differs between processes, so that a server notices a copied data_dir. */
+/** Header of each request, with a random id of the agent's process, so that a server notices a copied data_dir. */
 export const agentProcess = 'agent-process'
-/** A header of tunnels, present if the agent has `translate_wan_addrs`: its setting applies to what it relays, not the server's. */
+/** Header of a tunnel, present if the agent has `translate_wan_addrs`. The agent's setting, not the server's, applies to relayed requests. */
 export const translateWanHeader = 'translate-wan-addrs'
 
 /**
- * Counts the servers of a cluster: one that takes the place of another, from its backup, has a higher number. An agent sends the highest that it has
- * seen, and a server answers with its own.
+ * The body of `hello`. A cluster's generation increases when a server is replaced by one restored from its backup. An agent sends the
+ * highest generation that it has seen, and a server answers with its own.
  */
 export const Generations = z.object({
   generation: z.number().int().nonnegative(),
-  /** The agent reads `refusal` in the answer. To others, a server that takes no agents only closes the connection. */
+  /** Whether the agent understands `refusal` in the greeting. For other agents, a server that accepts none just closes the connection. */
   readsRefusal: z.boolean().optional(),
   /** The wall clock of the agent. Earlier releases do not send it. */
   nowMs: z.number().optional(),
 })
 export type Generations = z.infer<typeof Generations>
 
-/** Where agents reach the servers that live now, `host:port`; absent if the server is alone, or older. */
+/** `host:port` of the live servers. Absent if there is only one server, or if it runs an earlier release. */
 const ServerAddresses = z.array(z.string().max(300)).max(64).optional()
 
-/** Older servers tell their generation only. */
+/** A server's response to `hello`. Servers of earlier releases send only their generation. */
 export const Greeting = z.object({
   generation: z.number().int().nonnegative(),
   servers: ServerAddresses,
-  /** Why the server takes no agents now. */
+  /** Why the server accepts no agents at the moment. */
   refusal: z.string().optional(),
-  /** Other servers have fewer nodes, so this agent should go to one of them. */
+  /** Whether the agent should move to another server, because others have fewer nodes. */
   shouldMove: z.boolean().optional(),
 })
 export type Greeting = z.infer<typeof Greeting>
 
-/** `mac` proves the key of `encrypt`, see `join-proofs.ts`. */
+/** `mac` proves that the server knows the `encrypt` key (`join-proofs.ts`). */
 export const ServerProof = z.object({ linkVersion: z.number().int(), datacenter: z.string(), mac: z.string().max(256) })
 export type ServerProof = z.infer<typeof ServerProof>
 
-/** An ACL token with `node:write`, beside a proof that says nothing about a partition. Not needed for the default partition, nor while ACLs are off. */
+/**
+ * An ACL token with `node:write`, which accompanies a proof that names no partition. It is not needed for the default partition, or while
+ * ACLs are off.
+ */
 const aclSecret = z.string().max(256).optional()
 
 /** How an agent proves that it may join. */
@@ -95,9 +101,9 @@ export const JoinProof = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('encrypt'), mac: z.string().max(256), aclSecret }),
   /** An ACL token with `node:write`. */
   z.object({ kind: z.literal('acl'), secret: z.string().max(256) }),
-  /** The key of a certificate that has expired. `nodeId` names its node. */
+  /** A signature by the key of an expired certificate. The request's `nodeId` names the node. */
   z.object({ kind: z.literal('key'), signature: z.string().max(1024) }),
-  /** Nothing: for servers with `allow_unauthenticated_clients`. */
+  /** No proof, which only servers with `allow_unauthenticated_clients` accept. */
   z.object({ kind: z.literal('none'), aclSecret }),
 ])
 export type JoinProof = z.infer<typeof JoinProof>
@@ -107,17 +113,17 @@ export const JoinRequest = z.object({
   /** The version of isthmus, for logs. */
   version: z.string().max(64),
   datacenter: z.string().max(128),
-  /** Absent for the default one. */
+  /** The partition to join; absent for the default one. */
   partition: z
     .string()
     .regex(/^[a-z0-9-]{1,63}$/)
     .optional(),
   node: z.string().max(256),
-  /** Set by an agent whose certificate has expired, or that brings an id of its own. */
+  /** Set by an agent whose certificate has expired, or that requests a specific node id. */
   nodeId: z.string().max(64).default(''),
-  /** A PKCS#10 request. Only its key counts: the server chooses the names. */
+  /** A PKCS#10 request. Only its key is used, because the server chooses the names. */
   csr: z.string().max(16_384),
-  /** Wall clock of the agent, in ms: a certificate is of no use to a host whose clock is off. */
+  /** Wall clock of the agent, in ms. The server checks it, because a certificate is useless to a host whose clock is wrong. */
   nowMs: z.number(),
   proof: JoinProof,
 })
@@ -140,16 +146,18 @@ export type JoinReply = z.infer<typeof JoinReply>
 export const RenewRequest = z.object({ csr: z.string().max(16_384), node: z.string().max(256) })
 export type RenewRequest = z.infer<typeof RenewRequest>
 
-/** `mayReturn`: the agent was stopped, perhaps only for a restart. The node leaves unless it is back soon. */
+/**
+ * `mayReturn` means that the agent was stopped, perhaps only for a restart. The node then leaves only if the agent does not reconnect soon.
+ */
 export const LeaveRequest = z.object({ mayReturn: z.boolean().default(false) })
 
-/** Everything that a node runs. The server writes what differs from the catalog. */
+/** A node's full report of its services and checks. The server writes only what differs from the catalog. */
 export const NodeSet = z.object({
-  /** Grows with each start of the agent, `sequence` with each change. A server refuses a set that is older than the one it has. */
+  /** `epoch` increases with each start of the agent, and `sequence` with each change. A server refuses a set older than the one it has. */
   epoch: z.number().int(),
   sequence: z.number().int(),
   node: Node,
-  /** With the secret of the token that each was registered with; empty for none. */
+  /** Each service with the secret of the token that registered it; empty for none. */
   services: z.array(z.object({ service: NodeService, token: z.string().default('') })),
   checks: z.array(HealthCheck),
   /** The tokens of checks from configuration files. The agent has authorized all other checks itself. */
@@ -158,9 +166,9 @@ export const NodeSet = z.object({
 export type NodeSet = z.infer<typeof NodeSet>
 
 export const NodeSetReply = z.object({
-  /** Why services or checks were not taken, by their id. They are tried again with the next set. */
+  /** The reason for each refused service or check, by id. They are tried again with the next set. */
   refused: z.record(z.string(), z.string()).default({}),
-  /** The catalog's index with this set. */
+  /** The catalog's index once this set is applied. */
   index: z.number().int(),
 })
 export type NodeSetReply = z.infer<typeof NodeSetReply>

@@ -25,7 +25,7 @@ export type Sighting = z.infer<typeof Sighting>
 
 export const ObservedReport = z.object({ sightings: z.array(Sighting).max(maxSightings) })
 
-/** `again`: the positions of the sightings whose source the server cannot name yet. */
+/** `again` has the indexes of the sightings to repeat, because the server cannot identify their source yet. */
 export const ObservedReply = z.object({ again: z.array(z.number()) })
 
 export interface Suggestions {
@@ -33,6 +33,6 @@ export interface Suggestions {
   Resources?: object[]
   /** Config entries, on clusters without Kubernetes. */
   Entries?: object[]
-  /** Calls and plaintext callers that need another step. */
+  /** Calls and plaintext callers for which the operator must take another step. */
   Notes: { Text: string; Next: string }[]
 }

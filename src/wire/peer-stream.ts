@@ -1,6 +1,6 @@
 /**
- * The gRPC service between peered clusters in the form that grpc-js takes, with its type URLs, nonces, subscriptions, acknowledgements and
- * refusals. The messages are in `gen`.
+ * The gRPC service between peered clusters, as method definitions for grpc-js, with its type URLs, nonces, subscriptions, ACKs and NACKs.
+ * The message types are in `gen`.
  */
 import type { BinaryReader } from '@bufbuild/protobuf/wire'
 import type { MethodDefinition } from '@grpc/grpc-js'
@@ -46,7 +46,7 @@ export const grpcCodes = {
   unavailable: 14,
 } as const
 
-/** Eight hex digits. Each direction of a stream has one counter for all types. */
+/** Formats a nonce as eight hex digits. Each direction of a stream has one counter for all types. */
 export function formatNonce(counter: number): string {
   return counter.toString(16).padStart(8, '0')
 }
@@ -93,12 +93,14 @@ export function upsert(resourceUrl: string, resourceId: string, nonce: string, v
 export const heartbeat: ReplicationMessage = { Payload: { $case: 'heartbeat', value: {} } }
 export const terminated: ReplicationMessage = { Payload: { $case: 'terminated', value: {} } }
 
-/** The same bytes as a Buffer, without a copy. */
+/** Wraps the bytes in a Buffer without copying them. */
 export function asBuffer(bytes: Uint8Array): Buffer {
   return Buffer.isBuffer(bytes) ? bytes : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
 }
 
-/** An envelope has a few dozen fields; its payload is one of them. Input is untrusted, because anyone who reaches the port can send it. */
+/**
+ * Decoding limit of a message's envelope, which has a few dozen fields, one of them the payload. Anyone who reaches the port can send one.
+ */
 const maxEnvelopeReads = 1000
 
 interface Codec<T> {

@@ -6,14 +6,14 @@ import { BinaryReader, BinaryWriter, WireType } from '@bufbuild/protobuf/wire'
 import { Terms, termsLimits } from '../mesh/sharing/terms.ts'
 import type { ExportedServiceList } from './gen/peerstream.ts'
 
-/** Far from Consul's field numbers. Its content is JSON. */
+/** The field number is far from Consul's. The field's content is JSON. */
 const termsTag = (1000 << 3) | WireType.LengthDelimited
 
 export function withTerms(list: ExportedServiceList, json: string | undefined): ExportedServiceList {
   return json === undefined ? list : { ...list, _unknownFields: { [termsTag]: [new BinaryWriter().string(json).finish()] } }
 }
 
-/** Undefined if the list has none, or none that can be read. The list counts either way. */
+/** Returns the terms in a list, or undefined if they are absent or invalid. The list itself is accepted either way. */
 export function termsOf({ _unknownFields: fields }: ExportedServiceList): Terms | undefined {
   const raw = fields?.[termsTag]?.at(-1)
   if (raw === undefined || raw.length > termsLimits.bytes) return undefined

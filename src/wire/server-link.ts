@@ -1,4 +1,7 @@
-/** What the servers of one cluster ask each other over their node ports, besides passing requests on: what each has only in its memory. */
+/**
+ * The calls between the servers of one cluster over their node ports, apart from forwarded requests. They exchange state that each server
+ * holds only in memory.
+ */
 import * as z from 'zod'
 import { resources } from '../mesh/acl/authorizer.ts'
 import { Tap } from '../mesh/records/tap.ts'
@@ -11,28 +14,30 @@ export const serverApi = {
   denials: '/servers/denials',
   /** {} -> HeardProxies (traffic-report.ts). */
   traffic: '/servers/traffic',
-  /** OpenTaps -> {}. From the leading server. */
+  /** OpenTaps -> {}. The leader tells the other servers which traffic taps are open. */
   taps: '/servers/taps',
   /** ConcernedProxies -> ProxyStreams. */
   confirmations: '/servers/confirmations',
-  /** Confirmation -> {}. A proxy has sent it to another server than the one that asked. */
+  /** Confirmation -> {}. Forwards a confirmation that a proxy sent to a server other than the one that asked for it. */
   confirmation: '/servers/confirmation',
-  /** NameChange (name-subscriptions.ts) -> NamesChanged. A proxy has sent it to another server than the one with its stream. */
+  /**
+   * NameChange (name-subscriptions.ts) -> NamesChanged. Forwards a change that a proxy sent to a server other than the one with its stream.
+   */
   names: '/servers/names',
 } as const
 
-/** In the body of each call but `state`: the partition that it is about; absent for the default one. */
+/** Part of the body of each call but `state`: the partition that the call is about; absent for the default one. */
 export const OfPartition = z.object({ partition: z.string().optional() })
 
 export const OpenTaps = z.object({ taps: z.array(z.object({ service: z.string(), tap: Tap })) })
 export type OpenTaps = z.infer<typeof OpenTaps>
 
-/** `services` may have `*`. It does not cover mesh gateways. */
+/** Selects the proxies that a change affects. `services` may contain `*`, which does not include mesh gateways. */
 export const ConcernedProxies = z.object({
   revision: z.number(),
   services: z.array(z.string()),
   meshGateways: z.boolean(),
-  /** Imports have changed, so client-only sidecars are concerned, too. */
+  /** Whether imports have changed, which also affects client-only sidecars. */
   ofImports: z.boolean().optional(),
 })
 export type ConcernedProxies = z.infer<typeof ConcernedProxies>
@@ -43,13 +48,13 @@ export const NamesChanged = z.object({ isAccepted: z.boolean() })
 
 export const ProxyStream = RefusedProxy.extend({
   accessorId: z.string(),
-  /** The streams of one process have the same. */
+  /** Id of the proxy's process. All streams of one process have the same id. */
   process: z.string(),
   nodeId: z.string(),
   isEnvoy: z.boolean(),
-  /** Only for `ofImports`: the targets in its snapshot that no import allows. */
+  /** Set only for `ofImports`: the targets in the proxy's snapshot that no import allows. */
   refusedImports: z.array(z.object({ service: z.string(), peer: z.string() })).optional(),
-  /** `unable`: the proxy or its client agent is of a release that does not confirm. */
+  /** `unable` means that the proxy or its client agent runs a release that sends no confirmations. */
   state: z.enum(['confirmed', 'pending', 'overdue', 'unable']),
 })
 export type ProxyStream = z.infer<typeof ProxyStream>
@@ -58,10 +63,10 @@ export const ProxyStreams = z.object({ streams: z.array(ProxyStream), refused: z
 export type ProxyStreams = z.infer<typeof ProxyStreams>
 
 export const ServerState = z.object({
-  /** Since it was last certain to know everything; see `Store.lagMs`. */
+  /** Time since the server was last known to be up to date with the store (`Store.lagMs`). */
   lagMs: z.number().nonnegative(),
   revision: z.number().int().nonnegative(),
-  /** False if another server leads and does not answer this one. */
+  /** False if another server is the leader and does not respond to this one. */
   reachesLeader: z.boolean().default(true),
 })
 export type ServerState = z.infer<typeof ServerState>
@@ -73,7 +78,7 @@ const Permission = z.object({
   of: z.enum(['all', 'any']).optional(),
 })
 
-/** For the report of ACLs. */
+/** The denials that one server has recorded, for the ACL report. */
 export const RecordedDenials = z.object({
   denials: z.array(
     z.object({
@@ -84,7 +89,7 @@ export const RecordedDenials = z.object({
       count: z.number(),
       firstMs: z.number(),
       lastMs: z.number(),
-      /** The caller is a proxy with a certificate of this cluster. */
+      /** Set if the caller is a proxy with a certificate of this cluster: when that certificate expires. */
       certificateUntilMs: z.number().optional(),
     }),
   ),

@@ -1,4 +1,7 @@
-/** The bodies of /v1/isthmus/shares (mesh/sharing/shares.ts). Requests have these members in upper camel case. */
+/**
+ * The request and response bodies of /v1/isthmus/shares. A share is an export to a peer plus an intention for its caller. On the wire,
+ * request fields are in upper camel case.
+ */
 import * as z from 'zod'
 import { duration } from '../lib/shape.ts'
 import { Quota } from '../mesh/config/quotas.ts'
@@ -8,16 +11,16 @@ export const sharesPath = '/v1/isthmus/shares'
 
 const names = z.array(z.string().min(1).max(256)).max(50).default([])
 
-/** For DELETE. Without `services`: all of them. Without `callers` and `peers`: every peer. */
+/** The body of a DELETE. Empty `services` means all services. Empty `callers` and `peers` means every peer. */
 export const UnshareRequest = z.object({
   services: names,
-  /** `web@east` or `*@east`. */
+  /** Callers as `SERVICE@PEER`, such as `web@east` or `*@east`. */
   callers: names,
   peers: names,
   dryRun: z.boolean().optional(),
 })
 
-/** For PUT. See `ShareTerms`. */
+/** The body of a PUT, with the terms of the share (`ShareTerms`). */
 export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
   paths: names,
   methods: names,
@@ -31,7 +34,7 @@ export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
   resume: names,
 })
 
-/** The response to both. */
+/** The response to a PUT or DELETE. */
 export interface ShareResult {
   /** Lines that begin with `+` or `-`. Empty if nothing changes. */
   Diff: string[]
@@ -53,26 +56,29 @@ export interface ShareRow {
   /** `all`, `denied`, `expired at …`, or the allowed requests. */
   Access: string
   Exported: boolean
-  /** RFC 3339, also after the expiry; empty for never. */
+  /** When the share expires or expired, in RFC 3339; empty for never. */
   ExpiresAt: string
-  /** The share has expired although `ExpiresAt` is in the future: the clock of a server was ahead. */
+  /** Whether the share has expired although `ExpiresAt` is in the future, because a server's clock was ahead. */
   ExpiredEarly?: boolean | undefined
   /** How to renew or extend the share. Absent if it has no expiry, or if the caller is denied. */
   Renewal?: string | undefined
-  /** As PUT accepts them; for an expired share, those of a renewal. Absent if they do not express its rules. */
+  /**
+   * The allowed paths and methods in the form that PUT accepts; for an expired share, the ones that a renewal would allow. Absent if they
+   * cannot express the share's rules.
+   */
   Paths?: string[] | undefined
   Methods?: string[] | undefined
   Limits: string
   RequestsPerSecond?: number | undefined
   MaxConcurrentRequests?: number | undefined
-  /** Of all callers of the peer together. */
+  /** The limits for all callers of the peer together. */
   PeerLimits: string
   /** The members of the service that are exported to the peer. They have no rows of their own. */
   Members?: string[] | undefined
   /** The Host that the app gets from all callers. */
   HostHeader?: string | undefined
-  /** The Kubernetes resource that defines the intention, as kubectl takes it. */
+  /** The Kubernetes resource that defines the intention, in the form that kubectl accepts. */
   Resource?: string | undefined
-  /** The row is not a share: it says that Kubernetes resources cannot share the service with the peer. */
+  /** Set if the row is not a share, but a notice that Kubernetes resources cannot share the service with the peer. */
   Suspension?: { Text: string; Advice: string } | undefined
 }

@@ -1,10 +1,10 @@
 /**
- * An agent that is not a server follows the snapshots of its proxies again after each break. It says with a digest which one it has, and a server
- * that has the same sends nothing but a `sync` with `isHeld`.
+ * Avoids resending a snapshot when a client agent reconnects. The agent sends a digest of the snapshot that it has, and a server with the
+ * same snapshot sends only a `sync` line with `isHeld`.
  */
 import { createHash } from 'node:crypto'
 
-/** Header of the request for a snapshot. */
+/** Header of a snapshot request that carries the digest. */
 export const heldSnapshotHeader = 'x-isthmus-held-snapshot'
 
 /** `versions` has the version of each resource by its key, in any order. */

@@ -78,7 +78,10 @@ function withRegexPaths(resource: ChainResource): ChainResource {
   return { ...resource, chain: { ...resource.chain, nodes } }
 }
 
-/** A regex cannot have a prefix rewritten. Such a route serves its own spelling, and requests in another case fail instead of taking a later route. */
+/**
+ * Rewrites a case-insensitive path match as a regex. A regex match cannot have its prefix rewritten, so a route with PrefixRewrite serves
+ * only its exact spelling, and requests in another case fail instead of taking a later route.
+ */
 function withRegexPath(route: Route): Route[] {
   const { definition } = route
   const { caseInsensitive, pathExact, pathPrefix, ...rest } = definition.match?.http ?? {}

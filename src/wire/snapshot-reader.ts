@@ -15,12 +15,12 @@ export const ResourceLine = z.object({
   name: z.string().max(snapshotLineLimits.nameLength),
   version: z.string().max(1024),
   value: z.unknown(),
-  /** See snapshot-text.ts. */
+  /** The value in its current form. It is present only if `value` was downgraded for proxies of earlier releases. */
   current: z.unknown().optional(),
 })
 export type ResourceLine = z.infer<typeof ResourceLine>
 
-/** Follows the peer of a refused upstream on the wire; see snapshot-text.ts. */
+/** Suffix of the peer's name in a refused upstream. Earlier releases then find no roots for that peer, and close its connections. */
 export const refusedPeerSuffix = ' (not imported)'
 
 const Sync = z.object({
@@ -54,7 +54,7 @@ export interface SnapshotReaderOptions<T> {
   sizeOf?: (resource: T) => number
   /** The snapshot whose digest was sent with the request (snapshot-digest.ts). */
   held?: ReadonlyMap<string, T> | undefined
-  /** Receives the same map as before if nothing has changed. */
+  /** Called for each `sync` line. It receives the same map as before if nothing has changed. */
   onSync: (resources: ReadonlyMap<string, T>, sync: SyncMarker, isChanged: boolean) => void
 }
 

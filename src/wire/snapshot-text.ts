@@ -6,10 +6,16 @@ import type { SnapshotLine } from '../mesh/snapshot/snapshot.ts'
 import { downgrades, type Downgrade } from './snapshot-downgrades.ts'
 import { snapshotLineLimits } from './snapshot-reader.ts'
 
-/** These describe other services, which can make them as large as they like. A proxy that lacks one only fails the calls to that service. */
+/**
+ * The resource kinds that describe other services, whose owners can make them arbitrarily large. A proxy that lacks one fails only the
+ * calls to that service.
+ */
 const ofOtherServices = new Set<SnapshotLine['kind']>(['endpoints', 'upstream', 'chain', 'name', 'exported', 'internal'])
 
-/** Returns whole lines. A resource of another service that a proxy cannot read is left out: the proxy would refuse its intentions with it. */
+/**
+ * Serializes a line, with its line break. An oversized resource of another service is left out, because the proxy would refuse the whole
+ * snapshot, including its intentions.
+ */
 export function snapshotText(line: SnapshotLine): string {
   const text = lineText(line)
   if (line.kind === 'sync' || !ofOtherServices.has(line.kind)) return `${text}\n`

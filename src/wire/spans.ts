@@ -6,20 +6,22 @@
 export type Attributes = Readonly<Record<string, string | number | undefined>>
 
 export interface Span {
-  /** Hexadecimal. `parentId` is empty for a root. */
+  /** The ids are hexadecimal. `parentId` is empty for a root span. */
   traceId: string
   spanId: string
   parentId: string
   traceState: string
   name: string
   kind: 'SERVER' | 'CLIENT'
-  /** Wall clock. */
+  /** Start of the span, by the wall clock. */
   startMs: number
   durationMs: number
-  /** The same object for many spans. Empty values are left out. Numbers are whole and not negative. */
+  /**
+   * Attributes that many spans share, as one object that is encoded once. Empty values are left out. Numbers must be non-negative integers.
+   */
   shared: Attributes
   attributes: Attributes
-  /** Empty if the request has not failed. */
+  /** The error message; empty if the request has not failed. */
   error: string
 }
 

@@ -1,6 +1,7 @@
 /**
- * What an agent on another host asks a server for, to judge the requests of its own API: the rules of tokens, and the mode of the cluster. A question
- * names the versions that the agent has, so that the answer has only what changed, and so that a server can hold the question until something does.
+ * The messages with which a client agent fetches token rules and the cluster's ACL mode from a server, to authorize requests to its own
+ * API. A question lists the versions that the agent has, so that the answer has only what changed, and so that the server can block until
+ * something does.
  */
 import * as z from 'zod'
 import { resources } from '../mesh/acl/authorizer.ts'
@@ -8,7 +9,7 @@ import { aclModes } from '../mesh/acl/settings.ts'
 
 const policy = z.enum(['allow', 'deny'])
 
-/** What counts for every token of the cluster. */
+/** The cluster-wide ACL settings, which apply to every token. */
 export const ClusterAcl = z.object({
   mode: z.enum(aclModes),
   defaultPolicy: policy,
@@ -17,14 +18,14 @@ export const ClusterAcl = z.object({
 })
 export type ClusterAcl = z.infer<typeof ClusterAcl>
 
-/** The most tokens in one question. */
+/** Maximum number of tokens in one question. */
 export const maxTokensAsked = 128
 
 export const TokenQuestion = z.object({
-  /** Secrets; an empty one is the anonymous token. The version is empty if the agent has no rules of the token yet. */
+  /** The tokens to resolve. An empty secret is the anonymous token. The version is empty if the agent has no rules of the token yet. */
   tokens: z.array(z.object({ secret: z.string().max(256), version: z.string().max(256) })).max(maxTokensAsked),
   cluster: ClusterAcl.optional(),
-  /** How long the server may wait for a change, if the agent has the present versions. */
+  /** How long the server may wait for a change, if the agent has the current versions. */
   waitMs: z.number().int().min(0).max(600_000).default(0),
 })
 export type TokenQuestion = z.infer<typeof TokenQuestion>
@@ -32,7 +33,7 @@ export type TokenQuestion = z.infer<typeof TokenQuestion>
 export const TokenRules = z.object({
   version: z.string(),
   accessorId: z.string(),
-  /** One text for each policy and identity, with a key that changes with it. Empty for a token that is refused, as is its version. */
+  /** The rules of each policy and identity, with a key that changes when they do. For a refused token, the list and `version` are empty. */
   rules: z.array(z.object({ key: z.string(), text: z.string() })),
   /** RFC 3339. */
   expirationTime: z.string().optional(),
@@ -43,7 +44,7 @@ export type TokenRules = z.infer<typeof TokenRules>
 
 export const TokenAnswer = z.object({
   cluster: ClusterAcl,
-  /** In the order of the question; null for a token whose version is the present one. */
+  /** The rules, in the order of the question; null for a token whose version is still current. */
   tokens: z.array(TokenRules.nullable()),
   /** The wall clock of the server. Earlier releases do not send it. */
   nowMs: z.number().optional(),
@@ -52,7 +53,7 @@ export type TokenAnswer = z.infer<typeof TokenAnswer>
 
 const text = z.string().max(1024)
 
-/** Requests that an agent on another host denied, or would deny if ACLs were enforced, for the server's report. */
+/** Requests that a client agent denied, or would deny if ACLs were enforced, for the server's report. */
 export const DeniedRequests = z.object({
   denials: z
     .array(

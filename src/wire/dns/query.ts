@@ -24,7 +24,7 @@ export type ReadResult =
   | { kind: 'query'; query: Query }
   /** Answer with a bare header (`writeRefusal`) and this rcode. */
   | { kind: 'refused'; id: number; flags: number; rcode: Rcode }
-  /** Too short for a header, or a response: answering could start a loop. */
+  /** Send no reply. The message is too short for a header, or is itself a response, and answering could start a loop. */
   | { kind: 'ignored' }
 
 const headerBytes = 12

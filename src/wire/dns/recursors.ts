@@ -30,7 +30,7 @@ interface Address {
   port: number
 }
 
-/** Each query takes a file descriptor, which the other servers of the agent need as well. */
+/** Limit of concurrent queries. Each takes a file descriptor, which the agent's other listeners need as well. */
 const maxInFlight = 256
 const recursionDesired = 0x0100
 /** The TC flag, in the third byte of a message. */
@@ -52,7 +52,9 @@ export class Recursors {
     return this.#addresses.length > 0
   }
 
-  /** The first NOERROR or NXDOMAIN reply of a recursor, with its own message id; undefined if there is none. */
+  /**
+   * Returns the first NOERROR or NXDOMAIN reply of a recursor, or undefined. The reply has the id of the forwarded query, not the client's.
+   */
   async ask(query: RecursorQuery, transport: Transport): Promise<Buffer | undefined> {
     for (const address of this.#ordered()) {
       if (this.#closed || this.#inFlight.size >= maxInFlight) return undefined
@@ -118,7 +120,7 @@ function askUdp({ host, port }: Address, message: Buffer, offer: (reply: Buffer)
   socket.once('connect', () => {
     if (open) socket.send(message, error => (error ? fail() : undefined))
   })
-  // Without a callback, which would also get the error of an address without a route, that error is an event like the others.
+  // Pass no callback, so that a connect error, such as for an address without a route, is emitted as an event like other errors.
   socket.connect(port, host)
   return () => {
     if (!open) return

@@ -1,15 +1,16 @@
 /**
- * How the DNS server of an agent on another host learns names from a server. The agent asks for names as they are queried, and the server
- * watches those names from then on: one long call tells the agent about all of their changes. Answers are data, not DNS messages, so that
- * the agent applies its own `dns_config` and shuffles instances for each reply.
+ * The protocol by which a client agent's DNS server gets names from a server. The agent requests each name when it is first queried, and
+ * the server watches it from then on: one long poll delivers the changes of all names. Answers are data, not DNS messages, so that the
+ * agent applies its own `dns_config` and shuffles instances for each reply.
  */
 import * as z from 'zod'
 import { Freshness } from '../../mesh/peering/freshness.ts'
 import { ServiceAddress } from '../../mesh/catalog/service.ts'
 
 /**
- * What can be asked for. `service`, `connect` and `ingress`: instances; `virtual`: the virtual address of a service; `node`: its address and metadata.
- * The server does not watch the others (`volatileKinds`), so the agent asks again for each query.
+ * The kinds of names that an agent can request. `service`, `connect` and `ingress` return instances, `virtual` a service's virtual address,
+ * and `node` a node's address and metadata. The server does not watch the other kinds (`volatileKinds`), so the agent requests them for
+ * each query.
  */
 export const nameKinds = ['service', 'connect', 'ingress', 'virtual', 'node', 'peer-node', 'query', 'reverse', 'freshness'] as const
 export type NameKind = (typeof nameKinds)[number]
@@ -21,11 +22,11 @@ export interface NameSubject {
   /** Empty for the local cluster. */
   peer: string
   name: string
-  /** Absent for that of the agent. */
+  /** Absent for the agent's own partition. */
   partition?: string | undefined
 }
 
-/** `[@PARTITION/]KIND/PEER/NAME`; the name may contain slashes. */
+/** Formats the key of a name: `[@PARTITION/]KIND/PEER/NAME`. The name may contain slashes. */
 export function nameKeyOf({ kind, peer, name }: Omit<NameSubject, 'partition'>, partition?: string): string {
   return `${partition === undefined ? '' : `@${partition}/`}${kind}/${peer === '' ? '' : encodeURIComponent(peer)}/${name}`
 }
@@ -63,7 +64,7 @@ export const NamedInstance = z.object({
   }),
   /** SRV weight, by the state of the node's and the service's checks. */
   weight: z.number().default(1),
-  /** False: some check has a warning. */
+  /** False if a check is in the warning state. */
   isPassing: z.boolean().default(true),
 })
 export type NamedInstance = z.infer<typeof NamedInstance>
@@ -77,9 +78,9 @@ export const NamedQuery = z.object({
   peerName: z.string(),
   /** The query's own DNS.TTL, such as `10s`; empty if it sets none. */
   ttl: z.string(),
-  /** In the order in which to try them. */
+  /** The instances, in the order in which to try them. */
   instances: z.array(NamedInstance),
-  /** The order is random. */
+  /** Whether the order of the instances is random. */
   isShuffled: z.boolean().optional(),
 })
 export type NamedQuery = z.infer<typeof NamedQuery>
@@ -98,17 +99,17 @@ const answerSchemas = {
 } as const satisfies Record<NameKind, z.ZodType>
 export type NameAnswer<K extends NameKind> = z.infer<(typeof answerSchemas)[K]>
 
-/** Fails if a server sent something else. */
+/** Validates a server's answer for a kind of name. Throws if it does not match the schema. */
 export function parseNameAnswer(kind: NameKind, value: unknown): NameAnswer<NameKind> {
   return answerSchemas[kind].parse(value)
 }
 
 export const namesCallLimits = {
-  /** Names in one call. */
+  /** Maximum number of names in one call. */
   names: 512,
-  /** Names that one agent may have watched. */
+  /** Maximum number of names that a server watches for one agent. */
   watched: 32_768,
-  /** A server ends a call without a change after this time. */
+  /** A long poll returns after this time even if nothing has changed. */
   watchMs: 55_000,
 } as const
 
@@ -116,16 +117,16 @@ const key = z.string().max(1024)
 
 /** The body of `nodeApi.dns`. */
 export const NamesCall = z.object({
-  /** Names a set of watched names. Random; a new one after each lost call, because its changes may be lost, too. */
+  /** Random id of the set of watched names. The agent picks a new one after each failed call, because changes may have been lost with it. */
   session: z.string().min(1).max(64),
-  /** Begins the session, for what this token may see. Other calls are refused if the server does not know the session. */
+  /** Starts the session, for the names that this token may read. Without `begin`, a call for an unknown session is refused. */
   begin: z.object({ token: z.string().max(256) }).optional(),
-  /** Names to answer now and to watch, with the version that the agent has, or an empty text. */
+  /** Names to answer now and to watch, each with the version that the agent has, or an empty string. */
   ask: z
     .array(z.tuple([key, z.string().max(64)]))
     .max(namesCallLimits.names)
     .default([]),
-  /** Names that need no watching any more. */
+  /** Names to stop watching. */
   drop: z.array(key).default([]),
   /** Wait for a change of any watched name. */
   watch: z.boolean().default(false),
@@ -133,8 +134,8 @@ export const NamesCall = z.object({
 export type NamesCall = z.infer<typeof NamesCall>
 
 /**
- * A list, made from the version that the agent has: each part is taken from there (first index, count) or new. So a change of a large service
- * costs little.
+ * A delta from the list version `of`, which the agent has. Each part is either a range of that list (first index, count) or new items. This
+ * makes a change of a large service cheap.
  */
 export const ListChange = z.object({
   of: z.string(),
@@ -143,9 +144,9 @@ export const ListChange = z.object({
 export type ListChange = z.infer<typeof ListChange>
 
 export const NamesReply = z.object({
-  /** False: the session has ended, and the agent has to begin another. */
+  /** False if the server does not know the session. The agent must then start a new one. */
   isKnown: z.boolean(),
-  /** `revision` orders the answers of one session. Without `value` and `change`, the agent has the present version. */
+  /** `revision` orders the answers of one session. Without `value` and `change`, the agent has the current version. */
   names: z
     .array(
       z.object({

@@ -33,7 +33,7 @@ export interface TcpServer {
 export function createTcpServer(options: TcpOptions): TcpServer {
   const open = new Set<Socket>()
   const perAddress = new Map<string, number>()
-  // Half-open: a client may end its side after its last query, and Node would end the other one before the answer.
+  // Allow half-open sockets: a client may close its side after its last query, and Node would otherwise close ours before the reply.
   const server = createServer({ noDelay: true, allowHalfOpen: true }, socket => {
     const origin = originOf(server, socket)
     if (!origin) return void socket.destroy()

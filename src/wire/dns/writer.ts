@@ -16,7 +16,7 @@ export interface Reply {
   additional: DnsRecord[]
   /** Add an OPT record if the client sent one. */
   opt: boolean
-  /** The answer depends on the client's subnet, so the scope is the whole prefix (RFC 7871, 7.2.1). */
+  /** Whether the answer depends on the client's subnet. The scope is then the whole prefix (RFC 7871, 7.2.1). */
   scoped?: boolean
 }
 
@@ -46,7 +46,7 @@ export function writeReply(query: Query, reply: Reply, options: { compress: bool
   return message.length > maxMessageBytes ? undefined : message
 }
 
-/** The size of the encoded reply, also of one that is too long to be sent. */
+/** Returns the size of the encoded reply, even if it is too long to be sent. */
 export function replyBytes(query: Query, reply: Reply, options: { compress: boolean }): number {
   return writeUnlimited(query, reply, options).length
 }

@@ -1,4 +1,4 @@
-/** The requests and responses of xDS. The incremental protocol (`delta`) and that of whole states are read into, and written from, one form. */
+/** Decodes xDS requests and encodes xDS responses. The delta and the state-of-the-world protocols share one internal form. */
 import { create, fromBinary, toBinary } from '@bufbuild/protobuf'
 import { BinaryReader } from '@bufbuild/protobuf/wire'
 import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
@@ -7,11 +7,14 @@ import { schemaOf } from './messages.ts'
 export interface DiscoveryNode {
   id: string
   nodeName: string
-  /** Absent for `default`, which a bootstrap also has if it was made without a partition. */
+  /** The proxy's partition. It is absent for `default`, which also applies if the bootstrap names none. */
   partition?: string
-  /** Set by `isthmus connect envoy`. A running Envoy refuses a change of SO_REUSEPORT, so its bootstrap decides. */
+  /**
+   * Whether the listeners bind without SO_REUSEPORT. `isthmus connect envoy` sets this in the bootstrap, because a running Envoy refuses a
+   * change of that option.
+   */
   hasExclusivePorts?: true
-  /** Set for an Envoy before 1.38. Its RBAC may compare the lines of a repeated header as one text. */
+  /** Set for an Envoy before 1.38, whose RBAC filter may match the values of a repeated header as one joined string. */
   joinsHeaders?: true
   /** Set for a gRPC client, which cannot send a header: the token and the certificate providers of its bootstrap. */
   grpc?: { token: string; providers: string[] }
@@ -19,13 +22,13 @@ export interface DiscoveryNode {
 
 export interface DiscoveryRequest {
   typeName: string
-  /** Of the response that it answers; empty if it answers none. */
+  /** Nonce of the response that this request ACKs or NACKs; empty if there is none. */
   nonce: string
-  /** Why that response was refused. */
+  /** The error of a NACK. */
   error: string | undefined
-  /** Usually only in the first request of a stream. */
+  /** The client's identity, usually sent only in the first request of a stream. */
   node: DiscoveryNode | undefined
-  /** Delta: the names that are added. Otherwise all names. */
+  /** Resource names: with delta xDS the newly subscribed ones, otherwise all subscribed ones. */
   names: readonly string[]
   dropped: readonly string[]
   /** The versions that the client has from an earlier stream, by name. */
@@ -36,11 +39,11 @@ export interface Versioned {
   name: string
   version: string
   bytes: Uint8Array
-  /** A cluster that consists of others. It is used at once, even while those are warming. */
+  /** Whether this is an aggregate cluster. Envoy uses one at once, even while its member clusters are warming. */
   isComposed?: boolean
-  /** A listener or route table with intentions. */
+  /** Whether this is a listener or route table with intentions. */
   hasRules?: boolean
-  /** What a listener or route table was encoded from. */
+  /** The JSON that a listener or route table was encoded from. */
   json?: object | undefined
 }
 
@@ -48,7 +51,7 @@ export interface DiscoveryResponse {
   typeName: string
   nonce: string
   resources: readonly Versioned[]
-  /** Delta only. */
+  /** Names of removed resources. Only delta xDS sends them. */
   removed: readonly string[]
 }
 
@@ -71,7 +74,10 @@ interface Decoded {
 const urlPrefix = 'type.googleapis.com/'
 const messageOf = (isDelta: boolean, name: string) => schemaOf(`envoy.service.discovery.v3.${isDelta ? 'Delta' : ''}Discovery${name}`)
 
-/** Throws for bytes that are no request. An Envoy may repeat its node in each one, with hundreds of extensions; `skipsNode` saves reading them. */
+/**
+ * Decodes a request, or throws if it is malformed. An Envoy may repeat its node, with hundreds of extensions, in every request; `skipsNode`
+ * avoids decoding it.
+ */
 export function readRequest(bytes: Uint8Array, isDelta: boolean, skipsNode = false): DiscoveryRequest {
   const schema = messageOf(isDelta, 'Request')
   const wanted = skipsNode ? without(bytes, schema.field['node']!.number) : bytes

@@ -6,7 +6,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { isObject } from '../../lib/shape.ts'
 
 function readRegistry() {
-  // From the bundled program, and from this file in the library.
+  // The path differs between the bundled program and this file in the library build.
   const file = ['../../envoy/api.binpb', '../../../envoy/api.binpb']
     .map(each => new URL(each, import.meta.url))
     .find(each => existsSync(each))
@@ -30,8 +30,8 @@ export function bytesOf(typeName: string, json: object): Uint8Array {
 }
 
 /**
- * Reads an operator's JSON, in which members may be spelt in either of protobuf's ways. An extension that is not known here, or has newer members, becomes a
- * TypedStruct, which Envoy reads by itself. Throws for what is no such message.
+ * Parses an operator's JSON for an Envoy message, with field names in snake_case or camelCase. An extension that is unknown here, or has
+ * newer fields, becomes a TypedStruct, which Envoy parses itself. Throws if the JSON is not a message of this type.
  */
 export function readJson(typeName: string, text: string): JsonValue {
   const parsed: unknown = JSON.parse(text)
@@ -56,7 +56,7 @@ function withKnownTypes(value: unknown, depth: number): unknown {
     bytesOf(type_url.split('/').at(-1)!, known)
     return { '@type': type_url, ...known }
   } catch (error) {
-    // The intentions go into this one, so it must be understood.
+    // The agent inserts the intentions into the HttpConnectionManager, so it cannot be passed through unparsed.
     if (type_url.endsWith('.HttpConnectionManager')) throw error
     return { '@type': 'type.googleapis.com/xds.type.v3.TypedStruct', type_url, value: members }
   }

@@ -13,18 +13,17 @@ function queued(...addresses: string[]) {
   const sockets = addresses.map(remoteAddress => Object.assign(new PassThrough(), { remoteAddress }) as unknown as Socket)
   for (const [i, socket] of sockets.entries()) queue.add(socket, () => begun.push(i))
   const drained = async () => {
-    for (const _ of addresses) await nextTurn()
+    for (let i = 0; i < 50 * addresses.length; i++) await nextTurn()
     return begun
   }
   return { begun, sockets, drained }
 }
 
-await t.test('one handshake begins in each turn of the event loop', async t => {
-  const { begun } = queued('192.0.2.1', '192.0.2.2')
-  for (const expected of [[], [0], [0, 1]]) {
-    t.strictSame(begun, expected, `${expected.length} have begun`)
-    await nextTurn()
-  }
+await t.test('turns of the event loop pass between two handshakes, in which connections are accepted', async t => {
+  const { begun, drained } = queued('192.0.2.1', '192.0.2.2')
+  for (let i = 0; i < 10; i++) await nextTurn()
+  t.strictSame(begun, [0], 'one has begun after ten turns')
+  t.strictSame(await drained(), [0, 1], 'the other follows')
 })
 
 await t.test('sources take turns', async t => {

@@ -1,14 +1,17 @@
 /**
- * Schedules the TLS handshakes of guests, which anyone on the internet can cause. One begins in each turn of the event loop, so open connections and
- * peers are served in between. Source addresses take turns, so a flood delays mostly its own handshakes.
+ * Schedules the TLS handshakes of guests, which anyone on the internet can cause. Source addresses take turns, so a flood delays mostly its own
+ * handshakes. Many turns of the event loop pass between two handshakes, because Node accepts only one connection in each: otherwise a flood would wait in
+ * the kernel's queue, ahead of every other client.
  */
 import { isIPv6, type Socket } from 'node:net'
 import { addressBytes } from '../../../lib/net/address-bytes.ts'
 import { tlsServerLimits } from '../../identity/tls-server.ts'
+import { CpuBudget, inTurn } from '../../io/cpu-budget.ts'
 
 export class HandshakeQueue {
   /** The source that is next comes first. No set is empty. */
   readonly #bySource = new Map<string, Set<() => void>>()
+  readonly #budget = new CpuBudget()
   #isScheduled = false
 
   /** Calls `begin` in its turn. A connection that waits for longer than the time limit of a handshake is closed. */
@@ -34,7 +37,7 @@ export class HandshakeQueue {
   #schedule(): void {
     if (this.#isScheduled || this.#bySource.size === 0) return
     this.#isScheduled = true
-    setImmediate(() => {
+    inTurn(this.#budget, () => {
       this.#isScheduled = false
       this.#startNext()
       this.#schedule()

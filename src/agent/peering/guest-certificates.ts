@@ -14,7 +14,7 @@ const clientAuth = '1.3.6.1.5.5.7.3.2'
 const minRsaBits = 2048
 const callerName = /^[A-Za-z0-9][\w.-]{0,62}$/
 const dnsName = /^(?=.{1,253}$)[a-z0-9_-]+(?:\.[a-z0-9_-]+)*$/
-const uriName = /^(?=.{1,2048}$)[a-z][a-z0-9+.-]*:[^\s"',\\*\P{ASCII}]+$/u
+const uriName = /^(?=.{1,2048}$)[a-z][a-z0-9+.-]*:[^\s"',\\*\p{Cc}\P{ASCII}]+$/u
 
 const refused = (text: string) => new MeshError('bad-request', text)
 

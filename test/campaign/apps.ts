@@ -43,7 +43,8 @@ function serveHttp(instance: Instance, request: IncomingMessage, response: Serve
   const call = arrive(String(request.headers['x-id']), instance)
   if (!call) return void response.end()
   const identity = /URI=([^;,]+)/.exec(String(request.headers['x-forwarded-client-cert']))?.[1] ?? ''
-  if (!identity.startsWith(`spiffe://${call.from.site.trustDomain}/`) || !identity.endsWith(`/svc/${call.from.service}`))
+  const origin = 'certificate' in call.from ? '.guest/' : `spiffe://${call.from.site.trustDomain}/`
+  if (!identity.includes(origin) || !identity.endsWith(`/svc/${call.from.service}`))
     violation('wrong identity', `${call.id} ${pathText(call)} came as "${identity}"`)
   const chunks: Buffer[] = []
   request.on('data', (chunk: Buffer) => chunks.push(chunk))

@@ -1,9 +1,10 @@
 /** The record of each numbered call, which its caller and the app that it reaches both consult. */
+import type { GuestClient } from './guests.ts'
 import type { Instance, Site } from './site.ts'
 
 /** A caller and the service that it calls. */
 export interface Path {
-  from: Instance
+  from: Instance | GuestClient
   site: Site
   service: string
 }

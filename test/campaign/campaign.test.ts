@@ -18,6 +18,8 @@ const leastCounts = {
   'calls allowed': 200,
   'calls refused': 50,
   'calls refused with 403': 20,
+  'calls of guests allowed': 20,
+  'calls of guests refused': 5,
   'revocations enforced': 10,
   'probes after an enforced revocation': 20,
   'probes after an expiry': 2,

@@ -1,8 +1,9 @@
-/** Writes shares, intentions and imports, and updates the model (policy.ts) from the access report of each response. A site makes one change at a time. */
+/** Writes shares, intentions, imports and pins, and updates the model (policy.ts) from the access report of each response. A site makes one change at a time. */
 import { accessHeader, readAccessHeader, type AccessReport } from '../../src/wire/access-report.ts'
 import { sharesPath, type ShareResult } from '../../src/wire/shares.ts'
+import { writeGuest } from './guests.ts'
 import { count, note, violation } from './journal.ts'
-import { ImportRule, importsOf, rulesOf, rulesOn, storedRulesOf, type Rule, type Terms } from './policy.ts'
+import { guestRulesOf, ImportRule, importsOf, PinRule, rulesOf, rulesOn, storedRulesOf, type Rule, type Terms } from './policy.ts'
 import { services, type ApiResponse, type Site } from './site.ts'
 import { pathsTo, probe } from './traffic.ts'
 
@@ -19,7 +20,8 @@ export async function grant(rule: Rule, { isLimited = false, seconds = Infinity 
     const result = await writeShare(rule.site, 'PUT', { Services: [rule.service], Callers: [rule.source], ...terms })
     requested.expiresMs = expiryOf(result, seconds)
     report = result.Access
-  } else report = await (rule instanceof ImportRule ? writeImports(rule, true) : writeIntention(rule, 'allow'))
+  } else if (rule instanceof PinRule) report = await writePins(rule, true)
+  else report = await (rule instanceof ImportRule ? writeImports(rule, true) : writeIntention(rule, 'allow'))
   rule.stored = requested
   record(`grant ${rule.name}${isLimited ? ' on /public' : ''}${seconds < Infinity ? ` for ${seconds}s` : ''}`, [rule], report)
 }
@@ -37,6 +39,7 @@ export async function renew(rule: Rule, seconds: number): Promise<void> {
 export async function revoke(rule: Rule): Promise<void> {
   if (droppedRules.has(rule)) return revoked([rule], { IsEnforced: true, Confirmed: 0, Unconfirmed: [], Open: [], Omitted: 0 })
   if (rule instanceof ImportRule) return revoked([rule], await writeImports(rule, false))
+  if (rule instanceof PinRule) return revoked([rule], await writePins(rule, false))
   if (!rule.isShare) return revoked([rule], await writeIntention(rule, 'deny'))
   revoked([rule], (await writeShare(rule.site, 'DELETE', { Services: [rule.service], Callers: [rule.source] })).Access)
 }
@@ -123,6 +126,14 @@ async function writeImports(changed: ImportRule, isAllowed: boolean): Promise<Ac
   const Services = services.map(Name => ({ Name, Callers: allowed.filter(each => each.service === Name).map(each => each.caller) }))
   const entry = { Kind: 'imported-services', Name: site.peer.name, Services }
   return reportIn(await site.retry(`PUT ${JSON.stringify(entry)}`, () => site.api('PUT', '/v1/config', entry)))
+}
+
+function writePins(changed: PinRule, isPinned: boolean): Promise<AccessReport | undefined> {
+  const pins = guestRulesOf(changed.site).pins.filter(each => (each === changed ? isPinned : each.stored))
+  return writeGuest(
+    changed.site,
+    pins.map(each => each.client),
+  )
 }
 
 function reportIn({ headers }: ApiResponse<unknown>): AccessReport | undefined {

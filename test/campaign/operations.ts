@@ -3,7 +3,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { restore, save, savedTerms } from './backups.ts'
 import { grant, probeRules, renew, revoke, unsharePeer } from './changes.ts'
 import type { Dice } from './dice.ts'
-import { importsOf, rulesOf, type Rule } from './policy.ts'
+import { guestRulesOf, importsOf, rulesOf, type Rule } from './policy.ts'
 import { services, type Site } from './site.ts'
 import { enrol, evictServing, workloadPath } from './workloads.ts'
 
@@ -28,6 +28,10 @@ export const operations: Operation[] = [
   { name: 'share', perRound: 5, run: (site, dice) => share(site, dice, Infinity) },
   { name: 'share with an expiry', perRound: 3, run: (site, dice) => share(site, dice, dice.between(2, 10)) },
   { name: 'expire and renew', perRound: 1, run: expireAndRenew },
+  { name: 'unshare with a guest', perRound: 1, run: (site, dice) => revoke(pickRule(guestRulesOf(site).shares, dice, true)) },
+  { name: 'share with a guest', perRound: 1, run: (site, dice) => share(site, dice, dice.pick([5, Infinity]), guestRulesOf(site).shares) },
+  { name: 'unpin', perRound: 2, run: (site, dice) => revoke(pickRule(guestRulesOf(site).pins, dice, true)) },
+  { name: 'pin', perRound: 1, run: (site, dice) => grant(pickRule(guestRulesOf(site).pins, dice, false)) },
   { name: 'save', perRound: 1, run: save },
   { name: 'restore', perRound: 1, run: restoreRevokedShare },
   { name: 'enrol', perRound: 1, run: enrol },
@@ -53,8 +57,8 @@ function pickRule(rules: Rule[], dice: Dice, isStored: boolean): Rule {
   return dice.pick(preferred.length > 0 && dice.chance(0.8) ? preferred : rules)
 }
 
-async function share(site: Site, dice: Dice, seconds: number): Promise<Rule> {
-  const rule = pickRule(sharesOf(site), dice, false)
+async function share(site: Site, dice: Dice, seconds: number, shares = sharesOf(site)): Promise<Rule> {
+  const rule = pickRule(shares, dice, false)
   await grant(rule, { isLimited: dice.chance(0.25) && rule.service !== 'db', seconds })
   return rule
 }

@@ -3,6 +3,7 @@
  * A grant may admit calls from the moment it is requested until a later change of its rule is reported as enforced.
  */
 import type { Path } from './calls.ts'
+import { guestCallers, guestName, guestServices, type GuestClient } from './guests.ts'
 import { callerNames, services, type Site } from './site.ts'
 
 export interface Terms {
@@ -72,6 +73,37 @@ export class ImportRule extends Rule {
   }
 }
 
+class GuestShare extends Rule {
+  override get source(): string {
+    return `${this.caller}@${guestName}`
+  }
+}
+
+/** The pin of one certificate of the guest. */
+export class PinRule extends Rule {
+  readonly client: GuestClient
+
+  constructor(client: GuestClient) {
+    super(client.site, '', client.service, false)
+    this.client = client
+  }
+
+  override get name(): string {
+    return `${this.client.name} => ${this.site.name} (pin)`
+  }
+}
+
+const guestRules = new Map<Site, { shares: Rule[]; pins: PinRule[] }>()
+
+export function guestRulesOf(site: Site): { shares: Rule[]; pins: PinRule[] } {
+  if (!guestRules.has(site))
+    guestRules.set(site, {
+      shares: guestServices.flatMap(service => guestCallers.map(caller => new GuestShare(site, service, caller, true))),
+      pins: site.guestClients.map(client => new PinRule(client)),
+    })
+  return guestRules.get(site)!
+}
+
 const imports = new Map<Site, ImportRule[]>()
 
 export function importsOf(site: Site): ImportRule[] {
@@ -85,12 +117,13 @@ export function importsOf(site: Site): ImportRule[] {
 
 /** All that the store of a site holds. */
 export function storedRulesOf(site: Site): Rule[] {
-  return [...rulesOf(site), ...importsOf(site)]
+  return [...rulesOf(site), ...importsOf(site), ...Object.values(guestRulesOf(site)).flat()]
 }
 
-/** A call needs a grant of each: that of the called site, and to a peer also the import of the calling one. */
+/** A call needs a grant of each: that of the called site, and also the import of a calling peer or the pin of a guest. */
 export function rulesOn(path: Path): Rule[] {
   const { from, site, service } = path
+  if ('certificate' in from) return [ruleOf(path), guestRulesOf(site).pins.find(each => each.client === from)!]
   return [
     ruleOf(path),
     ...importsOf(from.site).filter(each => from.site !== site && each.service === service && each.caller === from.service),
@@ -107,5 +140,6 @@ export function rulesOf(site: Site): Rule[] {
 }
 
 export function ruleOf({ from, site, service }: Path): Rule {
+  if ('certificate' in from) return guestRulesOf(site).shares.find(each => each.service === service && each.caller === from.service)!
   return rulesOf(site).find(each => each.service === service && each.caller === from.service && each.isShare === (from.site !== site))!
 }

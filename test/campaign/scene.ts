@@ -1,10 +1,11 @@
 /**
- * Starts two peered sites on loopback. Each has a server, a mesh gateway, a shared sidecar for a, b and db, and a dedicated sidecar for c.
+ * Starts two peered sites on loopback. Each has a server, a mesh gateway, a guest, a shared sidecar for a, b and db, and a dedicated sidecar for c.
  * West also has a client agent, with a shared sidecar for further instances of a and db. Enrolled workloads come later (workloads.ts).
  */
 import { existsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { startApp } from './apps.ts'
+import { guestDomain, writeGuest } from './guests.ts'
 import { nextPort, services, Site, type Instance } from './site.ts'
 
 export async function startSites(): Promise<Site[]> {
@@ -30,6 +31,8 @@ async function startSite(site: Site): Promise<void> {
     const token = await site.api<{ SecretID: string }>('PUT', '/v1/acl/token', { ServiceIdentities: [{ ServiceName: service }] })
     writeFileSync(join(site.directory, 'tokens', `${service}.token`), token.json.SecretID)
   }
+  await site.api('PUT', '/v1/config', { Kind: 'mesh', Guests: { Domain: guestDomain } })
+  await writeGuest(site, [])
   site.launch('gateway', `gateway --address 127.0.0.1:${gateway} --cache-dir gateway --drain-time 1s`)
   site.registrations.push(...(await startSharedSidecar(site, 'server', ['a', 'b', 'db'], https)))
   await startDedicatedSidecar(site, 'c')

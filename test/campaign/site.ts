@@ -7,6 +7,7 @@ import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { cliPath } from '../support/processes.ts'
 import { until } from '../support/until.ts'
+import { guestClients } from './guests.ts'
 import { directory, note } from './journal.ts'
 import { Supervised } from './supervised.ts'
 
@@ -57,6 +58,7 @@ export class Site {
   readonly instances = new Set<Instance>()
   /** The registrations that the shared sidecar of the server's host serves. */
   readonly registrations: { Connect: { SidecarService: { Port: number } } }[] = []
+  readonly guestClients = guestClients(this)
   peer: Site = this
   trustDomain = ''
   rotations = 0

@@ -1,13 +1,15 @@
-/** The callers. They send numbered HTTP and TCP calls through their sidecars, and check that each response is complete and their own. */
-import { Agent, request } from 'node:http'
+/** The callers. They send numbered HTTP and TCP calls through their sidecars, or as guests to a gateway, and check that each response is complete and their own. */
+import { Agent, request, type ClientRequest, type RequestOptions } from 'node:http'
+import { Agent as TlsAgent, request as requestTls } from 'node:https'
 import { connect } from 'node:net'
 import type { Writable } from 'node:stream'
 import { setTimeout as delay } from 'node:timers/promises'
 import { beginCall, bodyOf, halvesOf, pathText, type Call, type Path, type Shape } from './calls.ts'
 import { reportTruncatedTcp } from './checker.ts'
 import type { Dice } from './dice.ts'
+import { guestDomain, guestName, guestServices } from './guests.ts'
 import { count, violation } from './journal.ts'
-import { services, type Site } from './site.ts'
+import { services, type Instance, type Site } from './site.ts'
 
 /** `refused`: the call ended before it reached an app. `interrupted`: it reached one, and got no complete response. */
 type Outcome = 'allowed' | 'refused' | 'interrupted'
@@ -15,12 +17,17 @@ type Outcome = 'allowed' | 'refused' | 'interrupted'
 /** A caller gives up after this time. That is no violation. */
 const timeoutMs = 20_000
 const pool = new Agent({ keepAlive: true })
+/** The gateway's certificate is not checked here, because faults rotate its root. */
+const guestPool = new TlsAgent({ keepAlive: true, rejectUnauthorized: false })
 const smallest: Shape = { url: '/private', framing: 'length', mode: 'echo', requestBytes: 0, responseBytes: 20, pauseMs: 0 }
 
 /** An evicted workload makes no calls: its certificate stays valid, so the mesh does not promise to refuse them. */
 export function pathsTo(site: Site): Path[] {
   const callers = [...site.members, ...site.peer.members].filter(each => each.service !== 'db')
-  return callers.flatMap(from => services.map(service => ({ from, site, service })))
+  return [
+    ...callers.flatMap(from => services.map(service => ({ from, site, service }))),
+    ...site.guestClients.flatMap(from => guestServices.map(service => ({ from, site, service }))),
+  ]
 }
 
 export async function sendRandomCalls(sites: Site[], dice: Dice, stop: AbortSignal): Promise<void> {
@@ -47,13 +54,14 @@ export function probe(path: Path, url: Shape['url']): Promise<{ call: Call; outc
 
 async function send(path: Path, shape: Shape, echoLines: number): Promise<{ call: Call; outcome: Outcome }> {
   const call = beginCall(path, shape)
-  const isComplete = await (path.service === 'db' ? sendTcp(call, echoLines) : sendHttp(call))
+  const isComplete = await (path.service === 'db' ? sendTcp(call, path.from as Instance, echoLines) : sendHttp(call))
   const outcome = isComplete ? 'allowed' : call.reached.length === 0 ? 'refused' : 'interrupted'
   count(`calls ${outcome}`)
+  if ('certificate' in path.from) count(`calls of guests ${outcome}`)
   return { call, outcome }
 }
 
-function addressOf({ from, site, service }: Path): { port: number; name: string } {
+function addressOf(from: Instance, { site, service }: Path): { port: number; name: string } {
   return {
     port: from.httpProxy ?? from.upstreams![`${service}@${site.name}`]!,
     name: site === from.site ? `${service}.virtual.consul` : `${service}.virtual.${site.name}.consul`,
@@ -66,18 +74,27 @@ function sendRequestBody(call: Call, to: Writable): void {
   setTimeout(() => to.writable && to.end(second), call.pauseMs)
 }
 
+function openRequest(call: Call, options: RequestOptions): ClientRequest {
+  const { from, id, url } = call
+  if ('certificate' in from) {
+    const { cert, key } = from.certificate
+    const headers = { host: `${call.service}--${guestName}.${guestDomain}`, 'x-id': id }
+    return requestTls({ ...options, port: call.site.ports.gateway, path: url, headers, cert, key, agent: guestPool })
+  }
+  const { port, name } = addressOf(from, call)
+  return request({
+    ...options,
+    port,
+    path: from.httpProxy ? `http://${name}${url}` : url,
+    headers: { host: name, 'x-id': id },
+    agent: pool,
+  })
+}
+
 function sendHttp(call: Call): Promise<boolean> {
-  const { port, name } = addressOf(call)
   return new Promise(resolve => {
-    const outgoing = request({
-      host: '127.0.0.1',
-      port,
-      method: call.requestBytes > 0 ? 'POST' : 'GET',
-      path: call.from.httpProxy ? `http://${name}${call.url}` : call.url,
-      headers: { host: name, 'x-id': call.id },
-      agent: pool,
-      signal: AbortSignal.timeout(timeoutMs),
-    })
+    const method = call.requestBytes > 0 ? 'POST' : 'GET'
+    const outgoing = openRequest(call, { host: '127.0.0.1', method, signal: AbortSignal.timeout(timeoutMs) })
     outgoing.on('error', () => resolve(false))
     outgoing.on('response', response => {
       const chunks: Buffer[] = []
@@ -98,12 +115,12 @@ function sendHttp(call: Call): Promise<boolean> {
   })
 }
 
-function sendTcp(first: Call, echoLines: number): Promise<boolean> {
-  const { port, name } = addressOf(first)
+function sendTcp(first: Call, from: Instance, echoLines: number): Promise<boolean> {
+  const { port, name } = addressOf(from, first)
   const socket = connect({ host: '127.0.0.1', port, allowHalfOpen: true, timeout: timeoutMs })
   let call = first
   let received = ''
-  let awaitsTunnel = first.from.httpProxy !== undefined
+  let awaitsTunnel = from.httpProxy !== undefined
   const sendCall = () => {
     socket.write(`${call.id}\n`)
     if (call.mode === 'upload') sendRequestBody(call, socket)

@@ -27,12 +27,19 @@ export interface CallOptions {
   headers?: Record<string, string>
   agent?: Agent
   ca?: string
+  port?: number
+}
+
+interface OwnPorts {
+  /** Apps of the test, which replace those of the same name. */
+  apps?: Record<string, number>
+  agent?: object
 }
 
 export type GuestScene = Awaited<ReturnType<typeof startGuestScene>>
 
 /** The apps return the request's headers as JSON. `/hold` begins a response, which `release` ends. `/echo` upgrades to an echo. */
-export async function startGuestScene(gatewayFlags: string[] = [], config: Record<string, unknown> = {}) {
+export async function startGuestScene(gatewayFlags: string[] = [], config: Record<string, unknown> = {}, ports: OwnPorts = {}) {
   const held: { end(last: string): unknown }[] = []
   const serve = (incoming: { url?: string | undefined; headers: object }, response: any) => {
     if (incoming.url !== '/hold') return void response.end(JSON.stringify(incoming.headers))
@@ -45,14 +52,14 @@ export async function startGuestScene(gatewayFlags: string[] = [], config: Recor
   })
   const apps = { api: ['http', api], rpc: ['grpc', createHttp2Server(serve)], db: ['tcp', createTcpServer()] } as const
   const directory = mkdtempSync(join(tmpdir(), 'isthmus-guests-'))
-  const west = await ClusterProcess.start('west', config)
+  const west = await ClusterProcess.start('west', config, ports.agent)
   const [port] = (await freePorts(1)) as [number]
   const startGateway = () => west.proxy('gateway', 'gateway', '--address', `127.0.0.1:${port}`, '--drain-time', '0', ...gatewayFlags)
   const [gateway] = await Promise.all([
     startGateway(),
     ...Object.entries(apps).map(async ([name, [protocol, app]]) => {
       await once(app.listen(0, '127.0.0.1').unref(), 'listening')
-      const appPort = String((app.address() as AddressInfo).port)
+      const appPort = String(ports.apps?.[name] ?? (app.address() as AddressInfo).port)
       await west.proxy(name, 'sidecar', '--as', name, '--port', appPort, '--protocol', protocol, '--drain-time', '0')
     }),
   ])

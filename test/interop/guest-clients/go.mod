@@ -1,0 +1,3 @@
+module guest-clients
+
+go 1.19

@@ -3,7 +3,6 @@ import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
-import { createRequire } from 'node:module'
 import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
@@ -11,6 +10,8 @@ import { connect as connectTls } from 'node:tls'
 import { promisify } from 'node:util'
 import { Client, credentials, Server, ServerCredentials, type ServerDuplexStream, type ServerUnaryCall } from '@grpc/grpc-js'
 import t from 'tap'
+// @ts-expect-error The package has no types.
+import { WebSocket, WebSocketServer } from 'ws'
 import { which } from '../../bench/machine/programs.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { domain, startGuestScene } from '../support/guest-scene.ts'
@@ -21,7 +22,6 @@ t.setTimeout(600_000)
 const missing = (program: string) => loudly(which(program) ? undefined : `there is no ${program}: its calls as a guest were not tested`)
 if (missing('openssl')) t.plan(0, 'there is no openssl')
 
-const { WebSocket, WebSocketServer } = createRequire(import.meta.url)('ws')
 const sources = resolve('test/interop/guest-clients')
 const directory = mkdtempSync(join(tmpdir(), 'isthmus-guest-clients-'))
 const read = (name: string) => readFileSync(join(directory, name))

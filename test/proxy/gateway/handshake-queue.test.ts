@@ -1,3 +1,4 @@
+// The order in which the handshakes of guests begin, and how long one may wait.
 import type { Socket } from 'node:net'
 import { PassThrough } from 'node:stream'
 import { mock } from 'node:test'

@@ -1,6 +1,6 @@
 /**
- * Explains observations in the terms of Kubernetes, each with its fix. Observations outlive their causes, so each is compared with the cluster as it is
- * now, and one that has been fixed yields no finding.
+ * Turns the observations that sidecars report into Kubernetes findings, each with its fix. An observation outlives its cause, so each one is
+ * compared with the current state of the cluster, and yields no finding if the cause has been fixed.
  */
 import type { Observation, ObservationOf, ObservedService } from '../../agent/observed/observations.ts'
 import { targetAt } from '../../mesh/catalog/kubernetes.ts'
@@ -22,7 +22,7 @@ export interface Finding {
 
 type Plaintext = ObservationOf<'plaintext'>
 
-/** A caller with a sidecar may send plaintext while the called pod joins. That is no longer listed after this time. */
+/** A caller with a sidecar may send plaintext while the called pod joins the mesh. Such a call is no longer reported after this time. */
 const joiningMs = 180_000
 
 export class Findings {
@@ -31,7 +31,7 @@ export class Findings {
   readonly #pods = new Map<string, MeshPod[]>()
   readonly #services = new Map<string, Service[]>()
 
-  /** Reads the mirrors once, so use it for one answer. */
+  /** The constructor copies the cached pods and Services once, so create a new instance for each request. */
   constructor(scope: Scope) {
     this.#scope = scope
     this.intentions = new IntentionResources(scope)
@@ -49,18 +49,18 @@ export class Findings {
     return this.#services.get(namespace) ?? []
   }
 
-  /** The value of the namespace's label; undefined for one outside the mesh. */
+  /** Returns the namespace's inject label, or undefined for a namespace outside the mesh. */
   labelOf(namespace: string): string | undefined {
     const label = this.#scope.cluster.injectLabel(namespace)
     return label === 'disabled' ? undefined : label
   }
 
-  /** With `allowObserve`, pods that remain in a namespace without the label also accept plaintext. */
+  /** True if the namespace's pods accept plaintext. With `allowObserve`, that includes meshed pods left in a namespace without the label. */
   isObserving(namespace: string): boolean {
     return this.#scope.cluster.settings.allowObserve && (this.labelOf(namespace) ?? 'observe') === 'observe'
   }
 
-  /** A pod without capture refuses plaintext in every mode. */
+  /** A pod without transparent proxying refuses plaintext in every mode. */
   acceptsPlaintext(workload: Workload): boolean {
     return (
       this.isObserving(workload.namespace) &&
@@ -90,13 +90,13 @@ export class Findings {
 
   #isFixed({ observations }: ObservedService, { to, port, from, isClosed, lastMs }: Plaintext): boolean {
     const pods = this.#podsOf(to)
-    // An annotation that was added to a running pod has no effect.
+    // An annotation that was added to a running pod has no effect, so the pod that reported the plaintext must have been replaced.
     if (pods.length > 0 && pods.every(each => each.facts.openPorts.includes(port) && each.uid !== to.uid)) return true
     if (!from) return false
     const isTargeted = pods.some(each => !isClosedPort(this.#scope.cluster, each, port, this.servicesIn(to.namespace)))
     if (from.hasSidecar) return isTargeted && (isClosed || this.#scope.parts.observations.nowMs() - lastMs > joiningMs)
     if (this.#podsOf(from).some(each => each.state === 'ready')) return true
-    // A job that has run with a sidecar leaves no pod, but its call.
+    // A finished Job leaves no ready pod, so a recorded mesh call is the evidence that it now runs with a sidecar.
     const names = new Set([from.name, qualifiedName(from.name, from.namespace)])
     return from.owner.includes('job/') && observations.some(each => each.kind === 'call' && names.has(each.caller))
   }
@@ -106,7 +106,7 @@ export class Findings {
     const source = from ? shownWorkload(from) : `a node or a client outside the cluster (${address})`
     const closed = isClosed ? ' No Service targets that port.' : ''
     const text = `Port ${port} of ${shownWorkload(to)} ${isRefused ? 'refused' : 'accepted'} plaintext from ${source}.${closed}`
-    // One annotation lists all ports, so the fixes of a workload must not undo each other.
+    // One annotation lists all open ports. Each suggested patch includes the workload's other ports, so that it does not undo another patch.
     const outside = observed.observations.flatMap(each =>
       each.kind === 'plaintext' && each.to.owner === to.owner && !each.isRefused && (each.from?.isEdge ?? true) ? each.port : [],
     )
@@ -140,7 +140,10 @@ export class Findings {
   }
 }
 
-/** `services`: those of the pod's namespace. A port that they target does not count as closed, even if the pod's mode keeps it out of the mesh. */
+/**
+ * True if the port is neither in the mesh nor the target of a Service, even one whose port the pod's mode keeps out of the mesh. Pass the
+ * Services of the pod's namespace.
+ */
 export function isClosedPort(cluster: Cluster, pod: MeshPod, port: number, services: readonly Service[]): boolean {
   const record = podRecordOf(cluster, pod)
   return !(record && targetAt(record, port)) && !services.some(each => targetsOf(each, pod.labels, pod.facts).includes(port))

@@ -1,11 +1,11 @@
-/** The fixes that events, `check`, `intention suggest` and the preflight advise. */
+/** Builds the commands and advice that Kubernetes events, `check`, `intention suggest` and `preflight` offer as fixes. */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { apiGroup } from '../conventions.ts'
 import { openPortsAnnotation } from './pod-facts.ts'
 
 export interface Workload {
   namespace: string
-  /** Such as `deployment/web`. */
+  /** The workload's kind and name, such as `deployment/web`. */
   owner: string
 }
 
@@ -13,7 +13,7 @@ export function shownWorkload({ namespace, owner }: Workload): string {
   return `${owner} in ${namespace}`
 }
 
-/** `ports` must include those that are open already, because the annotation is replaced. */
+/** `ports` must include the ports that are already open, because the patch replaces the whole annotation. */
 export function openPortsFix(workload: Workload, ports: readonly number[]): string {
   return annotationFix(workload, openPortsAnnotation, [...new Set(ports)].sort((a, b) => a - b).join(','))
 }

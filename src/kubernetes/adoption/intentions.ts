@@ -1,6 +1,6 @@
 /**
- * Writes missing intentions as ServiceIntentions. An existing resource is extended as its author wrote it, not rebuilt from the stored entry, which may
- * lag behind it or have sources from elsewhere.
+ * Suggests ServiceIntentions resources for missing intentions. An existing resource is extended as its author wrote it. It is not rebuilt
+ * from the stored config entry, which may be out of date or have sources from other writers.
  */
 import { matchingSources, missingSources } from '../../agent/observed/missing-sources.ts'
 import type { ObservedService } from '../../agent/observed/observations.ts'
@@ -23,7 +23,7 @@ export class IntentionResources {
   readonly #scope: Scope
   readonly #resources: CustomResource[]
 
-  /** Reads the resources once, so use it for one answer. */
+  /** The constructor copies the cached resources once, so create a new instance for each request. */
   constructor(scope: Scope) {
     this.#scope = scope
     this.#resources = resourcesOf(scope, kind)
@@ -33,7 +33,10 @@ export class IntentionResources {
     return matchingSources(this.#scope.parts.tables, caller, service).length > 0
   }
 
-  /** `namespace` is undefined for a service on a host. A complete resource is returned, too, so that `kubectl apply` can be repeated. */
+  /**
+   * Suggests intentions for the observed callers of a service. `namespace` is undefined for a service outside Kubernetes. An existing
+   * resource is returned even if it lacks no source, so that the user can repeat `kubectl apply`.
+   */
   suggest(observed: ObservedService, namespace: string | undefined, withDenied: boolean): Required<Omit<Suggestions, 'Entries'>> {
     const { service } = observed
     const existing = this.#existing(service, namespace)
@@ -48,7 +51,7 @@ export class IntentionResources {
     return { Resources: [], Notes: [...notes, ...commands] }
   }
 
-  /** The command adds one source, and replaces nothing. */
+  /** Returns a shell command that allows the caller. The command adds one source and leaves the existing ones in place. */
   allowCommand(caller: string, service: string, namespace: string | undefined): string {
     const existing = this.#existing(service, namespace)
     if (existing) {
@@ -71,7 +74,7 @@ export class IntentionResources {
   #resource(service: string, namespace: string | undefined, callers: readonly string[]): object {
     const existing = this.#existing(service, namespace)
     const { name = this.#freeName(service, namespace), namespace: at = namespace, labels, annotations } = existing?.metadata ?? {}
-    // `kubectl apply` removes the labels and annotations that it has set before, unless they are repeated.
+    // `kubectl apply` removes labels and annotations that an earlier apply set, unless the new manifest repeats them.
     const { [lastApplied]: _, ...kept } = annotations ?? {}
     return {
       apiVersion: `${apiGroup}/${apiVersion}`,
@@ -81,7 +84,10 @@ export class IntentionResources {
     }
   }
 
-  /** A resource with the name of the service may be about another destination. A service name may have "_", and a resource name "." instead. */
+  /**
+   * Returns an unused resource name: a resource named after the service may exist for another destination. A resource name cannot contain
+   * "_", so that character is escaped as ".u".
+   */
   #freeName(service: string, namespace: string | undefined): string {
     let name = service.replaceAll('_', '.u')
     while (this.#resources.some(({ metadata }) => metadata.namespace === namespace && metadata.name === name)) name += '.callers'

@@ -1,4 +1,7 @@
-/** Connects the observations of one admin partition to Kubernetes. Every server does this, because a sidecar reports to any of them. */
+/**
+ * Turns the sidecar reports of one admin partition into Kubernetes events, problems and suggested resources. Every server runs this, not
+ * only the leader, because a sidecar may report to any server.
+ */
 import { LRUCache } from 'lru-cache'
 import { observationKey, type Observation, type ObservedService } from '../../agent/observed/observations.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -13,7 +16,7 @@ import { Findings, isClosedPort } from './findings.ts'
 import { kubernetesProblems } from './problems.ts'
 import { Sources } from './sources.ts'
 
-/** Kubernetes deletes an event after an hour, so one that still applies is posted again. */
+/** Kubernetes deletes an event after an hour, so an event that still applies is posted again after `repeatMs`. */
 const events = { repeatMs: 1_800_000, perPod: 20 } as const
 
 export function observeCallers(scope: Scope): void {
@@ -63,7 +66,7 @@ function eventReason(seen: Observation): string | undefined {
   return seen.isClosed ? 'MeshPortClosed' : 'MeshPlaintextRefused'
 }
 
-/** Returns a function that posts the events for new observations. One that fails is posted with the sidecar's next report. */
+/** Returns a function that posts Kubernetes events for new observations. A failed post is retried at the sidecar's next report. */
 function announcer(scope: Scope): (pod: MeshPod, observed: ObservedService) => Promise<void> {
   const { cluster, parts } = scope
   const posted = new LRUCache<string, Set<string>>({ max: 10_000 })
@@ -90,7 +93,7 @@ function announcer(scope: Scope): (pod: MeshPod, observed: ObservedService) => P
 
 function suggest(scope: Scope, all: readonly ObservedService[], options: { namespace: string; withDenied: boolean }): Suggestions {
   const { cluster, parts } = scope
-  // A resource that the mirror lacks would be replaced by one without its sources.
+  // With a stale cache, a suggestion could replace an existing ServiceIntentions resource and drop its sources.
   if (![cluster.pods, cluster.configMaps, ...cluster.resources.values()].every(each => each.isCurrent))
     throw new MeshError(
       'unavailable',

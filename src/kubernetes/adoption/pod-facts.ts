@@ -11,9 +11,9 @@ export const openPortsAnnotation = 'transparent-proxy-exclude-inbound-ports'
 export const drainSeconds = 10
 
 export interface PodFacts {
-  /** As kubectl takes it, such as `deployment/web`. */
+  /** The pod's workload in kubectl syntax, such as `deployment/web`. */
   owner: string
-  /** The annotation `connect-service` has chosen its name. */
+  /** True if the annotation `connect-service` sets the pod's mesh name. */
   isNamed: boolean
   openPorts: number[]
   namedPorts: Record<string, number>
@@ -36,7 +36,7 @@ export function podFactsOf(pod: PodTemplate): PodFacts {
   }
 }
 
-/** The sidecar runs an HTTP hook after the drain. Other hooks must sleep for long enough. */
+/** True if a preStop hook keeps the app running during the drain. The sidecar delays an HTTP hook; any other hook must sleep long enough. */
 function outlastsDrain({ httpGet, sleep, exec }: Handler): boolean {
   const seconds = isObject(sleep) ? sleep['seconds'] : /\bsleep\W+(\d+)/.exec(JSON.stringify(exec ?? ''))?.[1]
   return httpGet ? !httpGet.host : Number(seconds) >= drainSeconds
@@ -55,7 +55,7 @@ export function selects({ spec: { selector = {} } }: Service, labels: Labels): b
   return wanted.length > 0 && wanted.every(([key, value]) => labels[key] === value)
 }
 
-/** The TCP ports of a pod that a Service leads to. */
+/** Returns the pod's TCP ports that the Service targets, or none if the Service does not select the pod. */
 export function targetsOf(service: Service, labels: Labels, { namedPorts }: Pick<PodFacts, 'namedPorts'>): number[] {
   return (selects(service, labels) ? (service.spec.ports ?? []) : []).flatMap(({ port, targetPort = port, protocol = 'TCP' }) => {
     const target = typeof targetPort === 'number' ? targetPort : Object.hasOwn(namedPorts, targetPort) && namedPorts[targetPort]

@@ -13,7 +13,7 @@ import { openPortsFix, shownWorkload } from './fixes.ts'
 import { isExposed, targetsOf } from './pod-facts.ts'
 import { sharedNames } from './shared-names.ts'
 
-/** A refusal that continues is stored again within 90 s. */
+/** A refusal that keeps happening is stored again within 90 s, so an observation older than `ongoing` has stopped. */
 const ageMs = { ongoing: 180_000, shown: 3_600_000 } as const
 const maxPerService = 5
 
@@ -57,12 +57,12 @@ function problemOf(findings: Findings, record: ObservedService, seen: Observatio
   const found = { service, advice: finding.advice, text: isOngoing ? finding.text : `${finding.text} That was ${shortTime(sinceMs)} ago.` }
   if (seen.kind === 'call') return { ...found, kind: 'intention-missing', source: seen.caller, destination: service }
   if (seen.kind === 'lost-drain') return { ...found, kind: 'drain-lost' }
-  // A port scan must not fail the check.
+  // A refusal at a closed port is not critical, or a port scan would fail `isthmus check`.
   if (seen.isClosed) return { ...found, kind: 'port-closed' }
   return { ...found, kind: 'plaintext-refused', severity: isOngoing ? 'critical' : 'warning' }
 }
 
-/** A NodePort or a load balancer whose ports are all closed cannot work, even if nobody has tried it yet. */
+/** Reports NodePort and LoadBalancer Services whose target ports all refuse plaintext. They cannot work, even if nobody has called them yet. */
 function unreachableServices(findings: Findings, pods: readonly MeshPod[]): Found[] {
   const { namespace, service, labels: own, facts } = pods.at(-1)!
   const workload = { namespace, owner: facts.owner }
@@ -76,7 +76,7 @@ function unreachableServices(findings: Findings, pods: readonly MeshPod[]): Foun
   })
 }
 
-/** The label of a namespace does not reach the pods that were created before it, or before an upgrade. */
+/** Reports pods that need a restart for `enforce` to apply, because they were created before the namespace's label or before an upgrade. */
 function notRestarted({ endpoints }: Scope['cluster'], findings: Findings, namespace: string): Found[] {
   if (findings.labelOf(namespace) !== 'enforce') return []
   const selected = findings

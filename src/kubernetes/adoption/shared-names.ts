@@ -20,7 +20,10 @@ export interface SharedName<T> {
   advice: string
 }
 
-/** Versions of one app are not reported: the annotation gives all of them the name, or the Service of that name selects them all. */
+/**
+ * Workloads count as versions of one app, and are not reported, if each gets the name from its annotation or is selected by the Service of
+ * that name.
+ */
 export function sharedNames<T extends Named>(all: Iterable<T>, servicesIn: (namespace: string) => readonly Service[]): SharedName<T>[] {
   const groups = new Map<string, Map<string, T>>()
   for (const pod of all) {

@@ -1,4 +1,7 @@
-/** Names the pod behind the address of a plaintext connection. Only pods with a sidecar are mirrored, so the API server is asked for others, at a limited rate. */
+/**
+ * Identifies the pod behind the source address of a plaintext connection. The server caches only pods with a sidecar, so it looks up other
+ * pods at the API server, with a rate limit.
+ */
 import { LRUCache } from 'lru-cache'
 import type { ObservationOf } from '../../agent/observed/observations.ts'
 import { compareText } from '../../lib/collections/order.ts'
@@ -17,7 +20,7 @@ const edgeNames = /ingress|traefik|contour|haproxy|kong|envoy-gateway|prometheus
 
 export class Sources {
   readonly #cluster: Cluster
-  /** Short-lived, because the address of a deleted pod is soon given to another. */
+  /** Lookup results by address. They expire quickly, because the address of a deleted pod is soon reused. */
   readonly #found = new LRUCache<string, Promise<Source | 'none'>>({ max: 1000, ttl: 1500 })
   readonly #podless = new LRUCache<string, 'likely' | 'certain'>({ max: 10_000, ttl: 300_000 })
   #window = { sinceMs: -Infinity, count: 0 }
@@ -26,7 +29,10 @@ export class Sources {
     this.#cluster = cluster
   }
 
-  /** `none`: no pod has the address. `later`: that is not certain yet. With `isFinal`, it means that the API server could not be asked. */
+  /**
+   * Returns the pod at the address, `none` if no pod has that address, or `later` if that is not known yet. With `isFinal`, `later` means
+   * that the API server could not be asked.
+   */
   async of(address: string, isFinal: boolean): Promise<Source | 'none' | 'later'> {
     const meshed = this.#cluster.endpoints.podAt(address)
     if (meshed) return { namespace: meshed.namespace, owner: meshed.facts.owner, name: meshed.service, hasSidecar: true, isEdge: false }
@@ -46,7 +52,7 @@ export class Sources {
 
   async #ask(address: string): Promise<Source | 'none'> {
     const { client } = this.#cluster
-    // The field selector knows only the first address of a pod. Version 0 is served from the API server's cache.
+    // The field selector matches only a pod's first address. With resourceVersion 0, the API server answers from its cache.
     const query = new URLSearchParams({ fieldSelector: `status.podIP=${address}`, resourceVersion: '0', limit: '500' })
     const { items } = await client.send<{ items: Pod[] }>('GET', `/api/v1/pods?${query.toString()}`)
     const holders = items.filter(each => each.status?.podIP === address)

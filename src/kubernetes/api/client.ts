@@ -13,7 +13,7 @@ const maxRetryAfterSeconds = 120
 export const maxResponseBytes = 128 * 1024 * 1024
 
 export class ApiError extends MeshError {
-  /** 0 without a response. */
+  /** The HTTP status, or 0 if no response arrived. */
   readonly status: number
   /** How long the API server has asked its client to wait. */
   readonly retryAfterMs: number
@@ -39,7 +39,7 @@ export class KubeClient {
   readonly #agent = new Agent({ keepAlive: true })
   readonly #closed = new AbortController()
 
-  /** `credentials`: a directory with the files token and ca.crt. */
+  /** `credentials` is the directory that holds the files token and ca.crt. */
   constructor(url: string, credentials: string) {
     this.#url = url
     this.#credentials = credentials
@@ -61,7 +61,7 @@ export class KubeClient {
     }
   }
 
-  /** Returns a 2xx response. A watch is aborted after `watchMs`. */
+  /** Resolves with a 2xx response, whose body the caller must read, and rejects any other status. A watch is aborted after `watchMs`. */
   async open(method: string, path: string, { body, watchMs }: { body?: object; watchMs?: number }): Promise<IncomingMessage> {
     const read = (name: string) => readFileSync(join(this.#credentials, name), 'utf8').trim()
     const format = method === 'PATCH' ? `${Array.isArray(body) ? 'json' : 'merge'}-patch+json` : 'json'
@@ -86,7 +86,7 @@ export class KubeClient {
     return this.#closed.signal
   }
 
-  /** Also stops its informers. */
+  /** Aborts in-flight requests, and stops the informers that use this client. */
   close(): void {
     this.#closed.abort()
     this.#agent.destroy()

@@ -1,4 +1,7 @@
-/** Mirrors a collection by list and watch. The mirror changes only by an event or a complete list, so a failure never looks like a deletion. */
+/**
+ * An informer keeps a local cache (a mirror) of a Kubernetes collection by list and watch. Only a watch event or a complete list changes the
+ * cache, so a failure never looks like a deletion.
+ */
 import { setTimeout as delay } from 'node:timers/promises'
 import { Backoff } from '../../lib/time/backoff.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -20,14 +23,14 @@ interface Page<T> {
 export interface Collection<Raw, T> {
   path: string
   query?: Record<string, string>
-  /** What is kept of an object; undefined to ignore it. */
+  /** Converts an object to the value to cache. Return undefined to ignore the object. */
   project: (object: Raw) => T | undefined
 }
 
 export interface Mirror<T> {
-  /** By `keyOf`. */
+  /** The cached objects, keyed by `NAMESPACE/NAME`, or by the name alone if they have no namespace. */
   readonly items: ReadonlyMap<string, T>
-  /** Listed completely, and being watched. */
+  /** True while the collection has been listed completely and is being watched. */
   readonly isCurrent: boolean
   onChange(listener: Listener<T>): { close(): void }
 }
@@ -38,7 +41,7 @@ export class Informer<Raw extends KubeObject, T = Raw> implements Mirror<T> {
   readonly #client: KubeClient
   readonly #collection: Collection<Raw, T>
   readonly #listeners = new Set<Listener<T>>()
-  /** Where the next watch starts; undefined if a list is needed. */
+  /** The resourceVersion at which the next watch starts; undefined if a list is needed first. */
   #version: string | undefined
 
   constructor(client: KubeClient, collection: Collection<Raw, T>, logger: Logger) {
@@ -78,7 +81,7 @@ export class Informer<Raw extends KubeObject, T = Raw> implements Mirror<T> {
     }
   }
 
-  /** An API server that was restored from a backup would accept a watch from a later version, and stay silent. */
+  /** Detects an API server that was restored from a backup. It would accept a watch from a future resourceVersion and send no events. */
   async #wasRestored(): Promise<boolean> {
     const { metadata } = await this.#client.send<Page<Raw>>('GET', this.#url({ limit: '1' }))
     return !(Number(metadata.resourceVersion) >= Number(this.#version))
@@ -125,7 +128,10 @@ export class Informer<Raw extends KubeObject, T = Raw> implements Mirror<T> {
   }
 }
 
-/** True for a lost connection and for a busy or restarting API server, which a complete list would only burden further. */
+/**
+ * True if the watch can resume without a new list: the connection was lost, or the API server is busy or restarting and a list would add
+ * load.
+ */
 function mayResume(error: unknown): boolean {
   return error instanceof ApiError ? [0, 429, 502, 503].includes(error.status) : (error as NodeJS.ErrnoException).code === 'ECONNRESET'
 }

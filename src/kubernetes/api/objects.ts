@@ -108,7 +108,7 @@ export interface ResourceRule extends KubeObject {
   spec: { limits?: { type: string; min?: Labels; max?: Labels; default?: Labels; maxLimitRequestRatio?: Labels }[]; hard?: Labels }
 }
 
-/** Also a Secret, whose values are base64. */
+/** A ConfigMap or a Secret. The values of a Secret are base64. */
 export interface ConfigMap extends KubeObject {
   data?: Record<string, string>
 }

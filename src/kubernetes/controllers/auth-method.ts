@@ -1,4 +1,7 @@
-/** Keeps the auth method of pods, with a binding rule that grants each pod its service identity. The operator may add rules, or restrict that one. */
+/**
+ * Creates the ACL auth method for pods if it is missing, with a binding rule that grants each pod its service identity. The operator may add
+ * binding rules, or restrict the default one.
+ */
 import { AuthMethod, BindingRule } from '../../mesh/acl/records.ts'
 import { authMethod } from '../conventions.ts'
 import { PodLogin } from '../pod-login.ts'

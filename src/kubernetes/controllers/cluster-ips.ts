@@ -1,6 +1,6 @@
 /**
- * Follows the EndpointSlices of Services, and stores where each port of a ClusterIP leads. A port joins the mesh when it has a ready endpoint with a sidecar. It
- * stays when the pods go, so that calls fail over or fail instead of leaving in plaintext.
+ * Watches the EndpointSlices of Services, and stores where each port of a ClusterIP leads. A port joins the mesh once it has a ready
+ * endpoint with a sidecar. It stays in the mesh when its pods are gone, so that calls fail over or fail instead of being sent in plaintext.
  */
 import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
@@ -19,7 +19,7 @@ export function followServices(scope: Scope): void {
   const stored = () => scope.parts.tables.clusterIps().value.map(each => `${each.namespace}/${each.name}`)
   const inNamespace = (name: string) => [...services.items.keys()].filter(key => key.startsWith(`${name}/`))
   const selecting = (addresses: string[]) => addresses.flatMap(endpoints.slicesAt).map(each => each.service)
-  // Whether a Service stands for a mesh name depends on all pods of that name.
+  // Whether a Service is equivalent to a mesh service depends on all pods of that mesh service, so reconcile the Services of all of them.
   const aroundPod = ({ namespace, names }: MeshPod) =>
     selecting(names.flatMap(each => endpoints.podsOf(`${namespace}/${each.service}`)).flatMap(each => each.addresses))
   new WorkQueue(scope, {
@@ -36,7 +36,7 @@ export function followServices(scope: Scope): void {
     )
 }
 
-/** Readiness arrives with the EndpointSlices. */
+/** Ignores a change of readiness, which arrives separately as a change of the EndpointSlices. */
 function isSameIdentity(pod: MeshPod | undefined, former: MeshPod | undefined): boolean {
   return isSameJson([pod?.uid, pod?.addresses, pod?.labels], [former?.uid, former?.addresses, former?.labels])
 }
@@ -74,7 +74,10 @@ function addressesOf({ spec }: Service): string[] {
   return (spec.clusterIPs ?? []).filter(each => each !== 'None')
 }
 
-/** Neither `externalIPs` nor a load balancer's address is captured: any namespace could claim one that is not its own. */
+/**
+ * Returns the TCP ports of the Service's ClusterIP. Sidecars intercept neither `externalIPs` nor a load balancer's address, because any
+ * namespace could claim such an address that is not its own.
+ */
 function portsOf(service: Service): { name?: string; port: number }[] {
   const hasPorts = addressesOf(service).length > 0 && isFollowed(service)
   return hasPorts ? (service.spec.ports ?? []).filter(({ protocol = 'TCP' }) => protocol === 'TCP') : []

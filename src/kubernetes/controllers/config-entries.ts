@@ -1,6 +1,7 @@
 /**
- * Writes config entries from custom resources. A namespace configures only the services that it owns. An invalid resource keeps its last valid entry, and
- * an entry is deleted only when complete lists show that its resource is gone. In the entries of shares and imports, a resource has only its part (entry-parts.ts).
+ * Writes config entries from custom resources. A namespace may configure only the services that it owns. An invalid resource keeps its last
+ * valid entry, and an entry is deleted only when complete lists show that its resource is gone. In the kinds of entry that shares and
+ * imports also write, a resource owns only its own items, not the whole entry (entry-parts.ts).
  */
 import { currentActor } from '../../agent/audit/actor.ts'
 import { warningsForWrite } from '../../agent/http/endpoints/config/write-warnings.ts'
@@ -21,10 +22,10 @@ import { applySharing } from './sharing.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
 const kinds = [...entryKinds, ...sharingKinds]
-/** A token would otherwise name the server's pod, which peers cannot reach. */
+/** Without this setting, a peering token would contain the address of the server's pod, which peers cannot reach. */
 const throughGateways = { peerThroughMeshGateways: true }
 
-/** For each name, the resource that has precedence. */
+/** Maps the name of each config entry to the resource that has precedence for it. */
 type Holders = Map<string, string>
 
 export function followConfigEntries(scope: Scope): void {
@@ -38,7 +39,8 @@ export function followConfigEntries(scope: Scope): void {
   // Each write starts another pass, which resolves dependencies between entries.
   queue.follow(configMaps).follow(namespaces).followTopics('config', 'suspension', 'peering')
   for (const mirror of mirrors) queue.follow(mirror, specChange)
-  // A revocation through the API would be undone at once. While Kubernetes is unavailable, it is the only way.
+  // Refuse API changes to entries that resources define: the controller would undo them at once, even a revocation. While Kubernetes is
+  // unavailable, the API is the only way to revoke access, so the changes are allowed.
   scope.parts.configEntries.beforeChange = (current, next, overridden) => {
     if (currentActor()?.from === undefined || !mirrors.every(each => each.isCurrent)) return
     if (hasItems(current)) return refuseUndone(current, next as ItemEntry | undefined, overridden)
@@ -106,7 +108,7 @@ async function apply(
   return [...warningsForWrite({ entry }, source), ...entryNameNotes(source.tables, entry), ...notes]
 }
 
-/** Undefined for intentions without sources. Throws if the resource may not define its entry. */
+/** Returns the resource's config entry, or undefined for intentions without sources. Throws if the resource may not define that entry. */
 async function define(scope: Scope, kind: ConfigEntryKind, resource: CustomResource, holders: Holders): Promise<ConfigEntry | undefined> {
   const { cluster, parts } = scope
   const { tables } = parts
@@ -124,14 +126,15 @@ async function define(scope: Scope, kind: ConfigEntryKind, resource: CustomResou
   const stored = tables.configEntry(kind, name).value
   if (isTenants && stored && !hasItems(stored) && stored.meta?.[sourceMeta] === undefined)
     throw new MeshError('invalid', `the entry was written outside Kubernetes; run: isthmus config delete --kind ${kind} --name ${name}`)
-  // An invalid resource must not keep the entry of another one alive, unless it is the operator's.
+  // Hold the entry before validation, so that it survives an invalid edit. An invalid resource outside the operator's namespace must not
+  // preserve another namespace's entry this way.
   if (!isTenants || stored?.meta?.[sourceMeta]?.startsWith(`${namespace}/`)) holders.set(nameKey(name), source)
   const defined = entryOf(kind, resource, tables.partitionName)
   if (!defined) return undefined
   const entry = { ...defined, meta: resourceMeta(source) }
   if (isTenants && entry.kind === 'service-defaults' && entry.destination) throw operatorsOnly(scope, 'a resource with spec.destination')
   if (entry.kind === 'mesh' && hasGateway(scope)) entry.peering ??= throughGateways
-  // The sources of commands stay as they are.
+  // Intentions are exempt from this check, because a resource does not replace the sources that commands wrote.
   const isReplaced = stored?.meta?.[sourceMeta] === undefined && kind !== 'service-intentions'
   const [omitted] = isReplaced ? omittedRestrictions(stored, normaliseConfigEntry(entry, tables.partitionName)) : []
   if (omitted)

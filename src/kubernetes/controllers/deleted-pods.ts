@@ -1,6 +1,6 @@
 /**
- * Removes the ACL tokens and instances of pods that are gone. Nothing is deleted because the mirror lacks its pod: the API server must confirm it. A deletion
- * touches only that pod's records; a periodic pass over all finds what it has missed.
+ * Removes the ACL tokens and service instances of deleted pods. A pod's absence from the cache is not enough: the API server must confirm
+ * it. A deletion event cleans up only that pod's records, and a periodic pass over all records catches missed events.
  */
 import { isProxyNode } from '../../agent/catalog/liveness-check.ts'
 import { everyOf } from '../../agent/catalog/topics.ts'
@@ -18,7 +18,7 @@ export function followDeletedPods(scope: Scope): void {
   const { pods, configMaps } = scope.cluster
   const { tables, acl } = scope.parts
   const tokensOf = indexTokens(scope)
-  /** A key is the uid of a pod with the names of its nodes. The empty key stands for all pods. */
+  /** A key is a pod's uid followed by the names of its catalog nodes, separated by spaces. The empty key means all pods. */
   const reconcile = (key: string) => {
     const [uid, ...nodes] = key.split(' ')
     if (uid) return collect(scope, tokensOf(uid), nodes)
@@ -61,7 +61,7 @@ function indexTokens({ parts: { tables, acl }, closing }: Scope): (uid: string) 
   return uid => byOwner.get(uid) ?? []
 }
 
-/** Tokens first, so that a proxy that still runs cannot register again. */
+/** Deletes the tokens before the nodes, so that a proxy that is still running cannot register again. */
 async function collect(scope: Scope, accessorIds: readonly string[], nodes: readonly string[]): Promise<void> {
   const { tables, catalog, acl, lostProxies } = scope.parts
   for (const accessorId of accessorIds) {

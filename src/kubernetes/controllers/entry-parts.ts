@@ -1,4 +1,7 @@
-/** Writes the parts that resources define in entries which commands and other resources also write. All parts of one resource change in one transaction. */
+/**
+ * Writes custom resources into config entries that commands and other resources also write. A part is the set of items (intention sources,
+ * exports and so on) that one resource defines in one entry. All parts of a resource change in one transaction.
+ */
 import { changeView, type ChangeView } from '../../agent/catalog/change-view.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { compareText } from '../../lib/collections/order.ts'
@@ -17,7 +20,7 @@ import { asResource, isOperators, resourcesOf } from '../resources/status.ts'
 import { PeerRules } from './peer-rules.ts'
 import type { Scope } from './work-queue.ts'
 
-/** A plan is computed again after a conflict, so it must read the entries from `view`. */
+/** The input of a `Plan`. A plan is computed again after a write conflict, so it must read config entries from `view`. */
 export interface Planning {
   view: ChangeView
   rules: PeerRules
@@ -25,14 +28,14 @@ export interface Planning {
   fits: (part: Part) => boolean
 }
 
-/** `problems` explains what the resource asks for and the parts leave out. */
+/** Computes the parts of a resource. `problems` explains anything that the resource requests but the parts leave out. */
 export type Plan = (planning: Planning) => { parts: Part[]; problems?: string[] }
 
 type Place = Pick<Part, 'kind' | 'name'>
 const placeKey = ({ kind, name }: Place) => `${kind}/${nameKey(name)}`
 const idOf = (kind: ResourceKind, resource: CustomResource) => `${kind.kind.toLowerCase()}/${keyOf(resource)}`
 
-/** Lasts for one pass over the resources. */
+/** Create a new instance for each reconciliation pass, because the constructor reads the resources and their claims once. */
 export class EntryParts {
   readonly #scope: Scope
   /** The precedence of each resource that exists; the lowest wins. */
@@ -52,7 +55,10 @@ export class EntryParts {
     }
   }
 
-  /** Resolves with notes. Rejects if a part of the resource has no effect. If `define` rejects, the resource keeps those of its items that it may still have. */
+  /**
+   * Writes the resource's parts and resolves with notes for its status. Rejects if some part has no effect. If `define` rejects, the
+   * resource keeps those of its stored items that are still permitted.
+   */
   async apply(kind: ResourceKind, resource: CustomResource, define: () => Promise<Plan>, onWritten?: () => void): Promise<string[]> {
     const id = idOf(kind, resource)
     const { problems, notes } = await define()
@@ -117,7 +123,10 @@ export class EntryParts {
     }
   }
 
-  /** Service defaults that only carry a Host header leave the protocol as it is without them. */
+  /**
+   * Returns the settings for a service-defaults entry that exists only to hold a Host header. They repeat the protocol of proxy-defaults, so
+   * that the entry does not change the service's protocol.
+   */
   #carrier({ kind, name }: Place): object | undefined {
     if (kind !== 'service-defaults') return undefined
     const { tables, configEntries } = this.#scope.parts
@@ -127,30 +136,30 @@ export class EntryParts {
   }
 }
 
-/** The words of the audit log for a write and for a removal. */
+/** Returns the operation names that the audit log records for a write and for a removal. */
 function operationsOf(id: string): [string, string] {
   const kind = id.split('/')[0]!
   return kind === 'share' || kind === 'import' ? [kind, `un${kind}`] : ['config write', 'config delete']
 }
 
-/** The source, or its denial once it has expired. A recorded expiry stands, even if the clock was set back. */
+/** Returns the intention source, or a denial in its place if it has expired. A recorded expiry is final, even if the clock was set back. */
 export function withExpiry(source: IntentionSource, stored: ServiceIntentions | undefined): IntentionSource {
   const { name, peer = '', expiresAt } = source
   const isRecorded = stored?.sources.some(each => hasExpired(each) && isCaller(each, { name, peer }) && expiryOf(each) === expiresAt)
   return deniedIfExpired(source, isRecorded ? Infinity : Date.now())
 }
 
-/** The metadata that marks the entry of a resource. */
+/** Returns the `Meta` that marks a config entry as defined by a Kubernetes resource. */
 export const resourceMeta = (source: string) => ({ 'external-source': 'kubernetes', [sourceMeta]: source })
 
-/** Throws if a client's change would be undone by a resource. `overridden`: the peers that the change suspends. */
+/** Throws if a resource would undo an API client's change. `overridden` lists the peers that the change suspends; their items may change. */
 export function refuseUndone(current: ItemEntry, next: ItemEntry | undefined, overridden: readonly string[]): void {
   const isMark = (item: Item) => item.type === 'meta' && Object.hasOwn(resourceMeta(''), item.name)
   const isDenial = (item: Item) => item.type === 'source' && !grantsAccess(item.source)
   for (const { item, claim, isRemoved } of claimedChanges(current, next)) {
     const peer = peerOfItem(item)
     if (claim.by.length === 0 || isMark(item) || overridden.includes(peer ?? '')) continue
-    // A JWT requirement goes with the last source.
+    // Removing the last source deletes the intentions entry, and may take its JWT requirement with it.
     if (item.type === 'settings' && current.kind === 'service-intentions' && !next) continue
     if (claim.isOfCommand && (!isRemoved || isDenial(item))) continue
     const override = peer && !isDenial(item) ? `, or override all resources with: isthmus unshare --peer ${shellWord(peer)}` : ''

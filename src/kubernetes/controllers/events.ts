@@ -1,4 +1,7 @@
-/** Posts Kubernetes events on pods. Names get one here, because the warnings of the webhook reach only the pod's controller. */
+/**
+ * Posts Kubernetes events on pods, including warnings about their mesh names. The webhook's own warnings reach only the controller that
+ * creates the pod, so a user would not see them.
+ */
 import { hash } from 'node:crypto'
 import { sharedNames } from '../adoption/shared-names.ts'
 import { hasStatus } from '../api/client.ts'
@@ -36,7 +39,7 @@ export function postEvents(scope: Scope): void {
   const { cluster } = scope
   const { pods, services, endpoints } = cluster
   const nameOf = ({ namespace, service }: MeshPod) => `${namespace}/${service}`
-  /** The events that exist, as reason and uid, by the namespace and mesh name of their pods. */
+  /** The posted events as "REASON POD_UID", keyed by the namespace and mesh name of their pods. */
   const postedByName = new Map<string, Set<string>>()
   const reconcile = async (name: string) => {
     const all = endpoints.podsOf(name).filter(each => nameOf(each) === name && each.state !== 'terminating')

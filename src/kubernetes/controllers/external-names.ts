@@ -1,4 +1,7 @@
-/** Stores the Services of the type ExternalName, so that sidecars resolve those that lead into the mesh. The cluster's DNS cannot follow such an alias. */
+/**
+ * Stores the Services of the type ExternalName, so that sidecars can resolve aliases of mesh hosts. The cluster's DNS cannot follow such an
+ * alias.
+ */
 import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
 import type { ExternalName } from '../../mesh/catalog/kubernetes.ts'

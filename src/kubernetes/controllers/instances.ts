@@ -1,4 +1,4 @@
-/** Makes the records and the checks of pods follow them. A readiness change touches only that pod's check. */
+/** Keeps the stored record and the health check of each pod up to date. A change of readiness updates only that pod's check. */
 import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
 import { anyPort, podCheck, podNetworkOf, type PodName, type PodRanges, type PodRecord } from '../../mesh/catalog/kubernetes.ts'
@@ -15,7 +15,7 @@ export function followPods(scope: Scope): void {
   const { tables } = scope.parts
   const inNamespace = (name?: string) =>
     [...pods.items.values()].flatMap(pod => ((name ?? pod.namespace) === pod.namespace ? pod.addresses : []))
-  /** Whether a pod is selected may depend on the other pods of its name. */
+  /** Adds the pods of the same mesh name that no Service selects, because whether they get calls depends on the other pods of that name. */
   const withNamesakes = (addresses: string[]) => {
     const { endpoints } = scope.cluster
     const names = addresses
@@ -24,7 +24,10 @@ export function followPods(scope: Scope): void {
     const unselected = [...new Set(names)].flatMap(endpoints.podsOf).flatMap(each => each.addresses)
     return [...addresses, ...unselected.filter(each => endpoints.slicesAt(each).length === 0)]
   }
-  /** By address. A sidecar that registers again gets a critical check, and a restore brings back an old one. */
+  /**
+   * Watches on the health checks of each pod, by pod address. A check must be corrected when its sidecar registers again, which makes it
+   * critical, and when a restore brings back an old status.
+   */
   const watches = new Map<string, { uid: string; close(): void }>()
   const watchNodes = (address: string, pod: MeshPod | undefined) => {
     if (watches.get(address)?.uid === pod?.uid) return
@@ -55,7 +58,7 @@ export function followPods(scope: Scope): void {
     .follow(namespaces, (namespace, former) => inNamespace((namespace ?? former)!.metadata.name))
 }
 
-/** The record comes first, so that a sidecar knows its ports before it gets calls. */
+/** Writes the pod's record before its health check, so that a sidecar knows its ports before it gets calls. */
 async function reconcile(scope: Scope, address: string, pod: MeshPod | undefined): Promise<void> {
   const { tables, catalog } = scope.parts
   const record = pod && podRecordOf(scope.cluster, pod)
@@ -96,7 +99,9 @@ async function writeCheck(
   })
 }
 
-/** The sidecar of a pod has no weight while its status is warning. A mesh gateway has no `name`. */
+/**
+ * Returns the status of the pod's check. With `warning`, the sidecar has weight 0 and gets no calls. `name` is undefined for a mesh gateway.
+ */
 function healthOf({ state }: MeshPod, name: PodName | undefined): { status: string; output: string } {
   if (state !== 'ready') return { status: 'critical', output: `The pod is ${state}` }
   if (name && name.port === undefined) return { status: 'warning', output: 'The pod declares no port, so it only makes calls' }

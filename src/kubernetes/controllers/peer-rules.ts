@@ -1,4 +1,7 @@
-/** Decides what a resource may grant. The operator names the namespaces that may share with a peer or import from it, and a suspension overrides all resources. */
+/**
+ * Decides which access a custom resource may grant. The operator's PeerPolicy lists the namespaces that may share with a peer or import from
+ * it. A suspension, which `unshare --peer` creates, overrides all resources.
+ */
 import { namesLeadingTo } from '../../agent/catalog/chains.ts'
 import type { ChangeView } from '../../agent/catalog/change-view.ts'
 import { claimsOf, isOfCommand, resourcesOfItem } from '../../mesh/sharing/claims.ts'
@@ -15,7 +18,7 @@ import { partitionOfResource } from '../resources/status.ts'
 import { partitionOfNamespace } from '../settings.ts'
 import type { Scope } from './work-queue.ts'
 
-/** Why the namespace may not share with the peer or import from it; undefined if it may. */
+/** Returns the reason why the namespace may not share with the peer or import from it, or undefined if it may. */
 export function policyRefusal(
   { resources, settings }: Cluster,
   namespace: string,
@@ -45,12 +48,12 @@ export class PeerRules {
     this.#view = view
   }
 
-  /** Why the resource may not share the service with the peer. */
+  /** Returns the reason why the resource may not share the service with the peer, or undefined if it may. */
   shareRefusal(service: string, peer: string): string | undefined {
     return this.#suspension(service, peer) ?? this.#policy('shareFrom', peer)
   }
 
-  /** Why the item has no effect; undefined if it is accepted. */
+  /** Returns the reason why the item is refused, or undefined if it is accepted. */
   refusal({ kind, name }: Part, item: Item): string | undefined {
     const { isOperators, namespace } = this.#writer
     const service =
@@ -89,7 +92,10 @@ export class PeerRules {
     return isSuspended(suspension, service) ? `${suspensionText(suspension)}; ${resumeAdvice(suspension)}` : undefined
   }
 
-  /** An operator who exports a service without naming callers leaves them to its ServiceIntentions. The export of a share is only for the callers of that share. */
+  /**
+   * True if the operator exported the service without naming callers, which lets the service's ServiceIntentions choose them. An export that
+   * belongs to a share does not count, because it is meant only for the callers of that share.
+   */
   #isLeftToNamespace(service: string, item: Item): boolean {
     if (!this.#writer.id.startsWith('serviceintentions/')) return false
     const { exports, intentions } = this.#view
@@ -106,7 +112,7 @@ export class PeerRules {
     })
   }
 
-  /** A more specific intention would lift the operator's denial, paths, limits or expiry for that caller. */
+  /** Refuses a source that is more specific than the operator's, because it would bypass the operator's denial, paths, limits or expiry. */
   #restriction(service: string, item: Item & { type: 'source' }): string | undefined {
     const { name, peer, partition } = item.source
     const covers = (each: IntentionSource) =>

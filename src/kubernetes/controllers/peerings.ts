@@ -9,7 +9,7 @@ import { parseSpec, PeeringSpec } from '../resources/specs.ts'
 import { asResource, isOperators, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
-/** On a Secret: the name and id of the peering that its token is for. */
+/** This annotation on a Secret holds the name and id of the peering that the Secret's token is for. */
 const peeringAnnotation = `${apiGroup}/peering`
 const digestMeta = 'k8s-token-digest'
 
@@ -39,7 +39,7 @@ async function reconcile(scope: Scope): Promise<void> {
     if (source === undefined || wanted.has(source) || state === 'DELETING' || (source === `Guest/${name}` && !guest)) continue
     await asResource(source, 'peering delete', () => peerings.delete(name))
   }
-  // Together, because an unreachable peer takes long to fail.
+  // Apply the resources concurrently, because dialing an unreachable peer takes a long time to fail.
   const errors = await Promise.all(all.map(({ kind, resource }) => report(scope, kind, resource, apply(scope, kind.kind, resource))))
   const retried = errors.filter((_, i) => isOperators(scope, all[i]!.resource)).flat()
   if (retried.length > 0) throw retried[0]

@@ -1,4 +1,7 @@
-/** Writes what only a running server knows into the chart's objects: the roots for the webhook and for proxies, and the mesh gateway's public address. */
+/**
+ * Writes values that only a running server knows into the Helm chart's objects: the CA roots for the webhook and for proxies, and the mesh
+ * gateway's public address.
+ */
 import { hostPort } from '../../lib/net/address.ts'
 import { corePath, type KubeObject } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'

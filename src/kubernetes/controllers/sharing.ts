@@ -49,7 +49,9 @@ async function defineShare(scope: Scope, resource: CustomResource): Promise<Plan
   }
 }
 
-/** Only another duration starts a new period. */
+/**
+ * Stores the expiry time of a Share with `spec.for`. Reapplying the Share does not extend it; only a different duration starts a new period.
+ */
 async function startPeriod(
   { parts: { tables, catalog } }: Scope,
   service: string,
@@ -94,7 +96,7 @@ function planShare(scope: Scope, planning: Planning, service: string, caller: Pe
   return { parts: parts.filter(each => isInEffect || each.kind !== 'exported-services'), problems }
 }
 
-/** Hides what shares have written, so that `share` returns all that this one needs. */
+/** Returns a view of the config entries without the items of existing shares, so that `share` returns every item that this Share needs. */
 function withoutShares({ parts: { tables } }: Scope, view: Planning['view'], members: readonly string[]): ShareEntries {
   const global = tables.configEntry('proxy-defaults', 'global').value
   const defaults = (name: string) => {
@@ -166,14 +168,17 @@ function notesOfImport({ parts: { tables } }: Scope, entries: readonly ImportedS
   ]
 }
 
-/** The entry exists before the first Import, so that no namespace closes the peer for the others. */
+/**
+ * A PeerPolicy with `importInto` creates the imported-services entry, which limits calls to the listed services. Otherwise the first Import
+ * of one namespace would create it, and cut off the callers of the other namespaces.
+ */
 function definePolicy(scope: Scope, resource: CustomResource): Plan {
   if (!isOperators(scope, resource)) throw operatorsOnly(scope, 'a PeerPolicy')
   const { peer, importInto = [] } = policyOf(resource)
   return () => ({ parts: importInto.length > 0 ? [{ kind: 'imported-services', name: peer, items: [], keepsEntry: true }] : [] })
 }
 
-/** A namespace shares, and imports for, only its own services. */
+/** Claims the service names for the resource's namespace, which may share only its own services and import only for its own callers. */
 async function claimNames(scope: Scope, resource: CustomResource, names: readonly string[]): Promise<void> {
   if (isOperators(scope, resource)) return
   const namespace = resource.metadata.namespace!

@@ -1,4 +1,7 @@
-/** Reconciles keys in the order of their changes, one at a time. It works only on the leader and with current mirrors; a failed key is retried. */
+/**
+ * A work queue reconciles keys one at a time, in the order of their changes, and retries a key that failed. It runs only on the leader, and
+ * only while the informer caches that it needs are current.
+ */
 import type { ServerParts } from '../../agent/http/parts.ts'
 import type { Closing } from '../../lib/closing.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -6,7 +9,7 @@ import { retryAfterMsOf } from '../api/client.ts'
 import type { Mirror } from '../api/informer.ts'
 import type { Cluster } from '../cluster.ts'
 
-/** What the controllers of one admin partition work with. */
+/** The dependencies of the controllers of one admin partition. */
 export interface Scope {
   cluster: Cluster
   parts: Pick<ServerParts, 'tables' | 'catalog' | 'configEntries' | 'lostProxies' | 'observations' | 'peerings' | 'acl' | 'snapshots'>
@@ -16,7 +19,7 @@ export interface Scope {
 interface Work {
   name: string
   needs: readonly Pick<Mirror<unknown>, 'isCurrent'>[]
-  /** All keys. They are reconciled when work resumes, and periodically. Default: the empty key. */
+  /** Lists all keys, which are reconciled periodically and whenever the queue resumes. Default: only the empty key. */
   keys?: () => Iterable<string>
   reconcile(key: string): Promise<unknown>
 }
@@ -32,7 +35,7 @@ export class WorkQueue {
   readonly #failed = new Map<string, { problem: string; retryAtMs: number }>()
   #running: Promise<void> | undefined
   #resyncAtMs = 0
-  /** The API server has asked for a pause. All keys are reconciled after it. */
+  /** The end of a pause that the API server requested with Retry-After. All keys are reconciled after the pause. */
   #pausedUntilMs = 0
   #isClosed = false
 

@@ -27,7 +27,7 @@ export class Annotations {
     return this.#values.get(name)?.value || undefined
   }
 
-  /** `parse` returns undefined for anything but what is `expected`. */
+  /** Parses one annotation. If `parse` returns undefined, this throws an error that tells the user to write `expected`. */
   one<T>(name: string, expected: string, parse: (text: string) => T | undefined, text = this.text(name)): T | undefined {
     const value = text === undefined ? undefined : parse(text)
     if (text === undefined || value !== undefined) return value
@@ -49,7 +49,7 @@ export class Annotations {
   }
 }
 
-/** A number, or the name of a container's port. */
+/** Resolves a port given as a number or as the name of a container's port. Returns undefined if it is neither. */
 export function portOf(given: string | number, containers: readonly Container[] = []): number | undefined {
   if (/^[1-9]\d*$/.test(String(given))) return Number(given) <= 65_535 ? Number(given) : undefined
   return containers.flatMap(each => each.ports ?? []).find(each => each.name === given)?.containerPort

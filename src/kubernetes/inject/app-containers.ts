@@ -8,7 +8,7 @@ import { portOf } from './annotations.ts'
 const proxyNames = ['http_proxy', 'HTTP_PROXY']
 const noProxyNames = ['no_proxy', 'NO_PROXY']
 
-/** Changes the container, and adds to `config.probes`. */
+/** Points the container's probes and hooks at the sidecar, in place, and appends their original targets to `config.probes`. */
 export function redirectProbes(container: Container, config: PodConfig, openPorts: readonly number[]): void {
   const { startupProbe, readinessProbe, livenessProbe, lifecycle } = container
   for (const handler of [startupProbe, readinessProbe, livenessProbe, lifecycle?.postStart, lifecycle?.preStop]) {
@@ -32,13 +32,16 @@ function probeOf({ httpGet, tcpSocket, grpc }: Handler, container: Container): A
   return { protocol: grpc ? 'grpc' : 'tcp', port, path: grpc?.service ?? '' }
 }
 
-/** The app gets SIGTERM only after its callers have left. */
+/** Adds a preStop hook, unless the container has one, so that the app gets SIGTERM only after its callers have disconnected. */
 export function awaitDrain(container: Container, { probeKey }: PodConfig): void {
   const httpGet = { port: ports.probes, path: '/drained', httpHeaders: [{ name: probeKeyHeader, value: probeKey! }] }
   container.lifecycle = { ...container.lifecycle, preStop: container.lifecycle?.preStop ?? { httpGet } }
 }
 
-/** The variables of upstreams come first, so that the container's own can refer to them. Returns warnings. */
+/**
+ * Adds environment variables for upstreams and `http_proxy`, and returns warnings. The variables of upstreams come first, so that the
+ * container's own variables can refer to them.
+ */
 export function addVariables(container: Container, { mode, upstreams }: PodConfig): string[] {
   const own = container.env ?? []
   const has = (name: string) => own.some(each => each.name === name)

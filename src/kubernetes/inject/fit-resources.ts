@@ -6,7 +6,7 @@ export interface Resources {
   limits?: Labels
 }
 
-/** Used where a rule demands a value and neither the chart nor a LimitRange has one. */
+/** These values apply if a LimitRange or ResourceQuota requires a request or limit, and neither the chart nor a LimitRange supplies one. */
 const fallbacks = { cpu: { request: '20m', limit: '500m' }, memory: { request: '96Mi', limit: '512Mi' } }
 const factors: Record<string, number> = { n: 1e-9, u: 1e-6, m: 1e-3, '': 1, k: 1e3, M: 1e6, G: 1e9, T: 1e12, P: 1e15, E: 1e18 }
 

@@ -18,7 +18,7 @@ for (const kind of ['Deployment', 'StatefulSet', 'DaemonSet', 'ReplicaSet', 'Rep
 
 const objects = z.array(z.object({})).optional()
 const containers = z.array(z.object({ name: z.string(), ports: objects, env: objects }))
-/** No API server has validated a file. */
+/** Checks the shape of a pod template, because no API server has validated a manifest file. */
 export const Template = z.object({
   metadata: z.object({ annotations: z.record(z.string(), z.string()).nullish() }).nullish(),
   spec: z.object({ containers, initContainers: containers.optional(), volumes: objects }),

@@ -20,26 +20,26 @@ export interface InjectOptions {
   namespace: { name: string; labels?: Labels }
   probeKey: string
   resourceRules?: readonly ResourceRule[]
-  /** For the template in a manifest, which has no owner yet. */
+  /** The workload's name, for a pod template in a manifest, which has no owner reference yet. */
   workload?: string | undefined
-  /** The owner of the pod's Job, which only a server can look up. */
+  /** The CronJob that owns the pod's Job. Only a server can look it up. */
   cronJob?: string | undefined
-  /** Only a server knows which names are free. */
+  /** Chooses the pod's mesh name. `isthmus inject` omits this, because only a server knows which names are free. */
   chooseName?: (wanted: WantedName) => ChosenName
 }
 
 export interface WantedName {
   name: string
-  /** The name is that of the workload, so nobody has chosen it for the mesh. */
+  /** True if the name was derived from the workload's name, and not set by an annotation or a service account. */
   isDerived: boolean
 }
 
 export type ChosenName = Pick<PodConfig, 'service' | 'notice'>
 
 export interface Injection {
-  /** Absent for a pod that stays outside the mesh. */
+  /** The pod's first mesh name; absent for a pod that stays outside the mesh. */
   service?: string
-  /** All its mesh names, for a new pod. */
+  /** All mesh names of the pod; absent if the pod already had a sidecar. */
   names?: string[]
   patch: { op: 'add'; path: string; value: unknown }[]
   warnings: string[]
@@ -105,7 +105,10 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
   }
 }
 
-/** The API server asks again if another webhook has changed the pod. `kubectl debug --copy-to` copies the containers without the labels. */
+/**
+ * Handles a pod that already has a sidecar. The API server calls the webhook again after another webhook has changed the pod, for example by
+ * adding containers. The label is set again because `kubectl debug --copy-to` copies the containers without the labels.
+ */
 function adaptAddedContainers(pod: PodTemplate, config: PodConfig, annotations: Annotations): Injection {
   const { containers, initContainers = [] } = JSON.parse(JSON.stringify(pod.spec)) as PodTemplate['spec']
   const all = [...containers, ...initContainers]

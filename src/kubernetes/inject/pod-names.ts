@@ -1,4 +1,7 @@
-/** Chooses the mesh name of a new pod. A name that is not free is never taken over and never refuses the pod: the pod gets the qualified one. */
+/**
+ * Chooses the mesh name of a new pod. If the wanted name is taken, the pod is still admitted, under the qualified name
+ * `NAME-in-ns-NAMESPACE`.
+ */
 import { LRUCache } from 'lru-cache'
 import type { Cluster } from '../cluster.ts'
 import { apiGroup } from '../conventions.ts'
@@ -9,7 +12,10 @@ import type { ChosenName, WantedName } from './inject-pod.ts'
 
 export class PodNames {
   readonly #cluster: Cluster
-  /** The namespaces of names that were just given to pods, which the mirror does not show yet. Only their login claims them. */
+  /**
+   * Maps each name that was just given to a pod to that pod's namespace. The pod is not in the cache yet, and claims the name only at its
+   * login.
+   */
   readonly #admitted = new LRUCache<string, string>({ max: 10_000, ttl: 10_000 })
 
   constructor(cluster: Cluster) {

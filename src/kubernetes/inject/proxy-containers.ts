@@ -13,7 +13,9 @@ export const captureName = 'isthmus-capture'
 
 const hardened = () => ({ readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, seccompProfile: { type: 'RuntimeDefault' } })
 
-/** Annotations override the resources, whatever the rules of the namespace say. */
+/**
+ * Returns the image and resources of the injected containers. Resource annotations win, even against the namespace's LimitRanges and quotas.
+ */
 export function sharedFields(settings: Settings, annotations: Annotations, rules: readonly ResourceRule[] = []): Shared {
   const { image, imagePullPolicy } = settings
   const resources: Shared['resources'] = { ...fitResources(settings.resources, rules) }
@@ -26,7 +28,10 @@ export function sharedFields(settings: Settings, annotations: Annotations, rules
   return { image, imagePullPolicy, resources }
 }
 
-/** An image may have the sidecar's user, but cannot know this group, which differs between pods. It is below 65,536 for pods with a user namespace. */
+/**
+ * Derives the sidecar's group id, which differs between pods. An app's image may use the sidecar's user id, but cannot predict this group.
+ * The id is below 65,536 so that it also works in pods with a user namespace.
+ */
 function groupOf({ probeKey = '' }: PodConfig): number {
   return 10_000 + (Number.parseInt(hash('sha256', probeKey, 'hex').slice(0, 8), 16) % 50_000)
 }
@@ -63,12 +68,14 @@ export function captureContainer(
   }
 }
 
-/** The value of ISTHMUS_POD. The kubelet would expand $(NAME) in it. */
+/** Returns the value of ISTHMUS_POD. "$" is escaped, because the kubelet would expand $(NAME). */
 export function configText(config: PodConfig): string {
   return JSON.stringify(config).replaceAll('$', '\\u0024')
 }
 
-/** `hasAssignedUid`: the cluster chooses the user, as OpenShift does. Capture needs a known one. */
+/**
+ * With `hasAssignedUid`, the cluster chooses the user id, as OpenShift does. Transparent proxying cannot use that: it needs a known user id.
+ */
 export function sidecarContainer(shared: Shared, config: PodConfig, ca: string, hasAssignedUid: boolean): Container {
   const fields = { POD_NAME: 'metadata.name', POD_NAMESPACE: 'metadata.namespace', POD_UID: 'metadata.uid', POD_IPS: 'status.podIPs' }
   const probe = (path: string) => ({ httpGet: { port: ports.probes, path }, timeoutSeconds: 5 })

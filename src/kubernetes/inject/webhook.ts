@@ -1,6 +1,6 @@
 /**
- * The admission webhook, with a certificate of the mesh CA that renews itself. Any failure refuses the object. Callers are not authenticated, so a review
- * changes nothing: a name is claimed at login.
+ * The admission webhook. Its certificate comes from the mesh CA and is renewed automatically. Any failure rejects the object under review.
+ * Callers are not authenticated, so a review stores nothing: a pod claims its mesh name only when it logs in.
  */
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
@@ -33,14 +33,14 @@ const Review = z.object({
   }),
 })
 
-/** Also serves the server's readiness probe. Returns the port. */
+/** Starts the webhook's listener, which also serves the server's readiness probe. Returns the port. */
 export async function startWebhook(at: HostPort, cluster: Cluster, isReady: () => boolean, closing: Closing): Promise<number> {
   const { ca } = cluster.agent
   const issue = () => ca.issueServerCertificate([serverHost(cluster.settings)])
   const contextOf = ({ certPem, privateKeyPem }: ServerCertificate) => ({ cert: certPem, key: privateKeyPem })
   const first = await issue()
   const podNames = new PodNames(cluster)
-  // The API server must be the one that closes an idle connection: it does not repeat a review.
+  // The keep-alive timeout is long so that the API server closes idle connections first: it does not retry a review that hits a closed one.
   const server = createServer({ ...contextOf(first), requestTimeout: 10_000, keepAliveTimeout: 120_000 }, (request, response) => {
     if (request.method !== 'POST') return void response.writeHead(isReady() ? 200 : 503).end()
     review(request, cluster, podNames).then(
@@ -71,7 +71,7 @@ async function review(message: IncomingMessage, cluster: Cluster, podNames: PodN
   return { apiVersion: 'admission.k8s.io/v1', kind: 'AdmissionReview', response: { uid, ...response } }
 }
 
-/** A wrong label would otherwise show only when a pod is deleted and its successor is refused. */
+/** Rejects a wrong inject label at once. Otherwise the mistake would show only when a pod is deleted and its replacement is refused. */
 function validateLabel({ metadata }: KubeObject, cluster: Cluster): object {
   cluster.checkInjectLabel(metadata.name, metadata.labels?.[labels.inject])
   return { allowed: true }
@@ -89,7 +89,7 @@ async function admit(pod: PodTemplate, name: string, cluster: Cluster, chooseNam
   return { allowed: true, warnings, patchType: 'JSONPatch', patch: Buffer.from(JSON.stringify(patch)).toString('base64') }
 }
 
-/** A run that was started by hand has any name, and must get the identity of the scheduled ones. */
+/** Looks up the CronJob of the pod's Job. A manually started Job can have any name, but must get the same identity as the scheduled runs. */
 async function cronJobOf(pod: PodTemplate, namespace: string, { client }: Cluster): Promise<string | undefined> {
   const job = pod.metadata?.ownerReferences?.find(each => each.controller && each.kind === 'Job')
   const found = job && (await client.find<PodTemplate>(`/apis/batch/v1/namespaces/${namespace}/jobs/${encodeURIComponent(job.name)}`))

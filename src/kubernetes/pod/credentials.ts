@@ -1,6 +1,6 @@
 /**
- * Keeps a pod's ACL token and the mesh's roots in files, which the proxy reads for each request. They outlive a restart of the container, so it needs no
- * server and no new token. There is no logout: the server deletes the token with the pod.
+ * Stores a pod's ACL token and the CA roots in files, which the proxy reads for each request. The files survive a restart of the container,
+ * so a restart needs neither a server nor a new token. There is no logout: the server deletes the token when the pod is deleted.
  */
 import { existsSync, readFileSync } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
@@ -27,7 +27,7 @@ export class Credentials {
   readonly #tokenFile: string
   readonly #furtherName: string | undefined
 
-  /** Each further name of the pod has a token of its own. */
+  /** Pass `furtherName` for each mesh name after the pod's first, because each name has its own token. */
   constructor({ server: url, partition }: PodConfig, ca: string, furtherName?: string) {
     const tokenFile = (this.#tokenFile = join(paths.stateDir, furtherName ? `token-${furtherName}` : 'token'))
     this.#furtherName = furtherName

@@ -1,4 +1,4 @@
-/** Finds out whether the app of a terminating pod has ended before its callers had left. */
+/** Detects a lost drain: the app of a terminating pod exited before its callers had disconnected. */
 import { setTimeout as delay } from 'node:timers/promises'
 import { checkTcp } from '../../checks/tcp.ts'
 import { hostPort } from '../../lib/net/address.ts'
@@ -9,7 +9,10 @@ export type Draining = Pick<RunningSidecar, 'callers' | 'appPort' | 'endInbound'
 const pollMs = 100
 const timeoutMs = 1000
 
-/** Call it when the drain begins. An app that exits also closes the connections of TCP callers, so its port is tried once the last caller is gone. */
+/**
+ * Call this when the drain begins. An app that exits also closes the connections of TCP callers, which looks like a successful drain. So the
+ * app's port is probed after the last caller has gone.
+ */
 export async function isDrainLost(sidecar: Draining, appHosts: readonly string[], ended: Promise<unknown>): Promise<boolean> {
   const port = sidecar.appPort()
   if (sidecar.callers() === 0 || port === undefined) return false

@@ -1,4 +1,7 @@
-/** What the injector tells a pod's proxy, as JSON in ISTHMUS_POD. The server reads it, too: unlike annotations, a pod's environment is immutable. */
+/**
+ * The configuration that the injector passes to a pod's proxy, as JSON in the variable ISTHMUS_POD. The server reads it, too, because a
+ * pod's environment is immutable and its annotations are not.
+ */
 import * as z from 'zod'
 import type { PodTemplate } from '../api/objects.ts'
 import { ports, proxyContainer } from '../conventions.ts'
@@ -8,7 +11,7 @@ const port = z.number().int().min(1).max(65_535)
 const AppProbe = z.object({
   protocol: z.enum(['http', 'https', 'tcp', 'grpc']),
   port,
-  /** For gRPC, the service. */
+  /** The HTTP path, or the service name of a gRPC health check. */
   path: z.string().default(''),
   isPreStop: z.boolean().optional(),
 })
@@ -24,37 +27,37 @@ const Upstream = z.object({
 export const PodConfig = z.object({
   mode: z.enum(['transparent', 'explicit', 'gateway']),
   service: z.string(),
-  /** Why `service` is a qualified name. */
+  /** The reason why `service` is a qualified name (`NAME-in-ns-NAMESPACE`). */
   notice: z.string().optional(),
-  /** The owner of the pod's Job. */
+  /** The CronJob that owns the pod's Job. */
   cronJob: z.string().optional(),
   server: z.string(),
   partition: z.string().optional(),
   port: port.optional(),
-  /** `port` comes from an annotation, so no Service replaces it. */
+  /** True if an annotation set `port`. The target port of a Service then does not override it. */
   isPortChosen: z.boolean().optional(),
-  /** Further mesh names, each with a sidecar of its own in the same process. */
+  /** The pod's mesh names after the first. Each has its own sidecar in the same process. */
   furtherNames: z.array(z.object({ service: z.string(), port })).default([]),
-  /** Open without mTLS. */
+  /** Ports that accept any caller, without mTLS. */
   openPorts: z.array(port).default([]),
-  /** Absent in pods of earlier releases. See `PodRecord`. */
+  /** True if the sidecar can serve several app ports, selected by the TLS server name. Absent in pods of earlier releases. */
   routesByPort: z.boolean().optional(),
   /** The pod was created in the mode `observe` or `enforce`. */
   isAdopted: z.boolean().optional(),
-  /** A preStop hook of the app keeps it running, whatever the sidecar does. */
+  /** True if the app has its own preStop hook other than an HTTP one. That hook keeps the app running, independently of the sidecar. */
   hasOwnHook: z.boolean().optional(),
   tags: z.array(z.string()).default([]),
   meta: z.record(z.string(), z.string()).default({}),
   upstreams: z.array(Upstream).default([]),
   probes: z.array(AppProbe).default([]),
-  /** The kubelet sends it, so that nobody else reaches the app through the probe port. */
+  /** A secret that the kubelet sends in a header, so that nobody else can reach the app through the probe port. */
   probeKey: z.string().optional(),
-  /** Bound by the sidecar on the pod's addresses, so that the app can only listen on loopback. */
+  /** Ports that the sidecar binds on the pod's addresses, so that the app can listen on them only on loopback. */
   reservedPorts: z.array(port).default([]),
 })
 export type PodConfig = z.infer<typeof PodConfig>
 
-/** All mesh names of a pod. Only the first makes calls. */
+/** Returns all mesh names of a pod. Outbound calls use the identity of the first name. */
 export function namesOf({
   service,
   port: first,

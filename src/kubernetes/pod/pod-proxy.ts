@@ -26,11 +26,14 @@ import { namesOf, parsePodConfig, type PodConfig } from './pod-config.ts'
 import { startProbeServer } from './probe-server.ts'
 import { Reporter } from './reporter.ts'
 
-/** An app's preStop hook also runs when only its container is restarted. Then the sidecar's hook does not follow within this time. */
+/** How long the app's preStop hook waits for the sidecar's. If only the app's container is restarted, the sidecar's hook never runs. */
 const hookSkewMs = 5000
-/** An app's own preStop hook keeps it serving while its endpoint is removed, so the sidecar accepts new callers for this long. A caller may have no other pod with a sidecar to try. */
+/**
+ * If the app has its own preStop hook, it keeps serving while its endpoint is removed. The sidecar then accepts new callers for this long,
+ * because a caller may have no other meshed pod to try.
+ */
 const ownHookMs = 3000
-/** The app has exited by then: this is for its last bytes. */
+/** A sidecar's drain time at shutdown. The app has already exited, so only its last bytes remain to be flushed. */
 const flushMs = 2000
 
 type Environment = Record<string, string | undefined>
@@ -44,7 +47,7 @@ type OwnName = ReturnType<typeof namesOf>[number]
 
 interface NamedProxy {
   proxy: RunningProxy
-  /** The same proxy, unless that is a mesh gateway. */
+  /** The same object as `proxy`, or undefined for a mesh gateway. */
   sidecar: RunningSidecar | undefined
   registration: NodeRegistration
   reporter: Reporter
@@ -65,7 +68,7 @@ export async function startPodProxy(env: Environment, signal: AbortSignal): Prom
   rmSync(paths.stopping, { force: true })
   const pod = { config, ca, name, namespace, uid, address, wanAddress: env['ISTHMUS_POD_WAN_ADDRESS'] }
   for (const each of namesOf(config)) running.push(await startNamedProxy(pod, each, logger, signal))
-  // Without capture, the sidecar itself holds the app's ports on the pod's address.
+  // Without transparent proxying, the sidecar binds the app's ports on the pod's address, so the app is only on loopback.
   const appHosts = config.mode === 'transparent' ? [address, '127.0.0.1'] : ['127.0.0.1']
   const drains = running.flatMap(({ sidecar, reporter }) =>
     sidecar ? () => reporter.drain(sidecar, appHosts, config.hasOwnHook ? ownHookMs : 0) : [],
@@ -91,7 +94,7 @@ export async function startPodProxy(env: Environment, signal: AbortSignal): Prom
   return { stop: () => Promise.all(running.map(stop)).then(() => probes.close().closeAllConnections()) }
 }
 
-/** Each name has a token, a node and a certificate of its own, so that intentions and exports apply to it alone. */
+/** Starts the proxy for one mesh name. Each name has its own token, node and certificate, so that intentions and exports apply to it alone. */
 async function startNamedProxy(pod: OwnPod, own: OwnName, logger: Logger, signal: AbortSignal): Promise<NamedProxy> {
   const { config, name, namespace, uid, address } = pod
   const isFirst = own.service === config.service
@@ -125,7 +128,7 @@ async function startNamedProxy(pod: OwnPod, own: OwnName, logger: Logger, signal
   return { proxy, sidecar, registration, reporter }
 }
 
-/** A pod without a port has the status warning (controllers/instances.ts), and so gets no calls. */
+/** The warning weight is 0 because the server gives a pod without a port the status warning, and such a pod must get no calls. */
 function sidecarFields({ mode, upstreams, isAdopted }: PodConfig, { sidecarPort }: OwnName, isFirst: boolean): object {
   const proxy = {
     mode: isFirst && mode === 'transparent' ? mode : 'direct',

@@ -1,6 +1,6 @@
 /**
- * The only port of a pod without mTLS: the proxy's readiness, liveness and metrics, and the app's declared probes and hooks. Those need the pod's key,
- * and return no body of the app.
+ * The probe port, which a pod's proxy serves without mTLS. It offers the proxy's readiness, liveness and metrics, and forwards the app's
+ * declared probes and hooks. Forwarding requires the pod's probe key, and never returns the app's response body.
  */
 import { hash } from 'node:crypto'
 import { once } from 'node:events'
@@ -15,7 +15,7 @@ import { probeKeyHeader } from '../conventions.ts'
 import type { AppProbe, PodConfig } from './pod-config.ts'
 
 export interface ProbeSource extends Pick<PodConfig, 'probes' | 'probeKey' | 'mode'> {
-  /** Empty when the proxy is ready. */
+  /** Resolves with the reason why the proxy is not ready, or with an empty string if it is ready. */
   notReady(): Promise<string>
   metrics(): Promise<string>
   /** Resolves when the callers of a terminating pod have left. */
@@ -53,10 +53,10 @@ async function reply(request: IncomingMessage, source: ProbeSource, signal: Abor
   const probe = source.probes.find((_, i) => url === `/probes/${i}`)
   if (!probe) return [404, 'the pod declares no such probe']
   if (probe.isPreStop) await source.drained()
-  // Without capture, the sidecar itself holds the app's ports on the pod's address.
+  // Without transparent proxying, the sidecar binds the app's ports on the pod's address, so the app is only on loopback.
   const hosts = source.mode === 'transparent' ? [request.socket.localAddress!, '127.0.0.1'] : ['127.0.0.1']
   const first = await runProbe(probe, hosts[0]!, request, signal).catch(failed)
-  // Only a refused connection is repeated, because a hook must not run twice.
+  // Try loopback only after a refused connection, because a hook must not run twice.
   return hosts[1] && /ECONNREFUSED|connection refused/.test(first[1]) ? runProbe(probe, hosts[1], request, signal) : first
 }
 
@@ -69,7 +69,7 @@ async function runProbe(probe: AppProbe, host: string, request: IncomingMessage,
   return [status === 'passing' ? 200 : 503, output]
 }
 
-/** Like the kubelet, it verifies no certificate, and follows redirects only within the host. */
+/** Probes as the kubelet does: it verifies no certificate, and follows redirects only to the same host. */
 async function probeHttp(
   { protocol, port, path }: AppProbe,
   hostname: string,

@@ -1,6 +1,7 @@
 /**
- * Reports the callers of a pod to a server. Each distinct sighting is sent once in 30 s, and stays queued until a server has stored it, so that a call
- * during a restart of the servers is not lost. Calls and plaintext have separate limits, because anyone can send plaintext.
+ * Reports the callers of a pod to a server. Each distinct sighting (a mesh call or a plaintext connection) is sent at most once in 30 s. It
+ * stays queued until a server has stored it, so that none is lost while the servers restart. Calls and plaintext have separate limits,
+ * because anyone can send plaintext.
  */
 import { once } from 'node:events'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -21,7 +22,10 @@ export class Reporter implements CallerObserver {
   readonly #agent: Pick<InternalClient, 'put'>
   readonly #path: string
   readonly #logger: Logger
-  /** The sightings of the current 30 s: callers that an intention matches, the others with their outcome, and plaintext sources by port. */
+  /**
+   * These three collections deduplicate the sightings of the current 30 s window: callers that an intention matches, other callers with
+   * whether they were allowed, and plaintext sources by port with whether they were refused.
+   */
   readonly #matched = new Set<string>()
   readonly #unmatched = new Map<string, boolean>()
   readonly #sources = new Map<number, Map<string, boolean>>()
@@ -38,7 +42,7 @@ export class Reporter implements CallerObserver {
     this.#logger = logger
   }
 
-  /** Runs for each request, so a known caller costs one lookup. */
+  /** This runs for each request, so a caller that was already seen must cost only one lookup. */
   decided(caller: string, { reason, allow }: Decision): void {
     if (reason === 'intention') {
       if (this.#matched.has(caller) || this.#matched.size >= limits.calls) return
@@ -60,7 +64,7 @@ export class Reporter implements CallerObserver {
     this.#add(`${address} ${port}`, { kind: 'plaintext', address, port, isRefused })
   }
 
-  /** Drains the callers of a terminating pod, and reports if the app ends first. For `acceptMs`, new callers are served as before. */
+  /** Drains the callers of a terminating pod, and reports if the app exits first. New callers are still accepted for the first `acceptMs`. */
   drain(sidecar: Draining, appHosts: readonly string[], acceptMs = 0): Promise<void> {
     const stopping = once(this.#closing.signal, 'abort')
     const ended = delay(acceptMs, undefined, { ref: acceptMs === 0 }).then(() => sidecar.endInbound(drainTimes.drainMs - acceptMs))
@@ -70,7 +74,7 @@ export class Reporter implements CallerObserver {
     return this.#verdict.then(() => ended)
   }
 
-  /** Makes a last attempt to send what is queued. Call it before the proxy deregisters. */
+  /** Makes a last attempt to send the queued sightings. Call this before the proxy deregisters. */
   async close(): Promise<void> {
     this.#closing.abort()
     clearInterval(this.#window)

@@ -25,7 +25,10 @@ export class Manifests {
   /** Files and objects that could not be read. */
   readonly skipped = new Set<string>()
 
-  /** A file of a folder is skipped if it is not YAML, as the templates of a Helm chart are. A file that was named must be. */
+  /**
+   * Reads a file, a folder or standard input. Within a folder, files that are not valid YAML, such as Helm templates, are skipped. A file
+   * that `path` names directly must be valid.
+   */
   async read(path: string, defaultNamespace: string, streams: UserStreams): Promise<void> {
     if (path === '-' || !statSync(path, { throwIfNoEntry: false })?.isDirectory())
       return this.#add(await readText(path, streams), path, defaultNamespace)
@@ -39,7 +42,7 @@ export class Manifests {
     }
   }
 
-  /** The objects of a kind that fit the schema. Without `namespace`, those of all namespaces. */
+  /** Returns the objects of a kind that match the schema, from `namespace` or, without it, from all namespaces. */
   of<T extends object>(kind: string, schema: z.ZodType<T>, namespace?: string): (T & Manifest)[] {
     return this.all.flatMap(each => {
       if (each.kind !== kind || (namespace ?? each.namespace) !== each.namespace) return []

@@ -21,7 +21,7 @@ const Monitor = spec({ selector: Selector, endpoints, podMetricsEndpoints: endpo
 const Reference = z.object({ name: z.string(), namespace: z.string(), port: z.number().default(443) })
 const Webhooks = z.object({ webhooks: list(z.object({ clientConfig: z.object({ service: Reference.optional() }) })) })
 
-/** Returns who calls each port. */
+/** Maps each port to descriptions of its callers outside the mesh. */
 export function outsideCallers(workload: Workload, services: readonly Service[], manifests: Manifests): Map<number, Set<string>> {
   const { namespace, labels, facts, template } = workload
   const { containers } = template.spec

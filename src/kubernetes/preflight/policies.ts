@@ -40,7 +40,7 @@ function covers({ ports }: Rule, wanted: number): boolean {
   return ports.length === 0 || ports.some(includes)
 }
 
-/** Policies add up, so a rule needs no change if another one opens the sidecar's port to the same pods. */
+/** NetworkPolicies are additive, so a rule needs no change if another rule opens the sidecar's port to the same pods. */
 function lacksSidecarPort(rule: Rule, all: readonly Rule[], side: 'from' | 'to'): boolean {
   const isForPods = rule[side].length === 0 || rule[side].some(each => each.podSelector ?? each.namespaceSelector)
   const isForApps = rule.ports.some(
@@ -85,7 +85,10 @@ export function networkRemarks({ namespace, labels }: Workload, manifests: Manif
   return remarks
 }
 
-/** `sidecars`: the resources of each sidecar that the namespace gains. Only the output of `kubectl get` tells how much of a quota is used. */
+/**
+ * `sidecars` lists the resources of each sidecar that the namespace gains. A quota's usage is known only if the manifest is the output of
+ * `kubectl get`, which includes the status.
+ */
 export function quotaRemarks(namespace: string, sidecars: readonly Resources[], manifests: Manifests): Remark[] {
   return manifests.of('ResourceQuota', ResourceQuota, namespace).flatMap(({ metadata, spec, status }) =>
     Object.entries(spec.hard).flatMap(([key, hard]): Remark[] => {

@@ -1,4 +1,7 @@
-/** Lists what joining the mesh would change for the workloads of manifests. It needs no cluster, and decides about each pod by the code of the webhook. */
+/**
+ * Lists what joining the mesh would change for the workloads in a set of manifests. It needs no cluster, and evaluates each pod with the
+ * same injection code as the webhook.
+ */
 import * as z from 'zod'
 import { messageOf } from '../../lib/errors.ts'
 import { drainFix, shownWorkload } from '../adoption/fixes.ts'
@@ -98,7 +101,10 @@ export function preflight(manifests: Manifests, settings: Settings): Map<string,
   return report
 }
 
-/** Only a server knows the names of the cluster, so this finds only the conflicts among the manifests. `owners`: the namespace of each name. */
+/**
+ * Chooses a mesh name. Only a server knows the names in use in the cluster, so this detects only conflicts among the manifests. `owners`
+ * maps each name to the namespace that took it.
+ */
 function nameAmong(owners: Map<string, string>, { name }: WantedName, namespace: string, settings: Settings) {
   const key = `${name} ${partitionOfNamespace(settings, namespace)}`
   const owner = owners.get(key) ?? namespace
@@ -117,7 +123,7 @@ function portRemarks(workload: Joined, config: PodConfig, services: readonly Ser
     terminationGracePeriodSeconds?: number
   }
   const declared = tcpPorts(containers)
-  // As in pod-records.ts, which reads the same from EndpointSlices.
+  // Choose the ports as the server does in pod-records.ts, but from the Services, because manifests have no EndpointSlices.
   const isHeadless = (each: Service) => 'clusterIP' in each.spec && each.spec.clusterIP === 'None' && selects(each, own)
   const targets = (some: readonly Service[]) =>
     some.filter(isFollowed).flatMap(each => [...targetsOf(each, own, facts), ...(isHeadless(each) ? declared : [])])

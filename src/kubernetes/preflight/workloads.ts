@@ -1,4 +1,7 @@
-/** Selects the workloads among manifests. The output of `kubectl get` also has their ReplicaSets, Jobs and pods, which count as their owner. */
+/**
+ * Selects the workloads among manifests. The output of `kubectl get` also lists their ReplicaSets, Jobs and pods, which are skipped as
+ * duplicates.
+ */
 import { isObject } from '../../lib/shape.ts'
 import { podFactsOf, type PodFacts } from '../adoption/pod-facts.ts'
 import type { Labels, PodTemplate } from '../api/objects.ts'
@@ -15,7 +18,10 @@ export interface Workload {
   replicas: number
 }
 
-/** A line of the preflight, as in `isthmus check`. `failed`: pods would not start, or calls would fail in every mode. */
+/**
+ * One line of the preflight report, in the format of `isthmus check`. `failed` means that pods would not start, or calls would fail in every
+ * mode.
+ */
 export interface Remark {
   State: 'ok' | 'warning' | 'failed'
   Text: string

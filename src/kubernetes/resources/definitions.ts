@@ -1,6 +1,6 @@
 /**
- * Generates the CustomResourceDefinitions from the schemas of config entries. Unknown fields are preserved, so that the controller refuses them: an
- * intention whose misspelled condition was pruned would allow more than it says.
+ * Generates the CustomResourceDefinitions from the schemas of config entries. Unknown fields are preserved so that the controller can reject
+ * them. If Kubernetes pruned a misspelled condition instead, the intention would allow more than its author meant.
  */
 import type * as z from 'zod'
 import { wireSchema, type JsonSchema } from '../../lib/text/wire-schema.ts'
@@ -41,7 +41,7 @@ function definitionOf({ kind, plural, entry }: ResourceKind): object {
   return {
     apiVersion: 'apiextensions.k8s.io/v1',
     kind: 'CustomResourceDefinition',
-    // Deleting a definition would delete the users' resources.
+    // Helm must keep the definitions on uninstall, because deleting one deletes all resources of its kind.
     metadata: { name: `${plural}.${apiGroup}`, annotations: { 'helm.sh/resource-policy': 'keep' } },
     spec: { group: apiGroup, scope: 'Namespaced', names: { kind, plural, categories: ['isthmus'] }, versions: [version] },
   }

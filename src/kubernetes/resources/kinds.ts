@@ -6,7 +6,7 @@ import { apiGroup, apiVersion } from '../conventions.ts'
 export interface ResourceKind {
   kind: string
   plural: string
-  /** Set for a resource that has the fields of a config entry. */
+  /** The kind of config entry whose fields the resource has, if any. */
   entry?: ConfigEntryKind
 }
 
@@ -41,7 +41,7 @@ export const peeringKinds: readonly ResourceKind[] = [
 
 export const resourceKinds: readonly ResourceKind[] = [...entryKinds, ...sharingKinds, ...peeringKinds]
 
-/** Of one object, or of the collection in all namespaces. */
+/** Returns the API path of one object or, without `object`, of the collection across all namespaces. */
 export function resourcePath({ plural }: ResourceKind, object?: KubeObject): string {
   const rest = object ? `namespaces/${object.metadata.namespace}/${plural}/${object.metadata.name}` : plural
   return `/apis/${apiGroup}/${apiVersion}/${rest}`

@@ -1,6 +1,7 @@
 /**
- * Replaces the items that one resource defines in an entry, and keeps those of commands and of other resources. If two writers give an item different
- * values, a command wins over a resource, and the operator's resources win over those of a namespace. Only the operator's denials and settings replace a command's.
+ * Merges one resource into a config entry: replaces the items that the resource defines, and keeps the items of commands and other
+ * resources. If two writers give an item different values, a command wins over a resource, and the operator's resources win over those of
+ * other namespaces. As an exception, denials and settings in the operator's resources replace the values of a command.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
@@ -15,14 +16,14 @@ export interface Part {
   kind: ItemKind
   name: string
   items: Item[]
-  /** The resource defines the entry itself, so it replaces the other resources of its kind there. */
+  /** True if the resource defines the entry as a whole, and so replaces the items of other resources of the same kind. */
   isWhole?: boolean
-  /** The entry outlives the resource. Without an imported-services entry, every service could call the peer. */
+  /** True if the entry must remain after the resource is deleted. Without an imported-services entry, every service could call the peer. */
   keepsEntry?: boolean
 }
 
 export interface Writer {
-  /** As in `Claim.by`. */
+  /** The resource as `kind/namespace/name`, the form in which claims list it. */
   id: string
   namespace: string
   isOperators: boolean
@@ -30,15 +31,15 @@ export interface Writer {
 }
 
 export interface Merged {
-  /** The stored entry itself, if nothing changes. */
+  /** The merged entry. It is the same object as the stored entry if nothing changes. */
   entry: ItemEntry | undefined
-  /** Explains each item that another writer has given another value. */
+  /** One message for each item to which another writer has given a different value. */
   conflicts: string[]
   notes: string[]
 }
 
 export interface MergeOptions {
-  /** The settings of an entry that exists only for its other items. */
+  /** The settings to use if no writer defines any, but the entry must exist to hold other items. */
   carrier?: object | undefined
   isByExport?: (item: Item) => boolean
 }
@@ -49,7 +50,7 @@ const settingsKey = itemKey({ type: 'settings', fields: {} })
 export function mergePart(stored: ItemEntry | undefined, part: Part, writer: Writer, { carrier, isByExport }: MergeOptions = {}): Merged {
   const before = heldIn(stored)
   const isReleased = (id: string) => id === writer.id || (part.isWhole && id.split('/')[0] === writer.id.split('/')[0])
-  // Only these items can change. Each Share has a part in the one entry with all exports, so the others are not copied.
+  // Copy only the items that can change. All Shares write to one exported-services entry, so copying every item would be costly.
   const keys = new Set([settingsKey, ...part.items.map(itemKey)])
   for (const [key, { by }] of before) if (by.some(isReleased)) keys.add(key)
   const held = new Map<string, Held>()
@@ -70,7 +71,7 @@ export function mergePart(stored: ItemEntry | undefined, part: Part, writer: Wri
     if (!present || present.isStandIn || (!isSame && mayReplace(present, item, part, writer)))
       held.set(key, { item, by: [writer.id], isByExport: isByExport?.(item) || undefined })
     else {
-      // A claim on a command's item prevents an unshare that this resource would undo.
+      // The resource also claims an item that a command wrote. The claim blocks an `unshare` that this resource would undo.
       if (isSame || present.isOfCommand) present.by = [...new Set([...present.by, writer.id])].sort()
       if (isSame && present.by.length === 1 && !present.isOfCommand) present.isByExport = isByExport?.(item) || undefined
       if (!isSame) conflicts.push(conflictText(present, part))
@@ -128,7 +129,7 @@ function removalAdvice(source: IntentionSource, service: string): string {
   const peer = source.peer && shellWord(source.peer)
   if (peer && grantsAccess(source)) return `an operator runs: isthmus unshare ${called} --peer ${peer}; isthmus share --resume ${peer}`
   if (grantsAccess(source)) return `delete this resource, run "${command}", and apply it again`
-  // Unshare keeps a denial.
+  // `isthmus unshare` does not remove a denial, so it cannot be the advice for one.
   const isKept = source.peer && (!hasExpired(source) || wasDenied(source))
   return isKept
     ? `an operator removes it from service-intentions/${service}, in the web UI or with "isthmus config"`

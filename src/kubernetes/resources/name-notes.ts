@@ -1,9 +1,12 @@
-/** Notes on the names in a resource that may be mistyped. The commands find the same through the API (cli/known-names.ts). */
+/** Warns about names in a resource that may be mistyped. The CLI makes the same checks through the HTTP API (cli/known-names.ts). */
 import type { Tables } from '../../agent/catalog/tables.ts'
 import { nearName } from '../../lib/text/near-name.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 
-/** A service or a peering may come later, so an unknown service is noted only if its name resembles a known one. */
+/**
+ * A service may be registered later, so an unknown service is noted only if its name resembles a known one. A missing peering is always
+ * noted.
+ */
 export function nameNotes(tables: Tables, services: readonly string[], peers: readonly string[]): string[] {
   const isKnown = (name: string) =>
     name === '*' || tables.instances(name).value.length > 0 || tables.configEntry('service-resolver', name).value

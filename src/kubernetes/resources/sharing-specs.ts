@@ -1,4 +1,7 @@
-/** The specs of Share, Import and PeerPolicy. The first two have the arguments and flags of their commands. An empty list grants nothing. */
+/**
+ * The specs of Share, Import and PeerPolicy. The fields of Share and Import match the arguments and flags of `isthmus share` and `isthmus
+ * import`. An empty list grants nothing.
+ */
 import * as z from 'zod'
 import { readShareRequest, type Shared } from '../../agent/catalog/share-request.ts'
 import { readDuration } from '../../lib/duration.ts'
@@ -21,7 +24,7 @@ export const ShareSpec = z.strictObject({
   paths: names,
   methods: names,
   for: z.string().optional(),
-  /** RFC 3339. */
+  /** The expiry time, in RFC 3339 format. */
   until: z.string().optional(),
   rate: z.string().optional(),
   burst: z.number().int().optional(),
@@ -65,7 +68,7 @@ export function shareOf({ metadata, spec }: CustomResource): ShareDefinition {
   return { ...readShareRequest({ ...terms, services, callers, ttlMs: forMs }), terms, forMs }
 }
 
-/** One entry for each peer. */
+/** Converts an Import to one imported-services entry for each peer that it names. */
 export function importsOf({ spec }: CustomResource): ImportedServices[] {
   const { services = [], for: callers = [], hosts } = parseSpec(ImportSpec, spec ?? {})
   const targets = services.map(text => {

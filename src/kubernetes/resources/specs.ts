@@ -1,4 +1,7 @@
-/** Converts the spec of a custom resource. It has the fields of its config entry, but for the name. */
+/**
+ * Converts the spec of a custom resource to a config entry. A spec has the fields of its entry, except for those that follow from the
+ * metadata.
+ */
 import * as z from 'zod'
 import { MeshError } from '../../lib/errors.ts'
 import { isObject } from '../../lib/shape.ts'
@@ -7,7 +10,7 @@ import type { CustomResource } from '../api/objects.ts'
 
 export const Destination = z.strictObject({ name: z.string().min(1) })
 
-/** Default: the name of the resource. */
+/** `spec.peer` of an ImportedServices resource. Default: the name of the resource. */
 const ImportedPeer = z.string().min(1).optional()
 
 const secret = z.strictObject({
@@ -28,12 +31,12 @@ export function parseSpec<T>(schema: z.ZodType<T>, value: unknown, path = 'spec'
   throw new MeshError('invalid', error.issues.map(each => `${[path, ...each.path].join('.')}: ${each.message}`).join('; '))
 }
 
-/** Also of a resource that is otherwise invalid. */
+/** Returns the name of the resource's config entry. This does not throw, even if the resource is invalid. */
 export function entryName(kind: ConfigEntryKind, { metadata, spec }: CustomResource, partition: string): string {
   if (kind === 'mesh') return 'mesh'
   if (kind === 'proxy-defaults') return 'global'
   if (kind === 'exported-services') return partition
-  // The name of a resource cannot be `*`.
+  // `spec.peer` overrides the resource's name, because a Kubernetes name cannot be `*`.
   if (kind === 'imported-services' && typeof spec?.['peer'] === 'string') return spec['peer']
   if (kind !== 'service-intentions') return metadata.name
   const name = isObject(spec?.['destination']) ? spec['destination']['name'] : undefined
@@ -42,7 +45,10 @@ export function entryName(kind: ConfigEntryKind, { metadata, spec }: CustomResou
 
 const isEmpty = (list: unknown) => list === undefined || list === null || (Array.isArray(list) && list.length === 0)
 
-/** Entries cannot have empty lists, but removing the last source or consumer must revoke its access. Intentions without sources have no entry. */
+/**
+ * Converts a resource to its config entry. Removing the last source or consumer must revoke its access, but an entry cannot have an empty
+ * list. So an export without consumers is dropped, and intentions without sources yield undefined.
+ */
 export function entryOf(kind: ConfigEntryKind, resource: CustomResource, partition: string): ConfigEntry | undefined {
   const spec = { ...resource.spec }
   const managed = Object.keys(spec).find(isManagedField)

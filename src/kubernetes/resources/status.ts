@@ -12,7 +12,7 @@ import { resourcePath, type ResourceKind } from './kinds.ts'
 
 export { sourceMeta } from '../../mesh/sharing/claims.ts'
 
-/** Attributes a write to a custom resource in the audit log. Who edited the resource is in the audit log of Kubernetes. */
+/** Attributes a write to a custom resource in the audit log. The Kubernetes audit log records who edited the resource. */
 export function asResource<T>(source: string, operation: string, write: () => Promise<T>): Promise<T> {
   return actingAs({ operation, name: `Kubernetes resource ${source}` }, write)
 }
@@ -30,7 +30,7 @@ export function partitionOfResource(settings: Settings, { metadata }: CustomReso
   return metadata.annotations?.[`${apiGroup}/partition`] ?? defaultPartition
 }
 
-/** In order of precedence: the operator's first, then by age. */
+/** Returns the partition's resources in order of precedence: those in the operator's namespace first, then the oldest first. */
 export function resourcesOf(scope: Scope, kind: ResourceKind): CustomResource[] {
   const { resources, settings } = scope.cluster
   const rank = (each: CustomResource) => `${isOperators(scope, each) ? 0 : 1} ${each.metadata.creationTimestamp} ${keyOf(each)}`
@@ -39,19 +39,22 @@ export function resourcesOf(scope: Scope, kind: ResourceKind): CustomResource[] 
     .sort((a, b) => compareText(rank(a), rank(b)))
 }
 
-/** For `WorkQueue.follow`: ignores a change of the status, which may be our own. */
+/** A key function for `WorkQueue.follow`. It ignores changes of the status, which the controller writes itself. */
 export function specChange(current: CustomResource | undefined, former: CustomResource | undefined): string | undefined {
   const version = ({ metadata }: Partial<CustomResource> = {}) =>
     JSON.stringify([metadata?.uid, metadata?.generation, metadata?.annotations])
   return version(current) === version(former) ? undefined : ''
 }
 
-/** The source of the warnings about a resource. */
+/** Returns the context from which the warnings about a resource are computed. */
 export function notesSource({ cluster: { agent }, parts: { tables } }: Scope) {
   return { tables, visible: tables, datacenter: agent.config.datacenter, trustDomain: agent.ca.trustDomain }
 }
 
-/** `applied` resolves with notes for the user. Returns the errors: its own, and that of writing the status. */
+/**
+ * Writes the outcome of `applied`, which resolves with notes for the user, to the resource's status. Returns the errors of `applied` and of
+ * the status write.
+ */
 export async function report(scope: Scope, kind: ResourceKind, resource: CustomResource, applied: Promise<string[]>): Promise<unknown[]> {
   const errors: unknown[] = []
   const notes = await applied.catch((error: unknown) => {

@@ -1,6 +1,7 @@
 /**
- * Reviews a custom resource at `kubectl apply`. It is refused only for its own faults, so that resources can be applied in any order. The webhook's callers
- * are not authenticated, so warnings that would reveal stored rules appear only in the resource's status.
+ * Validates a custom resource at `kubectl apply`. A resource is rejected only for errors in the resource itself, so that resources can be
+ * applied in any order. The webhook's callers are not authenticated, so warnings that would reveal stored rules appear only in the
+ * resource's status.
  */
 import { protocolNotes } from '../../agent/http/endpoints/config/protocol-notes.ts'
 import { ownNotes } from '../../agent/http/endpoints/config/write-warnings.ts'
@@ -52,7 +53,7 @@ function otherWarnings(resource: CustomResource, cluster: Cluster): string[] {
   if (resource.kind === 'Import')
     return importsOf(resource).flatMap(({ name }) => policyRefusal(cluster, namespace, 'importInto', name) ?? [])
   if (resource.kind === 'PeerPolicy') return policyNotes(resource)
-  // Dates are left to the controller, which accepts an expired certificate that is already stored.
+  // Validity dates are checked by the controller, which accepts an expired certificate if it is already stored.
   if (resource.kind === 'Guest') checkedGuest(guestOf(resource), undefined, -Infinity)
   else parseSpec(PeeringSpec, resource.spec)
   return []

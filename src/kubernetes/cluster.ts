@@ -63,13 +63,13 @@ export class Cluster {
     return this.#resourceRules.flatMap(({ items }) => [...items.values()].filter(each => each.metadata.namespace === namespace))
   }
 
-  /** Asks the API server, because the mirror may lag. */
+  /** Reads the pod from the API server, because the informer's cache may be stale. */
   async livePod(namespace: string, name: string, uid: string): Promise<MeshPod | undefined> {
     const pod = await this.client.find<Pod>(corePath(namespace, 'pods', name))
     return pod?.metadata?.uid === uid ? meshPodOf(pod) : undefined
   }
 
-  /** Finds a pod in the mirror, or else at the API server. The arguments may come from a proxy's own metadata, so they are validated. */
+  /** Finds a pod in the cache, or else at the API server. The arguments may come from a proxy's own metadata, so they are validated. */
   async findPod(namespace: string, name: string, uid: string): Promise<MeshPod | undefined> {
     if (![namespace, name].every(each => /^[a-z0-9][a-z0-9.-]*$/.test(each))) return undefined
     const known = this.pods.items.get(`${namespace}/${name}`)
@@ -84,14 +84,14 @@ export class Cluster {
     return partitionOfNamespace(this.settings, namespace) === partitionOfNamespace(this.settings, other)
   }
 
-  /** Throws for a namespace outside the mesh. */
+  /** Returns the Namespace object, and throws if the namespace is outside the mesh. */
   async meshNamespace(name: string): Promise<KubeObject> {
     const found = this.namespaces.items.get(name) ?? (await this.client.find<KubeObject>(`/api/v1/namespaces/${encodeURIComponent(name)}`))
     this.checkInjectLabel(name, found?.metadata.labels?.[labels.inject])
     return found!
   }
 
-  /** Throws unless this value of the label admits the namespace to the mesh. */
+  /** Throws unless `value`, the namespace's inject label, admits the namespace to the mesh. */
   checkInjectLabel(namespace: string, value = ''): void {
     if (value === 'observe' && !this.settings.allowObserve)
       throw new MeshError(

@@ -61,7 +61,7 @@ export function startControlPlane(cluster: Cluster, webhook: HostPort, closing: 
   const partsOf = (name: string) => agent.partitions!.get(name) as ServerParts | undefined
   const create = async (name: string) => partsOf(name) ?? agent.partitions!.records.create(name, 'Kubernetes namespaces')
   void new WorkQueue(scope, { name: 'partitions', needs: [], keys: () => names, reconcile: create })
-  // Also those that are no longer mapped, so that their tokens and entries are collected.
+  // Include partitions that no namespace maps to any more, so that their leftover tokens and config entries are deleted.
   followPartitions(scope, () =>
     [defaultPartition, ...agent.tables.partitions().value.map(each => each.name)]
       .flatMap(name => partsOf(name) ?? [])
@@ -69,11 +69,11 @@ export function startControlPlane(cluster: Cluster, webhook: HostPort, closing: 
   )
   const isTrusted = publish(scope)
   postEvents(scope)
-  // Closed before the queues, which wait for their requests.
+  // The client is closed before the work queues, because closing a queue waits for its in-flight requests.
   closing.keep(client)
   const acceptsLogins = (name: string) => partsOf(name)?.acl.logins.rules(authMethod).value[0] !== undefined
   let hasStarted = false
-  // It stays ready during an outage of the API server, because proxies still need it.
+  // Once ready, the server stays ready during an outage of the API server, because proxies still need it.
   const isReady = () =>
     (hasStarted ||= isTrusted() && [pods, configMaps, namespaces].every(each => each.isCurrent) && names.every(acceptsLogins))
   return startWebhook(webhook, cluster, isReady, closing)

@@ -7,7 +7,7 @@ export const apiVersion = 'v1alpha1'
 export const labels = {
   /** The label of a namespace: one of `injectValues`, or `disabled`. */
   inject: `${apiGroup}/inject`,
-  /** Of each pod with a proxy. */
+  /** The label on each pod with a proxy. Its value is the pod's mesh name. */
   service: `${apiGroup}/service`,
 } as const
 
@@ -15,7 +15,7 @@ export const injectValues = ['observe', 'enforce', 'enabled', 'opt-in']
 
 export const proxyContainer = 'isthmus-proxy'
 export const proxyUid = 5995
-/** The sidecars of further names listen at the ports after `public`. */
+/** A pod with several mesh names has one sidecar for each. They listen on consecutive ports, starting at `public`. */
 export const ports = { public: 20_000, probes: podStatusPort, httpProxy: 15_002 } as const
 
 const stateDir = '/run/isthmus/state'
@@ -25,7 +25,7 @@ export const authMethod = 'isthmus-pods'
 export const audience = 'isthmus'
 export const probeKeyHeader = 'x-isthmus-probe-key'
 
-/** With a part of the uid, because a StatefulSet reuses pod names. */
+/** Returns the catalog node name of a pod. It includes a part of the uid, because a StatefulSet reuses pod names. */
 export function nodeName(service: string, pod: string, uid: string): string {
   return `${service}--${pod}-${uid.slice(0, 8)}`
 }

@@ -1,14 +1,14 @@
-/** Indexes the mirrors of pods and EndpointSlices, so that a change costs only as much as the Services and pods that it touches. */
+/** Indexes the cached pods and EndpointSlices, so that the cost of a change depends only on the Services and pods that it affects. */
 import type { Mirror } from './api/informer.ts'
 import type { EndpointSlice } from './api/objects.ts'
 import type { MeshPod } from './mesh-pod.ts'
 
-/** The part of an EndpointSlice that a server keeps. */
+/** The fields of an EndpointSlice that a server caches. */
 export interface Slice {
-  /** `NAMESPACE/NAME` of its Service. */
+  /** The slice's Service, as `NAMESPACE/NAME`. */
   service: string
   family: string
-  /** The TCP ports of its endpoints, by the name of the Service's port. */
+  /** The TCP target ports of the endpoints, keyed by the name of the Service's port. */
   ports: Map<string, number>
   endpoints: NonNullable<EndpointSlice['endpoints']>
 }
@@ -30,12 +30,12 @@ export function addressesOf(slice: Slice | undefined): string[] {
 export class EndpointIndex {
   readonly slicesOf: (service: string) => Slice[]
   readonly slicesAt: (address: string) => Slice[]
-  /** By `NAMESPACE/MESH_NAME`. */
+  /** Returns the pods of a mesh service, given as `NAMESPACE/MESH_NAME`. */
   readonly podsOf: (name: string) => MeshPod[]
   readonly #podsAt: (address: string) => MeshPod[]
   readonly #zones = new Map<string, string>()
 
-  /** Create it before any other listener of these mirrors. */
+  /** Create the index before any other listener subscribes to these informers, so that those listeners see an updated index. */
   constructor(pods: Mirror<MeshPod>, slices: Mirror<Slice>) {
     this.slicesOf = indexBy(slices, each => [each.service])
     this.slicesAt = indexBy(slices, addressesOf)
@@ -46,14 +46,14 @@ export class EndpointIndex {
     })
   }
 
-  /** A terminating pod may still show an address that a newer one has got. */
+  /** Returns the newest pod with the address, because a terminating pod may still list an address that has been reused. */
   podAt(address: string): MeshPod | undefined {
     return this.#podsAt(address)
       .sort((a, b) => a.createdAt.localeCompare(b.createdAt))
       .at(-1)
   }
 
-  /** Known once any endpoint has been on that node, which saves the right to read nodes. */
+  /** Returns a node's zone, once any endpoint has run on that node. Using EndpointSlices avoids the RBAC permission to read nodes. */
   zoneOf(host = ''): string | undefined {
     return this.#zones.get(host)
   }

@@ -1,6 +1,6 @@
 /**
- * Finds for `why` what the URL of a call from a pod leads to. The stored records say which ports are in the mesh, because sidecars go by them. The mirrors
- * resolve names, and say why a port is not.
+ * Resolves the host and port that a pod calls, for `isthmus why`. The stored records decide which ports are in the mesh, because sidecars
+ * use the same records. The cached Kubernetes objects serve to resolve names, and to explain why a port is outside the mesh.
  */
 import { isIP } from 'node:net'
 import { hostPort } from '../lib/net/address.ts'
@@ -41,7 +41,7 @@ function locate(scope: Scope, call: PodCall, aliases = 0): Located {
     const service = [...services.items.values()].find(each => each.spec.clusterIPs?.includes(host))
     return service ? atService(scope, service, call) : atAddress(scope, host, call)
   }
-  // The search list of a pod's resolver.
+  // Try the suffixes of a pod's DNS search list, in order.
   for (const suffix of [`.${namespace}.svc`, '.svc', '']) {
     const full = host.replace(/\.$/, '').replace(`.svc.${settings.clusterDomain}`, '.svc') + suffix
     const [, member, name, inNamespace] = /^(?:([^.]+)\.)?([^.]+)\.([^.]+)\.svc$/.exec(full) ?? []
@@ -143,7 +143,7 @@ function meshed(
   return { step: { step: 'host', state: 'ok', text, ...(details.length > 0 && { details }) }, mesh: { key, service, partition, isFurther } }
 }
 
-/** Says whether the pod accepts a call that the caller's sidecar passes through. */
+/** Reports whether the destination pod accepts a call that the caller's sidecar forwards in plaintext. */
 function inPlaintext({ cluster, parts }: Scope, address: string, port: number, lead: string, fix?: string | false): Located {
   const pod = cluster.endpoints.podAt(address)
   const record = parts.tables.pod(address).value
@@ -170,7 +170,7 @@ function inPlaintext({ cluster, parts }: Scope, address: string, port: number, l
   )
 }
 
-/** Names nothing of that partition, because the token may not read it. */
+/** The message names no service or pod of the other partition, because the caller's ACL token may not be allowed to read them. */
 function notExported(partition: string): Located {
   const text = `this port is in the partition ${partition}, which does not export it to this one, so pods with a sidecar refuse the call unless they take plaintext`
   return failed(

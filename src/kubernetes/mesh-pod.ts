@@ -1,4 +1,4 @@
-/** What a server keeps of a pod with a proxy. */
+/** The fields that a server caches for each pod with a proxy. */
 import { podFactsOf, type PodFacts } from './adoption/pod-facts.ts'
 import { tcpPorts, type Labels, type Pod } from './api/objects.ts'
 import { labels as ownLabels, nodeName, proxyContainer } from './conventions.ts'
@@ -13,13 +13,13 @@ export interface MeshPod {
   service: string
   workload: string | undefined
   facts: PodFacts
-  /** Why it has a qualified name. */
+  /** The reason why the pod got a qualified name (`NAME-in-ns-NAMESPACE`). */
   notice: string | undefined
   node: string
-  /** The first is `service` with its `node`. `port` is the one that the injector has chosen. */
+  /** All mesh names of the pod; the first repeats `service` and `node`. `port` is the app port that the injector chose. */
   names: { service: string; node: string; port: number | undefined; sidecarPort: number }[]
   address: string | undefined
-  /** `address`, and that of the other IP version. */
+  /** All IP addresses of the pod: `address` and, with dual stack, the address of the other IP version. */
   addresses: string[]
   /** The name of the Kubernetes node that runs the pod. */
   host: string | undefined
@@ -30,7 +30,7 @@ export interface MeshPod {
   state: 'ready' | 'not ready' | 'terminating'
 }
 
-/** Undefined for a pod outside the mesh, and for one that has completed. */
+/** Returns undefined for a pod that is outside the mesh or has completed. */
 export function meshPodOf(pod: Pod): MeshPod | undefined {
   const { namespace = '', name, uid = '', labels = {}, creationTimestamp = '', deletionTimestamp } = pod.metadata
   const { phase, podIP: address, podIPs, conditions = [] } = pod.status ?? {}

@@ -13,7 +13,7 @@ import { checkServiceName, isQualifiedForAnother } from './service-names.ts'
 import { partitionOfNamespace, type Settings } from './settings.ts'
 
 export const namesConfigMap = 'isthmus-names'
-/** So that one namespace cannot fill the ConfigMap. */
+/** The limit of names for each namespace, so that one namespace cannot fill the ConfigMap. */
 const maxNames = 1000
 const maxAttempts = 10
 
@@ -42,7 +42,7 @@ export class NameOwners {
     return this.#owner(service, namespace) === namespace
   }
 
-  /** Why the namespace cannot claim the name; undefined if it can, or owns it. */
+  /** Returns the reason why the namespace cannot claim the name, or undefined if it can claim the name or already owns it. */
   refusal(service: string, namespace: string, record = this.#sources.recorded()): string | undefined {
     const owner = this.#owner(service, namespace, record)
     if (owner !== undefined) return owner === namespace ? undefined : `belongs to the namespace ${owner}`

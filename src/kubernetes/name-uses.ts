@@ -1,4 +1,4 @@
-/** Finds what the catalog and the config entries already use a service name for, before a namespace gets it. */
+/** Finds existing uses of a service name in the catalog and in config entries. They are checked before a namespace may claim the name. */
 import type { Tables } from '../agent/catalog/tables.ts'
 import { isObject } from '../lib/shape.ts'
 import { configEntryName } from '../mesh/validation/config-entry-check.ts'
@@ -9,7 +9,10 @@ import { podMeta } from '../mesh/catalog/kubernetes.ts'
 import { isSameName } from '../mesh/names/service-name.ts'
 import { sourceMeta } from './resources/status.ts'
 
-/** True for a service on a host of this cluster, a gateway, an external service behind one, and an alias of other services. */
+/**
+ * True if the name belongs to a service outside the namespace, a gateway, an external service behind a gateway, or an alias of other
+ * services.
+ */
 export function isUsedElsewhere(tables: Tables, service: string, namespace: string): boolean {
   const instances = [...tables.instances(service).value, ...tables.connectInstances(service).value]
   return (
@@ -20,7 +23,10 @@ export function isUsedElsewhere(tables: Tables, service: string, namespace: stri
   )
 }
 
-/** An alias sends all calls to other services. Whoever got its name could delete those entries, and receive the calls. */
+/**
+ * An alias is a name whose resolver, splitter or router sends all calls to other services. A namespace that claimed the name could delete
+ * those entries and receive the calls.
+ */
 function isAlias(tables: Tables, name: string): boolean {
   const isOther = (to: { service?: string | undefined; peer?: string | undefined; partition?: string | undefined } = {}) =>
     Boolean(to.peer) || (to.partition || tables.partitionName) !== tables.partitionName || !isSameName(to.service || name, name)
@@ -39,7 +45,10 @@ function matchesAll(match: object): boolean {
   )
 }
 
-/** Names a rule for this name that the namespace has not written: an entry of any kind, or a share of a peer. */
+/**
+ * Describes a config entry or a peer's share that mentions the service and was not written by this namespace. Returns undefined if none
+ * exists.
+ */
 export function foreignRuleFor(tables: Tables, service: string, namespace: string): string | undefined {
   const entry = tables.configEntries().value.find(each => mentions(each, service) && mentions(foreignPart(each, namespace), service))
   if (entry) return `${entry.kind}/${configEntryName(entry)}`
@@ -47,14 +56,14 @@ export function foreignRuleFor(tables: Tables, service: string, namespace: strin
   return peering && `a share of the peer ${peering.name}`
 }
 
-/** The entry without what the resources of the namespace define. */
+/** Returns the entry without the items that only this namespace's resources define. */
 function foreignPart(entry: ConfigEntry, namespace: string): ConfigEntry | undefined {
   if (!hasItems(entry)) return entry.meta?.[sourceMeta]?.startsWith(`${namespace}/`) ? undefined : entry
   const isForeign = (item: Item) => isOfCommand(entry, item) || resourcesOfItem(entry, item).some(by => by.split('/')[1] !== namespace)
   return entryOfItems(entry.kind, entry.name, itemsOf(entry).filter(isForeign))
 }
 
-/** Every field counts, so that a new one is not overlooked. Those beside a `peer` name that peer's services. */
+/** Searches every field, so that a field added later is not overlooked. An object with a `peer` is skipped: it names that peer's services. */
 function mentions(value: unknown, service: string): boolean {
   if (typeof value === 'string') return isSameName(value, service)
   if (Array.isArray(value)) return value.some(each => mentions(each, service))

@@ -30,7 +30,7 @@ export class PodLogin implements Authenticator {
     return Promise.resolve()
   }
 
-  /** A pod with several names logs in once for each, and says which in `meta`. */
+  /** A pod with several mesh names logs in once for each name, and passes the name in `meta.service`. */
   identify(token: string, meta: Record<string, string>): Promise<Identity> {
     return this.#identify(token, meta['service']).catch((error: unknown) => {
       throw error instanceof MeshError && error.code !== 'unavailable'
@@ -65,7 +65,7 @@ export class PodLogin implements Authenticator {
   }
 }
 
-/** The inverse of `meta` above, which a login writes into the token's description. */
+/** Extracts the pod from an ACL token's description, into which the login wrote the `meta` that `identify` returned. */
 export function podOfToken(description: string): { namespace: string; name: string; uid: string } {
   const [, namespace = '', name = '', uid = ''] = /\{"pod":"([^/"]+)\/([^"]+)","uid":"([^"]+)"\}/.exec(description) ?? []
   return { namespace, name, uid }

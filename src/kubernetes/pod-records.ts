@@ -1,4 +1,7 @@
-/** Derives the record of a pod (mesh/catalog/kubernetes.ts) from the label of its namespace and from the Services that select it. Only its own namespace counts. */
+/**
+ * Derives the stored `PodRecord` of a pod from its namespace's inject label and from the Services that select it. Services of other
+ * namespaces are ignored.
+ */
 import type { PodMode, PodRecord } from '../mesh/catalog/kubernetes.ts'
 import { keyOf, type Service } from './api/objects.ts'
 import type { Cluster } from './cluster.ts'
@@ -6,7 +9,7 @@ import { Annotations } from './inject/annotations.ts'
 import type { MeshPod } from './mesh-pod.ts'
 import { plainName } from './service-names.ts'
 
-/** Undefined for a mesh gateway, and for a pod whose name was given to another namespace. */
+/** Returns undefined for a mesh gateway, and for a pod whose mesh name was reassigned to another namespace. */
 export function podRecordOf(cluster: Cluster, pod: MeshPod): PodRecord | undefined {
   const { namespace, name, uid, host, config } = pod
   if (config.mode === 'gateway' || hasLostName(cluster, pod)) return undefined
@@ -39,12 +42,15 @@ export function hasLostName({ names }: Cluster, { names: own, namespace }: MeshP
   return own.some(each => names.belongsToAnother(each.service, namespace))
 }
 
-/** The Service that decides which pods get the calls to a mesh name. For a further name without one, that of the first name decides. */
+/**
+ * Returns the Service whose selector decides which pods get the calls to a mesh name: the Service of that name, or else the Service of the
+ * pod's first mesh name.
+ */
 export function serviceOfName({ services }: Cluster, { namespace, service: first }: MeshPod, name: string): Service | undefined {
   return [name, first].map(each => services.items.get(`${namespace}/${plainName(each)}`)).find(each => each && isFollowed(each))
 }
 
-/** True if Services select other pods of this name, and none selects this one, as with a preview. */
+/** True if Services select other pods of this mesh name but none selects this pod, as with a preview deployment. */
 function isPassedOver(cluster: Cluster, pod: MeshPod, name: string, targeted: ReadonlyMap<string, unknown>): boolean {
   return targeted.size === 0 && cluster.endpoints.podsOf(`${pod.namespace}/${name}`).some(each => targetedPorts(cluster, each).size > 0)
 }
@@ -53,7 +59,10 @@ export function isFollowed({ metadata, spec }: Service): boolean {
   return spec.type !== 'ExternalName' && new Annotations(metadata.labels).text('service-ignore') !== 'true'
 }
 
-/** The pods that remain in a namespace that has left the mesh accept the plaintext of their successors, if the operator allows `observe`. */
+/**
+ * If the operator allows `observe`, meshed pods in a namespace that has left the mesh get that mode. They then accept plaintext from the
+ * pods without a sidecar that replace them.
+ */
 function modeOf(cluster: Cluster, { namespace, config }: MeshPod): PodMode | undefined {
   const label = cluster.injectLabel(namespace)
   if (!config.routesByPort || label === 'enabled' || label === 'opt-in') return undefined
@@ -61,7 +70,10 @@ function modeOf(cluster: Cluster, { namespace, config }: MeshPod): PodMode | und
   return label === 'enforce' || config.isAdopted ? 'enforce' : undefined
 }
 
-/** By the key of each Service that selects the pod, in the order of its ports. A headless Service leads to the pod's address, and so to its declared ports, too. */
+/**
+ * Returns the pod's target ports for each Service that selects it, in the order of the Service's ports. A headless Service resolves to the
+ * pod's address, so it also targets all ports that the pod declares.
+ */
 function targetedPorts({ endpoints, services }: Cluster, pod: MeshPod): Map<string, number[]> {
   const targeted = new Map<string, number[]>()
   for (const slice of pod.addresses.flatMap(endpoints.slicesAt)) {

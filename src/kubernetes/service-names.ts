@@ -3,12 +3,18 @@ import { hash } from 'node:crypto'
 import { MeshError } from '../lib/errors.ts'
 import type { PodTemplate } from './api/objects.ts'
 
-/** A qualified name must also be valid for a custom resource and in a URL. It has no "--", which separates a service from the rest of a node name. */
+/**
+ * The marker separates name and namespace in a qualified name, which must also be valid as the name of a custom resource and in a URL. It
+ * avoids "--", which separates the service from the rest of a node name.
+ */
 const marker = '-in-ns-'
 const maxLength = 63
 const hashLength = 32
 
-/** A service's token may also write NAME-sidecar-proxy, and a mesh gateway speaks for the callers of peers. */
+/**
+ * Returns the reason why a pod cannot have this name, or undefined. Some names are reserved: a service's token may also write
+ * NAME-sidecar-proxy, and a mesh gateway acts on behalf of the callers of peers.
+ */
 export function nameProblem(name: string): string | undefined {
   if (!/^[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?$/.test(name))
     return `${JSON.stringify(name)} is not a service name; use up to 63 lowercase letters, digits, "-" and "_"`
@@ -20,7 +26,9 @@ export function checkServiceName(name: string): void {
   if (problem !== undefined) throw new MeshError('invalid', problem)
 }
 
-/** Such as `cache-in-ns-staging`. It depends only on its arguments, so it is the same after every restart. */
+/**
+ * Returns a name that only this namespace can use, such as `cache-in-ns-staging`. It is deterministic, so it stays the same across restarts.
+ */
 export function qualifiedName(name: string, namespace: string): string {
   const suffix = marker + labelOf(namespace)
   const room = maxLength - suffix.length
@@ -28,7 +36,7 @@ export function qualifiedName(name: string, namespace: string): string {
   return (isPlain ? name : `${name.replaceAll(/[^a-z0-9]/g, '').slice(0, room - 9)}x${hash('sha256', name).slice(0, 8)}`) + suffix
 }
 
-/** The name that `qualifiedName` was given, unless it was hashed. Any other name is returned as it is. */
+/** Strips the namespace from a qualified name, and returns any other name unchanged. A name that was hashed is not recovered. */
 export function plainName(name: string): string {
   return name.split(marker)[0]!
 }
@@ -38,17 +46,17 @@ export function isQualifiedForAnother(name: string, namespace: string): boolean 
   return at >= 0 && name.slice(at + marker.length) !== labelOf(namespace)
 }
 
-/** A namespace that is as long as a hash is hashed, too, so that it cannot pose as another. */
+/** Returns the namespace's part of a qualified name. A namespace as long as a hash is hashed, too, so that it cannot imitate another's hash. */
 function labelOf(namespace: string): string {
   const isPlain = namespace.length < hashLength && !/--|(?:^|-)sidecar-proxy$/.test(namespace)
   return isPlain ? namespace : hash('sha256', namespace).slice(0, hashLength)
 }
 
-/** The name of the pod's Deployment, StatefulSet, CronJob or other owner, or else its own. */
+/** Returns the name of the pod's Deployment, StatefulSet, CronJob or other owner, or the pod's own name if it has no owner. */
 export function workloadOf({ metadata = {} }: PodTemplate): string | undefined {
   const owner = metadata.ownerReferences?.find(each => each.controller)
   if (!owner) return metadata.name ?? metadata.generateName?.replace(/-+$/, '')
-  // A Deployment appends the hash of its template, and a CronJob the scheduled minute.
+  // Strip generated suffixes: a CronJob appends the scheduled minute to a Job's name, and a Deployment a template hash to a ReplicaSet's.
   if (owner.kind === 'Job') return owner.name.replace(/-\d{8,}$/, '')
   const revision = Object.entries(metadata.labels ?? {}).find(([key]) => key.endsWith('pod-template-hash'))?.[1]
   return revision && owner.name.endsWith(`-${revision}`) ? owner.name.slice(0, -revision.length - 1) : owner.name

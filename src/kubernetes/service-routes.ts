@@ -1,4 +1,4 @@
-/** Derives from the EndpointSlices of a Service where one of its ports leads (mesh/catalog/kubernetes.ts). */
+/** Derives the `ServiceRoute` of one port of a Service, which lists where calls to that port go, from the Service's EndpointSlices. */
 import { snapshotLimits } from '../agent/snapshots/snapshot-builder.ts'
 import { targetAt, type ClusterPort, type RouteEndpoint, type ServiceRoute } from '../mesh/catalog/kubernetes.ts'
 import { selects } from './adoption/pod-facts.ts'
@@ -7,7 +7,7 @@ import type { Cluster } from './cluster.ts'
 import { podRecordOf, serviceOfName } from './pod-records.ts'
 import { plainName } from './service-names.ts'
 
-/** The default of `sessionAffinityConfig`. */
+/** The Kubernetes default for the timeout in `sessionAffinityConfig`. */
 const affinitySeconds = 10_800
 
 interface Candidate {
@@ -16,11 +16,11 @@ interface Candidate {
   isServing: boolean
   /** The endpoint's pod refuses plaintext at this port, so the endpoint is usable only with a `target`. */
   isProtected: boolean
-  /** The mesh names of its pod, also if this port is not in the mesh. */
+  /** The mesh names of the endpoint's pod, even if this port is not in the mesh. */
   names: string[]
 }
 
-/** Undefined for a port outside the mesh. `route` is absent if the port leads to exactly the instances of its mesh name. */
+/** Returns undefined for a port outside the mesh. `route` is absent if the port leads to exactly the instances of its mesh service. */
 export function routeOf(
   cluster: Cluster,
   service: Service,
@@ -79,7 +79,10 @@ function candidatesOf(cluster: Cluster, service: Service, portName: string): Can
   return [...found].sort(([a], [b]) => a.localeCompare(b)).map(([, each]) => each)
 }
 
-/** By selectors, not by slices: those of two Services never change at the same instant. */
+/**
+ * True if the Service selects exactly the pods that serve the mesh name. This compares selectors and not EndpointSlices, because the slices
+ * of two Services never change at the same instant.
+ */
 function selectsWholeName(cluster: Cluster, service: Service, meshName: string): boolean {
   const { namespace = '' } = service.metadata
   const pods = cluster.endpoints.podsOf(`${namespace}/${meshName}`)

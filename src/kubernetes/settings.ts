@@ -5,7 +5,7 @@ import { UserError } from '../lib/user-error.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 
 export const Settings = z.object({
-  /** Of the servers. Its custom resources may configure the whole mesh. */
+  /** The namespace of the servers. Custom resources in this namespace may configure the whole mesh. */
   namespace: z.string(),
   clusterDomain: z.string().default('cluster.local'),
   image: z.string(),

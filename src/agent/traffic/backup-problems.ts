@@ -1,9 +1,12 @@
-/** Reports partial backups and restores: their clients get status 200, and most ignore the rest of the response. */
+/**
+ * Reports partial backups and restores as problems, because the API answers them with status 200 and most clients ignore the rest of the
+ * response.
+ */
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
 import type { Found } from './problems.ts'
 
-/** An operator may accept the loss, so this problem expires. */
+/** A partial restore is reported only for this long, because the operator may have accepted the loss. */
 const partialRestoreMs = 3 * 86_400_000
 
 export function* backupProblems({ unfinishedRestore, partialRestore, isBackupPartial }: BackupStatus, nowMs: number): Generator<Found> {

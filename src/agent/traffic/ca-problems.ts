@@ -48,13 +48,16 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
   }
 }
 
-/** Parsing is expensive, and every summary sees the same roots. */
+/** Caches the public key of each root, because parsing is expensive and every summary sees the same roots. */
 const publicKeys = new LRUCache<string, string>({
   max: 4096,
   memoMethod: pem => new X509Certificate(pem).publicKey.export({ type: 'spki', format: 'der' }).toString('base64'),
 })
 
-/** Whatever is below an anchor can issue the identities of every cluster that uses it. */
+/**
+ * Reports peers that use the same CA anchor (root key) as this cluster. Any issuer below an anchor can issue the identities of all its
+ * clusters.
+ */
 export function* sharedAnchorProblems(tables: Tables): Generator<Found> {
   const own = new Set(tables.caRoots().value.roots.map(root => publicKeys.memo(root.rootCert)))
   for (const { peer, rootPems } of tables.trustBundles().value) {

@@ -1,6 +1,6 @@
 /**
- * The upstreams that a sidecar cannot call: their peer has sent no address, no import allows them, or their share has ended. Without an address the
- * sidecar opens no port, so no proxy counts the app's calls.
+ * Finds the upstreams that a sidecar cannot call: their peer has sent no address, no import allows them, or their share has ended. Without
+ * an address the sidecar opens no port, so no proxy counts the app's failed calls.
  */
 import type { Explained } from '../../mesh/records/failure-reasons.ts'
 import { importCommand, mayImport } from '../../mesh/authorization/imports.ts'
@@ -14,7 +14,10 @@ import { gatewaysOf, isProxyDown } from './registered-proxies.ts'
 export interface ClosedUpstream {
   service: string
   peer: string
-  /** `no-address`: the peer lacks a mesh gateway or a sidecar of the service, and sends the same for both. `unbound`: only the sidecar knows that. */
+  /**
+   * `no-address`: the peer lacks either a mesh gateway or a sidecar of the service; its updates look the same in both cases. `unbound`: the
+   * sidecar cannot bind the local port, which the server learns only from traffic reports.
+   */
   reason: 'unknown-peer' | 'peering-down' | 'not-exported' | 'no-sidecar' | 'no-address' | 'unbound' | 'refused'
   /** Only for `refused`: no import allows the call, or the share has ended. Such an upstream keeps its port. */
   refusal?: Required<Explained>

@@ -1,6 +1,7 @@
 /**
- * The snapshot streams of this server, and the revision that each proxy has confirmed. A stream carries `asks.confirm` in its `sync` lines until
- * the proxy answers, so a lost answer is repeated. An open stream proves nothing: the proxy may be frozen, or its network cut.
+ * Tracks this server's snapshot streams and the revision that each proxy has confirmed. An open stream does not prove that a change was
+ * applied: the proxy may be frozen, or its network cut. So each `sync` line carries a confirmation request (`asks.confirm`) until the proxy
+ * answers, which also recovers a lost answer.
  */
 import { randomUUID } from 'node:crypto'
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
@@ -9,24 +10,24 @@ import type { ConcernedProxies, ProxyStream } from '../../wire/server-link.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
 
 export const confirmationLimits = {
-  /** A proxy is overdue after this time, unless other answers are still arriving: the server is then busy with them. */
+  /** A proxy is overdue after this time. If another proxy has answered within `quietMs`, the server is still busy, and `longestMs` applies. */
   patienceMs: 5000,
   quietMs: 1000,
   longestMs: 20_000,
 } as const
 
-/** Limits the answer to another server: a transparent Envoy has every imported service as a target. */
+/** Limits the size of the response to another server, because a transparent Envoy has every imported service as a target. */
 const maxRefusedImports = 20
 
 interface Stream {
   proxy: Omit<ProxyStream, 'state'>
-  /** Sends the pending changes and a `sync`. Undefined if the proxy cannot confirm. */
+  /** Sends the pending changes and a `sync` line. Undefined if the proxy cannot confirm changes. */
   flush: (() => void) | undefined
   refusedImports: () => ProxyStream['refusedImports']
-  /** Revisions. */
+  /** The last revision that the proxy was asked to confirm. `confirmed` is the last one that it has confirmed. */
   asked: number
   confirmed: number
-  /** When the oldest unanswered ask was sent (monotonic). */
+  /** The monotonic time at which the oldest unanswered confirmation request was sent. */
   sinceMs: number
 }
 
@@ -41,7 +42,7 @@ export function isConcerned({
 export class Confirmations {
   readonly #tables: { readonly revision: number }
   readonly #now: () => number
-  /** By a random id, which only the proxy learns. */
+  /** Open streams, keyed by a random id that only the stream's proxy learns. */
   readonly #streams = new Map<string, Stream>()
   #answeredMs = -Infinity
 
@@ -50,7 +51,7 @@ export class Confirmations {
     this.#now = now
   }
 
-  /** Registers a stream until it is closed. `ask` belongs into each of its `sync` lines. */
+  /** Registers a stream until `close` is called. The caller must put the result of `ask` into each `sync` line of the stream. */
   follow(
     proxy: Stream['proxy'],
     flush: Stream['flush'],
@@ -65,7 +66,7 @@ export class Confirmations {
     }
   }
 
-  /** Returns false if the ask is not of this server. */
+  /** Records a proxy's confirmation. Returns false if the confirmation is not for a stream of this server. */
   answer(ask: string): boolean {
     const [id = '', revision] = ask.split('.')
     const stream = this.#streams.get(id)
@@ -76,7 +77,10 @@ export class Confirmations {
     return stream !== undefined
   }
 
-  /** Asks the proxies that were not asked yet, and returns the state of each stream. Call it until none is pending. */
+  /**
+   * Requests confirmation from the affected proxies that were not asked yet, and returns the state of each stream. Call this until none is
+   * pending.
+   */
   poll(concerned: ConcernedProxies): ProxyStream[] {
     const applies = isConcerned(concerned)
     const streams = [...this.#streams.values()].filter(
@@ -96,7 +100,7 @@ export class Confirmations {
     if (stream.flush === undefined) return 'unable'
     const nowMs = this.#now()
     if (stream.asked === stream.confirmed) stream.sinceMs = nowMs
-    // Another server may have written the change.
+    // Another server may have written the change, so ask only once this server's tables have reached that revision.
     if (stream.asked < revision && this.#tables.revision >= revision) {
       stream.asked = this.#tables.revision
       stream.flush()

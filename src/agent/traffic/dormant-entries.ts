@@ -1,4 +1,7 @@
-/** Settings for transparent proxying without effect: entries that wait for their next write (mesh/plan/transparent.ts), and unverified addresses. */
+/**
+ * Reports settings for transparent proxying that have no effect: config entries stored by an earlier release, which apply only after they
+ * are written again, and `DialedDirectly` for an instance whose address is unverified.
+ */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'

@@ -9,7 +9,10 @@ import type { ClosedUpstream } from './closed-upstreams.ts'
 
 const unreached: ReadonlySet<string> = new Set<FailureReason>(['no-endpoint', 'no-healthy-endpoint', 'no-gateway', 'endpoint-unreachable'])
 
-/** For a target in another partition. Its name comes from a proxy, so nothing but the exports is read unless they open it to this partition. */
+/**
+ * Explains why a target in another partition is unreachable. The target's name comes from a proxy and is untrusted, so only that partition's
+ * exports are read unless they export the service to this partition.
+ */
 export function explainUnreached(reason: string, target: Target, tables: Tables, datacenter: string): Explained | undefined {
   const { service, partition, throughGateways } = target
   if (!partition || !unreached.has(reason)) return undefined
@@ -20,7 +23,7 @@ export function explainUnreached(reason: string, target: Target, tables: Tables,
     return { cause: `partition ${partition} does not export ${service} to this one`, advice }
   }
   const hasGateway = servingInstances(foreign.gateways().value).healthy > 0
-  // With a gateway there, only that of mode `local` can be missing.
+  // If the other partition has a gateway, the only gateway that can be missing is this partition's, which the mode `local` needs.
   const lacksOwn = reason === 'no-gateway' && tables.gateways().value.length === 0
   if (throughGateways && (!hasGateway || lacksOwn)) {
     const lacking = hasGateway ? tables.partitionName : partition

@@ -1,4 +1,4 @@
-/** Reports why guests cannot call now, or soon will not. Guests have no stream and no agent, so nobody else notices it for them. */
+/** Reports why guests cannot call now, or soon will not. A guest has no peer stream and no agent, so nothing else would notice the failure. */
 import { X509Certificate } from 'node:crypto'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
@@ -73,7 +73,7 @@ function* ofCredentials(peering: GuestPeering, nowMs: number): Generator<Found> 
   }
 }
 
-/** Nothing shows which root a guest trusts, so the warning stays until the cross-certificate of the former root has expired. */
+/** The server cannot tell which root a guest trusts, so this warning stays until the cross-certificate of the former root has expired. */
 function* ofRoots(tables: Tables, nowMs: number): Generator<Found> {
   const names = guestsTrustingRoots(tables)
   const { roots } = tables.caRoots().value
@@ -94,14 +94,14 @@ interface Gateway {
   service: string
   isEnvoy: boolean
   isEarlier: boolean
-  /** One for each worker. */
+  /** One report from each worker process. */
   reports: GuestsReport[]
 }
 
 function gatewaysOf({ tables, heard }: TrafficScene): Gateway[] {
   return tables.gateways().value.map(({ node: { node }, service: { id, service } }) => {
     const key = proxyKey(node, id)
-    // A process that has moved is known to two servers.
+    // A process that has switched servers has a report on both. Sort the newest last, so that it wins.
     const all = heard.flatMap(each => each.reports.filter(({ proxy }) => proxy === key)).sort((a, b) => b.ageMs - a.ageMs)
     const reports = [...new Map(all.map(({ report }) => [report.process, report.guests])).values()]
     const isEnvoy = heard.some(each => each.envoys?.includes(key))
@@ -128,7 +128,7 @@ function* ofEntrance(tables: Tables, gateways: Gateway[], who: string, namesServ
     if (some.length > 0) yield { ...unserved(`the mesh gateway on ${nodesOf(some)} ${what}, which serves no guests`, advice), severity }
 }
 
-/** Gateways with the same fault share one problem. */
+/** Reports problems with the certificate file that gateways present to guests. Gateways with the same fault are listed in one problem. */
 function* ofPresented(gateways: Gateway[], who: string, nowMs: number): Generator<Found> {
   const files = gateways.flatMap(({ node, reports }) => reports.flatMap(({ certificate }) => (certificate ? { node, ...certificate } : [])))
   const advice = 'Replace the files there, or name others: isthmus guest configure --cert-file PATH --key-file PATH'

@@ -1,4 +1,7 @@
-/** Proxies on nodes that have left, or were removed for their silence. The catalog has forgotten them, but they serve by their last rules until their certificates end. */
+/**
+ * Reports proxies on nodes that left the cluster, or were removed because they stopped responding. These proxies are no longer in the
+ * catalog, but may keep serving with their last rules until their certificates expire.
+ */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
@@ -9,9 +12,9 @@ export interface LeftNode {
   node: string
   services: readonly string[]
   meshGateways?: readonly string[]
-  /** The node of an agentless proxy. */
+  /** True for the node of an agentless proxy that stopped responding. */
   isLost?: true
-  /** Until the last certificate of its sidecars has ended. */
+  /** Time until the last certificate of the node's proxies expires. */
   remainingMs: number
 }
 

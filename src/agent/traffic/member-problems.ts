@@ -1,4 +1,7 @@
-/** Compares the shared members of a service (mesh/sharing/share-members.ts) with its instances. No controller keeps the two in step. */
+/**
+ * Reports mismatches between a service's instances and its shared members, the instances that peers may call by their own names. No
+ * controller keeps the two in sync.
+ */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { memberNamesOf, membersOf } from '../../mesh/sharing/share-members.ts'

@@ -1,4 +1,4 @@
-/** Metrics of the mesh that a server knows from its tables. Every server has them, as of the scrape, so a change of the leader leaves no gap. */
+/** Mesh metrics that a server computes from its tables at each scrape. Every server exposes them, so a change of leader leaves no gap. */
 import { X509Certificate } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
@@ -20,7 +20,7 @@ export interface MeshPart {
   traffic: { clocks: Pick<NodeClocks, 'list'> }
 }
 
-/** `tables` and `peerings` are those of the partition `default`. */
+/** The inherited `tables` and `peerings` belong to the partition `default`. */
 export interface MeshMetricsOptions extends MeshPart {
   /** The other partitions; `default` is skipped if it is among them. Their series have the label `partition`. */
   partitions?: () => Iterable<MeshPart>
@@ -143,7 +143,7 @@ function byState(labels: Record<string, string>, all: number, up: number): Serie
   ]
 }
 
-/** What a peer has sent must not fail the scrape. */
+/** Returns a certificate's expiry, or undefined if it cannot be parsed: invalid data from a peer must not fail the scrape. */
 function endOf(pem: string): string | undefined {
   try {
     return new X509Certificate(pem).validTo

@@ -1,19 +1,19 @@
-/** The wall clocks of the client agents and agentless proxies that this server hears, in memory only. */
+/** Tracks, in memory only, the wall clocks that client agents and agentless proxies report to this server. */
 import type { Clock } from '../../lib/clock.ts'
 
-/** Client agents send their time once a minute. */
+/** A reading expires after this time. Client agents send their time once a minute. */
 const keptMs = 150_000
 
 export class NodeClocks {
   readonly #clock: Clock
-  /** By node, in the order of their arrival. */
+  /** The last reading of each node, oldest first. */
   readonly #readings = new Map<string, { wallMs: number; atMs: number }>()
 
   constructor(clock: Clock) {
     this.#clock = clock
   }
 
-  /** Ignores a value that is no time. */
+  /** Records a node's wall clock. A value that is not a finite number is ignored. */
   note(node: string, wallMs: number): void {
     if (!Number.isFinite(wallMs)) return
     this.#readings.delete(node)

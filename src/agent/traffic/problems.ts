@@ -23,16 +23,16 @@ import { rounded, type Failures } from './rate-sum.ts'
 import type { ServiceRows, TrafficRows } from './traffic-rows.ts'
 
 export const problemLimits = {
-  /** Of the 90th percentile. */
+  /** The threshold for the 90th percentile of request duration. */
   slowMs,
-  /** From this size of a request and its response, the transfer can explain a slow request. */
+  /** If a request and its response average at least this size, slowness is attributed to the transfer and not to the app. */
   transferBytes: 100_000,
   errorShare: faultShares.errorShare,
-  /** Of the TCP connections to a peer. */
+  /** The threshold for the fraction of TCP connections to a peer that are closed without a response. */
   unansweredShare: faultShares.unansweredShare,
-  /** A leaf certificate lives at least an hour, and is renewed with more than this left. */
+  /** A leaf certificate is valid for at least an hour and is renewed earlier than this, so less remaining time means that renewal fails. */
   leafSeconds: 300,
-  /** Two heartbeats are missing. */
+  /** A peer that is silent for this long has missed two heartbeats. */
   peerSilentSeconds: 35,
 } as const
 
@@ -55,7 +55,8 @@ export function problemsOf({ services, peers }: TrafficRows, cluster: ClusterFac
   for (const rows of services)
     for (const of of [ofProxies, ofOwnApp, ofHost, ofDenials, ofClosed, ofCalls])
       for (const each of of(rows)) {
-        // Kubernetes reports a denied call, too, with the resource that allows it.
+        // Kubernetes may report the same denied call. Keep one problem, with the Kubernetes advice, which names the resource that would allow
+        // it.
         const known = each.kind === 'intention-missing' ? recorded.get(`${each.source} ${each.destination}`) : undefined
         if (known) found.splice(found.indexOf(known), 1)
         found.push({ ...each, service: rows.traffic.service, advice: (known ?? each).advice })
@@ -154,7 +155,7 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, listensEls
   }
 }
 
-/** The services whose callers in this cluster report a timeout of their own sidecars. */
+/** Returns the services for which a caller's sidecar in this cluster reports that its own timeout ended calls. */
 function timedOutTargets(services: readonly ServiceRows[]): Set<string> {
   return new Set(
     services.flatMap(({ failures }) => [...failures.upstreams].flatMap(([name, { reason }]) => (reason === 'timeout' ? name : []))),
@@ -172,12 +173,12 @@ function* ofHost({ traffic: { service }, refusedHost }: ServiceRows): Generator<
 }
 
 function* ofApp({ traffic: all, usage, failures, isEdge }: ServiceRows, timedOut: ReadonlySet<string>): Generator<Found> {
-  // The errors and delays of the services behind a gateway are reported for these.
+  // Errors and delays behind an ingress or API gateway are reported for the services that cause them, not for the gateway.
   const traffic = isEdge ? { ...all, errors: 0 } : all
   const { service, kind } = traffic
   if (kind !== 'sidecar') return
   const advice = 'Its own sidecar measures this: look at the app and at what it calls.'
-  // The sidecar has accepted the connections that it cannot pass on.
+  // `connections` already includes the failed ones, because the sidecar accepts a connection before it fails to forward it.
   const share = failedShare(traffic, failures.inbound, traffic.connections)
   const { reason } = failures.inbound
   const isCutShort =
@@ -242,7 +243,7 @@ function* ofClosed({ traffic: { service: source }, closed }: ServiceRows): Gener
   }
 }
 
-/** The qualified names of the services for which every dial of the local mesh gateways fails. */
+/** Returns the qualified names of the services to which every connection attempt of the local mesh gateways fails. */
 function cutOffTargets(services: readonly ServiceRows[]): Set<string> {
   const dialled = services.flatMap(({ traffic }) => (traffic.kind === 'mesh-gateway' ? traffic.upstreams : []))
   const names = new Set(dialled.filter(each => each.failedConnections > 0).map(shown))
@@ -250,7 +251,7 @@ function cutOffTargets(services: readonly ServiceRows[]): Set<string> {
   return names
 }
 
-/** The caller's sidecar cannot tell which part fails behind the local gateway. The report of that gateway can. */
+/** The caller's sidecar cannot tell which hop fails beyond the local mesh gateway, so this uses the gateway's own report. */
 function explainCutOff({ reason, detail, target }: Failures, cutOff: ReadonlySet<string>): Explained | undefined {
   if (reason !== 'endpoint-unreachable' || !detail.startsWith(detailMarks.ownGateway) || !target || !cutOff.has(shown(target)))
     return undefined
@@ -276,7 +277,7 @@ function* ofUpstreams(
       kind === 'sidecar' ? { source, destination, peer, advice: seeWhy(source, destination) } : { peer, advice: 'Read its log.' }
     const between = `from ${source} to ${destination}`
     const at = (target: Target | undefined) => (target && shown(target) !== destination ? ` at ${shown(target)}` : '')
-    // The caller's own proxy answers these with 403, which the peer must not be blamed for.
+    // The caller's own proxy answers these calls with 403, so the peer must not be blamed for them.
     if (known.rate > 0 && (known.reason === 'not-imported' || known.reason === 'share-ended')) {
       const cause = withCause(`Calls ${between} are refused${at(known.target)}`, failureReasons.get(known.reason)!.call!)
       if (!closed.some(other => shown(other) === destination)) yield { ...calls, kind: 'upstream-refusing', text: cause.text }
@@ -316,7 +317,7 @@ function* ofUpstreams(
       const text = `Calls ${between} have failed over to ${[...failovers].join(', ')}: the preferred target is not healthy, or cannot be reached.`
       yield { ...calls, kind: 'upstream-failover', text }
     }
-    // A service of this partition reports these itself.
+    // The remaining checks are only for remote services. A service of this partition reports slowness and refusals through its own sidecar.
     if (peer === '' && !partition) continue
     const lacks = `${partition ? `partition ${partition}` : 'the peer'} may lack an intention for them`
     if (isSlow(each, known) && !(known.reason === 'timeout' && share > problemLimits.errorShare))
@@ -334,22 +335,22 @@ function* ofUpstreams(
   }
 }
 
-/** Of the requests; for TCP, of the `connections`. */
+/** Returns the fraction of requests that failed or, for TCP, the fraction of `connections`. */
 function failedShare({ errors, requests }: Rates, { rate }: Failures, connections: number): number {
   return requests > 0 ? errors / requests : rate === 0 ? 0 : shareOf(rate, connections)
 }
 
-/** The rates in rows are rounded, so a part that equals the whole may be a little less than it. */
+/** Returns `part / whole`. The rates in rows are rounded, so a part that equals the whole after rounding counts as 1. */
 function shareOf(part: number, whole: number): number {
   return rounded(part) >= rounded(whole) ? 1 : part / whole
 }
 
-/** The proxies know no cause if most errors are responses of the app. */
+/** True if at least half of the errors arose at the proxies. Otherwise most are responses of the app, and the proxies know no cause. */
 function isByProxy({ errors }: Rates, { rate }: Failures): boolean {
   return rate > 0 && rate * 2 >= errors
 }
 
-/** Ends the sentence. */
+/** Completes the sentence `text` with the cause, and adds the cause's advice if it has any. */
 function withCause(text: string, { cause, ...advice }: Explained): { text: string; advice?: string } {
   return { text: `${text}: ${cause}.`, ...advice }
 }

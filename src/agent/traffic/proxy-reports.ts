@@ -1,6 +1,6 @@
 /**
- * The last traffic report of each proxy process that this server hears, in memory only. Proxies are asked for reports from a `read` until
- * `watchMs` after the last one; then all reports are dropped.
+ * Holds, in memory only, the latest traffic report of each proxy process that reports to this server. Proxies are asked for reports from the
+ * first `read` until `watchMs` after the last one; then all reports are dropped.
  */
 import { randomUUID } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
@@ -10,13 +10,13 @@ import type { HeardProxies, TrafficAsk, TrafficReport } from '../../wire/traffic
 
 export const keptReportLimits = {
   watchMs: 30_000,
-  /** With more processes than this, each reports less often than once a second. */
+  /** The total rate of reports to aim for. With more processes than this, each one reports less often than once a second. */
   reportsPerSecond: 200,
-  /** Of all reports, as they were sent. The oldest are dropped first. */
+  /** The limit on the total wire size of all stored reports. The oldest are dropped first. */
   bytes: 32 * 1024 * 1024,
-  /** So that one proxy cannot displace the reports of the others. */
+  /** This limit keeps one proxy from evicting the reports of the others. */
   bytesPerProxy: 1024 * 1024,
-  /** The same for a service with many proxies. */
+  /** This limit keeps a service with many proxies from evicting the reports of other services. */
   bytesPerService: 16 * 1024 * 1024,
   certificates: 50_000,
 } as const
@@ -30,7 +30,7 @@ interface Kept {
 
 export class ProxyReports {
   readonly #clock: Clock
-  /** By proxy, newest first. */
+  /** The reports of each proxy, one for each process, newest first. */
   readonly #kept = new LRUCache<string, Kept[]>({
     maxSize: keptReportLimits.bytes,
     sizeCalculation: all => all.reduce((sum, { bytes }) => sum + bytes, 1),
@@ -38,9 +38,9 @@ export class ProxyReports {
   })
   readonly #bytesByService = new Map<string, number>()
   readonly #signed = new LRUCache<string, number>({ maxSize: keptReportLimits.certificates, sizeCalculation: () => 1 })
-  /** Open snapshot streams by proxy. */
+  /** The number of open snapshot streams of each proxy. */
   readonly #streams = new Map<string, number>()
-  /** Those of proxies that lack features: earlier releases and Envoys. */
+  /** The streams of proxies that lack features: earlier releases and Envoys. */
   readonly #limited = new Set<{ proxy: string; isOutdated: boolean }>()
   readonly #lackingAppSettings = new Set<{ proxy: string }>()
   #watch: { sinceMs: number; ask: TrafficAsk; end: Timer } | undefined
@@ -49,7 +49,7 @@ export class ProxyReports {
     this.#clock = clock
   }
 
-  /** For the `sync` lines of snapshot streams; undefined while no reports are wanted. */
+  /** The request for traffic reports to put into the `sync` lines of snapshot streams; undefined while no reports are wanted. */
   get ask(): TrafficAsk | undefined {
     return this.#watch?.ask
   }
@@ -58,12 +58,12 @@ export class ProxyReports {
     return [...this.#limited].some(each => !each.isOutdated)
   }
 
-  /** Knows only the proxies that follow this server. */
+  /** This is false for a proxy that has no snapshot stream from this server, even if it is an Envoy. */
   isEnvoy(proxy: string): boolean {
     return [...this.#limited].some(each => each.proxy === proxy && !each.isOutdated)
   }
 
-  /** Counts a snapshot stream of the proxy until it is closed. */
+  /** Registers a snapshot stream of the proxy until `close` is called. */
   follow(proxy: string, { isOutdated = false, isEnvoy = false, lacksAppSettings = false } = {}): { close(): void } {
     const stream = { proxy, isOutdated }
     if (isOutdated || isEnvoy) this.#limited.add(stream)
@@ -104,7 +104,7 @@ export class ProxyReports {
     }
   }
 
-  /** Also starts or prolongs the reports. */
+  /** Returns the current reports, and asks proxies to keep reporting for another `watchMs`. */
   read(): HeardProxies {
     const nowMs = this.#clock.monotonicMs()
     const reports = [...this.#kept].flatMap(([proxy, all]) =>
@@ -119,7 +119,7 @@ export class ProxyReports {
       ask: { everyMs, round: this.#watch?.ask.round ?? randomUUID().slice(0, 8) },
       end: this.#clock.after(keptReportLimits.watchMs, () => this.close()),
     }
-    // A proxy is asked with one heartbeat. If reports are spread over the interval, it answers with a later one.
+    // The request reaches a proxy with the next heartbeat. If reports are spread over an interval, the first one may take that much longer.
     const beginMs = everyMs > 1000 ? everyMs + snapshotHeartbeatMs : snapshotHeartbeatMs
     const complete = this.#streams.size === 0 || nowMs - sinceMs >= beginMs
     const limited = (isOutdated: boolean) => [...this.#limited].flatMap(each => (each.isOutdated === isOutdated ? each.proxy : []))
@@ -135,7 +135,7 @@ export class ProxyReports {
     }
   }
 
-  /** Ends the reports until the next `read`. */
+  /** Stops asking for reports, and drops the stored ones, until the next `read`. */
   close(): void {
     this.#watch?.end.cancel()
     this.#watch = undefined

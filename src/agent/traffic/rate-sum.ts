@@ -1,14 +1,17 @@
-/** Adds up the counts of reports with different windows, as rates. Percentiles come from the merged histograms: those of single proxies cannot be averaged. */
+/**
+ * Adds up the counts of reports with different windows, as rates. Percentiles are computed from the merged histograms, because the
+ * percentiles of single proxies cannot be averaged.
+ */
 import type { Rates } from '../../mesh/records/traffic-summary.ts'
 import { slowMs, type CallCounts, type Target, type TrafficReport } from '../../wire/traffic-report.ts'
 
 const counted = ['requests', 'errors', 'clientErrors', 'connections', 'failedConnections'] as const
 
-/** What the proxies know of calls that went wrong, per second. */
+/** The failed and slow calls that proxies report, as rates per second. */
 export interface Failures {
   /** Calls that failed at the proxies themselves. */
   rate: number
-  /** Of the process with the most failures; empty without any. */
+  /** The failure reason reported by the process with the most failures; empty if there are none. */
   reason: string
   detail: string
   target?: Target | undefined
@@ -21,7 +24,7 @@ export class RateSum {
   readonly failures: Failures = { rate: 0, reason: '', detail: '', unanswered: 0, slow: 0 }
   #mostFailures = 0
   readonly #sums = { requests: 0, errors: 0, clientErrors: 0, connections: 0, failedConnections: 0 }
-  /** By upper bound, because proxies of two releases may have different buckets. */
+  /** Histogram buckets keyed by upper bound, because proxies of different releases may have different buckets. */
   readonly #buckets = new Map<number, { fromMs: number; rate: number }>()
 
   add(counts: CallCounts, { windowMs, boundsMs }: Pick<TrafficReport, 'windowMs' | 'boundsMs'>): void {
@@ -48,7 +51,7 @@ export class RateSum {
   get rates(): Rates {
     const buckets = [...this.#buckets].sort(([a], [b]) => a - b)
     const total = buckets.reduce((sum, [, { rate }]) => sum + rate, 0)
-    // Linear within a bucket, like histogram_quantile of Prometheus.
+    // Interpolate linearly within a bucket, like histogram_quantile in Prometheus.
     const percentile = (share: number) => {
       let left = share * total
       for (const [toMs, { fromMs, rate }] of buckets) {

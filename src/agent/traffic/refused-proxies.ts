@@ -1,6 +1,6 @@
 /**
- * Proxies whose token this server has refused lately, in memory only. An entry begins only for a proxy that the catalog or a joined agent has, and lasts while the proxy
- * retries: also after its node was removed for its silence.
+ * Tracks, in memory only, the proxies whose ACL token this server has recently refused. An entry is created only for a proxy that is in the
+ * catalog or on a joined agent. It lasts while the proxy keeps retrying, even after its unresponsive node was removed.
  */
 import { LRUCache } from 'lru-cache'
 import type { Clock } from '../../lib/clock.ts'
@@ -13,7 +13,10 @@ export const refusalLimits = { keptMs: 25_000, registrationMs: 75_000, proxies: 
 
 export class RefusedProxies {
   readonly #clock: Clock
-  /** By the names in the request: a proxy without an agent names its node by an id, which is forgotten with the node. */
+  /**
+   * Keyed by the names in the proxy's request, because an agentless proxy names its node by an id that cannot be resolved once the node is
+   * removed.
+   */
   readonly #refused = new LRUCache<string, { proxy: RefusedProxy; untilMs: number }>({
     maxSize: refusalLimits.proxies,
     sizeCalculation: () => 1,
@@ -28,14 +31,14 @@ export class RefusedProxies {
     if (proxy) this.#refused.set(askedAs, { proxy, untilMs: this.#clock.monotonicMs() + refusalLimits.keptMs })
   }
 
-  /** The agent of a node runs this service, and its token may not register it. */
+  /** Records that a node's agent runs this proxy, but that its token may not register it. */
   noteRegistration(node: string, service: NodeService): void {
     if (!isProxy(service.kind)) return
     const untilMs = this.#clock.monotonicMs() + refusalLimits.registrationMs
     this.#refused.set(`registration ${proxyKey(node, service.id)}`, { proxy: proxyNames(node, service), untilMs })
   }
 
-  /** Called with the `proxyKey` of a proxy that was accepted. */
+  /** Removes the entries of a proxy whose token has now been accepted. `key` is its `proxyKey`. */
   forget(key: string): void {
     for (const [askedAs, { proxy }] of Array.from(this.#refused))
       if (proxyKey(proxy.node, proxy.proxyId) === key) this.#refused.delete(askedAs)

@@ -34,13 +34,16 @@ export function proxyNames(node: string, { id, kind, service, proxy }: NodeServi
   }
 }
 
-/** An alias check and the readiness of a pod are about the app, and maintenance is intended. */
+/**
+ * Ignores alias checks and pod readiness, which describe the app and not the proxy. Maintenance mode is intentional and does not count as
+ * down.
+ */
 export function isProxyDown({ service, checks }: CheckServiceNode): boolean {
   const isOfApp = ({ type, checkId }: HealthCheck) => type === 'alias' || (checkId === podCheck.checkId && service.kind === 'connect-proxy')
   return aggregateStatus(checks.filter(each => !isOfApp(each))) === 'critical'
 }
 
-/** The pod of a sidecar, as NAMESPACE/NAME, if it is not ready. A pod that terminates is no problem. */
+/** Returns the sidecar's pod as NAMESPACE/NAME if that pod is not ready. A terminating pod is not reported. */
 export function unreadyPod({ service: { kind, meta }, checks }: CheckServiceNode): string | undefined {
   const isUnready = checks.some(({ checkId, output }) => checkId === podCheck.checkId && output === podCheck.output)
   return isUnready && kind === 'connect-proxy' ? `${meta?.[podMeta.namespace]}/${meta?.[podMeta.name]}` : undefined
@@ -51,7 +54,7 @@ export function isAppDown({ node, service }: CheckServiceNode, tables: Pick<Tabl
   return Boolean(id) && aggregateStatus(tables.checksOfInstance(node.node, id!)) === 'critical'
 }
 
-/** The other address at which a failing check of the app has found its port open. */
+/** If the app's health check fails because the app listens on a different address, returns that address. */
 export function listensElsewhere({ node, service }: CheckServiceNode, tables: Pick<Tables, 'checksOfInstance'>): string | undefined {
   return tables
     .checksOfInstance(node.node, service.proxy.destinationServiceId ?? '')
@@ -64,7 +67,10 @@ export interface GatewayCount {
   gatewaysUp: number
 }
 
-/** Of this cluster if `peer` is empty. A peer sends its gateways as the proxies of each exported service. */
+/**
+ * Counts the mesh gateways of a peer, or of this cluster if `peer` is empty. A peer sends its gateways as the proxies of each exported
+ * service.
+ */
 export function gatewaysOf(tables: Tables, peer: string): GatewayCount {
   if (peer === '') return countOf(tables.gateways().value)
   for (const { service } of tables.importedServices(peer).value) {
@@ -79,14 +85,14 @@ function countOf(gateways: readonly CheckServiceNode[]): GatewayCount {
   return { gateways: gateways.length, gatewaysUp: gateways.filter(each => !isProxyDown(each)).length }
 }
 
-/** The peers with an imported service that the proxy has as an upstream. They need a gateway. */
+/** Returns the peers whose imported services are upstreams of this proxy. Each of these peers needs a mesh gateway. */
 export function peersCalledBy({ service }: CheckServiceNode, tables: Tables): string[] {
   return (service.proxy.upstreams ?? []).flatMap(({ destinationName, destinationPeer: peer }) =>
     peer && tables.importedService(peer, destinationName) ? [peer] : [],
   )
 }
 
-/** If so, this cluster needs a gateway. */
+/** True if an active peering exports a service with sidecars, in which case this cluster needs a mesh gateway. */
 export function exportsSidecars({ state, streamStatus }: Peering, tables: Tables): boolean {
   return state === 'ACTIVE' && (streamStatus.exportedServices ?? []).some(name => tables.connectInstances(name).value.length > 0)
 }

@@ -1,10 +1,13 @@
-/** Says in plain words what is wrong with the servers and their store. A token learns of the servers whose nodes it may read, and needs `operator:read` for details. */
+/**
+ * Reports problems of the servers and their store. A token sees only the servers whose nodes it may read, and needs `operator:read` for
+ * details.
+ */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { StoreMember } from '../servers/servers.ts'
 import type { Found } from './problems.ts'
 
-/** As `operator autopilot state` shows it. */
+/** The health of the servers, as `operator autopilot state` shows it. */
 export interface ServersHealth {
   servers: readonly { server: { node: string }; isAlive: boolean; isHealthy: boolean }[]
   storeMembers: readonly StoreMember[] | undefined
@@ -13,16 +16,19 @@ export interface ServersHealth {
 
 export interface ServerFacts {
   ownNode: string
-  /** Or the message of a store that does not tell its members. Undefined if it was not asked for. */
+  /** The servers' health, or the error message if the store could not list its members. Undefined if the health was not requested. */
   health: ServersHealth | string | undefined
-  /** Nodes of the living servers that did not answer. */
+  /** The nodes of live servers that did not respond to the request for their traffic reports. */
   silent: readonly string[]
   writeFailures: readonly { node: string; message: string }[]
 }
 
 const seeState = 'See isthmus operator autopilot state.'
 
-/** For other partitions than `default`: only the effects on their own work, without names or messages of servers. */
+/**
+ * Returns the server problems for partitions other than `default`. They state only the effect on that partition, without server names or
+ * errors.
+ */
 export function* serverProblemsForTeams({ silent, writeFailures }: ServerFacts): Generator<Found> {
   const advice = 'Tell the operator of the cluster.'
   if (writeFailures.length > 0)

@@ -1,6 +1,7 @@
 /**
- * The open taps of one partition, in memory only. The leading server has their readers and takes the reports of proxies. While a tap is open, it
- * repeats the list to the other servers, which forget it when that stops. Each server names the taps of a service in the snapshot streams of its proxies.
+ * Holds the open taps (`isthmus tap`) of one partition, in memory only. The leader has the taps' readers and receives the proxies' reports.
+ * While a tap is open, the leader periodically sends the list of taps to the other servers, which forget it when the updates stop. Each
+ * server passes a service's taps to that service's proxies in their snapshot streams.
  */
 import { randomUUID } from 'node:crypto'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -33,14 +34,14 @@ export class Taps {
     this.#options = options
   }
 
-  /** Throws if a limit is reached. */
+  /** Throws if one more tap would exceed the limit for the service or for the cluster. */
   demandRoom(service: string): void {
     const { all, perService } = tapLimits
     if (this.#open.size >= all || (this.askOf(() => service)?.length ?? 0) >= perService)
       throw new MeshError('conflict', `Too many taps: ${perService} for a service and ${all} in the cluster at most; stop one of them`)
   }
 
-  /** Asks the proxies of a service for their requests, until it is closed. */
+  /** Opens a tap: the service's proxies report matching requests to `reader` until `close` is called. */
   open(service: string, filter: Omit<Tap, 'id'>, reader: TapReader): { close(): void } {
     const id = randomUUID()
     this.#open.set(id, { service, tap: { ...filter, id }, reader })
@@ -52,7 +53,7 @@ export class Taps {
     }
   }
 
-  /** For the `sync` lines of a proxy; undefined if its service has no tap. */
+  /** Returns the taps to put into a proxy's `sync` lines, or undefined if its service has none. */
   askOf(serviceOfProxy: () => string | undefined): Tap[] | undefined {
     if (this.#told && this.#told.untilMs < this.#options.clock.monotonicMs()) this.#told = undefined
     if (this.#open.size === 0 && this.#told === undefined) return undefined
@@ -61,13 +62,13 @@ export class Taps {
     return taps.length === 0 ? undefined : taps.map(({ tap }) => tap)
   }
 
-  /** Undefined unless the tap is open for this service: a proxy cannot write into the taps of others. */
+  /** Returns the tap's reader only if the tap is open for this service, so that a proxy cannot write into the taps of other services. */
   readerOf(id: string, service: string): TapReader | undefined {
     const open = this.#open.get(id)
     return open && isSameName(open.service, service) ? open.reader : undefined
   }
 
-  /** Takes the list of the leading server. */
+  /** Stores the list of open taps that the leader has sent. */
   follow({ taps }: OpenTaps): void {
     this.#told = { taps, untilMs: this.#options.clock.monotonicMs() + times.forgetMs }
   }

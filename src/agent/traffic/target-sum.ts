@@ -5,7 +5,7 @@ import type { Target, UpstreamCounts } from '../../wire/traffic-report.ts'
 export class TargetSum {
   /** The service of a peer or of another partition to which a proxy sends all calls. */
   only: Target | undefined
-  /** Requests a second, by the qualified name of the target. */
+  /** Denied requests per second, keyed by the qualified name of the target. */
   readonly denials = new Map<string, { target: Target; rate: number }>()
   readonly failovers = new Set<string>()
 

@@ -1,4 +1,7 @@
-/** Joins the catalog with the reports of proxies. The rows hold only what one token may read, so that nothing made from them can reveal more. */
+/**
+ * Joins the catalog with the reports of proxies. The rows hold only data that the requesting ACL token may read, so that nothing derived
+ * from them can reveal more.
+ */
 import { allowsImported, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import { isEdgeKind } from '../../mesh/snapshot/edge-listener.ts'
 import { publicDetail } from '../../mesh/explain/explain-failures.ts'
@@ -38,11 +41,11 @@ export interface TrafficScene {
   tables: Tables
   datacenter: string
   peerings: readonly Peering[]
-  /** By peering id: the time since the last message on its open stream. A change of the wall clock does not affect it. */
+  /** Returns the time since the last message on a peering's open stream. A change of the wall clock does not affect it. */
   silentMs: (id: string) => number | undefined
-  /** One for each server that answered. */
+  /** The proxy reports of each server that responded. */
   heard: readonly HeardProxies[]
-  /** Nodes of the other servers. Any proxy may follow one of these. */
+  /** The nodes of the servers that did not respond. Any proxy may be connected to one of them. */
   silentServers: readonly string[]
   nowMs: number
 }
@@ -57,17 +60,17 @@ export interface ServiceRows {
   traffic: ServiceTraffic
   proxies: ProxyCondition[]
   usage: ReportedUsage[]
-  /** Of the calls that it receives, and by the qualified names of its upstreams. */
+  /** The failures of inbound calls, and of the calls to each upstream by its qualified name. */
   failures: { inbound: Failures; upstreams: Map<string, UpstreamFailures> }
   closed: ClosedUpstream[]
   refusedHost?: TrafficReport['refusedHost']
-  /** Where a program listens on the port of an app that fails its check. */
+  /** If the app fails its health check: another address on which a program listens on the app's port. */
   listensElsewhere?: string | undefined
   /** Qualified names of the denied callers for which an intention has permissions. */
   withPermissions: Set<string>
-  /** An ingress or API gateway. Its own figures include those of its upstreams. */
+  /** True for an ingress or API gateway. Its inbound figures include the calls to its upstreams. */
   isEdge: boolean
-  /** By local upstream: the peer to which its resolver sends all calls. */
+  /** Maps a local upstream to the peer to which its service-resolver redirects all calls. */
   redirects: Map<string, string>
 }
 
@@ -78,9 +81,9 @@ export interface TrafficRows {
 
 type OtherEnd = Pick<DeniedCaller, 'service' | 'peer' | 'partition'>
 
-/** What all servers know of one proxy. */
+/** The merged information of all servers about one proxy. */
 interface Known {
-  /** By process. */
+  /** The newest report of each process. */
   reports: Map<string, HeardProxies['reports'][number]>
   follows: boolean
   signedUntilMs?: number
@@ -134,7 +137,7 @@ function knownProxies(heard: readonly HeardProxies[]): Map<string, Known> {
     for (const proxy of following) of(proxy).follows = true
     for (const [proxy, untilMs] of signed) of(proxy).signedUntilMs = Math.max(untilMs, of(proxy).signedUntilMs ?? 0)
     for (const each of reports) {
-      // A process that has moved is known to two servers.
+      // A process that has switched servers has a report on both. Keep the newer one.
       const kept = of(each.proxy).reports
       if (each.ageMs < (kept.get(each.report.process)?.ageMs ?? Infinity)) kept.set(each.report.process, each)
     }
@@ -149,13 +152,13 @@ function proxyRow(
   { tables, heard, silentServers, nowMs }: TrafficScene,
 ): ProxyCondition {
   const reports = [...(known?.reports.values() ?? [])]
-  // Anyone can send a wrong token in the name of a proxy: that means nothing while the proxy has its stream.
+  // Anyone can send a wrong token in a proxy's name, so a refusal is ignored while the proxy has an open snapshot stream.
   const isRefused = known?.refused !== undefined && !known.follows
   const follows = known?.follows === true || (silentServers.length > 0 && !isRefused)
   const state = instance === undefined || isProxyDown(instance) ? 'down' : follows ? 'up' : 'detached'
   const reportedMs = least(reports.map(({ report, ageMs }) => (report.certificateMs === null ? null : report.certificateMs - ageMs)))
-  // A proxy that reaches no server can neither report nor renew: it has the certificate that was signed last.
-  // Its stream may still look open. Of several servers, one that has restarted since may have signed a later one.
+  // A proxy that reaches no server can neither report nor renew, so it holds the certificate that was signed last. Its stream may still look
+  // open. For an open stream, trust the record only with a single server: another one may have signed a later certificate and then restarted.
   const hasLastSigned = isRefused || state === 'detached' || (state === 'up' && heard.length + silentServers.length === 1)
   const leftMs = reportedMs ?? (hasLastSigned && known?.signedUntilMs !== undefined ? known.signedUntilMs - nowMs : null)
   const pod = instance && unreadyPod(instance)
@@ -174,7 +177,7 @@ function proxyRow(
   }
 }
 
-/** Also adds the calls to peers to `toPeers`. */
+/** Builds the rows of one service. As a side effect, adds the service's calls to peers to `toPeers`. */
 function serviceRows(
   { proxies, reports, closed, isEdge = false, listensElsewhere: elsewhere }: Group,
   { tables, datacenter }: TrafficScene,
@@ -193,13 +196,13 @@ function serviceRows(
       const { sum, targets } = entryOf(upstreams, shown(each), () => ({ ...otherEnd(each), sum: new RateSum(), targets: new TargetSum() }))
       sum.add(each, report)
       targets.add(each, report.windowMs)
-      // A gateway passes on what a sidecar has counted.
+      // Skip mesh gateways, because they forward calls that a sidecar has already counted.
       if (kind !== 'sidecar' || each.partition) continue
       const peer = each.peer || entryOf(redirects, each.service, () => redirectOf(each.service, tables))
       if (peer !== '') entryOf(toPeers, peer, () => new RateSum()).add(each, report)
     }
   }
-  // Who calls a service reveals its intentions.
+  // The callers of a service reveal its intentions, so listing them needs `intention:read`.
   const seesCallers = by.allows('intention', 'read', service)
   const isNamed = (caller: OtherEnd) => mayName(caller, service, tables, by)
   const usage = (seesCallers ? reports : []).flatMap(report =>
@@ -225,7 +228,7 @@ function serviceRows(
       .sort((a, b) => b.requests - a.requests)
       .slice(0, reportLimits.upstreams),
   }
-  // A detail may name the address or the identity of any instance.
+  // A failure's detail may name the address or the identity of any instance, so it needs read access to all services and nodes.
   const seesDetails = by.allowsAll('service', 'read') && by.allowsAll('node', 'read')
   const failuresOf = ({ failures }: RateSum) => (seesDetails ? failures : { ...failures, detail: publicDetail(failures) })
   const ofUpstream = ({ sum, targets }: { sum: RateSum; targets: TargetSum }): UpstreamFailures => {
@@ -251,7 +254,7 @@ function serviceRows(
   }
 }
 
-/** A connection that fails at the caller's proxy before any dial counts as failed, too. */
+/** Also counts a TCP connection as failed if it failed at the caller's proxy before any connection attempt to the upstream. */
 function upstreamRates({ rates, failures }: RateSum): Rates {
   return rates.requests > 0 || rates.failedConnections > 0 ? rates : { ...rates, failedConnections: rounded(failures.rate) }
 }
@@ -261,7 +264,7 @@ function ofTargets({ denials, failovers }: TargetSum): Pick<UpstreamTraffic, 'de
   return { ...(denied > 0 && { denied }), ...(failovers.size > 0 && { failovers: [...failovers] }) }
 }
 
-/** A dial stands for a connection of a client only if the protocol has no requests. */
+/** Converts an edge gateway's upstream counts to inbound counts. An upstream connection corresponds to a client's connection only for TCP. */
 function asReceived({ requests, errors, clientErrors, buckets, connections }: CallCounts): CallCounts {
   return { requests, errors, clientErrors, buckets, connections: requests === 0 ? connections : 0, failedConnections: 0 }
 }
@@ -271,7 +274,7 @@ function redirectOf(service: string, tables: Tables): string {
   return isRouted ? '' : (tables.configEntry('service-resolver', service).value?.redirect?.peer ?? '')
 }
 
-/** If so, and the default has decided, none of the permissions has matched. */
+/** True if an intention with permissions applies to the caller. A denial by the default policy then means that no permission matched. */
 function hasPermissions(caller: DeniedCaller, service: string, tables: Tables): boolean {
   const sources = tables.configEntry('service-intentions', service).value?.sources ?? []
   return (
@@ -286,7 +289,7 @@ function hasPermissions(caller: DeniedCaller, service: string, tables: Tables): 
   )
 }
 
-/** A partition to which the service is not exported stays unknown. */
+/** True if the summary may name this caller. A caller in another partition is named only if the service is exported to that partition. */
 function mayName(caller: OtherEnd, service: string, tables: Tables, by: Authorizer): boolean {
   if (!mayRead(by, caller)) return false
   return (
@@ -295,7 +298,7 @@ function mayName(caller: OtherEnd, service: string, tables: Tables, by: Authoriz
   )
 }
 
-/** Callers that are not `isNamed` are counted without a name. */
+/** Adds up the denials by caller and reason. Callers for which `isNamed` is false are counted anonymously. */
 function deniedCallers(reports: readonly TrafficReport[], isNamed: (caller: OtherEnd) => boolean): DeniedCaller[] {
   const callers = new Map<string, DeniedCaller>()
   for (const report of reports) {
@@ -331,7 +334,7 @@ function otherEnd({ service, peer, partition }: OtherEnd): OtherEnd {
   return { service, peer, ...(partition && { partition }) }
 }
 
-/** Rules cannot name the services of a peer or of another partition. */
+/** ACL rules cannot name the services of a peer or of another partition, so one permission covers all imported services. */
 function mayRead(by: Authorizer, { service, peer, partition }: OtherEnd): boolean {
   return peer === '' && !partition ? by.allows('service', 'read', service) : allowsImported(by, 'service')
 }

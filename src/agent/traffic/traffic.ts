@@ -1,6 +1,6 @@
 /**
- * Makes the traffic summary of one partition on the leading server. All readers share one round of asking the other servers, and readers with equal
- * permissions one result. Without a reader it has no timer and keeps no report.
+ * Builds the traffic summary of one partition on the leader. Concurrent readers share one round of requests to the other servers, and
+ * readers with equal permissions share one result. While nobody reads the summary, no timer runs and no report is stored.
  */
 import { LRUCache } from 'lru-cache'
 import type { Clock } from '../../lib/clock.ts'
@@ -43,23 +43,23 @@ export interface TrafficOptions {
   others: { ask<T>(path: string, answer: { parse(value: unknown): T }, body?: object): Promise<Map<string, T>> } | undefined
   peerings: { list(): { value: Peering[] }; silentMs(id: string): number | undefined; clocks(): PeerClock[] }
   writes: Pick<WriteFailures, 'message'>
-  /** May take a second, and fails if no member of the store answers. Called only in the partition `default`, which has the servers. */
+  /** Returns the servers' health. This may take a second, and fails if no etcd member responds. Only the partition `default` calls it. */
   health: () => Promise<ServersHealth>
   left: () => Promise<LeftNode[]>
   ca: { readonly condition: CaCondition; namesServer?(name: string): boolean }
   observations?: { platform: { problems(): Promise<Found[]> } | undefined }
-  /** Only in the partition `default`. */
+  /** The status of backups; set only in the partition `default`. */
   backup?: { status(): Promise<BackupStatus> }
   datacenter: string
   clock: Clock
 }
 
 export interface Selection {
-  /** Services; empty for all. */
+  /** The names of the selected services; empty for all. */
   names: readonly string[]
   /** Selects the problems of one peer. */
   peer?: string
-  /** Rows of each list. */
+  /** The maximum number of rows in each list. */
   limit: number
 }
 
@@ -74,16 +74,16 @@ interface Round {
   ca: CaCondition
   namesServer: (name: string) => boolean
   ofPlatform: Found[]
-  /** By authorizer. */
+  /** Cached rows and problems, keyed by the authorizer's id. */
   views: LRUCache<string, View>
-  /** By authorizer and selection. */
+  /** Cached JSON responses, keyed by the authorizer's id and the selection. */
   texts: LRUCache<string, string>
 }
 
-/** A round is used for longer in a large catalog, whose rows take longer to make. */
+/** How long the data of one round is cached. The time grows with the catalog, because more services take longer to summarize. */
 const roundTime = { leastMs: 500, msPerService: 0.5, mostMs: 5000 } as const
 
-/** The members of the store are asked no more often than this. */
+/** The minimum interval between health requests to the members of the store. */
 const healthMs = 3000
 
 export class Traffic {
@@ -93,7 +93,7 @@ export class Traffic {
   readonly clocks: NodeClocks
   readonly confirmations: Confirmations
   readonly #options: TrafficOptions
-  /** Undefined for `default`. */
+  /** The partition's name, or undefined for `default`. */
   readonly #partition: string | undefined
   #round: Promise<Round> | undefined
   #health: { value: ServerFacts['health']; atMs: number } | undefined
@@ -108,14 +108,14 @@ export class Traffic {
     this.refusals = new RefusedProxies(options.clock)
   }
 
-  /** How far the slowest clock among the peers and the nodes of this server is behind. */
+  /** The largest lag behind this server's clock among the peers and the nodes that report to this server. */
   get clockLagMs(): number {
     const { peerings, clock } = this.#options
     const lags = [...peerings.clocks().map(({ skewMs = 0 }) => -skewMs), ...this.clocks.list().map(([, nowMs]) => clock.nowMs() - nowMs)]
     return lags.reduce((most, each) => Math.max(most, each), 0)
   }
 
-  /** What this server contributes to a summary. Also starts or prolongs the reports. */
+  /** Returns this server's contribution to a summary, and asks its proxies to keep reporting. */
   heard(): HeardProxies {
     const { servers, clock, writes } = this.#options
     return {
@@ -127,7 +127,7 @@ export class Traffic {
     }
   }
 
-  /** What this server knows of the proxies that a change concerns. Also asks them to confirm it. */
+  /** Returns the confirmation state of this server's proxies that a change affects, and asks them to confirm the change. */
   streams(concerned: ConcernedProxies): ProxyStreams {
     return { streams: this.confirmations.poll(concerned), refused: this.refusals.list().filter(isConcerned(concerned)) }
   }
@@ -170,7 +170,7 @@ export class Traffic {
         others?.ask(serverApi.traffic, HeardProxies),
         this.left().catch(() => []),
         this.#partition === undefined ? this.#serversHealth() : undefined,
-        // A store that fails is a problem of its own.
+        // Ignore a store error here, because a failing store is reported as a separate problem.
         this.#options.backup?.status().catch(() => undefined),
         this.#options.observations?.platform?.problems().catch(() => undefined),
       ])

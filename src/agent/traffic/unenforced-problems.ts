@@ -20,7 +20,7 @@ import { entriesTo } from '../catalog/intention-entries.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Found } from './problems.ts'
 
-/** Saves compiling the regexes of routes for each summary. */
+/** Caches the result for each entry, so that the regexes of routes are not compiled again for each summary. */
 const known = new WeakMap<ConfigEntry, Unenforced | undefined>()
 
 export function* unenforcedProblems(tables: Tables, by: Authorizer, heard: readonly HeardProxies[]): Generator<Found> {
@@ -49,7 +49,10 @@ export function* unenforcedProblems(tables: Tables, by: Authorizer, heard: reado
   }
 }
 
-/** The write of MeshDestinationsOnly is accepted, so that it can be in place before the first transparent sidecar. */
+/**
+ * Reports apps that can bypass MeshDestinationsOnly because they have no transparent proxy. The write of that setting is not refused, so
+ * that it can be in place before the first transparent sidecar starts.
+ */
 function uncapturedApps(tables: Tables, by: Authorizer): Unenforced | undefined {
   const global = tables.configEntry('proxy-defaults', 'global').value
   const proxies = [...tables.services().value.keys()].flatMap(name =>
@@ -67,7 +70,7 @@ function uncapturedApps(tables: Tables, by: Authorizer): Unenforced | undefined 
   }
 }
 
-/** `outdated`: see `HeardProxies`. */
+/** `outdated` lists the proxies that ignore RequestNormalization because they, or their client agents, run an earlier release. */
 function* skippedNormalization(tables: Tables, by: Authorizer, outdated: ReadonlySet<string>): Generator<Found> {
   if (outdated.size === 0 || !tables.configEntry('mesh', 'mesh').value?.http?.incoming?.requestNormalization) return
   for (const name of tables.services().value.keys()) {
@@ -114,7 +117,7 @@ function* skippedAppSettings(tables: Tables, by: Authorizer, lacking: ReadonlySe
   }
 }
 
-/** `earlier`: the proxies that do not send `appSettingsHeader`, which came in the same release as imported hosts. */
+/** `earlier` lists the proxies that do not send `appSettingsHeader`. That header and imported hosts came in the same release. */
 function* skippedHosts(tables: Tables, by: Authorizer, earlier: ReadonlySet<string>): Generator<Found> {
   const [imported] = earlier.size === 0 ? [] : importedHosts(tables.configEntries('imported-services').value)
   if (imported === undefined || !mayReadEntry(by, 'imported-services', imported.peer)) return
@@ -130,7 +133,10 @@ function* skippedHosts(tables: Tables, by: Authorizer, earlier: ReadonlySet<stri
     })
 }
 
-/** These are warnings, because no setting asks for more. Each is reported once, with an example. */
+/**
+ * Reports the limitations of Envoy proxies, each once with one example. They are only warnings, because no configured restriction is
+ * violated.
+ */
 function* limitsOfEnvoys(tables: Tables, by: Authorizer, envoys: ReadonlySet<string>): Generator<Found> {
   if (envoys.size === 0) return
   const global = tables.configEntry('proxy-defaults', 'global').value?.config
@@ -177,7 +183,7 @@ function* skippedQuotas(tables: Tables, by: Authorizer, proxies: ReadonlySet<str
   }
 }
 
-/** The first entry with a limit for this proxy that it cannot enforce. */
+/** Returns the name of the first config entry with a rate or connection limit that this proxy cannot enforce. */
 function entryWithQuota(instance: NodeService, tables: Tables, isEnvoy: boolean): string | undefined {
   const { peerLimits } = tables.configEntry('mesh', 'mesh').value ?? {}
   if (instance.kind === 'mesh-gateway')
@@ -185,7 +191,7 @@ function entryWithQuota(instance: NodeService, tables: Tables, isEnvoy: boolean)
   const config = { ...tables.configEntry('proxy-defaults', 'global').value?.config, ...instance.proxy.config }
   for (const service of servicesOf(instance, tables)) {
     const hasRequests = isEnvoy && isHttpLike(tables.protocol(service).value)
-    // The rates of callers, peers and routes are in the route table, which a custom listener does not use.
+    // Envoy's rate limits for callers, peers and routes are in the route table, which a custom public listener does not use.
     const hasRates = hasRequests && !config['envoy_public_listener_json']
     const isSkipped = (quota: Quota | undefined) => quota?.maxConcurrentRequests || (quota?.requestsPerSecond && !hasRates)
     const limited = entriesTo(tables, service).value.find(entry =>

@@ -1,4 +1,7 @@
-/** The last write that the store of this server has refused. It counts until a later write has succeeded, and at least for the window of the summary. */
+/**
+ * Tracks the last write that this server's store refused. The failure is reported until a later write succeeds, and at least for the length
+ * of the summary's window.
+ */
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { trafficWindowMs } from '../../wire/traffic-report.ts'
@@ -11,7 +14,7 @@ export class WriteFailures {
     this.#clock = clock
   }
 
-  /** The message of the store; undefined while writes succeed. */
+  /** The store's error message; undefined while writes succeed. */
   get message(): string | undefined {
     const last = this.#last
     return last && (!last.hasRecovered || this.#clock.monotonicMs() - last.atMs < trafficWindowMs) ? last.message : undefined

@@ -1,4 +1,7 @@
-/** Describes a record in the words of `why`. Requests that went the same way get the same object, so that their text is made once. */
+/**
+ * Converts a request record to `CallFacts`, using the vocabulary of `isthmus why`. Requests with the same route and outcome get the same
+ * object, so that their log text is built only once.
+ */
 import { hostPort } from '../../lib/net/address.ts'
 import type { Decision } from '../../mesh/authorization/authorize.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
@@ -13,12 +16,12 @@ import { callerOf, denyHeader } from './caller.ts'
 import { mayBeDenial, type Cause, type RequestRecord } from './request-record.ts'
 
 /**
- * Descriptions that are kept, and how many of them for one endpoint and kind of connection. Each holds its last log line and request head, so a new one
- * clears a cache that is `ageMs` old: callers that have left do not add up.
+ * Limits on cached descriptions: in total, and for one endpoint and kind of connection. Each description retains its last log line and
+ * request head. Adding one therefore clears a cache older than `ageMs`, so that the entries of departed callers do not accumulate.
  */
 const limits = { all: 1024, alike: 16, ageMs: 60_000 } as const
 
-/** A description with what it was made from, as far as it does not show that itself. */
+/** A cached description, with the inputs that it was built from and that `call` does not contain. */
 interface Known extends Pick<RequestRecord, 'decision' | 'xfcc' | 'upstream' | 'cause'> {
   call: CallFacts
   source: string
@@ -26,7 +29,7 @@ interface Known extends Pick<RequestRecord, 'decision' | 'xfcc' | 'upstream' | '
   told: string | undefined
 }
 
-/** Valid for one plan. */
+/** A cache of call descriptions. Create a new one for each plan. */
 export class Calls {
   readonly #plan: Plan
   readonly #known = new Map<string, Map<RequestRecord['endpoint'], Known[]>>()
@@ -74,7 +77,10 @@ function protocolOf({ head }: RequestRecord): string {
   return head.version === undefined ? 'HTTP/2' : head.version === 1 ? 'HTTP/1.1' : 'HTTP/1.0'
 }
 
-/** What the server's sidecar said when it denied the request. A peer or another partition names no rule, so its denial is known only by the form of the response. */
+/**
+ * If the destination's sidecar denied the request, returns the rule that it named, and otherwise undefined. A peer or another partition
+ * names no rule, so its denial is recognized by the form of the response, and yields an empty string.
+ */
 function toldDenial(record: RequestRecord): string | undefined {
   if (record.connection.door === 'inbound') return undefined
   const header = (name: string) => record.responseHeader(name)
@@ -82,7 +88,7 @@ function toldDenial(record: RequestRecord): string | undefined {
   return header(denyHeader) ?? (isText || header('grpc-message')?.replaceAll('%20', ' ') === denied.body ? '' : undefined)
 }
 
-/** The inverse of `toldOf` in mesh/authorization/authorize.ts. */
+/** Parses the value of the deny header, which `toldOf` in mesh/authorization/authorize.ts writes. */
 function toldDecision(told: string): Decision {
   if (told.startsWith('no intention')) return { allow: false, reason: 'default', rule: '' }
   const [rule = '', more = ''] = told.slice(0, 512).split(', ')
@@ -140,12 +146,12 @@ function targetName(upstream: UpstreamPlan): string {
   return `${subset}${subset && '.'}${shown(upstream.resource)}`
 }
 
-/** Empty for a whole service. The server name of a subset begins with the subset. */
+/** Returns the upstream's resolver subset, which is the first part of its SNI name, or an empty string for a whole service. */
 export function subsetOf({ resource: { peer, sni, service } }: UpstreamPlan): string {
   return peer === '' ? sni.slice(0, Math.max(0, sni.indexOf(`.${service}.default.`))) : ''
 }
 
-/** Outcomes for which the codecs have a text of their own. */
+/** Maps the codecs' own texts for outcomes to the failure reasons that logs and metrics use. */
 const synonyms = new Map<string, FailureReason>([
   ['request-timeout', 'timeout'],
   ['head timeout', 'timeout'],

@@ -1,18 +1,21 @@
 /**
- * Inbound usage by peer and caller. A peer signs its own certificates and can invent callers, so each peer has its own limit of names.
- * Bytes cost a request nothing: they are read from the open streams when somebody asks.
+ * Counts inbound usage by peer and caller. A peer signs its own certificates and can invent callers, so each peer has its own limit on
+ * names. Counting bytes adds no work to a request: the counts are read from the open streams on demand.
  */
 import { registerCounter, type Registry } from '../../lib/metrics.ts'
 import type { UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import { durationBoundsMs, registerDurations } from './durations.ts'
 import type { RequestTallies } from './metrics.ts'
 
-/** Callers of one service that are counted by name: of the own partition, and of each peer or other partition. The others are `*`. */
+/**
+ * The number of callers of one service that are counted by name: from this partition (`local`), and from each peer or other partition
+ * (`remote`). Further callers are counted as `*`.
+ */
 export const callerLimits = { local: 256, remote: 64, nameLength: 256 } as const
 
 export interface Usage extends RequestTallies {
   labels: { service: string; caller: string; peer: string; caller_partition?: string }
-  /** Only those of the protocol tcp. */
+  /** Connections are counted only for services with the protocol tcp. */
   connections: number
   failedConnections: number
   receivedBytes: number
@@ -28,9 +31,9 @@ export interface MeteredStream {
 const labelNames = ['service', 'caller', 'peer', 'caller_partition']
 
 export class CallerUsage {
-  /** By service and origin, then by caller. */
+  /** Usage keyed by service and origin (peer or partition), then by caller. */
   readonly #origins = new Map<string, Map<string, Usage>>()
-  /** For each open stream: adds its bytes since the last call. */
+  /** One function for each open stream, which adds the stream's bytes since the previous call to its caller's usage. */
   readonly #flushes = new Set<() => void>()
 
   constructor(registry: Registry) {
@@ -72,7 +75,7 @@ export class CallerUsage {
     return callers.get(caller)!
   }
 
-  /** Counts all bytes of the stream, also while it is open. */
+  /** Adds the stream's bytes to `usage`, both while the stream is open and when it closes. */
   follow(stream: MeteredStream, usage: Usage): void {
     let read = 0
     let written = 0
@@ -80,7 +83,7 @@ export class CallerUsage {
       const { bytesRead = 0, bytesWritten = 0 } = stream
       usage.receivedBytes += bytesRead - read
       read = bytesRead
-      // It includes queued bytes, so it falls when a socket is destroyed.
+      // `bytesWritten` includes queued bytes, so it can decrease when a socket is destroyed.
       if (bytesWritten <= written) return
       usage.sentBytes += bytesWritten - written
       written = bytesWritten
@@ -92,7 +95,7 @@ export class CallerUsage {
     })
   }
 
-  /** A caller is always the same object. */
+  /** Returns the current usage. Each call returns the same `Usage` object for the same caller. */
   read(): Usage[] {
     for (const flush of this.#flushes) flush()
     return [...this.#origins.values()].flatMap(callers => [...callers.values()])

@@ -2,10 +2,13 @@
 import { forwardedUri, type Authorizer } from '../../mesh/authorization/authorize.ts'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 
-/** Names the rule that denied a request. Sent to callers of the own partition only. */
+/** The response header that names the rule that denied a request. It is sent only to callers in the same partition. */
 export const denyHeader = 'x-isthmus-deny'
 
-/** The service that was authorized; its name is empty if there is none. `xfcc`: only if a gateway of the own partition sent it. */
+/**
+ * Returns the calling service, with an empty name if the identity is not a service. Pass `xfcc` (X-Forwarded-Client-Cert) only if a gateway
+ * of this partition sent it.
+ */
 export function callerOf(authorizer: Authorizer, uri: string, xfcc: string | undefined): ServiceName {
   const { identity, peer = '', partition } = authorizer.identify((xfcc === undefined ? undefined : forwardedUri(xfcc)) ?? uri) ?? {}
   return identity?.kind === 'service' ? { service: identity.service, peer, partition } : { service: '', peer }

@@ -21,7 +21,7 @@ export function bucketOf(durationMs: number): number {
   return bucket
 }
 
-/** prom-client's own histogram hashes the labels for every observation, and cannot be given counts. */
+/** Registers a custom histogram, because prom-client's own hashes the labels for every observation and cannot be given precomputed counts. */
 export function registerDurations(registry: Registry, description: MetricDescription, read: () => Series[]): void {
   registerCollected(registry, 'histogram', description, () => read().flatMap(each => valuesOf(description.name, each)))
 }

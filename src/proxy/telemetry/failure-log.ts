@@ -11,10 +11,10 @@ import { visible } from '../../lib/text/escaped-text.ts'
 import type { Cause, RequestRecord } from './request-record.ts'
 
 const intervalMs = 10_000
-/** Most combinations of upstream and cause that are tracked. */
+/** The maximum number of tracked combinations of upstream and cause. */
 const maxCauses = 1024
 
-/** For each time limit, the setting that it comes from. */
+/** For each timeout, the name of the setting that configures it. */
 export type TimeSettings = Readonly<Record<TimeLimit, string>>
 
 export class FailureLog {
@@ -26,7 +26,7 @@ export class FailureLog {
     this.#logger = logger
   }
 
-  /** The first line has the facts of `record`, which must have ended. */
+  /** Logs or counts one failure. The first log line includes the fields of `record`, which must have ended. */
   report(level: 'info' | 'warn', upstream: string, text: string, record?: RequestRecord): void {
     const key = `${upstream}\0${text}`
     const count = this.#counts.get(key)
@@ -47,7 +47,7 @@ export class FailureLog {
   }
 }
 
-/** The time limit that has ended a request. Must be called before the attempts are ended. */
+/** Returns the timeout that ended a request. Call this before ending the attempts. */
 export function limitReached(attempts: RequestAttempts): ReturnType<RequestAttempts['limitReached']> {
   return attempts.limitReached(performance.now(), defaultHttp1Limits.requestTimeoutMs, defaultHttp1Limits.bodyIdleTimeoutMs)
 }
@@ -60,7 +60,7 @@ export function failureText(server: string, { reason }: Outcome, attempts: Reque
   return `a call to ${server} ${what} ${formatDuration(ms)}: ${settings[limit]} sets this limit`
 }
 
-/** Reused while it is the same, because descriptions of calls are cached by the identity of their cause. */
+/** The last cause is reused while it stays equal, because call descriptions are cached by the object identity of their cause. */
 let lastTimeout: Cause | undefined
 
 export function timeoutCause(attempts: RequestAttempts, setBy: TimeSettings): Cause {

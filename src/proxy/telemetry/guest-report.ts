@@ -1,4 +1,7 @@
-/** Collects what only a mesh gateway knows about guests, for its traffic reports. Anyone can cause refusals, so their number is bounded. */
+/**
+ * Collects a mesh gateway's refusals of guests and the state of its guest certificate, for its traffic reports. Anyone can cause refusals,
+ * so the number of entries is bounded.
+ */
 import { LRUCache } from 'lru-cache'
 import { reportLimits, type GuestsReport } from '../../wire/traffic-report.ts'
 
@@ -6,7 +9,7 @@ import { reportLimits, type GuestsReport } from '../../wire/traffic-report.ts'
 const reportedMs = 15 * 60_000
 
 export class GuestReport {
-  /** Set by a mesh gateway. */
+  /** Returns the state of the certificate that is presented to guests. The mesh gateway replaces this function. */
   certificate: () => GuestsReport['certificate'] = () => undefined
   readonly #refusals = new LRUCache<string, { guest: string; cause: string; count: number; atMs: number }>({
     max: reportLimits.guestRefusals,

@@ -1,6 +1,6 @@
 /**
- * Notices an app that accepts only its own host name. The sidecar does not read bodies, so the evidence is that the app has refused every request for a
- * name, with a status that such apps use.
+ * Detects an app that rejects unknown Host headers. The sidecar does not read bodies, so the evidence is that the app has refused every
+ * request for one host name, with a status that such apps use.
  */
 import { isIP } from 'node:net'
 import type { TrafficReport } from '../../wire/traffic-report.ts'
@@ -13,7 +13,7 @@ export class HostRefusals {
   #lastAccepted = ''
   #refused: { host: string; status: number; atMs: number } | undefined
 
-  /** `host` is the one that the caller has sent, and `status` that of the app. */
+  /** Records the Host that the caller sent and the status with which the app responded. */
   note(host: string, status: number): void {
     if (host === this.#lastAccepted) return
     if (!isHostRefusal(status)) {
@@ -30,7 +30,7 @@ export class HostRefusals {
   }
 }
 
-/** Such apps accept loopback addresses and `localhost`. */
+/** True for a host name other than `localhost`. IP addresses are excluded, because apps that check the Host accept loopback addresses. */
 function isName(host: string): boolean {
   const name = host.replace(/:\d+$/, '')
   return host.length <= limits.nameLength && name !== 'localhost' && !name.startsWith('[') && isIP(name) === 0

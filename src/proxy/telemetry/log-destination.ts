@@ -1,6 +1,6 @@
 /**
- * Opens the destination of an access log. Path and format come from the cluster, so together they could append any text to any file of this
- * user, such as its authorized_keys. Therefore the host decides which directories may hold access logs.
+ * Opens the destination of an access log. The path and the format come from the cluster's configuration, so together they could append any
+ * text to any file of this user, such as authorized_keys. The proxy's host therefore decides which directories may hold access logs.
  */
 import { constants, write, writeSync } from 'node:fs'
 import { open, realpath, type FileHandle } from 'node:fs/promises'
@@ -13,7 +13,7 @@ import { standardStream } from '../../lib/output/standard-streams.ts'
 export interface LogDestination {
   /** Writes of up to this size are not mixed with those of other processes. */
   atomicBytes: number
-  /** A file that may be rotated. */
+  /** True for a regular file, which log rotation may replace. */
   isRotated: boolean
   /** Returns the number of bytes written. Never blocks the event loop; fails with EAGAIN while a reader is behind. */
   write(bytes: Buffer): number | Promise<number>
@@ -64,7 +64,7 @@ function pipe(file: FileHandle): LogDestination {
   return { atomicBytes: atomicBytes.pipe, isRotated: false, write: bytes => writeSync(file.fd, bytes), close: () => file.close() }
 }
 
-/** Only a file is written by the thread pool: a write that waits there for a reader would keep the process from ending. */
+/** Uses the thread pool only if the stream is a file. A pool write that blocks on a slow reader would keep the process from exiting. */
 function standardDestination(descriptor: 1 | 2): LogDestination {
   const stream = standardStream(descriptor)
   return {

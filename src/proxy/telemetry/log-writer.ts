@@ -1,6 +1,6 @@
 /**
  * Writes the lines of an access log in batches, without ever making a request wait. Each write ends at the end of a line, so several workers
- * can share a destination. Lines that cannot be written are dropped and counted. A file is opened again each second, which follows its rotation.
+ * can share a destination. Lines that cannot be written are dropped and counted. A file is reopened every second to follow log rotation.
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { messageOf } from '../../lib/errors.ts'
@@ -23,10 +23,10 @@ export class LogWriter {
   readonly #path: string
   readonly #losses: Losses
   readonly #collect: () => void
-  /** Lines are collected in `#batch`, and wait in `#queue`. */
+  /** The batch that collects new lines. Finished batches wait in `#queue`. */
   #batch: Buffer | undefined
   #length = 0
-  /** Doubles whenever a batch fills, because a shared process has hundreds of quiet logs. */
+  /** The batch size starts small and doubles whenever a batch fills, because a shared process has hundreds of logs with little traffic. */
   #batchBytes = firstBatchBytes
   readonly #queue: Buffer[] = []
   /** A batch that was written, for reuse. */
@@ -35,11 +35,11 @@ export class LogWriter {
   #reopenTimer: NodeJS.Timeout | undefined
   #destination: LogDestination | undefined
   #writing: Promise<void> | undefined
-  /** The last write ended within a line. */
+  /** True if the last write stopped in the middle of a line. */
   #isCut = false
   #closed = false
 
-  /** `collect` is called before each flush, to write the lines that `scheduleFlush` has announced. */
+  /** `collect` is called before each flush, so that the owner can write the lines that it has held back since it called `scheduleFlush`. */
   constructor(path: string, losses: Losses, collect = () => {}) {
     this.#collect = collect
     this.#path = path
@@ -48,7 +48,7 @@ export class LogWriter {
     this.#enqueue(Buffer.alloc(0))
   }
 
-  /** Copies the line. */
+  /** Queues a copy of the line, so the caller may reuse its buffer. */
   write(line: Uint8Array): void {
     if (this.#length + line.length > this.#batchBytes) {
       this.#endBatch()
@@ -69,7 +69,7 @@ export class LogWriter {
     this.#flushTimer ??= this.#flushLater()
   }
 
-  /** Writes what is queued, for `limitMs` at most. */
+  /** Writes the queued lines, and waits at most `limitMs` for that. */
   async flush(limitMs: number): Promise<void> {
     this.#collect()
     clearTimeout(this.#flushTimer)
@@ -89,7 +89,7 @@ export class LogWriter {
   #flushLater(): NodeJS.Timeout {
     return setTimeout(() => {
       this.#collect()
-      // While a write lasts, the batch goes on filling.
+      // While a write is in progress, keep filling the current batch.
       this.#flushTimer = this.#writing && this.#flushLater()
       if (this.#writing === undefined) this.#endBatch()
     }, logWriterLimits.flushMs).unref()
@@ -146,7 +146,7 @@ export class LogWriter {
     return destination
   }
 
-  /** A write that is under way ends first. */
+  /** Closes the destination. A write in progress finishes first. */
   #release(): void {
     clearTimeout(this.#reopenTimer)
     this.#destination?.close().catch(() => {})

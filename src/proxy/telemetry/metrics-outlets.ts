@@ -1,6 +1,6 @@
 /**
- * Takes the metrics of a proxy to other hosts, as its snapshot says: a port for Prometheus that serves nothing else, and statsd sinks. Of several workers,
- * the supervisor has them. None of them can keep the proxy from serving.
+ * Exports a proxy's metrics as its snapshot configures: on a dedicated port for Prometheus, and to statsd sinks. With several workers, the
+ * supervisor runs these exporters. A failing exporter never keeps the proxy from serving.
  */
 import { createServer, type Server } from 'node:http'
 import { hostPort } from '../../lib/net/address.ts'
@@ -13,10 +13,10 @@ import { sinkAddress, type MetricsSettings } from '../../mesh/config/metrics-set
 import type { ListeningSockets, OutletSettings } from '../sockets/listening-sockets.ts'
 
 export interface MetricsOutletsOptions {
-  /** One entry for each process. */
+  /** Returns the metrics of each process of the proxy. */
   read: () => Promise<MetricsJson[]>
   sockets: ListeningSockets
-  /** Default: `metricsSocket`. */
+  /** The name under which the listening socket is registered. Default: `metricsSocket`. */
   socketName?: string
   logger: Logger
 }
@@ -24,7 +24,7 @@ export interface MetricsOutletsOptions {
 export const metricsSocket = 'metrics'
 
 const retryMs = 5000
-/** Scrapes within this time get the same text, so that other hosts cannot keep the proxy busy. */
+/** The scrape response is cached for this long, so that other hosts cannot keep the proxy busy by scraping. */
 const sameTextMs = 250
 
 export class MetricsOutlets {
@@ -52,7 +52,7 @@ export class MetricsOutlets {
     this.#sinks = (['statsd', 'dogstatsd'] as const).flatMap(dialect => this.#sink(dialect, settings) ?? [])
   }
 
-  /** Ends open connections too: Prometheus would go on scraping a process that was replaced. */
+  /** Releases the scrape port for a hot restart. Open connections are closed, too, or Prometheus would keep scraping the replaced process. */
   handOver(): void {
     this.#closed = true
     this.#port?.close()

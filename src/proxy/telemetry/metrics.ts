@@ -1,6 +1,6 @@
 /**
- * All metrics of the proxies. Label values come from the plan and from the constants here, so their number is bounded; names of
- * callers have a limit. Requests increment plain numbers that are looked up beforehand; prom-client reads them at a scrape.
+ * All metrics of the proxies. Label values come from the plan and from the constants here, so their number is bounded; caller names have
+ * their own limit. A request increments plain counters that were looked up beforehand, and prom-client reads them at each scrape.
  */
 import { createRegistry, Gauge, registerCounter, Registry } from '../../lib/metrics.ts'
 import type { EjectionCause } from '../../mesh/balance/outlier.ts'
@@ -14,10 +14,10 @@ import { bucketOf, durationBoundsMs, registerDurations, type Durations } from '.
 import type { Outcome } from '../http1/request-handler.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
 
-/** Combinations of caller and reason that are counted apart, for each peer and partition. Further callers are counted as `*`. */
+/** The maximum number of denial series (caller and reason) for each peer and partition. Further callers are counted as `*`. */
 export const maxDenialSeries = 256
 
-/** A number that only grows. */
+/** A counter's value, which only increases. */
 export interface Tally {
   count: number
 }
@@ -25,7 +25,7 @@ export interface Tally {
 export type StatusClass = '1xx' | '2xx' | '3xx' | '4xx' | '5xx' | 'none'
 export type DecisionLabel = 'allow' | 'audit' | 'deny-intention' | 'deny-default' | 'deny-peer-default' | 'deny-identity' | 'malformed'
 export type Direction = 'inbound' | 'outbound' | 'gateway' | 'expose'
-/** How a connection between an app and the mesh in its process is made. */
+/** The transport between an app and its in-process sidecar. */
 export type Via = 'memory' | 'socket'
 export type CircuitLimit = 'connections' | 'pending' | 'requests'
 export type RetryOutcome = 'ok' | 'failed' | 'over-budget'
@@ -69,19 +69,19 @@ export class ProxyMetrics {
   /** The service of the proxy, from its plan. */
   service = ''
   readonly #labels: { component: string; proxy?: string }
-  /** By upstream; see `CallCounts`. */
+  /** The number of requests by upstream that took longer than `slowMs` because they were streams, downloads or uploads. */
   readonly transfers = new Map<string, number>()
   readonly hostRefusals = new HostRefusals()
   readonly guests = new GuestReport()
   readonly durations = new Map<string, Durations>()
-  /** For traffic reports: the last failure, by the tally of its series. */
+  /** For traffic reports: the last failure of each series of isthmus_proxy_failures_total, keyed by that series' counter. */
   readonly #lastFailures = new Map<Tally, LastFailure>()
-  /** For traffic reports: requests that a peer or another partition denied, by upstream and by `names.of` the target. */
+  /** For traffic reports: the number of requests that a peer or another partition denied, keyed by upstream and then by `names.of(target)`. */
   readonly remoteDenials = new Map<string, Map<string, number>>()
-  /** By peer and partition. */
+  /** The number of denial series of each peer and partition, for the limit `maxDenialSeries`. */
   readonly #denialSeries = new Map<string, number>()
   readonly #families = new Map<string, Family>()
-  /** Functions that return the current values of the gauges. The parts of the proxy replace them. */
+  /** Functions that return the current values of the gauges. Each component of the proxy installs its own. */
   readonly gauges = {
     leafExpirySeconds: (): number => 0,
     snapshotAgeSeconds: (): number => 0,
@@ -89,18 +89,18 @@ export class ProxyMetrics {
     /** Names of the upstreams whose port cannot be bound. */
     unbound: (): readonly string[] => [],
     open: new Map<Direction, () => number>(),
-    /** By upstream. A gateway has a single entry. */
+    /** The number of ejected endpoints of each upstream. A gateway has a single entry. */
     ejected: new Map<string, () => number>(),
-    /** By chain and resolver: the index of the target in use. */
+    /** The index of the failover target in use, for each discovery chain and resolver. */
     failover: new Map<string, () => number>(),
-    /** By upstream: the index of the group of endpoints in use. */
+    /** The index of the locality tier in use, for each upstream. */
     locality: new Map<string, () => number>(),
-    /** By peer. */
+    /** The number of usable reverse sessions with each peer. */
     reverseSessions: new Map<string, () => number>(),
     pool: { idle: (): number => 0, busy: (): number => 0, sessions: (): number => 0 },
   }
 
-  /** With `proxy`, the process is shared: each series names its proxy and service, and process metrics are left out. */
+  /** Pass `proxy` if several proxies share the process. Each series then names its proxy and service, and process metrics are left out. */
   constructor(component: string, proxy?: string) {
     this.#labels = { component, ...(proxy && { proxy }) }
     this.registry = proxy ? new Registry() : createRegistry(component)
@@ -267,7 +267,7 @@ export class ProxyMetrics {
     this.remoteDenials.set(upstream, counts.set(key, (counts.get(key) ?? 0) + 1))
   }
 
-  /** Like `counted`, with the last failure of each series. */
+  /** Yields the labels, the count and the last failure of each series of isthmus_proxy_failures_total. */
   *failures(): Generator<[Record<string, string>, number, LastFailure]> {
     for (const { labels, tally } of this.#families.get('isthmus_proxy_failures_total')!.tallies.values())
       yield [labels, tally.count, this.#lastFailures.get(tally)!]
@@ -314,12 +314,12 @@ export class ProxyMetrics {
     return this.#tally('isthmus_proxy_failovers_total', { upstream, target, direction })
   }
 
-  /** Labels and count of each series of a counter that is not 0. The labels of a series are always the same object. */
+  /** Yields the labels and the count of each nonzero series of a counter. A series always has the same labels object. */
   *counted(name: string): Generator<[Record<string, string>, number]> {
     for (const { labels, tally } of this.#families.get(name)!.tallies.values()) if (tally.count > 0) yield [labels, tally.count]
   }
 
-  /** Grows whenever anything is counted. */
+  /** Returns a sum that increases whenever anything is counted, so that callers can detect activity. */
   activity(): number {
     let sum = 0
     for (const { tallies } of this.#families.values()) for (const { tally } of tallies.values()) sum += tally.count

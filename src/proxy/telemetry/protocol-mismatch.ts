@@ -1,11 +1,11 @@
-/** Tells the bytes of another protocol from a faulty HTTP request, and words the log line for both. */
+/** Distinguishes traffic of another protocol from a malformed HTTP request, and builds the log message for each. */
 import type { CallFacts } from '../../mesh/records/request-facts.ts'
 import { bad, refusalOf } from '../http1/refusals.ts'
 
-/** The refusals of a first line that is no request line of HTTP/1.x. */
+/** The parser's refusal reasons that mean that the first line is not an HTTP/1.x request line. */
 const noRequestLine = new Set([bad.method, bad.tls, bad.target, bad.requestLine, bad.version].map(code => refusalOf(code).reason))
 
-/** Anyone can send anything to an edge gateway, so only the own app and authenticated callers count. */
+/** True for a malformed request from the local app or an authenticated caller. Others are ignored, because anyone can reach an edge gateway. */
 export function isMalformedInMesh({ reason, door, peerUri }: CallFacts, upstream: string): boolean {
   return reason === 'malformed-request' && (door === 'outbound' ? upstream !== '' : peerUri !== '')
 }

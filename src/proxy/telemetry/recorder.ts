@@ -1,6 +1,6 @@
 /**
- * Passes the records of a proxy to what its plan asks for: the access log, the tracer and taps. Denials go to the proxy's own log in any
- * case. None of them can delay or fail a request: each has a bounded queue, and counts what it drops.
+ * Passes a proxy's request records to the outputs that are enabled: the access log, the tracer and taps. Denials always go to the proxy's
+ * own log as well. No output can delay or fail a request: each has a bounded queue, and counts what it drops.
  */
 import { hostname } from 'node:os'
 import { logInternalError } from '../../lib/internal-error.ts'
@@ -25,23 +25,23 @@ import { Tracer } from './tracer.ts'
 export interface RecorderOptions {
   metrics: ProxyMetrics
   logger: Logger
-  /** Without it, taps are ignored. */
+  /** The client through which taps report. Without it, taps are ignored. */
   agent?: InternalClient
 }
 
-/** Time for the last lines and spans of a proxy that stops. */
+/** How long a stopping proxy waits for its last log lines and spans to be sent. */
 const closeMs = 1000
 const linesPerBatch = 64
 const ownLeafExpired: Cause = { reason: 'certificate-expired', detail: 'the certificate of this proxy has expired' }
 
 export class Recorder {
-  /** Every request is wanted, by an access log or a tap. */
+  /** True while an access log or a tap needs a record of every request. */
   isActive = false
   tracer: Tracer | undefined
   readonly #options: RecorderOptions
   readonly #failures: FailureLog
   readonly #taps: TapReports | undefined
-  /** The settings in use, as JSON. */
+  /** The applied settings as JSON, to detect changes. */
   readonly #applied = new Map<string, string>()
   #calls: Calls | undefined
   #lines: LogLines | undefined
@@ -74,7 +74,7 @@ export class Recorder {
     this.#updateActive()
   }
 
-  /** Takes what the last `sync` line of the snapshot stream says about taps. */
+  /** Applies the list of open taps from the latest `sync` line of the snapshot stream. */
   updateTaps(proxyId: string, ask: unknown): void {
     this.#taps?.update(proxyId, ask)
     this.#updateActive()
@@ -85,7 +85,7 @@ export class Recorder {
     try {
       const { metrics } = this.#options
       const { connection, outcome } = record
-      // The server closes such a connection without saying why.
+      // If this proxy's certificate has expired, the upstream closes the connection without a reason, so supply the cause here.
       if (outcome.source === 'upstream' && connection.door !== 'inbound' && metrics.gauges.leafExpirySeconds() < 0)
         record.cause = ownLeafExpired
       const call = this.#calls.of(record)
@@ -117,7 +117,7 @@ export class Recorder {
     this.#options.metrics.hostRefusals.note(host, status)
   }
 
-  /** The fields of a line in the proxy's own log about a record that has ended. */
+  /** Returns the fields that describe a finished record in the proxy's own log. */
   fieldsOf(record: RequestRecord): Record<string, string> {
     if (this.#calls === undefined) return {}
     const { caller, reason, detail, intention, target, endpoint, method } = this.#calls.of(record)
@@ -135,7 +135,9 @@ export class Recorder {
     return Object.fromEntries(Object.entries(fields).flatMap(([name, value]) => (value === '' ? [] : [[name, visible(value)]])))
   }
 
-  /** Converts a monotonic time. `Date.now()` alone has whole milliseconds, in which a span could begin before its parent. */
+  /**
+   * Converts a monotonic time to wall-clock time. `Date.now()` has only whole milliseconds, so with it a span could start before its parent.
+   */
   wallMs(monotonicMs: number): number {
     if (monotonicMs - this.#checkedMs > 1000) {
       const [before, wallMs, after] = [performance.now(), Date.now(), performance.now()]
@@ -146,7 +148,7 @@ export class Recorder {
     return monotonicMs + this.#offsetMs
   }
 
-  /** Writes the lines and sends the spans that are waiting, before an end of the process that isthmus does not control. */
+  /** Flushes the waiting log lines and spans. Call this before a process exit that isthmus does not control. */
   async flush(): Promise<void> {
     await Promise.all([this.#writer?.flush(closeMs), this.tracer?.flush(closeMs)])
   }
@@ -154,7 +156,7 @@ export class Recorder {
   async close(): Promise<void> {
     this.#taps?.close()
     if (this.#writer === undefined && this.tracer === undefined) return
-    // Connections that were just destroyed are recorded when they have closed.
+    // A connection is recorded at its close event, so wait for the events of the connections that were just destroyed.
     for (let turn = 0; turn < 2; turn++) await new Promise(setImmediate)
     this.#writeLines()
     const closing = [this.#writer, this.tracer].filter(each => each !== undefined)
@@ -199,7 +201,10 @@ export class Recorder {
     this.isActive = this.#writer !== undefined || this.#taps?.isActive === true
   }
 
-  /** The traffic summary leaves out malformed requests as the caller's fault. Another protocol is a fault of the configuration. */
+  /**
+   * The traffic summary ignores malformed requests as the caller's fault. A protocol mismatch is a configuration error, so it gets its own
+   * reason.
+   */
   #noteMalformed(call: CallFacts, record: RequestRecord): void {
     const { upstream } = record.connection
     const isMismatch = isOtherProtocol(call)
@@ -213,7 +218,7 @@ export class Recorder {
   }
 }
 
-/** `formatNotes` has said why a format is not used. */
+/** Falls back to the default format if the configured one is invalid. The caller has already logged the reason from `formatNotes`. */
 function usableFormat(settings: FormatSettings): FormatPart[] {
   try {
     return parseFormat(settings)

@@ -1,6 +1,6 @@
 /**
- * The record of one request or TCP connection, the same for every protocol. Handlers only store references in it. Text is made of them when
- * the recorder asks, so a request that is not logged, traced or tapped costs a few assignments.
+ * The record of one request or TCP connection, the same for every protocol. Handlers only store references in it. They are converted to text
+ * only when the recorder needs it, so a request that is not logged, traced or tapped costs only a few assignments.
  */
 import type { ClientSocket } from '../sockets/client-socket.ts'
 import { hostPort } from '../../lib/net/address.ts'
@@ -27,7 +27,7 @@ export interface RecordedHead extends TracedHead {
 
 export type ReadableHead = Pick<TracedHead, 'get'>
 
-/** What a handler knows about a failure beyond its outcome. */
+/** The cause of a failure, where a handler knows more than the `Outcome` says. */
 export interface Cause {
   reason: Reason
   detail: string
@@ -52,15 +52,15 @@ export function mayBeDenial({ status, grpcStatus }: Outcome): boolean {
   return status === 403 || grpcStatus === 7
 }
 
-/** What the handshake has told about a connection. */
+/** Information from a connection's TLS handshake. */
 export interface TlsFacts {
   peerUri?: string
   serverName?: unknown
-  /** At a terminating gateway: the present plan of the service that the server name has selected. */
+  /** At a terminating gateway: returns the current plan of the service that the SNI name selected. */
   plan?: (() => Plan) | undefined
 }
 
-/** A socket, or a stream of a session. */
+/** A socket, or one stream of a multiplexed session. */
 export interface RecordedSocket
   extends
     Pick<ClientSocket, 'bytesRead' | 'bytesWritten'>,
@@ -68,7 +68,7 @@ export interface RecordedSocket
   once(event: 'close', listener: () => void): unknown
 }
 
-/** An accepted connection. The streams of a multiplexed one share it. */
+/** An accepted connection. All streams of a multiplexed connection share one instance. */
 export class RecordedConnection {
   readonly recorder: Recorder
   readonly door: Door
@@ -88,16 +88,16 @@ export class RecordedConnection {
     this.peerUri = peerUri
     this.serverName = typeof serverName === 'string' ? serverName : ''
     this.#socket = socket
-    // A closed socket no longer tells its addresses.
+    // Read the addresses now, because a closed socket no longer reports them.
     if (recorder.isActive) this.#addresses = this.#readAddresses()
   }
 
-  /** `kind` is the same for connections that differ only in their remote address. */
+  /** `kind` is a cache key that is equal for connections that differ only in their remote address. */
   get addresses(): { remote: string; local: string; kind: string } {
     return (this.#addresses ??= this.#readAddresses())
   }
 
-  /** Records a connection without requests, or one of its streams, when it closes. Until then the caller fills in the record. */
+  /** Returns a record for a TCP connection, or for one of its streams, that ends when the socket closes. The caller fills it in until then. */
   recordAtClose(socket = this.#socket): RequestRecord {
     const record = new RequestRecord(this)
     record.begunMs = performance.now()
@@ -132,13 +132,13 @@ export class RecordedConnection {
   }
 }
 
-/** Reused for the requests of an HTTP/1.1 connection, so nothing may keep it after `end`. */
+/** One record is reused for all requests of an HTTP/1.1 connection, so do not keep a reference to it after `end`. */
 export class RequestRecord implements RequestFacts {
   readonly connection: RecordedConnection
   head: RecordedHead | undefined
   outcome = noOutcome
   decision: Decision | undefined
-  /** X-Forwarded-Client-Cert of a gateway of this cluster. */
+  /** The X-Forwarded-Client-Cert header, if a gateway of this cluster sent it. */
   xfcc: string | undefined
   route = ''
   upstream: UpstreamPlan | undefined
@@ -147,7 +147,7 @@ export class RequestRecord implements RequestFacts {
   isRefusal = false
   traceId = ''
   span: OpenSpan | undefined
-  /** Monotonic, like `respondedMs`. */
+  /** The start time on the monotonic clock, which `respondedMs` also uses. */
   begunMs = 0
   private respondedMs = 0
   private response: ReadableHead | undefined
@@ -157,7 +157,7 @@ export class RequestRecord implements RequestFacts {
     this.connection = connection
   }
 
-  /** Called before the head is edited. */
+  /** Starts the record of a new request. Call this before the request head is modified. */
   begin(head: RecordedHead, nowMs: number): void {
     this.head = head
     this.target = head.target
@@ -167,7 +167,10 @@ export class RequestRecord implements RequestFacts {
     this.traceId = ''
   }
 
-  /** Opens a span if the request is sampled, and names it in the head. Called after intentions and routes have seen the head. */
+  /**
+   * Opens a span if the request is sampled, and writes its trace headers. Call this after intentions and routes have seen the original
+   * headers.
+   */
   trace(): void {
     this.connection.recorder.tracer?.begin(this)
   }
@@ -184,13 +187,16 @@ export class RequestRecord implements RequestFacts {
     if (recorder.isActive || this.span !== undefined || outcome.source !== 'app' || mayBeDenial(outcome)) recorder.record(this)
   }
 
-  /** The response has begun at once, or after a large upload. The histogram has only the handshake of an upgrade. */
+  /**
+   * True if a long duration is due to data transfer: the response began promptly, or followed a large upload. Upgrades are excluded, because
+   * the histogram records only their handshake.
+   */
   private get isTransfer(): boolean {
     const { status, requestBytes } = this.outcome
     return this.respondedMs !== 0 && status !== 101 && (this.responseMs <= slowMs || requestBytes >= uploadBytes)
   }
 
-  /** Of a TCP connection. */
+  /** True if a TCP connection failed or was denied. */
   get hasFailed(): boolean {
     return this.cause !== undefined || this.decision?.allow === false
   }

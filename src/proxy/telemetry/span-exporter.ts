@@ -1,6 +1,7 @@
 /**
- * Sends spans to a collector in batches, one at a time. A batch is tried three times if the collector is away or busy; then, and when the queue
- * is full, spans are dropped and counted. Redirects are not followed, and no text of an answer is used: the address may be any server's.
+ * Sends spans to a collector, one batch at a time. A batch is tried up to three times if the collector is unreachable or busy. After that,
+ * or when the queue is full, spans are dropped and counted. The configured address may point at any server, so redirects are not followed
+ * and no response text is used.
  */
 import type { Agent as HttpConnections, IncomingHttpHeaders, IncomingMessage } from 'node:http'
 import type { Readable } from 'node:stream'
@@ -17,7 +18,10 @@ import type { Losses } from './log-writer.ts'
 
 export const exporterLimits = {
   flushMs: 1000,
-  /** Sampling leaves few spans, and an export costs as much as a dozen requests. This is the default of OpenTelemetry's SDKs. */
+  /**
+   * The flush interval with sampling, which yields few spans, while one export costs as much as a dozen requests. The value is the default
+   * of OpenTelemetry's SDKs.
+   */
   sampledFlushMs: 5000,
   batch: 512,
   queue: 2048,
@@ -27,17 +31,17 @@ export const exporterLimits = {
   answerBytes: 32,
 } as const
 
-/** Why a batch was not taken. */
+/** The reason why the collector did not accept a batch. */
 interface Refusal {
   text: string
   mayRetry: boolean
-  /** The collector has asked for this pause. */
+  /** The delay that the collector requested with Retry-After. */
   pauseMs?: number
-  /** The number of spans, if the others were taken. */
+  /** The number of rejected spans, if the collector accepted the rest of the batch. */
   count?: number
 }
 
-/** By OTLP: cancelled, deadline exceeded, aborted, out of range, unavailable, data loss. */
+/** The gRPC statuses that OTLP defines as retryable: cancelled, deadline exceeded, aborted, out of range, unavailable, data loss. */
 const retriedGrpcStatuses = new Set([1, 4, 10, 11, 14, 15])
 const retriedStatuses = new Set([429, 502, 503, 504])
 const grpcPrefixBytes = 5
@@ -73,7 +77,7 @@ export class SpanExporter {
     else this.#flushLater()
   }
 
-  /** Sends what is queued, for `limitMs` at most. */
+  /** Sends the queued spans, and gives up after `limitMs`. */
   async flush(limitMs: number): Promise<void> {
     const timer = setTimeout(() => {
       this.#timeUp.abort()
@@ -118,7 +122,7 @@ export class SpanExporter {
       const { text, mayRetry, pauseMs = 0, count = spans.length } = refusal
       if (!mayRetry || attempt === exporterLimits.attempts || this.#isFlushing) {
         this.#drop(Math.min(count, spans.length), text)
-        // The pause also holds for the next batch.
+        // The requested pause also applies to the next batch.
         if (pauseMs > 0 && !this.#isFlushing) await pause(pauseMs)
         return
       }
@@ -191,7 +195,7 @@ export class SpanExporter {
   }
 }
 
-/** Reads a body and keeps its first bytes. */
+/** Consumes a response body, and returns a function that gives its first bytes. */
 function startOf(body: Readable): () => Buffer {
   let start = Buffer.alloc(0)
   body.on('data', (chunk: Buffer) => {
@@ -216,5 +220,7 @@ function partialRefusal(start: Buffer): Refusal | undefined {
   return count === 0 ? undefined : { text: 'it has rejected some of them; its own log says why', mayRetry: false, count }
 }
 
-/** The collector may be an upstream in the mesh. Without this header, each export would make spans for the next one. */
+/**
+ * Marks an export as not sampled. The collector may be an upstream in the mesh, and each export would otherwise create more spans to export.
+ */
 const notSampled = { traceparent: `00-${'1'.padStart(32, '0')}-${'1'.padStart(16, '0')}-00` }

@@ -1,6 +1,6 @@
 /**
- * Reports the requests that open taps ask for to the agent, in batches. A tap ends here when the agent stops asking for it, when
- * the cluster no longer knows it, or after 30 failed reports in a row.
+ * Sends the requests that match open taps to the agent, in batches. The proxy ends a tap when the agent no longer lists it, when a report is
+ * answered with not-found, or after 30 failed reports in a row.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { textOf } from '../../mesh/match/text.ts'
@@ -50,7 +50,7 @@ export class TapReports {
       const rate = new TokenBucket(tapLimits.eventsPerSecond, tapLimits.eventsPerSecond)
       const open: OpenTap = { tap, rate, events: [], skipped: 0, failures: 0, isFirst: true, timer: undefined }
       this.#open.add(open)
-      // The first report tells that this proxy is attached.
+      // Send a first report at once, to tell the tap's reader that this proxy is attached.
       this.#reportAfter(0, open)
     }
   }

@@ -1,6 +1,6 @@
 /**
- * Decides which requests get a span, and describes them by OpenTelemetry's semantic conventions. The headers of a request without a span are
- * not changed: no span then names a parent that was never sent, and the app's own sampler stays free to decide.
+ * Decides which requests get a span, and describes them by OpenTelemetry's semantic conventions. A request without a span keeps its headers
+ * unchanged, so no later span refers to a parent that was never exported, and the app's own sampler can still decide.
  */
 import { randomBytes } from 'node:crypto'
 import { hostname } from 'node:os'
@@ -35,7 +35,7 @@ export class Tracer {
   readonly #exporter: SpanExporter
   readonly #rate = new TokenBucket(tracerLimits.spansPerSecond, tracerLimits.spansPerSecond)
   readonly #descriptions = new WeakMap<CallFacts, Description>()
-  /** Random hexadecimal digits that are not used yet. */
+  /** A buffer of random hexadecimal digits for new ids. */
   #digits = ''
 
   constructor(tracing: Tracing, self: Self, losses: Losses) {
@@ -56,7 +56,7 @@ export class Tracer {
     const { head } = record
     const header = head?.get('traceparent')
     const first = header === undefined ? undefined : parseTraceparent(header)
-    // Several headers name no valid parent. Only requests that would get a span pay for the search.
+    // Multiple traceparent headers are invalid. Search for duplicates only if the request is sampled, to keep the others cheap.
     const given = first?.isSampled === true && head!.hasSeveral('traceparent') ? undefined : first
     const parent = this.#withB3 && head !== undefined ? eitherOf(given, readB3(head)) : given
     if (parent !== undefined) record.traceId = parent.traceId
@@ -122,7 +122,10 @@ export class Tracer {
     return this.#exporter.close(limitMs)
   }
 
-  /** Only the caller's sidecar draws lots. If later hops did, most traces would lack their beginning. */
+  /**
+   * Decides whether to start a new trace. Only the caller's sidecar samples at random; if later hops did, most traces would lack their
+   * beginning.
+   */
   #starts({ connection, head }: RequestRecord): boolean {
     if (this.#sampledFraction === 1) return true
     return connection.door === 'outbound' && (Math.random() < this.#sampledFraction || head?.get('x-client-trace-id') !== undefined)
@@ -136,7 +139,7 @@ export class Tracer {
   }
 }
 
-/** `traceparent` decides. If both name the same trace, B3 says how its id is written: it may have 16 digits. */
+/** Prefers the W3C context. If both name the same trace, B3's form of the trace id is kept, because it may have only 16 digits. */
 function eitherOf(w3c: TraceContext | undefined, b3: TraceContext | undefined): TraceContext | undefined {
   return w3c !== undefined && w3c.traceId === b3?.traceId.padStart(32, '0') ? { ...w3c, traceId: b3.traceId } : (w3c ?? b3)
 }

@@ -4,9 +4,9 @@
  */
 
 export interface Explained {
-  /** The end of a sentence. */
+  /** A clause that completes a sentence, such as "no route matches". */
   cause: string
-  /** Undefined where `why` says more. */
+  /** The next step for the user. Undefined where running `isthmus why` gives a better answer. */
   advice?: string
 }
 
@@ -14,11 +14,11 @@ export interface Explained {
 export type ResponseFlag = '-' | 'NR' | 'UH' | 'UF' | 'UT' | 'UO' | 'RL' | 'UC' | 'DC' | 'DPE' | 'UPE'
 
 interface Definition {
-  /** Present if `why` can report it: its meaning there. */
+  /** The reason's meaning in `isthmus why`; present only if that command can report it. */
   why?: string
-  /** Present if a proxy can record it for a real call. */
+  /** The explanation and the Envoy response flag; present only if a proxy can record this reason for a real call. */
   call?: Explained & { flag: ResponseFlag }
-  /** Present if it is a denial. Completes "calls are denied". */
+  /** Completes the sentence "calls are denied ..."; present only for denials. */
   denial?: string
 }
 

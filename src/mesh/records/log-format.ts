@@ -10,7 +10,7 @@ export interface Placeholder {
   name: string
   argument: string
   maxLength: number
-  /** It is a whole JSON value: a number, a string in quotes, or null. */
+  /** True if the operator is a whole JSON value, and is written as a number, a quoted string or null. */
   isTyped: boolean
 }
 export type FormatPart = string | Placeholder
@@ -18,11 +18,11 @@ export type FormatPart = string | Placeholder
 export interface FormatSettings {
   jsonFormat?: string | undefined
   textFormat?: string | undefined
-  /** Set outside the default partition, where the default format has one member more. */
+  /** The proxy's partition, unless that is `default`. If it is set, the default format includes the field `partition`. */
   partition?: string | undefined
 }
 
-/** The members that pipelines for Consul's logs expect, and the words of `why`. */
+/** The fields of the default JSON format: those that log pipelines for Consul expect, and some in the vocabulary of `isthmus why`. */
 const defaultMembers = {
   start_time: 'START_TIME',
   door: 'ISTHMUS_DOOR',
@@ -40,7 +40,7 @@ const defaultMembers = {
   x_forwarded_for: 'REQ(X-FORWARDED-FOR)',
   upstream_service_time: 'RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)',
 }
-/** Members that are named after their operator. */
+/** Further default fields, whose operator is the field's name in upper case. */
 const namedMembers = `duration bytes_received bytes_sent trace_id protocol response_flags response_code_details route_name upstream_host
   upstream_cluster upstream_local_address upstream_transport_failure_reason downstream_local_address downstream_remote_address
   requested_server_name connection_termination_details`.split(/\s+/)
@@ -53,7 +53,7 @@ export function parseFormat({ jsonFormat = '', textFormat = '', partition }: For
   return [...parts, '\n']
 }
 
-/** Warnings about a format, for the one who writes it. */
+/** Returns warnings for the author of a log format. */
 export function formatNotes(settings: FormatSettings): string[] {
   const member = `AccessLogs.${settings.textFormat ? 'TextFormat' : 'JSONFormat'}`
   const context = { secrets: new Secrets(), hostname: '' }
@@ -79,7 +79,7 @@ function objectOf(jsonFormat: string, hasPartition: boolean): object {
     const value: unknown = JSON.parse(jsonFormat)
     if (typeof value === 'object' && value !== null && !Array.isArray(value)) return value
   } catch {
-    // Refused below.
+    // Fall through to the error below.
   }
   throw invalid('write a JSON object, such as {"status": "%RESPONSE_CODE%"}')
 }

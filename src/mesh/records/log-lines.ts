@@ -1,7 +1,7 @@
 /**
- * Makes the lines of an access log. Every value is escaped, in text formats, too. The last line of each `CallFacts` is kept as bytes, and a
- * request replaces only the values that differ. Joining a new text for each line and encoding it costs much more. A request only stores its values;
- * lines are made in batches, while their code is in the CPU's caches.
+ * Formats the lines of an access log. Every value is escaped, even in text formats. Building and encoding a new string for each line is
+ * expensive, so the last line for each `CallFacts` is cached as bytes, and a request replaces only the values that differ. A request only
+ * stores its values; the lines are formatted later in batches, which keeps the formatting code in the CPU's caches.
  */
 import { escaped } from '../../lib/text/escaped-text.ts'
 import { textOf } from '../match/text.ts'
@@ -15,7 +15,7 @@ interface Slot {
   format: RequestOperator['format']
   /** Bytes since the end of the previous slot. */
   gap: number
-  /** The value in the line, and the number of its bytes. Null before the first request. */
+  /** The value currently in the line, or null before the first request. `length` is its size in bytes. */
   value: Value | null
   length: number
 }
@@ -28,7 +28,7 @@ export class LogLines {
   readonly #parts: (string | [Placeholder, Operator])[]
   readonly #lines = new WeakMap<CallFacts, Line>()
   readonly #readers: RequestOperator['read'][]
-  /** The requests that wait for `take`, and one value for each of them and each reader. */
+  /** The requests that wait for `take`. `#values` holds one value for each request and reader. */
   readonly #calls: CallFacts[] = []
   readonly #values: Value[] = []
 
@@ -37,7 +37,7 @@ export class LogLines {
     this.#readers = this.#parts.flatMap(part => (typeof part !== 'string' && 'read' in part[1] ? part[1].read : []))
   }
 
-  /** Returns the number of waiting requests. */
+  /** Queues a request for `take`, and returns the number of queued requests. */
   add(call: CallFacts, request: RequestFacts): number {
     const readers = this.#readers
     const first = this.#calls.length * readers.length
@@ -45,14 +45,14 @@ export class LogLines {
     return this.#calls.push(call)
   }
 
-  /** Makes the lines of the waiting requests. The bytes are valid until `write` returns. */
+  /** Formats the queued requests. The writer must copy each line, because its bytes are valid only until `write` returns. */
   take(writer: { write(line: Uint8Array): void }): void {
     let first = 0
     for (const call of this.#calls.splice(0)) {
       writer.write((this.#lines.get(call) ?? this.#newLine(call)).fill(this.#values, first))
       first += this.#readers.length
     }
-    // A header's value keeps its whole head in memory.
+    // Clear the values, because a header value keeps its whole request or response head in memory.
     this.#values.fill(undefined)
   }
 
@@ -112,7 +112,7 @@ class Line {
     }
   }
 
-  /** False if the text has a character that must be escaped or decoded. */
+  /** Copies plain ASCII text into the slot. Returns false if the text has a character that must be escaped or decoded. */
   private copyPlain(slot: Slot, at: number, text: string, quotes: 0 | 1): boolean {
     const { length } = text
     this.resize(slot, at, length + 2 * quotes)

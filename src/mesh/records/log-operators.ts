@@ -1,4 +1,7 @@
-/** The operators of access log formats: Envoy's, and `ISTHMUS_...` for what only this mesh knows. Undefined or empty means no value. */
+/**
+ * The command operators of access log formats: Envoy's, and `ISTHMUS_...` for facts specific to this mesh. Undefined or empty means no
+ * value.
+ */
 import { addressParts, type CallFacts, type RequestFacts } from './request-facts.ts'
 import { hidden, holdsUrl, withoutUrlSecrets, type Secrets } from './secrets.ts'
 import { defaultTimeFormat, timeFormatter } from './time-format.ts'
@@ -12,7 +15,7 @@ export type Operator = { shared: (call: CallFacts) => Value } | RequestOperator
 
 export interface RequestOperator {
   read: (request: RequestFacts) => Value
-  /** Converts a number that was read, when its line is made. */
+  /** Converts the number that `read` returned. It runs later, when the line is formatted. */
   format?: (value: number) => string
 }
 
@@ -23,7 +26,7 @@ export interface OperatorContext {
 
 const flagOf = (reason: string): ResponseFlag => failureReasons.get(reason)?.call?.flag ?? '-'
 
-/** Envoy's details, by its flag. */
+/** Envoy's `%RESPONSE_CODE_DETAILS%` for each response flag. */
 const details: Partial<Record<ResponseFlag, string>> = {
   NR: 'route_not_found',
   UH: 'no_healthy_upstream',
@@ -65,7 +68,7 @@ const ofCall: Readonly<Record<string, (call: CallFacts, argument: string) => Val
   UPSTREAM_HOST: call => call.endpoint,
   UPSTREAM_REMOTE_ADDRESS: call => call.endpoint,
   UPSTREAM_CLUSTER: call => call.cluster,
-  // Part of the usual formats. Requests share their connections to the upstream, so it would identify none of them.
+  // Common formats use this operator, but it has no value: requests share upstream connections, so the address would identify no request.
   UPSTREAM_LOCAL_ADDRESS: () => undefined,
   UPSTREAM_TRANSPORT_FAILURE_REASON: call => (flagOf(call.reason) === 'UF' && call.decision !== 'deny' ? call.detail : undefined),
   DOWNSTREAM_LOCAL_ADDRESS: call => call.localAddress,
@@ -99,7 +102,7 @@ const ofRequest: Readonly<Record<string, (request: RequestFacts) => Value>> = {
   TRACE_ID: request => request.traceId,
 }
 
-/** Undefined if the operator is not served. */
+/** Returns undefined for an unsupported operator. */
 export function operatorOf(given: string, argument: string, { secrets, hostname }: OperatorContext): Operator | undefined {
   const name = given.replace('_DIRECT_', '_')
   if (Object.hasOwn(ofCall, name)) return { shared: call => ofCall[name]!(call, argument) }
@@ -128,14 +131,14 @@ export function operatorOf(given: string, argument: string, { secrets, hostname 
 
 type ReadText = (request: RequestFacts) => string | undefined
 
-/** `A?B`: the header B if there is no header A. */
+/** Implements Envoy's `A?B` syntax: use the header A, or the header B if A is absent. */
 function firstOf(argument: string, reader: (header: string) => ReadText): ReadText {
   const [first, second] = argument.toLowerCase().split('?', 2).map(reader) as [ReadText, ReadText?]
   return second === undefined ? first : request => first(request) ?? second(request)
 }
 
 function requestHeader(name: string, secrets: Secrets): ReadText {
-  // Never the header of this name, with which a caller could choose the path in the log.
+  // Log the real path and never the header of this name, or a caller could forge the path in the log.
   if (name === 'x-envoy-original-path') return request => request.path
   if (name === ':path') return request => request.forwardedPath
   if (name === ':authority' || name === 'host') return request => request.authority

@@ -1,36 +1,36 @@
 /**
- * What is known about one finished request or TCP connection. Access logs, spans, `tap` and the proxy's own log are all made from it.
- * Methods, paths and header values have one character for each byte, and contain no secrets (secrets.ts).
+ * The facts about one finished request or TCP connection, from which access logs, spans, `tap` and the proxy's own log are built. Methods,
+ * paths and header values have one character for each byte, and contain no secrets.
  */
 import type { FailureReason } from './failure-reasons.ts'
 
-/** Empty if the app has answered an allowed call. */
+/** The reason for a failure or denial; empty if the app answered an allowed call. */
 export type Reason = FailureReason | ''
 
 export type Door = 'inbound' | 'outbound' | 'gateway'
 
-/** Facts that many requests share. Text is empty where a fact is unknown. */
+/** Facts that many requests have in common. A string is empty if the fact is unknown. */
 export interface CallFacts {
   readonly door: Door
   /** The service of the proxy. */
   readonly service: string
-  /** That of the proxy; absent for `default`. */
+  /** The proxy's admin partition; absent for `default`. */
   readonly partition?: string
-  /** As `why` writes them: `web`, `api@west`. */
+  /** The calling service. Like `destination`, it is written as `web` or `api@west`. */
   readonly caller: string
   readonly destination: string
-  /** Where routing led, such as `v2.api` or `api@west`. */
+  /** The target that routing selected, such as `v2.api` or `api@west`. */
   readonly target: string
   readonly route: string
-  /** Envoy's name of the target. */
+  /** The Envoy cluster name of the target. */
   readonly cluster: string
   readonly endpoint: string
-  /** Empty for TCP, like the method. */
+  /** The HTTP version. Like `method`, it is empty for TCP. */
   readonly protocol: string
   readonly method: string
-  /** 0 without a response. */
+  /** The HTTP status, or 0 if there was no response. */
   readonly status: number
-  /** -1 without one. */
+  /** The gRPC status, or -1 if there is none. */
   readonly grpcStatus: number
   readonly decision: 'allow' | 'deny' | 'audit' | ''
   readonly intention: string
@@ -48,26 +48,26 @@ export interface CallFacts {
 
 /** Facts that differ from one request to the next. */
 export interface RequestFacts {
-  /** Wall clock. */
+  /** The start time on the wall clock. */
   readonly startMs: number
   readonly durationMs: number
-  /** From the start to the head of the response; -1 without one. */
+  /** Time from the start of the request to the response headers; -1 if there was no response. */
   readonly responseMs: number
   readonly requestBytes: number
   readonly responseBytes: number
   readonly remoteAddress: string
   readonly authority: string
-  /** As it was received, and as it was forwarded. */
+  /** The path as it was received. `forwardedPath` is the path that was sent on. */
   readonly path: string
   readonly forwardedPath: string
   readonly traceId: string
-  /** These three return secrets, too: ask `Secrets` first. Header names are in lower case. */
+  /** These three methods can return secrets, so check the name with `Secrets.has` first. Pass header names in lower case. */
   requestHeader(name: string): string | undefined
   responseHeader(name: string): string | undefined
   queryParameter(name: string): string | undefined
 }
 
-/** Host and port of an address of the facts. The port of a unix socket is empty. */
+/** Splits an address into host and port. The port of a unix socket is empty. */
 export function addressParts(address: string): [host: string, port: string] {
   const [, host = address, port = ''] = /^\[?(.*?)\]?:(\d+)$/.exec(address) ?? []
   return [host, port]

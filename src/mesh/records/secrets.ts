@@ -1,4 +1,4 @@
-/** Keeps credentials out of logs, spans and `tap`. A format cannot switch this off, because its author need not own the service. */
+/** Keeps credentials out of logs, spans and `tap`. A log format cannot switch this off, because the format's author may not own the service. */
 import type { JwtProviderResource } from '../snapshot/snapshot.ts'
 
 export const hidden = '[secret]'
@@ -22,7 +22,7 @@ export class Secrets {
   }
 }
 
-/** Replaces each value of the query by `*`. No list of names could tell which of them are secret. */
+/** Replaces each query value with `*`, because no list of names could identify all parameters that are secret. */
 export function withoutQueryValues(target: string): string {
   const at = target.indexOf('?')
   if (at < 0) return target
@@ -30,12 +30,12 @@ export function withoutQueryValues(target: string): string {
   return `${target.slice(0, at)}?${parts.map(part => `${/^[^=]{1,64}=(?=[^=])/.exec(part)?.[0] ?? ''}*`).join('&')}`
 }
 
-/** Headers such as Referer and Location. */
+/** True for headers whose value is a URL, such as Referer and Location. */
 export function holdsUrl(header: string): boolean {
   return /(?:referer|location|link|ur[il]|path)$/.test(header)
 }
 
-/** Also removes the user, the password and the fragment. */
+/** Removes a URL's query values, user, password and fragment. */
 export function withoutUrlSecrets(url: string): string {
   return withoutQueryValues(url.split('#', 1)[0]!.replace(/\/\/[^/?]*@/, '//'))
 }

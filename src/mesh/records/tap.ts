@@ -1,11 +1,14 @@
-/** A tap: which requests `isthmus tap` asks the proxies of one service for, and what they report of each. */
+/**
+ * The formats of `isthmus tap`: the filter that it sends to the proxies of one service, and the events that they report for matching
+ * requests.
+ */
 import * as z from 'zod'
 import { isSameName } from '../names/service-name.ts'
 import type { CallFacts } from './request-facts.ts'
 
 export const tapLimits = { perService: 8, all: 64, eventsPerSecond: 100, textLength: 256 } as const
 
-/** Empty text matches all. */
+/** A tap's filter. An empty string matches every request. */
 export const Tap = z.object({
   id: z.string(),
   door: z.string(),
@@ -43,7 +46,7 @@ export const TapEvent = z.object({
 })
 export type TapEvent = z.infer<typeof TapEvent>
 
-/** From a proxy. `skipped`: matching requests beyond the limit. */
+/** A batch of events from one proxy. `skipped` counts the matching requests that were left out, for example because of the rate limit. */
 export const TapReport = z.object({
   tap: text,
   isFirst: z.boolean().default(false),
@@ -52,13 +55,13 @@ export const TapReport = z.object({
 })
 export type TapReport = z.infer<typeof TapReport>
 
-/** A line of the stream. `open` comes first, `attached` once from each process of a proxy, `alive` while nothing else happens. */
+/** One line of a tap's response stream. `open` comes first, `attached` comes once from each proxy process, and `alive` is a keep-alive. */
 export const TapLine = z.object({
   kind: z.enum(['open', 'attached', 'request', 'skipped', 'alive']),
   node: z.string().optional(),
   proxy: z.string().optional(),
   request: TapEvent.optional(),
-  /** Of registered proxies, or of skipped requests. */
+  /** The number of registered proxies in an `open` line, or of skipped requests in a `skipped` line. */
   count: z.number().optional(),
 })
 export type TapLine = z.infer<typeof TapLine>

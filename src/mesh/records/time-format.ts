@@ -1,4 +1,4 @@
-/** Formats the time of `%START_TIME(FORMAT)%` in UTC: the common conversions of strftime, and Envoy's for parts of a second. */
+/** Formats the time of `%START_TIME(FORMAT)%` in UTC. It supports the common strftime conversions, and Envoy's for fractions of a second. */
 
 const conversion = /%(?:E[1-9*]S|Ez|[1-9]f|[^])/g
 
@@ -10,7 +10,7 @@ export function timeFormatter(format: string): (ms: number) => string {
   const expanded = format.replace(conversion, found => (/^%E.S$/.test(found) ? `%S.%${found[2]!.replace('*', '3')}f` : found))
   const pieces = expanded.split(new RegExp(`(${conversion.source})`))
   let second = NaN
-  /** Text, and the numbers of digits of fractions. */
+  /** The formatted text for the current second. A number stands for a fraction of a second with that many digits. */
   let parts: (string | number)[] = []
   let lastMs = NaN
   let last = ''

@@ -5,7 +5,7 @@ export interface TracedHead extends EditableHead {
   get(name: string): string | undefined
 }
 
-/** Ids are hexadecimal. They are empty if B3 carries only a decision. */
+/** The ids are hexadecimal. They are empty if B3 carries only a sampling decision. */
 export interface TraceContext {
   traceId: string
   spanId: string
@@ -18,7 +18,7 @@ export interface TraceContext {
 const traceparent = /^(?!ff)([0-9a-f]{2})-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})($|-)/
 const b3 = /^(?!0+-)((?:[0-9a-f]{16}){1,2})-(?!0{16})([0-9a-f]{16})(?:-([01d])(?:-[0-9a-f]{16})?)?$/
 
-/** Undefined if the value is invalid. Later versions may have further fields. */
+/** Returns undefined for an invalid value. Versions after 00 may have additional fields. */
 export function parseTraceparent(value: string): TraceContext | undefined {
   const found = traceparent.exec(value)
   if (found === null || (found[1] === '00' && found[5] !== '')) return undefined
@@ -40,7 +40,7 @@ function joinedB3(head: Pick<TracedHead, 'get'>): string {
   return [head.get('x-b3-traceid'), head.get('x-b3-spanid'), sampled].filter(part => part !== undefined).join('-')
 }
 
-/** Makes a sampled span the parent of what the next hop does. */
+/** Writes trace headers that make this sampled span the parent of the next hop's spans. */
 export function writeContext(head: TracedHead, { traceId, spanId, isRandom }: TraceContext, withB3: boolean): void {
   const set = (name: string, value: string) => {
     head.remove(name)

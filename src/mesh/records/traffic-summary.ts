@@ -1,6 +1,7 @@
 /**
- * The answer of GET /v1/isthmus/traffic: the traffic of the last seconds, the state of proxies and peers, and the present problems. In JSON each key
- * begins with a capital (`P99Ms`, `ProxyID`). Names and texts come from users and peers: show them as text.
+ * The response of GET /v1/isthmus/traffic: the traffic of the last seconds, the state of proxies and peers, and the current problems. In
+ * JSON each key begins with a capital (`P99Ms`, `ProxyID`). Names and messages come from users and peers, so display them as plain text,
+ * never as markup.
  */
 import * as z from 'zod'
 import { Freshness } from '../peering/freshness.ts'
@@ -11,12 +12,12 @@ export const Rates = z.object({
   requests: z.number(),
   /** Requests with a 5xx status, the gRPC status of a server error, or without a response. */
   errors: z.number(),
-  /** Requests with a 4xx status. The caller of a denied request sees it here. */
+  /** Requests with a 4xx status. On the caller's side, these include denied requests. */
   clientErrors: z.number(),
-  /** Connections accepted by a service, or opened to an upstream: all that is known of TCP. */
+  /** Connections that a service accepted, or that were opened to an upstream. TCP traffic has only connection rates. */
   connections: z.number(),
   failedConnections: z.number(),
-  /** Estimated from the buckets of a histogram; null without requests. */
+  /** Latency percentiles, estimated from histogram buckets; null if there were no requests. */
   p50Ms: z.number().nullable(),
   p90Ms: z.number().nullable(),
   p99Ms: z.number().nullable(),
@@ -34,12 +35,12 @@ export const UpstreamTraffic = z.object({
   ...Rates.shape,
   /** Requests that a peer or another partition denied; absent without any. */
   denied: z.number().optional(),
-  /** The targets in use in place of preferred ones; absent without any. */
+  /** The failover targets currently in use; absent if there are none. */
   failovers: z.array(z.string()).optional(),
 })
 export type UpstreamTraffic = z.infer<typeof UpstreamTraffic>
 
-/** Of inbound calls. Connections are only those to TCP services, and include the failed ones. */
+/** The rates of inbound calls. Connections are counted only for TCP services, and include the failed ones. */
 export const UsageRates = z.object({ ...Rates.shape, receivedBytes: z.number(), sentBytes: z.number() })
 export type UsageRates = z.infer<typeof UsageRates>
 
@@ -56,7 +57,7 @@ export const DeniedCaller = z.object({
   service: z.string(),
   peer: z.string(),
   partition,
-  /** A code of `why`: `denied`, `denied-by-default`, `denied-permission`, `token-needed`, ... */
+  /** A reason code of `isthmus why`, such as `denied`, `denied-by-default`, `denied-permission` or `token-needed`. */
   reason: z.string(),
   rate: z.number(),
 })
@@ -69,20 +70,20 @@ export const ServiceTraffic = z.object({
   service: z.string(),
   kind,
   proxies: z.number(),
-  /** Those that are not `down`. */
+  /** The number of proxies that are not `down`. */
   proxiesUp: z.number(),
-  /** Those that the rates come from. */
+  /** The number of proxies that sent a report. The rates cover only these proxies. */
   proxiesReporting: z.number(),
-  /** Of the certificate that expires first; negative once it has; null if none is known. */
+  /** Seconds until the first certificate of these proxies expires; negative once it has expired, and null if none is known. */
   certificateSeconds: z.number().nullable(),
   ...Rates.shape,
   /** Requests and TCP connections that intentions denied. */
   denied: z.number(),
   deniedCallers: z.array(DeniedCaller),
-  /** The busiest of each peer and partition; absent without any. */
+  /** The busiest callers of each peer and partition; absent if there are none. */
   callers: z.array(CallerTraffic).optional(),
   history: History.optional(),
-  /** Only those with traffic. */
+  /** The upstreams that had traffic. */
   upstreams: z.array(UpstreamTraffic),
 })
 export type ServiceTraffic = z.infer<typeof ServiceTraffic>
@@ -92,21 +93,21 @@ export const ProxyCondition = z.object({
   node: z.string(),
   service: z.string(),
   kind,
-  /** An ingress, API or terminating gateway. Its `kind` is `sidecar`, whose rates it has. */
+  /** True for an ingress, API or terminating gateway. Such a gateway has the `kind` `sidecar` and the same rates as a sidecar. */
   isGateway: z.boolean().optional(),
   /** `down`: a check of the proxy or of its node is critical. `detached`: its checks pass, but it gets no configuration from a server. */
   state: z.enum(['up', 'down', 'detached']),
-  /** A server refuses its token. Such a proxy is listed even after its node was removed. */
+  /** True if a server refuses the proxy's ACL token. Such a proxy is listed even after its node was removed. */
   isRefused: z.boolean().default(false),
-  /** The agent of its node does not answer. The proxy may still serve, with the rules that it got last. */
+  /** True if the agent of the proxy's node does not respond. The proxy may still serve, with the last rules that it received. */
   isAgentLost: z.boolean().default(false),
-  /** Set with `isAgentLost` if the node has no agent: the proxy itself has ended, or is silent. */
+  /** Set together with `isAgentLost` for an agentless proxy: the proxy itself has exited or does not respond. */
   isOwnNode: z.boolean().optional(),
-  /** A check of the app behind a sidecar is critical, so it gets no calls. Not in maintenance. */
+  /** True if a check of the sidecar's app is critical, so that it gets no calls. Maintenance mode does not count. */
   isAppDown: z.boolean().default(false),
   /** NAMESPACE/NAME of the sidecar's pod, if Kubernetes says that it is not ready. */
   unreadyPod: z.string().optional(),
-  /** Processes that report. 0 also for a proxy, or an agent, of a release without reports. */
+  /** The number of processes that report. It is also 0 if the proxy or its agent runs a release without traffic reports. */
   workers: z.number(),
   certificateSeconds: z.number().nullable(),
 })
@@ -115,28 +116,28 @@ export type ProxyCondition = z.infer<typeof ProxyCondition>
 export const PeerCondition = z.object({
   peer: z.string(),
   state: z.enum(peeringStates),
-  /** A guest has no stream and no gateways, and is never called. */
+  /** True for a guest, a partner that calls with client certificates. A guest has no peer stream and no gateways, and is never called. */
   isGuest: z.boolean().optional(),
-  /** Since its last message, or its last heartbeat while the peering is not ACTIVE; null if this server has received none. */
+  /** Seconds since the peer's last message, or since its last heartbeat if the peering is not ACTIVE; null if this server has received none. */
   silentSeconds: z.number().nullable(),
   /** Round-trip time of the peer stream, while the peering is ACTIVE. */
   rttMs: z.number().optional(),
   freshness: Freshness.nullable(),
-  /** Its mesh gateways, as it last told them. */
+  /** The number of the peer's mesh gateways, as the peer last reported them. */
   gateways: z.number(),
   gatewaysUp: z.number(),
-  /** Of the calls of this cluster's services to it. */
+  /** The rates of calls from this cluster's services to the peer. */
   ...Rates.shape,
-  /** Of its calls to this cluster's services; absent without any. */
+  /** The rates of calls from the peer to this cluster's services; absent if there are none. */
   inbound: UsageRates.optional(),
   history: History.optional(),
 })
 export type PeerCondition = z.infer<typeof PeerCondition>
 
-/** Less than the warning may be the delay of a report. Calls fail from 30 minutes on. */
+/** Thresholds for clock skew. A skew below `warning` may be only the delay of a report. Calls fail at a skew of 30 minutes or more. */
 export const skewLimitsMs = { warning: 10_000, critical: 600_000 } as const
 
-/** Causes come before their symptoms. */
+/** The kinds of problems in the order in which they are listed: causes before their symptoms. */
 export const problemKinds = [
   'store-failing',
   'restore-partial',
@@ -184,15 +185,17 @@ export const Problem = z.object({
   /** One of `problemKinds`; later releases may add more. */
   kind: z.string(),
   severity: z.enum(['critical', 'warning']),
-  /** The service of this cluster and the peer that it is about; either may be empty. */
+  /** The local service and the peer that the problem concerns; either may be empty. */
   service: z.string(),
   peer: z.string(),
-  /** If it is about calls: both ends as `why` takes them, SERVICE, SERVICE@PEER or PARTITION/default/SERVICE. Else empty. */
+  /**
+   * For a problem with calls, both ends in the syntax of `isthmus why`: SERVICE, SERVICE@PEER or PARTITION/default/SERVICE. Otherwise empty.
+   */
   source: z.string(),
   destination: z.string(),
   /** What is wrong, in one sentence. */
   text: z.string(),
-  /** If calls fail at a proxy: the end of `text`, which is the same for all calls with this cause. */
+  /** Set if calls fail at a proxy: the last part of `text`, which is identical in all problems with the same cause. */
   cause: z.string().optional(),
   /** What to do or to look at next. */
   advice: z.string(),
@@ -201,26 +204,29 @@ export type Problem = z.infer<typeof Problem>
 
 export const TrafficSummary = z.object({
   datacenter: z.string(),
-  /** Absent for `default`. */
+  /** The admin partition; absent for `default`. */
   partition: z.string().optional(),
-  /** RFC 3339. */
+  /** The time of the summary, in RFC 3339 format. */
   time: z.string(),
   windowSeconds: z.number(),
-  /** Proxies report only while the summary is asked for. False until all have had the time to begin: ask again. */
+  /**
+   * Proxies report only while clients request the summary. This is false until all proxies have had time to start, so the client should
+   * retry.
+   */
   complete: z.boolean(),
-  /** Critical ones first. */
+  /** The current problems, critical ones first. */
   problems: z.array(Problem),
-  /** Those with problems first, then the busiest. */
+  /** Services with problems come first, then the busiest. */
   services: z.array(ServiceTraffic),
-  /** Gateways, and sidecars that are not `up` or whose certificate expires. With `?name=`, all proxies of these services. */
+  /** Mesh gateways, and sidecars that are not `up` or whose certificate expires soon. With `?name=`, all proxies of the named services. */
   proxies: z.array(ProxyCondition),
   peers: z.array(PeerCondition),
-  /** Rows beyond `?limit=`. */
+  /** The number of rows left out of each list because of `?limit=`. */
   omitted: z.object({ problems: z.number(), services: z.number(), proxies: z.number() }),
 })
 export type TrafficSummary = z.infer<typeof TrafficSummary>
 
-/** A time in one unit: `0.4ms`, `1.2s`, `5m`, `71h`, `30d`. */
+/** Formats a duration with a single unit: `0.4ms`, `1.2s`, `5m`, `71h`, `30d`. */
 export function shortTime(ms: number): string {
   if (ms < 9.95) return `${ms.toFixed(1)}ms`
   if (ms < 999.5) return `${Math.round(ms)}ms`

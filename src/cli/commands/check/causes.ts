@@ -1,4 +1,4 @@
-/** Reports each cause once: what fails because of a reported problem is listed with it, and gets no line of its own. */
+/** Makes `check` report each root cause once. Failures that follow from a reported problem are listed under it and get no line of their own. */
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import type { Problem } from '../../../mesh/records/traffic-summary.ts'
 import { groupsOf, listed, resultOf, type Result } from './result.ts'
@@ -40,7 +40,7 @@ export class Causes {
     this.#remove(each => callKinds.has(each.kind) && each.peer === peer && (each.destination === '' || names.has(each.destination)))
   }
 
-  /** Removes and returns the problem that makes a service unreachable for peers. `code` is that of `why`. */
+  /** Removes and returns the problem that makes a service unreachable for peers. `code` is the failure code that `isthmus why` returned. */
   takeCause(service: string, code: string | undefined): Problem | undefined {
     const isCause = (each: Problem) =>
       code === 'no-gateway'

@@ -21,7 +21,7 @@ import { failed, groupsOf, listed, ok, warning, type Result } from './result.ts'
 const dayMs = 86_400_000
 const warnsMs = { backup: 7 * dayMs, share: 3 * dayMs }
 const probesAtOnce = 16
-/** Stands for any caller. */
+/** A placeholder service name, used in `why` queries where the caller does not matter. */
 const someCaller = 'isthmus-check'
 
 const unchecked = (error: unknown) => [failed(`cannot be checked: ${messageOf(error)}`)]
@@ -33,7 +33,7 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
   } catch (error) {
     return yield ['agent', [failed(messageOf(error))]]
   }
-  // Expiries go by the clock of the server, which may differ from that of this host.
+  // Judge expiry times by the server's clock, which may differ from this host's.
   const nowMs = Date.parse(summary.time)
   const skew = Math.abs(Date.now() - nowMs)
   const causes = new Causes(summary.problems)
@@ -90,7 +90,7 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
   yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
 }
 
-/** Anyone on the internet can cause a refusal, so it is not even a warning, which would fail `--strict`. */
+/** Refusals of guests are printed as ok. Anyone on the internet can cause one, and a warning would fail `--strict`. */
 function checkGuests({ peers }: TrafficSummary, causes: Causes): Result[] {
   const names = peers.flatMap(each => (each.isGuest ? each.peer : []))
   return [
@@ -104,13 +104,16 @@ function orElse(results: Result[], text: string): Result[] {
   return results.length > 0 ? results : [ok(text)]
 }
 
-/** The summary comes from the servers, which do not know the disk of a client agent. A token without `agent:read` learns nothing here. */
+/**
+ * Checks the agent's own store, because the servers' summary does not cover a client agent's disk. This needs `agent:read`, or reports
+ * nothing.
+ */
 async function checkOwnStore(client: AgentClient): Promise<Result[]> {
   const self = await client.json<{ Stats?: { store?: { problem: string } } }>('GET', '/v1/agent/self').catch(() => undefined)
   return self?.Stats?.store ? [failed(self.Stats.store.problem)] : []
 }
 
-/** The server reports a root that needs attention, with the step that suits its provider. */
+/** Lists only a valid root. An expiring or expired root is among the server's problems, with advice for its CA provider. */
 async function checkRoot(client: AgentClient, nowMs: number): Promise<Result[]> {
   const { Roots } = await client.json<{ Roots: { Active: boolean; NotAfter: string }[] }>('GET', '/v1/connect/ca/roots')
   return Roots.filter(root => root.Active && nowMs < Date.parse(root.NotAfter)).map(root =>
@@ -130,7 +133,10 @@ function expiredEarly(end: string): string {
   return `has expired although it ends at ${end}: the clock of a server was ahead, or is behind now`
 }
 
-/** Leaves out what the token may not list, and what an earlier server does not know. */
+/**
+ * Reports ACL and join tokens that expired early because of a wrong clock. A list that the token may not read, or that an earlier server
+ * lacks, is skipped.
+ */
 async function checkEarlyTokens(client: AgentClient, sameAgent: string): Promise<Result[]> {
   const list = <T>(path: string) => client.json<T[]>('GET', path).catch(() => [])
   const result = (name: string, end: string, command: string) =>
@@ -188,7 +194,7 @@ async function checkImports(
   while (services.length > 0) {
     const batch = services.splice(0, probesAtOnce)
     const found = await Promise.all(batch.map(checkImport))
-    // The peer's limit on connections may refuse handshakes that run at the same time.
+    // Retry refused probes one at a time, because the peer's connection limit may refuse concurrent handshakes.
     const refused = found.map(each => each.some(({ code }) => code === 'wrong-sni'))
     for (const [i, service] of batch.entries())
       probes.push(...(refused[i] && refused.includes(false) ? await checkImport(service) : found[i]!))
@@ -235,7 +241,8 @@ async function checkShares(
   }
   for (const group of groupsOf(unreachable, ({ report }) => (report.code === 'no-gateway' ? report.code : report.text))) {
     const { report, row } = group[0]
-    // The export may be for discovery only, and the intention for the target of an exported name.
+    // These cases are only warnings: an export without a caller may be for discovery only, and an intention without an export may be for a
+    // service to which an exported name routes.
     const isHarmless = report.code === 'not-exported' || group.every(each => each.row.Caller === '')
     const cause = isHarmless ? undefined : causes.takeCause(row.Service, report.code)
     const text = `${listed(group.map(each => each.name))}: ${report.text}${cause ? `\n${cause.text}` : ''}`

@@ -9,9 +9,9 @@ import { failed, groupsOf, listed, ok, warning, type Result } from './result.ts'
 
 export type ServiceProbe = EndpointProbe & { service: string }
 
-/** `passing` is the result of `passingDespite`. */
+/** `passing` lists the services whose real calls succeed although a probe failed. Get it from `passingDespite`. */
 export function pathResults(peer: string, probes: readonly ServiceProbe[], passing: ReadonlySet<string>, causes: Causes): Result[] {
-  // Large packets are tried for one service, and are lost for all.
+  // Large packets are probed for only one service per gateway, but a path MTU fault affects all services behind that gateway.
   const narrow = new Map(probes.filter(each => each.code === 'path-mtu').map(each => [each.at, each]))
   const all = probes.map(each => (narrow.has(each.at) && !each.code ? { ...narrow.get(each.at)!, service: each.service } : each))
   const reachable = new Set(all.flatMap(each => (each.code ? [] : each.service)))
@@ -24,7 +24,7 @@ export function pathResults(peer: string, probes: readonly ServiceProbe[], passi
     const line = `${listed(services.map(each => `${each}@${peer}`))}: ${at} ${group.length > 1 ? fault : text}`
     const advice = next ?? `ask the operator of ${peer} to run isthmus check`
     const cutOff = services.filter(each => !reachable.has(each))
-    // A gateway that loses large packets still gets its part of the calls.
+    // A path MTU fault is not merely a warning, because a gateway that loses large packets still receives its portion of the calls.
     if (cutOff.length === 0 && code !== 'path-mtu') return warning(`${line}\nCalls use the other gateways.`, advice)
     if (isOfThisHost(code!) && services.some(each => passing.has(each)))
       return warning(`${line}\nCalls of sidecars pass, so this concerns only this host, or only new connections.`, advice)
@@ -34,7 +34,10 @@ export function pathResults(peer: string, probes: readonly ServiceProbe[], passi
   return [...all.flatMap(each => (each.code ? [] : ok(`${each.service}@${peer} is reachable through ${each.at}`))), ...faults]
 }
 
-/** The services whose calls pass although this host cannot reach a gateway. Calls in `before` may precede the fault, so it waits for later ones. */
+/**
+ * Returns the services whose real calls succeed although this host cannot reach a gateway. The calls in `before` may predate the fault, so
+ * this waits for a newer summary.
+ */
 export async function passingDespite(
   probes: readonly ServiceProbe[],
   peer: string,
@@ -47,7 +50,7 @@ export async function passingDespite(
   return passingServices(peer, await readSummary())
 }
 
-/** Firewalls and egress proxies may treat this host differently from those of the sidecars. */
+/** True for faults that may affect only this host, because firewalls and egress proxies may treat it differently from the sidecars' hosts. */
 function isOfThisHost(code: WhyCode): boolean {
   return ['gateway-unreachable', 'packets-dropped', 'connection-reset', 'tls-intercepted'].includes(code)
 }

@@ -1,4 +1,4 @@
-/** Prints the results of `check` and `preflight` by subject, and fails the command if one has failed. */
+/** Prints the results of `check` and `preflight` by subject, and fails the command if any result has failed. */
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { checkFormat, say } from '../../command.ts'

@@ -22,7 +22,7 @@ export function listed(names: readonly string[]): string {
   return `${all.slice(0, maxNamed).join(', ')}${all.length > maxNamed ? ` and ${all.length - maxNamed} more` : ''}`
 }
 
-/** In the order of their first items. */
+/** Groups the items by key. The groups are in the order of their first items. */
 export function groupsOf<T>(items: readonly T[], keyOf: (item: T) => unknown): [T, ...T[]][] {
   const groups = new Map<unknown, [T, ...T[]]>()
   for (const item of items) {

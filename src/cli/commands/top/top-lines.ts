@@ -1,4 +1,4 @@
-/** The lines of `isthmus top`. All text from the agent passes through `visible` here. */
+/** Formats the lines of `isthmus top`. All text from the agent must pass through `visible`, which escapes control characters. */
 import { compareText } from '../../../lib/collections/order.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
@@ -16,7 +16,7 @@ export interface Layout {
   sort: SortOrder
   /** Columns of the terminal; Infinity for a pipe. */
   width: number
-  /** Further problems are only counted. */
+  /** The maximum number of problems to print. The rest are only counted. */
   maxProblems: number
 }
 
@@ -87,7 +87,7 @@ function serviceLines({ services, omitted, complete }: TrafficSummary, { sort, w
   return lines
 }
 
-/** The total of each peer, then each caller of each service; those of peers first. */
+/** Lists the inbound total of each peer, then each caller of each service, with the callers from peers first. */
 function callerLines({ peers, services }: TrafficSummary, { sort, width }: Layout): Line[] {
   const row = (name: string, each: UsageRates) => [
     name,
@@ -119,7 +119,7 @@ function proxyLines({ proxies }: TrafficSummary, { width }: Layout): Line[] {
   return columns(['PROXY', 'STATE', 'WORKERS', 'CERT'], rows, width)
 }
 
-/** A service ranks by the highest of its own row and those of its upstreams. */
+/** A service is ranked by the highest value among its own row and the rows of its upstreams. */
 function sorted<Row extends Rates & { service: string } & Partial<Pick<ServiceTraffic, 'upstreams'>>>(rows: Row[], sort: SortOrder): Row[] {
   if (sort === 'problems') return rows
   const rank = (row: Row) => (sort === 'name' ? 0 : Math.max(...[row, ...(row.upstreams ?? [])].map(measures[sort])))
@@ -141,7 +141,7 @@ function columns(head: string[], body: string[][], width: number): Line[] {
   })
 }
 
-/** Breaks at blanks. */
+/** Wraps the text at spaces. */
 export function wrapped(text: string, width: number): string[] {
   const lines: string[] = []
   for (const word of visible(text).split(' ')) {
@@ -161,7 +161,7 @@ export function shortened(text: string, width: number): string {
   return `${kept}…`
 }
 
-/** In cells of a terminal: none for combining marks, two for East Asian scripts and emoji. */
+/** Returns the width in terminal cells: none for combining marks, and two for East Asian scripts and emoji. */
 function widthOf(text: string): number {
   if (/^[ -~]*$/.test(text)) return text.length
   const wide = /[\p{scx=Han}\p{scx=Hiragana}\p{scx=Katakana}\p{sc=Hangul}\p{Emoji_Presentation}\uff01-\uff60]/gu

@@ -6,14 +6,14 @@ import { shortened, sortOrders, topLines, wrapped, type Line, type SortOrder } f
 
 export interface TopScreenOptions {
   output: WriteStream
-  /** Undefined if standard input is no terminal. */
+  /** The keyboard input; undefined if standard input is not a terminal. */
   input: ReadStream | undefined
   sort: SortOrder
   hasColors: boolean
   onQuit: () => void
 }
 
-/** Alternate screen, no cursor, no wrapping of lines; and back. */
+/** `enter` switches to the alternate screen, hides the cursor and disables line wrapping. `leave` undoes all three. */
 const enter = '\x1b[?1049h\x1b[?25l\x1b[?7l'
 const leave = '\x1b[?7h\x1b[?25h\x1b[?1049l'
 const styles = { heading: '1', critical: '31', warning: '33' } as const
@@ -43,7 +43,7 @@ export class TopScreen {
     this.#draw()
   }
 
-  /** The last summary stays below the message. */
+  /** Shows an error message above the last summary, which stays on the screen. */
   fail(message: string): void {
     this.#failure = `Not up to date; retrying. ${message.split('\n', 1)[0]}`
     this.#draw()

@@ -1,4 +1,4 @@
-/** `isthmus top`: the traffic and the problems of the mesh, live in a terminal, and once for a pipe. */
+/** `isthmus top` shows the traffic and the problems of the mesh. It updates live in a terminal, and prints once to a pipe. */
 import { setMaxListeners } from 'node:events'
 import { setTimeout as delay } from 'node:timers/promises'
 import { ReadStream, type WriteStream } from 'node:tty'
@@ -25,7 +25,7 @@ interface Flags {
   format: string
 }
 
-/** A server ends the reports of the proxies 30 s after the last question. */
+/** The interval must stay below 30 s, because a server stops collecting proxy reports 30 s after the last request for a summary. */
 const intervalMs = { least: 500, usual: 1000, most: 20_000 } as const
 const answerMs = 10_000
 const completeMs = 120_000
@@ -47,7 +47,7 @@ export function registerTop(program: Command, context: CliContext): void {
 
 type Query = { name?: string[]; limit: number }
 
-/** Waits until all proxies have begun to report. */
+/** Polls the summary until all proxies have begun to report, or until `completeMs` has passed. */
 export async function completeSummary(client: AgentClient, query: Query): ReturnType<typeof ask> {
   const untilMs = performance.now() + completeMs
   let answer = await ask(client, query)
@@ -57,7 +57,7 @@ export async function completeSummary(client: AgentClient, query: Query): Return
 
 async function printOnce({ client, flags, args, context }: AgentCall<Flags>): Promise<void> {
   const answer = await completeSummary(client, { name: args, limit: flags.limit })
-  // The escapes of `visible` are those of JSON.
+  // `visible` escapes control characters in JSON syntax, so the output remains valid JSON.
   const lines =
     flags.format === 'json'
       ? JSON.stringify(answer.json, undefined, 2).split('\n').map(visible)
@@ -65,14 +65,14 @@ async function printOnce({ client, flags, args, context }: AgentCall<Flags>): Pr
   say(context, lines.join('\n'))
 }
 
-/** Only the first question may fail the command. */
+/** Only a failure of the first request ends the command. Later failures are shown on the screen and retried. */
 async function showLive(call: AgentCall<Flags>, output: WriteStream, everyMs: number): Promise<void> {
   const { stdin, env } = call.context
   const query = { name: call.args, limit: call.flags.limit }
   const { summary } = await ask(call.client, query)
   const quit = new AbortController()
   const { signal } = quit
-  // Each question leaves a listener until its time limit has passed.
+  // Each request leaves a listener on the signal until its timeout has passed.
   setMaxListeners(0, signal)
   const onQuit = () => quit.abort()
   const signals = interruption()
@@ -101,7 +101,10 @@ async function ask(client: AgentClient, query: Query, signal?: AbortSignal): Pro
   return { json, summary: data }
 }
 
-/** `ProxyID` becomes `proxyId`. `decode` would refuse the members that a later agent adds. */
+/**
+ * Converts API keys to camel case: `ProxyID` becomes `proxyId`. `decode` is not used, because it would reject fields that a newer agent
+ * adds.
+ */
 function withOwnKeys(value: unknown): unknown {
   if (Array.isArray(value)) return value.map(withOwnKeys)
   if (!isObject(value)) return value

@@ -25,14 +25,17 @@ type Plan = () => Change[] | Promise<Change[]>
 
 const titleOf = ({ before, after }: Change) => `${(after ?? before)!.Kind} ${(after ?? before)!.Name ?? ''}`.trim()
 
-/** The entry `mesh` is read and deleted by that name, but written without one. A restriction that the user has removed needs an empty value. */
+/**
+ * Converts an entry for writing. The entry `mesh` is read and deleted by that name, but written without a name. A restriction that the user
+ * has removed must be sent as an empty value.
+ */
 function asWritten(entry: Entry): object {
   if (entry.Kind === 'mesh') return withEmpty({ ...entry, Name: undefined }, { PeerLimits: [] })
   const { Sources } = entry as Intentions
   return Array.isArray(Sources) ? { ...entry, Sources: Sources.map(each => withEmpty({ ...each }, { ExpiresAt: '', Limits: {} })) } : entry
 }
 
-/** The API accepts members in any case, and with underscores. */
+/** Adds the fields of `empty` that `given` lacks. Names are compared as the API does, ignoring case and underscores. */
 function withEmpty(given: object, empty: object): object {
   const names = new Set(
     Object.entries(given).flatMap(([name, value]) => (value === undefined ? [] : name.replaceAll('_', '').toLowerCase())),
@@ -40,7 +43,7 @@ function withEmpty(given: object, empty: object): object {
   return { ...given, ...Object.fromEntries(Object.entries(empty).filter(([name]) => !names.has(name.toLowerCase()))) }
 }
 
-/** Browsers drop the segments `.` and `..` of a path, escaped or not. After an escaped slash, they are no segments. */
+/** Browsers drop the path segments `.` and `..`, even if escaped. An escaped slash before such a name keeps it from being a segment. */
 const pathOf = ({ Kind, Name }: Entry) => `/v1/config/${Kind}${/^\.\.?$/.test(Name) ? '%2F' : '/'}${encodeURIComponent(Name)}`
 
 export async function preview(changes: Change[]): Promise<Previewed> {
@@ -52,7 +55,7 @@ export async function preview(changes: Change[]): Promise<Previewed> {
   return { changes, answer: await api('POST', '/v1/isthmus/whatif', { Write, Delete }) }
 }
 
-/** In order. The API has no transaction for config entries, so an error names those that were saved. */
+/** Saves the changes in order. The API has no transaction for config entries, so an error lists the entries that were already saved. */
 async function save(changes: readonly Change[]): Promise<void> {
   for (const [i, change] of changes.entries()) {
     const { before, after } = change
@@ -77,7 +80,7 @@ export function ChangeForm({
   title: string
   plan: Plan
   remove?: Plan | undefined
-  /** Shown in the preview, before those of the agent. */
+  /** Notes to show in the preview, before the agent's own notes. */
   notes?: string[]
   children: ComponentChildren
 }) {
@@ -139,7 +142,7 @@ export function Review({ changes, answer: { Changed, ChangedCount, Breaks, Tried
   )
 }
 
-/** All lines from the first to the last that differ, with a few around them. */
+/** Shows a diff of the entry: all lines from the first to the last that differ, with a few lines of context. */
 function Difference(change: Change) {
   const lines = (entry: Entry | null) => (entry ? entryText(entry).split('\n') : [])
   const [before, after] = [lines(change.before), lines(change.after)]

@@ -1,4 +1,4 @@
-/** Warns in a preview of proxies that get no changes, such as those with a deleted token: for them, the preview does not hold. */
+/** Warns in a preview about proxies that receive no updates, such as those with a deleted token. They would not apply the previewed change. */
 import type { Entry, WhatIfAnswer } from '../../wire/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { Notice } from '../parts/status.tsx'

@@ -1,4 +1,4 @@
-/** Adds a service and a partition to the exported-services entry, or takes them out. For peers, see share.tsx. */
+/** Adds the export of a service to another partition to the exported-services entry, or removes it. share.tsx handles exports to peers. */
 import { useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import { exportsOf, type Consumer, type Exports } from '../entries.ts'
@@ -11,7 +11,7 @@ import { ChangeForm, preview, Review, type Change } from './change.tsx'
 import { demandLocal } from './typed-names.ts'
 
 const kind = 'exported-services'
-/** It has the name of its partition. */
+/** The exported-services entry is named after its partition. */
 export const exportsEntry = (own: string) => ({ kind, name: own })
 
 export const addExport = (given: ServiceName) => openDialog(<ExportForm {...given} />)

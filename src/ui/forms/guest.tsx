@@ -10,7 +10,7 @@ export const guestsUrl = '/v1/isthmus/guests'
 
 type Known = Pick<GuestView, 'Name' | 'CAs' | 'Callers' | 'ModifyIndex'>
 
-/** Without a guest, the form creates one. */
+/** Opens the form that adds a credential to `guest`. Without that argument, the form creates a new guest. */
 export const addCredential = (guest?: Known) => openDialog(<CredentialForm guest={guest} />)
 
 /** `credential` is a certificate in PEM, or a subject alternative name. */

@@ -25,7 +25,7 @@ function sourceIn(entry: Intentions | null, wanted: Source, own: string): Source
   })
 }
 
-/** Opens the intention of this pair, or a new one. Names may be empty. */
+/** Opens the form for the intention between this caller and destination, or for a new one if none exists. Either name may be empty. */
 export function editIntention({ service, peer, partition }: ServiceName, destination: string): void {
   openLoaded(async () => {
     const entry = destination ? await readEntry<Intentions>(kind, destination) : null
@@ -64,7 +64,7 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
   }
   const plan = async () => {
     if (to === '') demandLocal(destination, 'Its own cluster decides who may call it: write the intention there.')
-    // A name that the form was opened with is that of a stored or registered service, whatever characters it has.
+    // Parse only a name that the user typed. A prefilled name belongs to a stored or registered service, and is used as it is.
     const chosen = { service: source.Name, peer: source.Peer ?? '', partition: source.Partition }
     const { service, peer, partition } = source.Name === named.Name || stored ? chosen : typedService(chosen, peers)
     const decision = isPerRequest ? { Action: undefined, Permissions: permissions } : { Action: action, Permissions: undefined }

@@ -1,4 +1,4 @@
-/** Writes and deletes a key of the key-value store, by check-and-set. Its flags and its lock stay. */
+/** Writes and deletes a key of the key-value store, by check-and-set. A write preserves the key's flags and lock. */
 import { useState } from 'preact/hooks'
 import type { KeyView } from '../../wire/ui-views.ts'
 import { api, conflict } from '../live/api.ts'
@@ -7,7 +7,7 @@ import { Field } from '../parts/fields.tsx'
 import { go } from '../route.ts'
 import { messageOf } from '../text.ts'
 
-/** Undefined if the bytes are not UTF-8. */
+/** Returns the key's value as text, or undefined if it is not valid UTF-8. */
 export function textOf({ base64 }: KeyView): string | undefined {
   try {
     return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(Uint8Array.from(atob(base64), char => char.charCodeAt(0)))
@@ -16,7 +16,7 @@ export function textOf({ base64 }: KeyView): string | undefined {
   }
 }
 
-/** Without `text`, deletes the key. Returns false if the key is not as `before`. */
+/** Writes `text`, or deletes the key if `text` is undefined. Returns false if the key has changed since `before` was read. */
 async function write(key: string, before: KeyView | undefined, text?: string): Promise<boolean> {
   const { modifyIndex = 0, flags = '0' } = before ?? {}
   const fitsInPath = !/[^\p{L}\p{M}\p{N}\p{P}\p{S} ]|(?:^|\/)\.{1,2}(?:\/|$)|^\/|\/\//u.test(key)
@@ -24,11 +24,11 @@ async function write(key: string, before: KeyView | undefined, text?: string): P
     const path = `/v1/kv/${key.split('/').map(encodeURIComponent).join('/')}?cas=${modifyIndex}`
     return text === undefined ? api('DELETE', path) : api('PUT', `${path}&flags=${flags}`, text)
   }
-  // A transaction takes any key, but only smaller values.
+  // This key cannot be put into a URL path, so use a transaction, which accepts any key but only smaller values.
   const Value = btoa(Array.from(new TextEncoder().encode(text), byte => String.fromCharCode(byte)).join(''))
   const change = text === undefined ? { Verb: 'delete-cas' } : { Verb: 'cas', Value }
   try {
-    // The flags stay digits, because a number would round them.
+    // The flags are inserted into the JSON as text, because a JavaScript number would round a uint64.
     await api('PUT', '/v1/txn', JSON.stringify([{ KV: { Flags: 0, ...change, Key: key, Index: modifyIndex } }]).replace('0', flags))
     return true
   } catch (error) {
@@ -51,7 +51,7 @@ function KeyForm({ name, before }: { name: string; before: KeyView | undefined }
   const [key, setKey] = useState(name)
   const [text, setText] = useState(stored)
   const run = async () => {
-    // A text area turns CR LF into LF.
+    // A text area turns CR LF into LF, so restore the line endings if the stored value used only CR LF.
     const hasCrLf = stored.includes('\r\n') && !/(?<!\r)\n/.test(stored)
     const isDone = await write(key, before, hasCrLf ? text.replaceAll(/\r?\n/g, '\r\n') : text)
     if (!isDone) throw before ? conflict('The key') : new Error('This key already exists. Open it to change its value.')

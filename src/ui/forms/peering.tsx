@@ -1,4 +1,4 @@
-/** The two halves of a peering: one cluster creates a token, the other one enters it. */
+/** The forms for the two steps of a peering: one cluster creates a token, and the other one enters it. */
 import { useState } from 'preact/hooks'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
@@ -10,7 +10,7 @@ import { words } from '../text.ts'
 
 const nameHint = 'What this cluster calls the other one: lower-case letters, digits and dashes.'
 
-/** For a peering that exists, its metadata is sent again, because the request replaces it. */
+/** The name and metadata of an existing peering. The metadata is sent again, because the request replaces it. */
 interface Known {
   name?: string
   meta?: Record<string, string> | undefined

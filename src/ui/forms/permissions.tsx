@@ -157,7 +157,7 @@ export function JwtField({ jwt, onChange }: { jwt: Jwt | undefined; onChange: (j
   )
 }
 
-/** Offers to set the protocol, which rules about requests need. Shown only for a TCP service. */
+/** Offers to set the service's protocol to http, which rules about requests need. It is shown only for a TCP service. */
 export function ProtocolCheck({ service, ...check }: { service: string; checked: boolean; onChange: (checked: boolean) => void }) {
   const compiled = useView('chain', { name: service }).value
   if (!compiled?.ok || compiled.chain.protocol !== 'tcp') return null

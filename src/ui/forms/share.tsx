@@ -12,7 +12,7 @@ import { date, isSame, nameText, words } from '../text.ts'
 import { DetachedProxies } from './detached-proxies.tsx'
 import { demandLocal, typedService } from './typed-names.ts'
 
-/** Importing its value would bundle the schemas. */
+/** The path is repeated here, because importing its value would add the schemas to the browser's bundle. */
 export const sharesPath: typeof path = '/v1/isthmus/shares'
 
 const lifetimes = [

@@ -1,4 +1,4 @@
-/** Edits the service-splitter of a service: shares of its requests for services, subsets and peers. */
+/** Edits the service-splitter of a service, which divides its requests among services, subsets and peers by percentage. */
 import { useState } from 'preact/hooks'
 import type { Splitter } from '../entries.ts'
 import { readEntry } from '../live/api.ts'
@@ -12,14 +12,14 @@ import { typedService } from './typed-names.ts'
 
 const kind = 'service-splitter'
 
-/** `peer` is proposed for the second share of a new splitter. */
+/** Opens the splitter form. For a new splitter, `peer` is prefilled as the target of the second split. */
 export function editSplit(service: string, peer?: string): void {
   openLoaded(async () => <SplitForm service={service} peer={peer} before={await readEntry<Splitter>(kind, service)} />)
 }
 
 function SplitForm({ service, peer, before }: { service: string; peer: string | undefined; before: Splitter | null }) {
   const proposed: Splitter['Splits'] = [{ Weight: 90 }, { Weight: 10, Peer: peer }]
-  // Weights are text while they are typed.
+  // Weights are held as strings while the user types them.
   const [shares, setShares] = useState((before?.Splits ?? proposed).map(each => ({ ...each, Weight: String(each.Weight) })))
   const [becomesHttp, setBecomesHttp] = useState(false)
   const Splits = shares.map(each => ({ ...each, Weight: Number(each.Weight) }))

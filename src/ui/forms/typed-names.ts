@@ -1,12 +1,15 @@
-/** Reads names as a user types them. Pages write a peer's service as `SERVICE@PEER`; stored like that, it would be a local name that matches no call. */
+/**
+ * Parses service names as a user types them. Pages show a peer's service as `SERVICE@PEER`; if that text were stored unparsed, it would be a
+ * local name that matches no call.
+ */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { PeerRow } from '../../wire/ui-views.ts'
 import { isSame, parseName } from '../text.ts'
 
 /**
- * Takes `SERVICE`, `SERVICE@PEER`, `PARTITION/default/SERVICE`, and `peer:PEER/SERVICE` as `isthmus intention list` prints it. `fields` has the text,
- * and the peer and partition of the form's own fields.
- * `peers` is undefined if the token may not list them.
+ * Accepts `SERVICE`, `SERVICE@PEER`, `PARTITION/default/SERVICE`, and `peer:PEER/SERVICE` as `isthmus intention list` prints it. `fields`
+ * holds the typed text, and the values of the form's separate peer and partition fields. `peers` is undefined if the token may not list
+ * peers.
  */
 export function typedService(fields: ServiceName, peers: readonly PeerRow[] | undefined): ServiceName {
   const { service: text, peer: chosen } = fields

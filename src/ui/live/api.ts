@@ -1,4 +1,4 @@
-/** Single requests to the agent. All writes use the public API. */
+/** One-off requests to the agent, as opposed to live views. All writes use the public API. */
 import type { AccessReport } from '../../wire/access-report.ts'
 import { viewsPath, type Entry, type ViewName, type Views, type ViewsAnswer } from '../../wire/ui-views.ts'
 import { applyUpdate, foreignAnswer, scopeHeaders } from './feed.ts'
@@ -7,11 +7,11 @@ import { announce, withQuery, type Parameters } from './views.ts'
 
 const timeoutMs = 60_000
 
-/** The report of the last write that changed access. */
+/** The access report of the last write that changed access, such as the proxies that have not confirmed it. */
 export const lastAccess = new State<AccessReport | undefined>(undefined)
 token.listeners.add(() => lastAccess.set(undefined))
 
-/** Sends a text as it is, and any other body as JSON. Throws the agent's text unless the status is 2xx. */
+/** Sends a string body unchanged, and any other body as JSON. Unless the status is 2xx, throws an error with the agent's message. */
 export async function api<Answer = unknown>(method: string, path: string, body?: unknown, scope = presentScope()): Promise<Answer> {
   const response = await fetch(agentUrl + path, {
     method,

@@ -1,15 +1,15 @@
 /** Keeps the views of one token and partition up to date with a single blocking query. It runs in the shared worker, or in a tab where there is none. */
 import { maxViews, viewsPath, type Row, type ViewError, type ViewsAnswer, type ViewUpdate } from '../../wire/ui-views.ts'
 
-/** Below the 60 s after which reverse proxies commonly give up. */
+/** The wait time of the blocking query stays below 60 s, a common timeout of reverse proxies. */
 const waitSeconds = 20
 const timeoutMs = (waitSeconds + 10) * 1000
 const retryMs = { first: 500, most: 4000 } as const
-/** The agent takes 64 KiB of request line and headers. */
+/** The agent accepts at most 64 KiB of request line and headers. */
 const maxQueryLength = 48_000
 const tooMany: ViewError = { status: 429, text: 'The tabs of this browser show too much for one request. Close some of them, and reload.' }
 
-/** All that an answer depends on, besides the request. Either member may be empty. */
+/** The ACL token and the admin partition that a request is made with. Either may be empty. */
 export interface Scope {
   token: string
   partition: string
@@ -18,11 +18,11 @@ export interface Scope {
 export const scopeKey = ({ token, partition }: Scope) => JSON.stringify([token, partition])
 
 export function scopeHeaders({ token, partition }: Scope): Record<string, string> {
-  // The partition comes from the address, and `fetch` throws for characters that a header cannot have.
+  // The partition comes from the page's URL, so it is encoded: `fetch` throws for characters that are invalid in a header.
   return { ...(token && { 'X-Consul-Token': token }), ...(partition && { 'X-Consul-Partition': encodeURIComponent(partition) }) }
 }
 
-/** Neither member while it loads. */
+/** The state of a view. Neither field is set while the view is loading. */
 export interface Loaded<Value = unknown> {
   value?: Value
   error?: ViewError
@@ -37,7 +37,7 @@ export function applyUpdate(before: Loaded | undefined, update: ViewUpdate): Loa
   return { value: [...rows.values()] }
 }
 
-/** The API never answers with HTML: that is the error page or the login page of a reverse proxy. */
+/** Detects the error page or login page of a reverse proxy. The API itself never responds with HTML. */
 export function foreignAnswer({ headers, status, url }: Response): ViewError | undefined {
   if (!headers.get('Content-Type')?.startsWith('text/html')) return undefined
   const text = `A reverse proxy answered ${new URL(url).pathname} with a page of its own (status ${status}). Check that it passes that path on, and that the agent runs.`
@@ -46,7 +46,7 @@ export function foreignAnswer({ headers, status, url }: Response): ViewError | u
 
 export interface FeedNews {
   views: Record<string, ViewUpdate>
-  /** Why the last request failed; status 0 if it got no answer. */
+  /** The error of the last request, if it failed. Its status is 0 if no response arrived. */
   failure: ViewError | undefined
 }
 
@@ -64,7 +64,7 @@ export class Feed {
     this.#tell = tell
   }
 
-  /** What is known already, for a tab that begins to show these views. */
+  /** Returns the cached state of these views, for a tab that starts to show them. */
   known(keys: readonly string[]): FeedNews {
     const views: FeedNews['views'] = {}
     for (const key of keys) {
@@ -74,7 +74,7 @@ export class Feed {
     return { views, failure: this.#failure }
   }
 
-  /** Without keys, the feed stops. `atOnce` ends a pause. */
+  /** Sets the views to keep up to date; an empty set stops the feed. `atOnce` skips the current pause and queries immediately. */
   follow(keys: ReadonlySet<string>, atOnce: boolean): void {
     const added = [...keys].filter(key => !this.#views.has(key))
     const dropped = [...this.#views.keys()].filter(key => !keys.has(key))
@@ -97,20 +97,20 @@ export class Feed {
       }
       this.#tell({ views, failure: this.#failure })
       failures = this.#failure ? failures + 1 : 0
-      // A page that is still loading does not pause.
+      // Skip the pause while some views are still loading.
       if (!this.#failure && [...this.#views.values()].some(each => each.version === '') && Object.keys(views).length > 0) continue
       const pauseMs = 'status' in answer ? Math.min(retryMs.most, retryMs.first * failures) : answer.pauseMs
       await new Promise(resolve => setTimeout(resolve, pauseMs))
     }
   }
 
-  /** The data of a refused token is dropped. After other failures it stays, and the page says that it is outdated. */
+  /** Drops all data if the token was refused. After other failures the data stays, and the page marks it as outdated. */
   #afterFailure(error: ViewError): FeedNews['views'] {
     return error.status === 403 ? Object.fromEntries([...this.#views.keys()].map(key => [key, { version: 'refused', error }])) : {}
   }
 
   async #ask(signal: AbortSignal): Promise<ViewsAnswer | ViewError> {
-    // After a failure, an answer at once tells that the agent is back.
+    // After a failure, do not block, so that the response shows at once that the agent is back.
     let query = `wait=${this.#failure ? '1ms' : `${waitSeconds}s`}`
     const left: FeedNews['views'] = {}
     for (const [i, [key, { version }]] of [...this.#views].entries()) {

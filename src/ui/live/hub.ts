@@ -1,16 +1,19 @@
-/** Joins what the tabs of a browser show into one feed for each token and partition, because a browser opens only six connections to a host. */
+/**
+ * The hub merges the views of all browser tabs into one blocking query (a feed) for each token and partition, because a browser opens only
+ * six connections to a host.
+ */
 import { Feed, scopeKey, type FeedNews, type Scope } from './feed.ts'
 
-/** A tab repeats its message at this interval. Browsers slow the timers of hidden tabs to one a minute. */
+/** A tab renews its subscription at this interval. Browsers slow the timers of hidden tabs to once a minute. */
 export const renewMs = 30_000
-/** A tab that has crashed or is frozen is forgotten after this time. */
+/** The subscription of a tab that has crashed or is frozen expires after this time. */
 const leaseMs = 150_000
 
 export interface TabMessage {
   scope: Scope
   /** All views that the tab shows. */
   keys: string[]
-  /** The user has just written something. */
+  /** True if the feed should query immediately, for example because the user has just saved a change. */
   atOnce: boolean
 }
 
@@ -18,7 +21,7 @@ export type HubMessage = FeedNews & { scope: Scope }
 
 export class Hub {
   readonly #tabs = new Map<MessagePort, TabMessage & { lease: ReturnType<typeof setTimeout> }>()
-  /** By `scopeKey`. */
+  /** The running feeds, keyed by `scopeKey`. */
   readonly #feeds = new Map<string, Feed>()
   readonly #agentUrl: string
 

@@ -3,7 +3,10 @@ import { api } from './api.ts'
 import { State, token, useValue } from './state.ts'
 import { useView } from './views.ts'
 
-/** Names. Not a view: views are shared by tokens with equal permissions in one partition, and this list depends on those in all others. */
+/**
+ * The names of the partitions. This list is not a live view: a view is shared by tokens with equal permissions in one partition, but this
+ * list depends on a token's permissions in all partitions.
+ */
 export const partitions = new State<readonly string[]>([])
 
 export async function loadPartitions(): Promise<void> {
@@ -24,7 +27,7 @@ export function useOwnPartition(): string {
   return useView('cluster').value?.partition ?? 'default'
 }
 
-/** False in a cluster that has only `default`, and for a token that knows of no other. */
+/** False if the cluster has only the partition `default`, or if the token can see no other. */
 export function useHasPartitions(): boolean {
   return [useOwnPartition(), ...useValue(partitions)].some(each => each !== 'default')
 }

@@ -33,9 +33,9 @@ export function useValue<Value>(state: State<Value>): Value {
 }
 
 const { path: uiPath = '/' } = document.documentElement.dataset
-/** What a reverse proxy has put before the agent's paths: `/mesh` for a page at `/mesh/ui/`. */
+/** The path prefix that a reverse proxy adds to the agent's paths, such as `/mesh` for a page at `/mesh/ui/`. */
 const prefix = location.pathname.endsWith(uiPath) ? location.pathname.slice(0, -uiPath.length) : ''
-/** The paths of the API follow it. */
+/** The base URL to which API paths are appended. */
 export const agentUrl = location.origin + prefix
 
 function stored(key: string): State<string> {
@@ -51,10 +51,13 @@ function stored(key: string): State<string> {
   return state
 }
 
-/** The secret of the ACL token; empty without one. Two prefixes of one host may lead to different clusters. */
+/**
+ * The ACL token's secret; empty if signed out. The storage key includes the prefix, because prefixes of one host may lead to different
+ * clusters.
+ */
 export const token = stored(`isthmus.token${prefix}`)
 const partitionInAddress = () => new URLSearchParams(location.hash.replace(/^[^?]*/, '')).get('partition')?.toLowerCase() ?? ''
-/** The admin partition that the address of this tab names. Without one, the agent takes that of the token, or its own. */
+/** The admin partition named in this tab's URL. If it is empty, the agent uses the token's partition, or else its own. */
 export const partition = new State(partitionInAddress())
 addEventListener('hashchange', () => partition.set(partitionInAddress()))
 export const presentScope = (): Scope => ({ token: token.value, partition: partition.value })

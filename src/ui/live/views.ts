@@ -1,4 +1,7 @@
-/** A tab's side of the live data: `useView` gives a component the present value of a view, and tells the hub what this tab shows. */
+/**
+ * The tab's side of live data. `useView` gives a component the current value of a view, and subscribes to it at the hub, which queries the
+ * agent.
+ */
 import { useLayoutEffect } from 'preact/hooks'
 import type { ViewError, ViewName, Views } from '../../wire/ui-views.ts'
 import { applyUpdate, scopeKey, type Loaded } from './feed.ts'
@@ -16,9 +19,9 @@ export const outage = new State<(ViewError & { since: Date }) | undefined>(undef
 
 const ownPort = listenTo(startOwnHub())
 let workerPort = startWorker()
-/** Leads to the hub that serves this tab. */
+/** The message port of the hub that serves this tab: the shared worker's hub or the tab's own. */
 let port = workerPort ?? ownPort
-/** The tab's own requests got no answer either, so the worker was not at fault. */
+/** True if the tab's own requests failed, too. The agent was then unreachable, so the tab can return to the shared worker afterwards. */
 let wasAgentAway = false
 let isQueued = false
 
@@ -34,7 +37,7 @@ function startOwnHub(): MessagePort {
   return channel.port2
 }
 
-/** Undefined if the browser has no shared workers, or forbids them. */
+/** Starts the shared worker. Returns undefined if the browser does not support shared workers or forbids them. */
 function startWorker(): MessagePort | undefined {
   const rules = { createScriptURL: (_input: string) => worker }
   const { trustedTypes } = window as { trustedTypes?: { createPolicy(name: string, given: typeof rules): typeof rules } }
@@ -64,14 +67,15 @@ function leave(): void {
 function receive({ scope, views, failure }: HubMessage): void {
   if (scopeKey(scope) !== scopeKey(presentScope())) return
   if (failure?.status === 0) {
-    // A certificate that the user has accepted after the browser's warning counts for the tab, but not for new connections of a shared worker.
+    // A certificate exception that the user has accepted applies to the tab, but not to a shared worker's new connections. So try from the
+    // tab.
     if (port === workerPort && location.protocol === 'https:' && !document.hidden) return changeTo(ownPort)
     wasAgentAway = port === ownPort
   } else if (wasAgentAway && workerPort) return changeTo(workerPort)
   outage.set(failure && { ...failure, since: outage.value?.since ?? new Date() })
   for (const [key, update] of Object.entries(views)) {
     const state = shown.get(key)?.state
-    // Changes that were under way when the view was dropped and shown again; the whole list follows.
+    // Ignore row changes that were in flight when the view was dropped and shown again. The whole list will follow.
     if ('put' in update && state?.value.value === undefined) continue
     state?.set(applyUpdate(state.value, update))
   }
@@ -83,12 +87,12 @@ export function announce(atOnce = false): void {
   send(port, { scope: presentScope(), keys: sharesConnection() || !document.hidden ? [...shown.keys()] : [], atOnce })
 }
 
-/** Other tabs give up their connection while they are hidden: each partition needs one of its own. */
+/** True if this tab uses the shared connection. Any other tab unsubscribes while hidden, because each partition needs its own connection. */
 function sharesConnection(): boolean {
   return port === workerPort && partition.value === ''
 }
 
-/** Once for all components of a rendering. */
+/** Schedules one `announce` for all components that mount or unmount in the same render. */
 function announceSoon(): void {
   if (!isQueued) queueMicrotask(announce)
   isQueued = true
@@ -108,7 +112,7 @@ for (const { listeners } of [token, partition]) {
   })
 }
 
-/** `name?a=1`, without empty parameters. */
+/** Builds a string such as `name?a=1`, and leaves out empty parameters. */
 export function withQuery(name: string, parameters: Parameters = {}): string {
   const pairs = Object.entries(parameters).flatMap(([key, values]) => [values].flat().flatMap(value => (value ? [[key, value]] : [])))
   return pairs.length === 0 ? name : `${name}?${new URLSearchParams(pairs).toString()}`

@@ -144,7 +144,7 @@ function Listener({ gateway, hidesRoutes, ...listener }: ListenerView & { gatewa
   )
 }
 
-/** `entry` is `KIND/NAME`; that of an http-route may end with the position of a rule. */
+/** `entry` is `KIND/NAME`. For an http-route, it may end with the index of a rule, such as `[0]`. */
 function EntryButton({ entry, name }: { entry: string; name?: string }) {
   const [kind = ''] = entry.split('/', 1)
   const rest = entry.slice(kind.length + 1)
@@ -156,7 +156,7 @@ function EntryButton({ entry, name }: { entry: string; name?: string }) {
   )
 }
 
-/** One row for each entry. */
+/** Lists the status conditions, with one row for each config entry. */
 function Conditions({ conditions }: { conditions: ConditionRow[] }) {
   const entries = grouped(conditions, ({ kind, name }) => `${kind}/${name}`)
   const isSound = (rows: ConditionRow[]) => Number(!rows.some(each => each.isFault))

@@ -1,4 +1,4 @@
-/** One guest: its problems and refusals, credentials, URLs, shares and usage. A guest has no stream and exports nothing. */
+/** The page of one guest: its problems and refusals, credentials, URLs, shares and usage. A guest has no peer stream and exports nothing. */
 import { useEffect, useState } from 'preact/hooks'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { GuestCertificate, GuestList, GuestView } from '../../wire/guests.ts'
@@ -29,7 +29,7 @@ export function GuestActions({ name }: Peering) {
   )
 }
 
-/** Reads the guest again when it changes, or an entry that its URLs follow from. */
+/** Fetches the guest again whenever the guest changes, or a config entry from which its URLs are derived. */
 function useGuest({ name, modifyIndex }: Peering): Loaded<GuestView[]> {
   const [exports, mesh] = [useView('entries', { kind: 'exported-services' }).value, useView('entries', { kind: 'mesh' }).value]
   const [loaded, setLoaded] = useState<Loaded<GuestView[]>>({})

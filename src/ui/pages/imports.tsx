@@ -1,4 +1,4 @@
-/** Which local services may call the services of one peer, with the terms that the peer has sent. */
+/** Shows which local services may call the services of one peer, with the terms (access, limits and expiry) that the peer has sent. */
 import { useEffect, useState } from 'preact/hooks'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { ImportRow } from '../../wire/imports.ts'
@@ -13,7 +13,7 @@ import { date, messageOf, visible } from '../text.ts'
 
 const ended = { expired: 'Expired', withdrawn: 'Withdrawn', none: 'Not shared' }
 
-/** Reads the rows again when an entry changes, or the peering, whose record has the terms. */
+/** Fetches the rows again whenever an imported-services entry or the peering changes. The peer's terms are stored in the peering. */
 function useImports({ modifyIndex, streamStatus }: Peering): Loaded<ImportRow[]> {
   const entries = useView('entries', { kind: importsKind })
   const [rows, setRows] = useState<Loaded<ImportRow[]>>({})

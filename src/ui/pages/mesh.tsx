@@ -134,7 +134,9 @@ function layOut({ nodes, edges }: Pick<MeshView, 'nodes' | 'edges'>) {
   return { ...(graph.graph() as typeof box), places: nodes.map(({ id }) => place(id)), paths }
 }
 
-/** From the side of one box to that of the other. It runs level through each column that it passes, where dagre has left a gap. */
+/**
+ * Returns the SVG path from the side of one box to the side of another. It runs horizontally through the gap that dagre left in each column.
+ */
 function curve(from: Point, route: Point[], to: Point): string {
   const sign = Math.sign(to.x - from.x)
   const half = (sign * box.width) / 2

@@ -1,4 +1,4 @@
-/** The first page: what is wrong now, then the size of the cluster, its traffic and its peers. */
+/** The overview page: current problems, then the size of the cluster, its traffic and its peers. */
 import type { HealthView, TrafficView } from '../../wire/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { Icon } from '../parts/icon.tsx'
@@ -113,7 +113,7 @@ function Busiest({ Services, WindowSeconds }: TrafficView) {
   const called = new Set(Services.filter(isCalled).map(each => each.Service))
   const rows = Services.flatMap(each => [
     ...(isCalled(each) ? [{ ...each, Peer: '', Partition: undefined, from: '' }] : []),
-    // Of calls to a peer or another partition, and of calls that all fail on the way, only the figures of the caller are known here.
+    // Use the caller's figures where the destination has none here: for calls to a peer or another partition, and calls that never arrive.
     ...each.Upstreams.filter(
       to =>
         (to.Peer !== '' || to.Partition || (to.Errors + to.FailedConnections > 0 && !called.has(to.Service))) && each.Kind === 'sidecar',

@@ -1,4 +1,7 @@
-/** The steps from a peering to the first call, for each direction. A step only shows whether a record or a measurement exists; `why` judges a call. */
+/**
+ * Checklists of the steps from a new peering to the first call, one for each direction. A step only shows whether a record or a measurement
+ * exists. To evaluate an actual call, use `why`.
+ */
 import type { ComponentChildren } from 'preact'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { Intentions } from '../entries.ts'

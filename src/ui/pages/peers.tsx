@@ -1,4 +1,4 @@
-/** The peers of this cluster: the state of each stream, and how old its imported data is by which evidence. */
+/** The peers of this cluster: the state of each peer stream, the age of its imported data, and how that data was last confirmed. */
 import type { Evidence, Freshness } from '../../mesh/peering/freshness.ts'
 import type { PeerRow } from '../../wire/ui-views.ts'
 import { addCredential } from '../forms/guest.tsx'

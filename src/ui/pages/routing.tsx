@@ -98,7 +98,7 @@ class ChainPicture {
     }
   }
 
-  /** Returns false if the box was there already. */
+  /** Adds an edge to the box, and the box itself unless it exists. Returns false if it already existed. */
   #add(column: Box[], box: Box, edge: Omit<Edge, 'to' | 'tone'>): boolean {
     this.#edges.push({ tone: 'neutral', ...edge, to: box.id })
     if (this.#drawn.has(box.id)) return false
@@ -169,7 +169,7 @@ class ChainPicture {
   }
 }
 
-/** A match of the chain with the keys that it has in a config entry. */
+/** Capitalizes the keys of a discovery chain's route match, as they are spelled in a config entry. */
 function capitalized(value: unknown): unknown {
   if (Array.isArray(value)) return value.map(capitalized)
   if (typeof value !== 'object' || value === null) return value

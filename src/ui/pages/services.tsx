@@ -36,7 +36,7 @@ function useServiceRows() {
 
 export function ServicesPage() {
   const [lacksServices, lacksNodes] = [useIsPartial('service'), useIsPartial('node')]
-  // A sidecar is a service with a name of its own.
+  // A sidecar is registered under its own service name, so a token may be able to read a service but not its sidecar.
   const kindText = (row: ServiceRow) => kindOf(row, lacksServices ? 'No sidecar that you may read' : 'No sidecar')
   const about = useHasPartitions()
     ? 'Of this partition, and imported from peers and other partitions.'

@@ -1,4 +1,4 @@
-/** Which callers of peers can reach one service, or what one peer can reach. */
+/** Lists shares: either the peers' callers that can reach one service, or the services that one peer can reach. */
 import { useEffect, useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ShareRow } from '../../wire/shares.ts'
@@ -14,7 +14,7 @@ import { Name, ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { date, isSame, messageOf } from '../text.ts'
 
-/** Read again whenever an entry changes that the list is made from. */
+/** Fetches the shares again whenever the exports or intentions change. */
 function useShares(): Loaded<ShareRow[]> {
   const [exports, intentions] = [useView('entry', exportsEntry(useOwnPartition())), useView('entries', { kind: 'service-intentions' })]
   const [shares, setShares] = useState<Loaded<ShareRow[]>>({})
@@ -63,7 +63,7 @@ function Actions(row: ShareRow) {
   )
 }
 
-/** Leads to the intention, which may have rules beyond paths and methods. */
+/** Shows the caller as a button that opens its intention, which may have rules beyond paths and methods. */
 function CallerName({ Service, Caller, Peer }: ShareRow) {
   const name = <Name service={Caller} peer={Peer} />
   if (Caller === '') return name

@@ -20,7 +20,7 @@ import {
 import { href } from '../route.ts'
 import { duration, gatewayLabel, isSame, nameText, rate } from '../text.ts'
 
-/** Callers whose figures are asked for. */
+/** The maximum number of local callers whose traffic figures are requested. */
 const maxMeasured = 19
 
 interface Link {

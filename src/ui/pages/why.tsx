@@ -1,4 +1,4 @@
-/** The agent's report of `why` for one call: the verdict, the path as a picture, and every step. It follows changes. */
+/** Shows the agent's `why` report for one call: the verdict, a diagram of the path, and every step. The report updates live. */
 import { useState } from 'preact/hooks'
 import type { WhyReport, WhyStep, WhyStepName } from '../../mesh/explain/why-report.ts'
 import { addExport } from '../forms/export.tsx'
@@ -21,7 +21,7 @@ const isUrl = (text: string) => /^[a-z]+:\/\//i.test(text)
 
 export function WhyPage({ get }: Route) {
   const question = { source: get('source'), destination: get('destination'), method: get('method'), path: get('path') }
-  // Headers may hold secrets, so they stay out of the address and the history.
+  // Headers may contain secrets, so they are kept out of the URL and the browser's history.
   const [headers, setHeaders] = useState('')
   const hasPartitions = useHasPartitions()
   const ask = (next: Question, lines: string) => {
@@ -52,7 +52,10 @@ export function WhyPage({ get }: Route) {
   )
 }
 
-/** The verdict follows from the configuration. Only the proxies know of a broken network or an expired certificate. */
+/**
+ * Shows the live problems on the call's path. The verdict uses only the configuration, so it misses a broken network or an expired
+ * certificate.
+ */
 function PresentProblems({ question, headers }: { question: Question; headers: string }) {
   const { source, destination } = question
   const isRequest = isUrl(destination)
@@ -65,7 +68,7 @@ function PresentProblems({ question, headers }: { question: Question; headers: s
   const name = [...local, ...gateways]
   const problems = (useView('traffic', { name }).value?.Problems ?? []).filter(({ Kind, Service, Peer, Source, Destination }) => {
     if (Destination) return isSame(Source, source) && (isRequest || isSame(Destination, destination))
-    // The upstreams of a gateway are those of all paths.
+    // Leave out a mesh gateway's upstream problems, because they may concern any call through the gateway.
     if (gateways.includes(Service)) return !Kind.startsWith('upstream-')
     if (Kind === 'gateway-down' && Service === '' && Peer === '') return passesGateway
     return Service ? local.some(each => isSame(each, Service)) : Peer !== '' && ends.some(({ peer }) => isSame(peer, Peer))
@@ -217,11 +220,11 @@ const stages: Record<WhyStepName, string> = {
   intentions: 'Called service',
 }
 
-/** A column for each stage, and in it a box for each target of a split. */
+/** Builds the diagram of the call's path: a column for each stage, with a box for each target of a split. */
 function pathOf({ source, destination, origin, steps }: WhyReport): { columns: GraphColumn[]; edges: Edge[] } {
   const targets = [...new Set(steps.flatMap(step => step.target ?? []))]
   const hasPeering = steps.some(({ step }) => step === 'peering')
-  // The targets of a split differ in whether they cross a peering. One column for both keeps their curves apart.
+  // Only some targets of a split may cross a peering. Putting the peering and connection steps in one column keeps their curves apart.
   const stageOf = ({ step, target }: WhyStep) => {
     if (target !== undefined && step !== 'intentions') return 'Connection'
     if (stages[step] === 'Peering' && !hasPeering) return 'Export'

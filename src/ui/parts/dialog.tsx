@@ -1,4 +1,4 @@
-/** The one modal dialog of a tab, the form in it, and the short message after a write. The browser traps and restores the focus. */
+/** The modal dialog of a tab, the form inside it, and the toast after a write. The browser traps and restores the focus. */
 import type { ComponentChildren, VNode } from 'preact'
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks'
 import { State, token, useValue } from '../live/state.ts'
@@ -67,7 +67,7 @@ function focusFirst(within: HTMLElement): void {
 
 export interface Action {
   text: string
-  /** What it throws is shown in the form. */
+  /** Runs the action. An error that it throws is shown in the form. */
   run: () => Promise<void> | void
   isDangerous?: boolean
 }

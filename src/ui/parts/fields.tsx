@@ -20,10 +20,10 @@ interface Props {
 }
 
 interface FieldProps extends Props {
-  /** Makes it a text area. */
+  /** If set, the field is a text area with this many rows. */
   rows?: number
   isSecret?: boolean
-  /** Blanks at both ends are left out of the value. */
+  /** If true, leading and trailing whitespace is removed from the value. */
   trims?: boolean
   suggestions?: readonly string[]
 }
@@ -35,7 +35,7 @@ export function Field({ label, value = '', onChange, hint, rows, isSecret, trims
   const common = {
     ...rest,
     id,
-    // A blank stays in the field, because the next character may follow it.
+    // Keep displaying a trailing space that the value omits, because the user may type more after it.
     value: trims && typed.trim() === value ? typed : value,
     spellcheck: false,
     autocomplete: 'off',
@@ -73,7 +73,10 @@ export function Field({ label, value = '', onChange, hint, rows, isSecret, trims
   )
 }
 
-/** Suggests the services of one peer, or of this cluster if `peer` is empty. Without `peer`, all as `SERVICE@PEER`. `withEdges` adds gateways that call services. */
+/**
+ * A text field that suggests the services of `peer`, or of this cluster if `peer` is empty. If `peer` is undefined, it suggests all
+ * services, with imported ones as `SERVICE@PEER`. `withEdges` adds ingress and API gateways.
+ */
 export function ServiceField({ peer, withEdges, ...props }: Props & { peer?: string; withEdges?: boolean }) {
   const fits = (kind: string) => !kind.endsWith('gateway') || (withEdges && isEdgeKind(kind))
   const services = (useView('services').value ?? []).filter(each => fits(each.kind) && each.service !== 'consul')
@@ -101,7 +104,7 @@ export function Select({ label, value = '', onChange, options, required, disable
   )
 }
 
-/** A peer, or unless it is `required`, this cluster. A token that may not list peers types the name. */
+/** Selects a peer or, unless `required` is set, this cluster. If the token may not list peers, the user types the name instead. */
 export function PeerField(props: Props) {
   const { value: peers = [], error } = useView('peers')
   if (error) return <Field {...props} trims placeholder={props.required ? '' : 'This cluster'} />
@@ -110,7 +113,7 @@ export function PeerField(props: Props) {
   )
 }
 
-/** Another partition of this cluster; nothing in a cluster without any. It is typed, because a token of one partition cannot list the others. */
+/** A field for another partition, hidden in a cluster that has none. It is free text, because a partition's token cannot list the others. */
 export function PartitionField(props: Props) {
   const [own, all] = [useOwnPartition(), useValue(partitions)]
   const others = all.filter(each => each !== own)
@@ -151,13 +154,13 @@ export function Check({
 }
 
 interface ListProps<Item> {
-  /** Of one item. */
+  /** The noun for one item, used in labels such as "Add header". */
   name: string
   items: readonly Item[] | undefined
   onChange: (items: Item[]) => void
   blank: Item
   isOrdered?: boolean
-  /** `change` keeps the members that it is not given. */
+  /** Renders one item. `change` merges the given fields into the item. */
   children: (item: Item, change: (members: Partial<Item>) => void) => ComponentChildren
 }
 
@@ -199,7 +202,7 @@ export function ListField<Item>({ name, items = [], onChange, blank, isOrdered, 
   )
 }
 
-/** A secret to take elsewhere. */
+/** A read-only field with a Copy button, for a secret that the user needs elsewhere. */
 export function CopyField({ label, value, rows }: { label: string; value: string; rows: number }) {
   const id = useId()
   const area = useRef<HTMLTextAreaElement>(null)

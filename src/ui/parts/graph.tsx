@@ -1,4 +1,7 @@
-/** Boxes in columns, joined by curves. The boxes are ordinary text and links that say everything; on a phone the columns are stacked, without curves. */
+/**
+ * Draws boxes in columns, joined by curves. The boxes are plain text and links with all the information, so phones stack them without
+ * curves.
+ */
 import type { ComponentChildren } from 'preact'
 import { useLayoutEffect, useRef, useState } from 'preact/hooks'
 import type { Tone } from './status.tsx'
@@ -13,7 +16,7 @@ export interface Edge {
   to: string
   tone: Tone
   isDashed?: boolean
-  /** 0 to 1: makes the curve wider. */
+  /** A weight from 0 to 1. A higher value draws a wider curve. */
   share?: number
 }
 

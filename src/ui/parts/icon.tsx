@@ -1,4 +1,4 @@
-/** Line icons on a grid of 20. They repeat the text beside them, so screen readers skip them. */
+/** Line icons on a 20 by 20 grid. They repeat the text beside them, so screen readers skip them. */
 const circle = 'M10 2.5a7.5 7.5 0 1 0 0 15 7.5 7.5 0 0 0 0-15z'
 const paths = {
   good: `${circle}M6.8 10.2l2.2 2.2 4.2-4.6`,

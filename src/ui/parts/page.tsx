@@ -1,4 +1,4 @@
-/** The frame of a page and of its sections, and what stands in for data that is loading, refused or empty. */
+/** The frame of a page and of its sections, and placeholders for data that is loading, refused or empty. */
 import type { ComponentChildren } from 'preact'
 import { useLayoutEffect } from 'preact/hooks'
 import type { ListedResource } from '../../wire/ui-views.ts'
@@ -79,7 +79,7 @@ export function useIsPartial(resource: ListedResource): boolean {
   return useView('cluster').value?.unreadable.includes(resource) === true
 }
 
-/** The agent leaves out of a list what the token may not read, without an error. */
+/** Tells the user that a list may be incomplete, because the agent silently omits items that the token may not read. */
 export function Unreadable({ resource, what }: { resource: ListedResource; what: string }) {
   if (!useIsPartial(resource)) return null
   return (
@@ -110,7 +110,7 @@ export function Tabs({ tabs, current, href }: { tabs: string[]; current: string;
   )
 }
 
-/** Named values; those that are empty are left out. `figures` shows them large, side by side. */
+/** A list of labelled values, without the empty ones. `figures` shows them large and side by side. */
 export function Facts({ of, figures }: { of: Record<string, ComponentChildren>; figures?: boolean }) {
   return (
     <dl class={figures ? 'figures' : 'facts'}>

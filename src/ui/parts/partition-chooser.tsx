@@ -8,7 +8,7 @@ import { Select } from './fields.tsx'
 
 const reload = () => void loadPartitions()
 
-/** `page` is opened in the chosen partition. */
+/** `page` is the page to open in the chosen partition. */
 export function PartitionChooser({ page }: { page: string }) {
   const [cluster, named, all, hasPartitions] = [useView('cluster').value, useValue(partition), useValue(partitions), useHasPartitions()]
   useLayoutEffect(() => {

@@ -1,4 +1,4 @@
-/** States and names as all pages show them. A state has a colour, a shape and a word. */
+/** Components that show states and names consistently on all pages. Each state has a colour, an icon and a word. */
 import type { ComponentChildren } from 'preact'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import { partitions } from '../live/partitions.ts'
@@ -45,7 +45,7 @@ function deciderLabel(targets: readonly string[]): string {
   return names.some(each => each.peer) ? 'Peer or partition decides' : 'Partition decides'
 }
 
-/** Quotes a name that would look like another one: like that of a peer's service, or like the same without blanks. */
+/** Shows a service name. A name with "@" or surrounding whitespace is quoted, so that it cannot be mistaken for another service. */
 export function Name({ service, peer, partition }: ServiceName) {
   return (
     <span class="name">

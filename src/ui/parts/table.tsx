@@ -1,4 +1,4 @@
-/** Tables with search and sorting. Of a long table only the rows near the window exist; they then have one line each. */
+/** Tables with search and sorting. A long table renders only the rows near the viewport, and limits each row to one line. */
 import type { ComponentChildren } from 'preact'
 import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { useValue } from '../live/state.ts'
@@ -6,7 +6,7 @@ import { remember, route } from '../route.ts'
 import { number } from '../text.ts'
 import { Empty } from './page.tsx'
 
-/** As `--row` in the styles. */
+/** The row height, which must equal `--row` in the stylesheets. */
 const rowPixels = 46
 const longFrom = 150
 /** Rows are added and removed in steps of this many. */
@@ -16,18 +16,21 @@ export interface Column<Row> {
   title: string
   cell: (row: Row) => ComponentChildren
   sort?: (row: Row) => string | number
-  /** `narrow`, `number`, `buttons`; `wide-only` is left out on phones. */
+  /** The CSS classes of the column, such as `narrow`, `number` or `buttons`. A `wide-only` column is hidden on phones. */
   class?: string
 }
 
 interface Props<Row> {
   name: string
   rows: readonly Row[]
-  /** Rows are first sorted by the column `sortBy`; without it, they stay in their order. */
+  /** Rows are initially sorted by the column whose title is `sortBy`. Without `sortBy`, they keep their order. */
   columns: Column<Row>[]
   sortBy?: string
   id: (row: Row) => string
-  /** The text in which the search looks for each of its words. One table of a page may have it. */
+  /**
+   * Returns the text that must contain every word of the search. Only one table on a page may set this, because the query is stored in the
+   * URL.
+   */
   search?: (row: Row) => string
   empty: ComponentChildren
 }
@@ -99,7 +102,7 @@ function sortKey(value: string | number): string | number {
   return typeof value === 'number' ? value : value.toLowerCase().replace(/[0-9]+/g, digits => digits.padStart(12, '0'))
 }
 
-/** Scrolling renders only the rows that it adds. */
+/** Rows are memoized, so that scrolling renders only the newly added ones. */
 function TableRow<Row>({ row, columns, index }: { row: Row; columns: Column<Row>[]; index: number }) {
   return useMemo(
     () => (

@@ -18,7 +18,7 @@ export const hasTraffic = (rates: Rates | undefined): rates is Rates =>
 export const callRate = ({ Requests, Connections }: Rates) =>
   Requests > 0 || Connections === 0 ? rate(Requests) : rate(Connections).replace('/', ' conn/')
 
-/** A rate that should be zero. */
+/** Shows a rate that should be zero, and highlights it if it is not. */
 export function BadRate({ of }: { of: number }) {
   return <span class={of > 0 ? 'tinted bad' : 'muted'}>{rate(of)}</span>
 }
@@ -40,7 +40,7 @@ type Problem = TrafficView['Problems'][number]
 
 const shownOfKind = 3
 
-/** Further problems of one kind are folded under the names that they are about, so that other kinds stay in sight. */
+/** Lists problems by kind. After the first few of a kind, the rest are collapsed, so that other kinds stay visible. */
 export function Problems({ problems }: { problems: Problem[] }) {
   return (
     <ul class="rows">

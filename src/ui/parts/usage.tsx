@@ -1,4 +1,4 @@
-/** Inbound usage: the share of errors, the sparkline of the last minutes, and the table of callers. */
+/** Inbound usage: the error percentage, the sparkline of the last minutes, and the table of callers. */
 import type { History } from '../../mesh/records/traffic-summary.ts'
 import type { CallRate, UsageView } from '../../wire/ui-views.ts'
 import { useView } from '../live/views.ts'
@@ -47,7 +47,7 @@ const figures: Column<Row>[] = [
   { title: 'Sent', class: 'number widest-only', sort: row => row.sentBytes, cell: row => byteRate(row.sentBytes) },
 ]
 
-/** Of one service, or by one peer. */
+/** Shows the usage of one service by caller, or the usage of all services by one peer. */
 export function UsageCard({ service, peer }: { service?: string; peer?: string }) {
   const view = useView('usage', { name: service, peer })
   const { omitted = 0, history } = view.value ?? {}

@@ -1,4 +1,4 @@
-/** The members of config entries that the forms know, and short descriptions of them. Forms copy all other members unchanged. */
+/** The fields of config entries that the forms know, and functions that describe them briefly. Forms copy all other fields unchanged. */
 import type { ServiceName } from '../mesh/explain/why-report.ts'
 import type { Entry } from '../wire/ui-views.ts'
 import { isSame } from './text.ts'
@@ -43,7 +43,7 @@ export interface Exports extends Entry {
   Services?: { Name: string; Consumers?: Consumer[] }[]
 }
 
-/** Has one of the two. */
+/** A consumer has either `Peer` or `Partition`. */
 export interface Consumer {
   Peer?: string
   Partition?: string
@@ -53,7 +53,7 @@ export interface Splitter extends Entry {
   Splits?: { Weight: number; Service?: string; ServiceSubset?: string; Peer?: string; Partition?: string }[]
 }
 
-/** `peer` and `partition` are those of the consumer. */
+/** Returns one item for each pair of exported service and consumer. `peer` and `partition` name the consumer. */
 export function exportsOf(entry: Exports | null | undefined): ServiceName[] {
   return (entry?.Services ?? []).flatMap(({ Name, Consumers = [] }) =>
     Consumers.flatMap(({ Peer = '', Partition }) =>
@@ -62,18 +62,21 @@ export function exportsOf(entry: Exports | null | undefined): ServiceName[] {
   )
 }
 
-/** A source may name its own partition, too. */
+/** Returns the caller of an intention source. `partition` is left unset if the source names `own`, the current partition. */
 export function callerOf({ Name, Peer = '', Partition }: Source, own: string): ServiceName {
   return { service: Name, peer: Peer, partition: Peer || !Partition || isSame(Partition, own) ? undefined : Partition }
 }
 
-/** When the share that a source belongs to expired; undefined if it has not. The agent replaces such a source with a denial that has the time. */
+/**
+ * Returns the time at which a source's share expired, or undefined if it has not. The agent replaces an expired source with a denial whose
+ * description contains that time.
+ */
 export function expiredAt({ Action, Description = '', ExpiresAt = '' }: Source): string | undefined {
   if (Date.parse(ExpiresAt) < Date.now()) return ExpiresAt
   return Action === 'deny' ? /^expired at (\S+)/.exec(Description)?.[1] : undefined
 }
 
-/** `GET /items*, x-user = a`; empty if every request matches. */
+/** Describes an HTTP match, such as `GET /items*, x-user = a`. The text is empty if every request matches. */
 export function matchText({ Methods = [], PathExact, PathPrefix, PathRegex, Header = [], QueryParam = [] }: HttpMatch = {}): string {
   const path = PathExact || (PathPrefix && `${PathPrefix}*`) || (PathRegex && `~ ${PathRegex}`) || ''
   const test = ({ Name, Invert, Exact, Prefix, Suffix, Contains, Regex, IgnoreCase }: HeaderMatch) =>
@@ -87,7 +90,7 @@ export function jwtText(jwt: Jwt | undefined): string {
   return jwt?.Providers?.length ? `JWT of ${jwt.Providers.map(each => each.Name).join(' or ')}` : ''
 }
 
-/** As JSON, without the members that the store sets. */
+/** Returns the entry as JSON, without the indexes that the store sets. */
 export function entryText(entry: Entry | null): string {
   return entry ? JSON.stringify({ ...entry, CreateIndex: undefined, ModifyIndex: undefined }, undefined, 2) : ''
 }

@@ -1,4 +1,4 @@
-/** The entry of the web UI: the navigation, the state of the connection, and the page that the address names. */
+/** The entry point of the web UI: the navigation, the connection status, and the page that the URL selects. */
 import { render, type ComponentChildren, type FunctionComponent } from 'preact'
 import { useErrorBoundary, useLayoutEffect, useRef, useState } from 'preact/hooks'
 import { signIn } from './forms/sign-in.tsx'
@@ -126,7 +126,7 @@ function Sidebar({ current, sectionPage, skip }: { current: string | undefined; 
   )
 }
 
-/** Each cluster and partition has a colour of its own, so that their tabs are told apart. */
+/** Derives a colour from the name of a cluster and partition, so that users can tell their browser tabs apart. */
 function hueOf(name: string): number {
   return name.split('').reduce((hue, char) => ((hue + char.charCodeAt(0)) * 109) % 360, 200)
 }
@@ -172,7 +172,7 @@ function Banner() {
   )
 }
 
-/** An error in one page leaves the navigation working. */
+/** An error boundary, which keeps the navigation working if a page throws. */
 function Boundary({ children }: { children: ComponentChildren }) {
   const [error] = useErrorBoundary(thrown => reportError(thrown)) as [unknown, unknown]
   return error ? (

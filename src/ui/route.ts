@@ -1,11 +1,11 @@
-/** The address of a page: `#/PAGE?PARAMETERS`. Names are parameters, so they may hold any character. Links keep the parameter `partition`. */
+/** The URL of a page is `#/PAGE?PARAMETERS`. Names are passed as parameters, so they may contain any character. Links preserve `partition`. */
 import type { ServiceName } from '../mesh/explain/why-report.ts'
 import { partition, State } from './live/state.ts'
 import { withQuery, type Parameters } from './live/views.ts'
 
 export interface Route {
   page: string
-  /** Empty if the parameter is missing. */
+  /** Returns a parameter of the URL, or an empty string if it is missing. */
   get: (name: string) => string
 }
 
@@ -27,7 +27,7 @@ export function go(page: string, parameters?: Parameters): void {
   location.hash = href(page, parameters)
 }
 
-/** Keeps a filter in the address, without a step in the history. */
+/** Stores a filter in the URL without adding an entry to the browser's history. */
 export function remember(name: string, value: string): void {
   const query = Object.fromEntries(new URLSearchParams(location.hash.split('?')[1]))
   history.replaceState(null, '', href(route.value.page, { ...query, [name]: value }))

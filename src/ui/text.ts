@@ -2,7 +2,7 @@
 import { Fragment, options } from 'preact'
 import type { ServiceName } from '../mesh/explain/why-report.ts'
 
-/** Control characters other than tabs and line breaks, marks that change the direction of text, and spaces without width. */
+/** Control characters other than tabs and line breaks, bidirectional text controls, and zero-width spaces. */
 const invisible = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\p{Bidi_Control}\u200b\u2028\u2029\u2060\ufeff]/gu
 
 export function visible(text: string): string {
@@ -21,7 +21,7 @@ export function showInvisibleCharacters(): void {
   }
 }
 
-/** As `why` takes it. */
+/** Formats a service name in the syntax that `isthmus why` accepts. */
 export const nameText = ({ service, peer, partition }: ServiceName) =>
   peer ? `${service}@${peer}` : partition ? `${partition}/default/${service}` : service
 
@@ -39,7 +39,7 @@ export const rate = (perSecond: number) => `${perSecond > 0 && perSecond < 10 ? 
 export const messageOf = (error: unknown) => (error instanceof Error ? error.message : String(error))
 export const words = (text: string) => text.split(/[\s,]+/).filter(Boolean)
 
-/** `gateway-down` and `ACTIVE` as labels. */
+/** Turns a code such as `gateway-down` or `ACTIVE` into a label: "Gateway down", "Active". */
 export const label = (code: string) => code.charAt(0).toUpperCase() + code.slice(1).toLowerCase().replaceAll('-', ' ')
 
 export const isEdgeKind = (kind: string) => kind === 'api-gateway' || kind === 'ingress-gateway'
@@ -56,7 +56,7 @@ export function duration(ms: number | null | undefined): string {
   return `${(ms / size).toFixed(ms < 10 * size ? 1 : 0)} ${unit}`
 }
 
-/** The API has Go's zero time for what has not happened on a stream yet. */
+/** Formats a date. The API uses Go's zero time for stream events that have not happened yet, which is shown as "Never". */
 export function date(text: string | null | undefined): string {
   return text && !text.startsWith('0001-')
     ? new Date(text).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'medium' })

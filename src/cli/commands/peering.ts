@@ -38,7 +38,7 @@ const maxPrintedAges = 20
 interface PeeringView {
   ID: string
   Name: string
-  /** Absent in `default`. */
+  /** The admin partition; absent for `default`. */
   Partition?: string
   State: string
   IsGuest?: boolean
@@ -188,7 +188,7 @@ async function list({ client, flags, context }: { client: AgentClient; flags: { 
       each.StreamStatus.Freshness ? freshness(each.StreamStatus.Freshness) : '',
       ...(hasWays ? [each.IsGuest ? '' : ways(each)] : []),
     ])
-  // Consul has no columns after Meta.
+  // The columns up to Meta match Consul's output, so additional columns go after it.
   say(context, table([['Name', 'State', 'Imported Svcs', 'Exported Svcs', 'Meta', 'Freshness', ...(hasWays ? ['Calls'] : [])], ...rows]))
 }
 
@@ -252,7 +252,7 @@ function waiting({ Name: name, State: state, PeerID: peerId }: PeeringView, same
   ]
 }
 
-/** The age of the imported data; isthmus only. */
+/** Returns the lines on the age of imported data, which Consul's output does not have. */
 function ages({ Freshness: whole, ImportedFreshness: imported }: PeeringView['StreamStatus']): string[] {
   if (!whole) return []
   const worst = (imported ?? []).toSorted(

@@ -1,22 +1,22 @@
 /**
- * What a process of a proxy tells a server about its traffic while `asks.traffic` of its snapshot stream is set. A report covers the whole window and
- * replaces the previous one, so it may be lost, repeated or sent to another server. Unknown members are ignored.
+ * The traffic report that each proxy process sends to a server while `asks.traffic` is set in its snapshot stream. A report covers the whole
+ * window and replaces the previous one, so it can safely be lost, repeated or sent to another server. Unknown fields are ignored.
  */
 import * as z from 'zod'
 
-/** PUT TrafficReport -> {}. */
+/** A proxy sends its `TrafficReport` to this path with PUT. The response is an empty object. */
 export const trafficReportPath = (proxyId: string) => `/v1/internal/isthmus/traffic/${encodeURIComponent(proxyId)}`
 
 /** Rates are averages over about this time. */
 export const trafficWindowMs = 10_000
 
-/** A request that takes longer is slow. It is one of the bounds of the histogram. */
+/** A request that takes longer than this counts as slow. The value is also a bucket bound of the duration histogram. */
 export const slowMs = 500
 
 export const reportLimits = {
   upstreams: 256,
   callers: 64,
-  /** Rows of the usage by caller: in all, and of one peer or partition. */
+  /** The maximum number of usage rows by caller in a report. `usagePerOrigin` is the maximum for one peer or partition. */
   usage: 256,
   usagePerOrigin: 32,
   targets: 8,
@@ -31,7 +31,7 @@ export const historyLimits = { points: 30, stepMs: 10_000, series: 64 } as const
 
 export const TrafficAsk = z.object({
   everyMs: z.number().min(0).max(100_000),
-  /** Changes when the server has forgotten all reports. */
+  /** An id that changes when the server has dropped all stored reports. */
   round: z.string(),
 })
 export type TrafficAsk = z.infer<typeof TrafficAsk>
@@ -39,14 +39,14 @@ export type TrafficAsk = z.infer<typeof TrafficAsk>
 const count = z.number().min(0).max(1e12)
 const name = z.string().max(reportLimits.nameLength)
 
-/** The other end of calls. `partition` is set if that is another one of this cluster. */
+/** The service at the other end of calls. `partition` is set only if that service is in another partition of this cluster. */
 const otherEnd = { service: name, peer: name, partition: name.optional() }
 
 /** The service that calls reach after routes, splits, redirects and failover. */
 export const Target = z.object({ ...otherEnd, throughGateways: z.boolean().optional() })
 export type Target = z.infer<typeof Target>
 
-/** As in `Rates`, but totals of the window. */
+/** The counters behind the summary's `Rates`, as totals over the report's window. */
 export const Counts = z.object({
   requests: count,
   errors: count,
@@ -61,16 +61,16 @@ export type Counts = z.infer<typeof Counts>
 /** Why calls failed at the proxy itself: the most frequent reason of its access log. */
 export const FailureCause = z.object({
   reason: name,
-  /** Of the last call with this reason. */
+  /** The detail of the last call that failed for this reason. */
   detail: name,
-  /** Likewise; only in a peer or another partition. */
+  /** The target of the last call that failed for this reason; set only if it is in a peer or another partition. */
   target: Target.optional(),
   /** Calls that failed at the proxy, for any reason. */
   count,
 })
 export type FailureCause = z.infer<typeof FailureCause>
 
-/** The members that are not in `Counts` are absent if there is nothing to tell. */
+/** `Counts` with details of failures and transfers. The added fields are absent if there is nothing to report. */
 export const CallCounts = Counts.extend({
   cause: FailureCause.optional(),
   /** TCP connections that the other end closed first, without sending a byte. */
@@ -84,9 +84,9 @@ export const UpstreamCounts = CallCounts.extend({
   ...otherEnd,
   /** Set if all calls now go to one service of a peer or of another partition. */
   target: Target.optional(),
-  /** Requests that a peer or another partition denied. Its sidecars report these only there. */
+  /** Requests that a peer or another partition denied. The caller counts them, because the denying sidecars report only to their own side. */
   deniedBy: z.array(Target.extend({ count })).max(reportLimits.targets).optional(),
-  /** The targets in use in place of preferred ones, named as by `why`. */
+  /** The failover targets currently in use, named as in `isthmus why`. */
   failovers: z.array(name).max(reportLimits.targets).optional(),
 })
 export type UpstreamCounts = z.infer<typeof UpstreamCounts>
@@ -95,7 +95,7 @@ export type UpstreamCounts = z.infer<typeof UpstreamCounts>
 export const CallerCounts = Counts.extend({ ...otherEnd, receivedBytes: count, sentBytes: count })
 export type CallerCounts = z.infer<typeof CallerCounts>
 
-/** Keeps the busiest callers of each peer and partition, and merges its others into one row. */
+/** Keeps the busiest callers of each peer and partition, and merges the remaining callers of each into one row. */
 export function busiestCallers<Row extends Omit<CallerCounts, 'buckets'>>(rows: readonly Row[], merge: (rest: Row[]) => Row): Row[] {
   const bytes = (row: Row) => row.receivedBytes + row.sentBytes
   const origins = new Map<string, Row[]>()
@@ -112,9 +112,14 @@ export function busiestCallers<Row extends Omit<CallerCounts, 'buckets'>>(rows: 
 }
 
 export const GuestsReport = z.object({
-  /** The file that `Guests.Certificate` names. Despite a `problem`, an earlier version of it may be usable. */
+  /**
+   * The state of the certificate file that `Guests.Certificate` names. Even with a `problem`, an earlier version of the file may still be
+   * usable.
+   */
   certificate: z.object({ notAfterMs: z.number().optional(), problem: name.optional(), isUsable: z.boolean() }).optional(),
-  /** Totals for as long as the cause has recurred, not of the window. `ageMs` is that of the last refusal. */
+  /**
+   * Refusals are counted for as long as their cause keeps recurring, not only within the window. `ageMs` is the time since the last refusal.
+   */
   refusals: z.array(z.object({ guest: name, cause: name, count, ageMs: count })).max(reportLimits.guestRefusals),
 })
 export type GuestsReport = z.infer<typeof GuestsReport>
@@ -122,12 +127,12 @@ export type GuestsReport = z.infer<typeof GuestsReport>
 const rates = z.array(count).max(historyLimits.points)
 
 export const TrafficReport = z.object({
-  /** Tells the workers of a proxy apart. */
+  /** An id that distinguishes the worker processes of one proxy. */
   process: z.string().max(64),
   windowMs: z.number().min(1),
   /** Without another report within this time, the process counts as ended. */
   validMs: z.number().min(0).max(reportLimits.validMs),
-  /** Until the certificate expires, by the clock of the proxy; null without one. */
+  /** Time until the proxy's certificate expires, by the proxy's own clock; null if it has no certificate. */
   certificateMs: z.number().nullable(),
   /** The wall clock of the proxy. */
   nowMs: z.number().optional(),
@@ -137,7 +142,7 @@ export const TrafficReport = z.object({
   upstreams: z.array(UpstreamCounts).max(reportLimits.upstreams),
   /** Upstreams whose local port cannot be bound. */
   unbound: z.array(z.object(otherEnd)).max(reportLimits.upstreams).optional(),
-  /** As `History`: of each peer, and with an empty `peer` of all callers. */
+  /** Recent inbound call and error rates for each peer. The row with an empty `peer` covers all callers. */
   history: z
     .array(z.object({ peer: name, calls: rates, errors: rates }))
     .max(historyLimits.series)
@@ -160,26 +165,29 @@ export const RefusedProxy = z.object({
 })
 export type RefusedProxy = z.infer<typeof RefusedProxy>
 
-/** What one server knows of proxies, each by `proxyKey`, and of its own writes. */
+/**
+ * One server's contribution to a traffic summary: its information about proxies, each named by `proxyKey`, and about its own store and
+ * clock.
+ */
 export const HeardProxies = z.object({
   complete: z.boolean(),
   reports: z.array(z.object({ proxy: z.string(), ageMs: z.number(), report: TrafficReport })),
-  /** Those with a snapshot stream from this server. */
+  /** The proxies that have a snapshot stream from this server. */
   following: z.array(z.string()),
-  /** Those of them that are of a release without `RequestNormalization`, or whose client agent is. */
+  /** The connected proxies that run a release without `RequestNormalization`, or whose client agent does. */
   outdated: z.array(z.string()).optional(),
   envoys: z.array(z.string()).optional(),
-  /** The following proxies that do not send `appSettingsHeader`. */
+  /** The connected proxies that do not send `appSettingsHeader`. */
   lackingAppSettings: z.array(z.string()).optional(),
-  /** When the last certificate that this server signed for each expires, in ms since the epoch. */
+  /** For each proxy, the expiry time of the last certificate that this server signed for it, in ms since the epoch. */
   signed: z.array(z.tuple([z.string(), z.number()])),
-  /** Those whose token it refuses. */
+  /** The proxies whose ACL token this server refuses. */
   refused: z.array(RefusedProxy).optional(),
-  /** Why its store refuses writes. */
+  /** The reason why this server's store refuses writes. */
   writeFailure: z.string().optional(),
-  /** Its wall clock; only in the partition `default`. */
+  /** This server's wall clock; set only in the partition `default`. */
   clock: z.object({ node: z.string(), nowMs: z.number() }).optional(),
-  /** The wall clocks of the client agents and agentless proxies that it hears, by node. */
+  /** The wall clocks of the client agents and agentless proxies that report to this server, by node. */
   nodeClocks: z.array(z.tuple([z.string(), z.number()])).optional(),
 })
 export type HeardProxies = z.infer<typeof HeardProxies>

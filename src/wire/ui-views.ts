@@ -1,6 +1,7 @@
 /**
- * What the web UI reads from an agent: named views, several of them in one blocking query. The browser's bundle contains this file, so it imports
- * only types. Config entries, tokens and policies have the form of the public API, because the UI writes them back there.
+ * The data that the web UI reads from an agent, as named views. One blocking query can fetch several views. The browser's bundle contains
+ * this file, so it may import only types. Config entries, tokens and policies have the form of the public API, because the UI writes them
+ * back there.
  */
 import type { AclMode } from '../mesh/acl/settings.ts'
 import type { AggregateStatus } from '../mesh/catalog/check.ts'
@@ -13,7 +14,7 @@ import type { AuditRecord } from './audit.ts'
 export const viewsPath = '/v1/internal/isthmus/views'
 export const maxViews = 200
 
-/** The value of each view. A view is asked for by its key: its name, and its parameters as a query string. */
+/** The value of each view. A client requests a view by its key: the name, followed by the parameters as a query string. */
 export interface Views {
   cluster: ClusterView
   health: HealthView
@@ -88,54 +89,54 @@ export interface Row {
 }
 
 export interface ViewError {
-  /** An HTTP status. */
+  /** The HTTP status code of the error. */
   status: number
   text: string
 }
 
-/** The whole value, or the rows that differ from the version that the client has. */
+/** An update of one view: its whole value, the rows that differ from the client's version, or an error. */
 export type ViewUpdate = { version: string } & ({ value: unknown } | { put: Row[]; removed: string[] } | { error: ViewError })
 
 export interface ViewsAnswer {
-  /** By key; only views that have changed. */
+  /** The views that have changed, by key. */
   views: Record<string, ViewUpdate>
-  /** The client waits so long before it asks again, unless its user acts. */
+  /** How long the client should wait before its next request, unless the user acts. */
   pauseMs: number
 }
 
 export interface ClusterView {
   datacenter: string
-  /** That of all views of this request; undefined for `default`. */
+  /** The admin partition of all views in this request; undefined for `default`. */
   partition: string | undefined
   version: string
   aclMode: AclMode
   defaultIntention: 'allow' | 'deny'
-  /** False: lists may leave out services or nodes. */
+  /** False if the token cannot read everything, so that lists may leave out services or nodes. */
   readsAll: boolean
-  /** The resources of which lists may leave out some. */
+  /** The ACL resource types that the token cannot read completely. Their lists may be incomplete. */
   unreadable: ListedResource[]
 }
 
 export const listedResources = ['key', 'intention', 'service', 'node'] as const
 export type ListedResource = (typeof listedResources)[number]
 
-/** A value with the keys that it has in the public API. */
+/** The type of a value with its keys capitalized, as in the public API. */
 type InJson<Value> = Value extends readonly (infer Element)[]
   ? InJson<Element>[]
   : Value extends object
     ? { [Key in keyof Value as Capitalize<Key & string>]: InJson<Value[Key]> }
     : Value
 
-/** Without the members that change while nothing happens. */
+/** The traffic summary without `time` and `proxies`, which change even while nothing happens. */
 export type TrafficView = InJson<Omit<TrafficSummary, 'time' | 'proxies'>>
 
-/** Requests, or else TCP connections, per second. */
+/** Requests per second or, for TCP, connections per second. */
 export interface CallRate {
   calls: number
   errors: number
 }
 
-/** The id is the name of a local service. */
+/** The call rate of one local service, whose name is the row's `id`. */
 export interface RateRow extends Row, CallRate {
   history: History | undefined
 }
@@ -149,9 +150,9 @@ export interface UsageView {
 export interface MeshNode extends Row, CallRate {
   kind: 'service' | 'peer' | 'partition'
   name: string
-  /** The worst one. */
+  /** The node's most severe problem. */
   problem?: Pick<Problem, 'severity' | 'text'>
-  /** Neighbours to which no edge is drawn. */
+  /** The number of neighbours to which no edge is drawn. */
   hidden: number
 }
 
@@ -163,7 +164,7 @@ export interface MeshEdge extends CallRate {
 export interface MeshView {
   nodes: MeshNode[]
   edges: MeshEdge[]
-  /** Of the whole mesh. */
+  /** The number of services in the whole mesh. */
   services: number
 }
 
@@ -178,7 +179,7 @@ export interface HealthView {
   nodes: number
   gateways: number
   failingCount: number
-  /** The first of them; critical ones first. */
+  /** The first few of the `failingCount` failing checks, critical ones first. */
   failing: (CheckRow & { node: string; service: string })[]
 }
 
@@ -221,15 +222,15 @@ export interface NodeView {
 }
 
 export interface Neighbour extends ServiceName {
-  /** By the config entries, for `GET /`. */
+  /** The verdict that the config entries give for a `GET /` request. */
   verdict: Verdict
-  /** Permissions or a JWT decide, so other requests may get another verdict. */
+  /** True if permissions or a JWT decide, so that other requests may get a different verdict. */
   isPerRequest: boolean
-  /** Where the request is routed, if not only to the service of that name. */
+  /** The targets to which the request is routed, unless it goes only to the service of that name. */
   targets: string[]
-  /** The kind of a caller that is an ingress or API gateway. */
+  /** The gateway's kind, if the caller is an ingress or API gateway. */
   gateway?: string
-  /** The name by which that gateway calls, if it is not that of the service. */
+  /** The service name that the gateway calls, if it differs from the name of this service. */
   calls?: string
   /** The terminating gateways through which an upstream is called. */
   exits?: string[]
@@ -238,7 +239,7 @@ export interface Neighbour extends ServiceName {
 export interface TopologyView {
   callers: Neighbour[]
   upstreams: Neighbour[]
-  /** Neighbours beyond the limit. */
+  /** The number of neighbours left out because of the limit. */
   omitted: number
   /** The terminating gateways through which the service is called. */
   exits: string[]
@@ -250,7 +251,7 @@ export interface GatewayRow extends Row {
   healthy: number
   status: AggregateStatus
   ports: number[]
-  /** How many it leads to. */
+  /** The number of services to which the gateway routes. */
   services: number
   faults: number
 }
@@ -258,7 +259,7 @@ export interface GatewayRow extends Row {
 export interface GatewayView {
   kind: string
   hasEntry: boolean
-  /** The token may not read routes. */
+  /** True if the token may not read routes. */
   hidesRoutes: boolean
   listeners: ListenerView[]
   conditions: ConditionRow[]
@@ -268,23 +269,23 @@ export interface GatewayView {
 export interface ListenerView {
   port: number
   scheme: 'http' | 'https' | 'tcp'
-  /** The names of those that exist; null without TLS. */
+  /** The names of the listener's certificates that exist; null without TLS. */
   certificates: string[] | null
-  /** 0 unless it redirects to HTTPS. */
+  /** The HTTPS port to which the listener redirects, or 0 if it does not redirect. */
   redirectPort: number
   rules: RuleRow[]
-  /** Rules beyond the limit. */
+  /** The number of rules left out because of the limit. */
   omitted: number
 }
 
 export interface RuleRow {
   host: string
-  /** As in `http-route/shop[0]`. */
+  /** The config entry and index that define the rule, such as `http-route/shop[0]`. */
   entry: string
   match: string
-  /** Those that a request needs; empty for none. */
+  /** A description of the JWTs that a request needs; empty if it needs none. */
   tokens: string
-  /** A request to ask `why` about. */
+  /** A sample request for this rule, for use in a `why` query. */
   example: { method: string; path: string }
   targets: (ServiceName & { percent: number; rewrite: string })[]
 }
@@ -318,13 +319,13 @@ export interface PeerRow extends Row {
 
 export interface KeyView {
   base64: string
-  /** The digits of a uint64. */
+  /** The key's flags as a decimal string, because they are a uint64. */
   flags: string
   session: string
   modifyIndex: number
 }
 
-/** A config entry. It has more members than the UI knows. */
+/** A config entry. It has more fields than the UI knows. */
 export interface Entry {
   Kind: string
   Name: string
@@ -332,10 +333,10 @@ export interface Entry {
   Meta?: Record<string, string>
 }
 
-/** Without its secret. */
+/** An ACL token without its secret. */
 export interface TokenJson {
   AccessorID: string
-  /** Only in the public API, and not for `default`. */
+  /** The token's partition. Only the public API sets it, and not for `default`. */
   Partition?: string
   Description: string
   Policies?: { ID: string; Name: string }[]
@@ -357,10 +358,10 @@ export interface PolicyJson {
 
 /** The answer of POST /v1/isthmus/whatif. */
 export interface WhatIfAnswer {
-  /** The first of `ChangedCount`. */
+  /** The first few of the `ChangedCount` calls whose outcome would change. */
   Changed: { Source: string; Destination: string; Request: string; Before: OutcomeJson; After: OutcomeJson }[]
   ChangedCount: number
-  /** Whether some of them may pass now, and would fail. */
+  /** True if some call that may succeed now would fail after the change. */
   Breaks: boolean
   Tried: number
   /** Why the result may be incomplete, and settings without effect. */

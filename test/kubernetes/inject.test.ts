@@ -82,7 +82,9 @@ t.test('a pod that cannot be protected is refused with the reason', t => {
 t.test('without capture, the sidecar reserves the ports that are not open', t => {
   const livenessProbe = { tcpSocket: { port: 'admin' } }
   const { spec, config } = inject({ 'transparent-proxy': 'false', 'transparent-proxy-exclude-inbound-ports': 'admin' }, { livenessProbe })
-  t.same([spec.initContainers!.length, config.reservedPorts, spec.containers[0]!.livenessProbe], [1, [8080], livenessProbe])
+  t.same(spec.initContainers!.length, 1, 'no capture container is added')
+  t.same(config.reservedPorts, [8080], 'only the closed port is reserved')
+  t.same(spec.containers[0]!.livenessProbe, livenessProbe, 'the probe of the open port is unchanged')
   t.end()
 })
 

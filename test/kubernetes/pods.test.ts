@@ -120,10 +120,13 @@ t.test('a watch resumes without a list; after it has expired, only a complete li
   api.failing = /continue=250/
   api.endWatches(true)
   await eventually(() => api.failures >= 2)
-  t.same([mirror.isCurrent, deleted], [false, ['1']])
+  t.same(mirror.isCurrent, false, 'the mirror is not current while the list fails')
+  t.same(deleted, ['1'], 'an incomplete list deletes nothing')
   api.failing = undefined
   await eventually(() => mirror.isCurrent)
-  t.same([deleted, mirror.items.size, mirror.items.has('new')], [['1', '2'], 299, true])
+  t.same(deleted, ['1', '2'], 'the complete list reports the missed deletion')
+  t.same(mirror.items.size, 299, 'the mirror has all remaining objects')
+  t.same(mirror.items.has('new'), true, 'the mirror has the object that was added meanwhile')
 })
 
 t.test('a watch waits for Retry-After and then resumes, but lists again after a restore', async t => {

@@ -91,7 +91,8 @@ t.test('removing the last source or consumer revokes its access', async t => {
     t.equal(stored(), undefined)
   }
   const exported = (...consumers: object[]) => apply('isthmus', 'exportedservices/default', { services: [{ name: 'api', consumers }] })
-  t.same([await exported({ peer: 'west' }), await exported()], ['True there is no peering west yet', 'True'])
+  t.same(await exported({ peer: 'west' }), 'True there is no peering west yet', 'an export to an unknown peer is applied with a note')
+  t.same(await exported(), 'True', 'an export without consumers is accepted')
   t.same(parts.tables.configEntry('exported-services', 'default').value!.services, [])
 })
 
@@ -140,7 +141,8 @@ t.test('a resource removes its own restrictions, but not by omission those that 
   t.match(await apply('isthmus', 'meshes/mesh', {}), /^False this would remove the limits of the peer west/)
   t.same(stored(), peerLimits)
   t.match(await apply('isthmus', 'meshes/mesh', { peerLimits }), /^True/)
-  t.same([await apply('isthmus', 'meshes/mesh', { peerLimits: undefined }), stored()], ['True', undefined])
+  t.same(await apply('isthmus', 'meshes/mesh', { peerLimits: undefined }), 'True', 'the resource may omit its own limits')
+  t.same(stored(), undefined, 'the limits are removed')
 })
 
 t.test('resources that depend on each other are created and deleted in any order', async t => {
@@ -156,7 +158,8 @@ t.test('a mapped namespace writes to its partition, and a Mesh resource keeps pe
   const { api, parts, apply } = await startScene(t, { partitions: { staging: 'stage' }, meshGateway: true })
   await apply('shop', 'servicedefaults/api', { protocol: 'http' })
   await apply('staging', 'servicedefaults/api', { protocol: 'grpc' })
-  t.same([parts.tables.protocol('api').value, parts.tables.partition('stage')!.protocol('api').value], ['http', 'grpc'])
+  t.same(parts.tables.protocol('api').value, 'http', 'an unmapped namespace writes to the default partition')
+  t.same(parts.tables.partition('stage')!.protocol('api').value, 'grpc', 'a mapped namespace writes to its partition')
   const mesh = () => parts.tables.configEntry('mesh', 'mesh').value!
   await apply('isthmus', 'meshes/mesh', { transparentProxy: { meshDestinationsOnly: true } })
   t.match(mesh(), { transparentProxy: { meshDestinationsOnly: true }, peering: { peerThroughMeshGateways: true } })

@@ -19,26 +19,16 @@ t.test('resources keep what commands wrote, and commands work beside resources',
   await cli('intention create job api')
   t.equal(await apply('isthmus', 'exportedservices/default', exported('db')), 'True')
   t.equal(await apply('shop', 'serviceintentions/api', intentions({ name: 'web', action: 'allow' })), 'True')
-  t.same(
-    [exports(), callers()],
-    [
-      ['api to west', 'db to west'],
-      ['job all', 'web all', 'web@west all'],
-    ],
-  )
+  t.same(exports(), ['api to west', 'db to west'], 'the exports of the command and the resource are merged')
+  t.same(callers(), ['job all', 'web all', 'web@west all'], 'the intentions of the commands and the resource are merged')
   t.equal(foreignRuleFor(parts.tables, 'job', 'shop'), 'service-intentions/api', "a derived name does not inherit the command's intention")
   t.equal(foreignRuleFor(parts.tables, 'web', 'shop'), undefined)
   t.match(await cli('share api --with web@north'), /^0 /)
   t.match(await cli('unshare api --with web@west'), /^0 /)
   t.match(await cli('intention delete web api'), /^1 .*kubectl edit serviceintentions api -n shop/)
   await settled()
-  t.same(
-    [exports(), callers()],
-    [
-      ['api to north', 'db to west'],
-      ['job all', 'web all', 'web@north all'],
-    ],
-  )
+  t.same(exports(), ['api to north', 'db to west'], 'commands change only their own exports')
+  t.same(callers(), ['job all', 'web all', 'web@north all'], 'commands change only their own intentions')
   await remove('isthmus', 'exportedservices/default')
   await remove('shop', 'serviceintentions/api')
   t.same([exports(), callers()], [['api to north'], ['job all', 'web@north all']], 'a deleted resource takes only its own part')

@@ -41,5 +41,6 @@ t.test('the overview names each incident', { skip }, async t => {
   await incident('Gateway down', () => void scene.gateway.close())
   t.teardown(() => scene.east.agent.child.kill('SIGCONT'))
   await incident('Peer silent', () => scene.east.agent.child.kill('SIGSTOP'))
-  t.same([...(await inspect(page, 'incidents')), ...faults], [])
+  t.same(await inspect(page, 'incidents'), [], 'the page passes inspection')
+  t.same(faults, [], 'the browser reports no fault')
 })

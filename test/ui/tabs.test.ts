@@ -67,7 +67,8 @@ t.test('pages of a client agent', { skip }, async t => {
     await server.api('PUT', '/v1/kv/meanwhile', '')
     client = await startClient()
     for (const page of pages) await seen(page, 'meanwhile')
-    t.same([await pages[0]!.getByRole('alert').count(), faults], [0, []])
+    t.same(await pages[0]!.getByRole('alert').count(), 0, 'the outage notice is gone')
+    t.same(faults, [], 'the browser reports no fault')
     await context.close()
   })
 

@@ -55,7 +55,8 @@ t.test('only the answer to an ask that covers the change counts', async t => {
 t.test('a server that has not seen the change does not ask yet', async t => {
   const { poll, follow } = scene()
   const stream = follow()
-  t.strictSame([poll(6), stream.ask()], [['pending'], undefined])
+  t.strictSame(poll(6), ['pending'], 'the proxy is pending')
+  t.equal(stream.ask(), undefined, 'no confirmation is requested')
 })
 
 t.test('a silent proxy is overdue, but not while the server is busy with other answers', async t => {

@@ -18,7 +18,11 @@ t.test('an entry of an earlier release opens nothing, and is reported until it i
   const settings = (mode: string) =>
     captureSettings(ProxyConfig.parse({ mode }), undefined, tables.configEntry('proxy-defaults', 'global').value).transparent
   const problems = () => [...dormantProblems(tables, managementAuthorizer)].map(each => each.kind)
-  t.strictSame([settings(''), settings('transparent')?.isPermissive, problems()], [undefined, false, ['entry-dormant']])
+  t.equal(settings(''), undefined, 'a dormant entry does not make a proxy transparent')
+  t.equal(settings('transparent')?.isPermissive, false, 'a dormant entry does not make a transparent proxy permissive')
+  t.strictSame(problems(), ['entry-dormant'], 'the dormant entry is reported')
   await configEntries.write(entry)
-  t.strictSame([settings('')?.isPermissive, settings('direct'), problems()], [true, undefined, []])
+  t.equal(settings('')?.isPermissive, true, 'the entry applies once it is written again')
+  t.equal(settings('direct'), undefined, 'a proxy in the mode direct stays direct')
+  t.strictSame(problems(), [], 'the problem is gone')
 })

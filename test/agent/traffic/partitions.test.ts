@@ -42,6 +42,7 @@ t.test('a team sees its own rates, and of other partitions only those that it ca
       ['team-b', 0],
       [undefined, 0],
     ],
+    'each summary counts only the inbound requests of its own partition',
   )
   const texts = (of: TrafficView, kind: string) => of.Problems.filter(each => each.Kind === kind).map(each => each.Text)
   t.same(texts(ofA!, 'intention-missing'), [

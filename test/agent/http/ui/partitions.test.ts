@@ -118,7 +118,8 @@ t.test('the services that another partition exports are listed, and no others of
 
 t.test('a preview warns of a split only if a caller loses by it', async t => {
   const home = await preview(split(100))
-  t.same([calls(home), home.Breaks], [['any-other-service quotes depends deny', 'web quotes depends allow'], false])
+  t.same(calls(home), ['any-other-service quotes depends deny', 'web quotes depends allow'], 'the preview lists both changed calls')
+  t.same(home.Breaks, false, 'the preview does not warn')
   t.match((await preview(split(0))).Changed[0]?.After, { Verdict: 'unknown', Targets: ['team-a/default/quotes'] })
   const closed = await preview({ ...split(50), Splits: [{ Weight: 50 }, { Weight: 50, Service: 'private', Partition: 'team-a' }] })
   t.match(closed, { Breaks: true, Changed: [{}, { After: { Text: /team-a does not export private to team-b/ } }] })
@@ -129,7 +130,12 @@ t.test('a preview tells of calls whose mesh gateway mode needs a gateway that is
   const addGateway = (token: string) =>
     ask(token, '/v1/catalog/register', { Node: 'n1', Address: '127.0.0.2', Service: { Kind: 'mesh-gateway', Service: 'gw', Port: 1 } })
   const local = await preview(mode('local'))
-  t.same([calls(local), local.Breaks], [['web team-a/default/api unknown unreachable', 'web quotes depends depends'], true])
+  t.same(
+    calls(local),
+    ['web team-a/default/api unknown unreachable', 'web quotes depends depends'],
+    'the preview lists both affected calls',
+  )
+  t.same(local.Breaks, true, 'the preview warns that calls would fail')
   t.same(local.Notes, [
     'the failover of tax to team-a/default/api would fail: the mesh gateway mode is local, and the partition team-b has no healthy mesh gateway',
   ])
@@ -150,7 +156,8 @@ t.test('a change of the protocol of a service with proxies is answered with a no
     await noteOf(defaults('api', 'HTTP')),
     'the protocol of "api" changes from tcp to http, which drains the open connections to its proxies',
   )
-  t.same([await noteOf(defaults('api', 'http')), await noteOf(defaults('absent', 'http'))], [undefined, undefined])
+  t.same(await noteOf(defaults('api', 'http')), undefined, 'an unchanged protocol gets no note')
+  t.same(await noteOf(defaults('absent', 'http')), undefined, 'a service without proxies gets no note')
   t.equal((await ask(a, '/v1/config?cas=1', defaults('api', 'grpc'))).headers['x-isthmus-note'], undefined)
   t.match(
     await noteOf({ Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'grpc' } }),

@@ -158,7 +158,8 @@ t.test('the graph of a large mesh is bounded, keeps its peers, and has any servi
   await register('app-0', { Service: 'hub-proxy', Kind: 'connect-proxy', Proxy: { DestinationServiceName: 'hub', Upstreams } })
   const mesh = async (search: string) => (await view(`mesh?name=${search}`)).value as MeshView
   const whole = await mesh('')
-  t.same([whole.nodes.length, whole.services > 300], [40, true])
+  t.same(whole.nodes.length, 40, 'the graph is limited to 40 nodes')
+  t.same(whole.services > 300, true, 'the total counts the services that are not drawn')
   t.ok(whole.edges.some(({ from, to }) => from === 'peer west caller' && to === 'service payments'))
   t.same(
     (await mesh('LEAF-29')).nodes.map(({ name, hidden }) => [name, hidden]),

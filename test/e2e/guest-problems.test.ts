@@ -65,9 +65,10 @@ await t.test('shares that a guest cannot use are named', async t => {
 await t.test('a change of the root names the guests and the date', async t => {
   const printed = async (words: string) => Object.values(await cli(words)).join('\n')
   t.match(await printed('connect ca rotate --dry-run'), 'Would miss the change: the guest acme')
-  const [date] = /(?<=the guest acme may trust only a former root.*?working on )[\d-]{10}/s.exec(await printed('connect ca rotate'))!
-  const instructions = await follow(await problem(new RegExp(`stops working on ${date}, and the guest acme`)))
-  t.match(instructions.stdout, 'BEGIN CERTIFICATE', 'the advice prints the roots')
+  t.match(
+    await printed('connect ca rotate'),
+    /the guest acme may trust only a former root.*?working on [\d-]{10}.*guest instructions acme/s,
+  )
   t.match(await printed('connect ca drop-roots --former'), /the guest acme may trust only a dropped root.*stop working now/s)
 })
 

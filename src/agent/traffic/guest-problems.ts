@@ -73,12 +73,17 @@ function* ofCredentials(peering: GuestPeering, nowMs: number): Generator<Found> 
   }
 }
 
-/** The server cannot tell which root a guest trusts, so this warning stays until the cross-certificate of the former root has expired. */
+/**
+ * The server cannot tell which root a guest trusts, so the operator cannot clear this warning. It is therefore given only for the last days of the former
+ * root's cross-certificate, which lasts for over a year.
+ */
 function* ofRoots(tables: Tables, nowMs: number): Generator<Found> {
   const names = guestsTrustingRoots(tables)
   const { roots } = tables.caRoots().value
   const crossCertificates = roots.find(root => root.active)?.intermediateCerts ?? []
-  const endsMs = crossCertificates.map(pem => Date.parse(new X509Certificate(pem).validTo)).filter(each => each > nowMs)
+  const endsMs = crossCertificates
+    .map(pem => Date.parse(new X509Certificate(pem).validTo))
+    .filter(each => each > nowMs && each - nowMs < warnsMs)
   const isStaged = roots.some(root => root.isStaged)
   if (names.length === 0 || (endsMs.length === 0 && !isStaged)) return
   const when = isStaged ? 'when the staged root becomes active' : `on ${new Date(Math.min(...endsMs)).toISOString().slice(0, 10)}`

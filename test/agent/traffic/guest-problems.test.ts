@@ -10,7 +10,15 @@ const nowMs = Date.now()
 const ending = (days: number) => issue('billing', { notBeforeMs: nowMs - 99 * dayMs, notAfterMs: nowMs + days * dayMs }).cert
 const gateway = proxyKey('edge', 'gateway')
 
-function problems({ cas = [] as string[], pins = [ending(99)], heard = {}, gateways = 1, namesServer = false, by = managementAuthorizer }) {
+function problems({
+  cas = [] as string[],
+  pins = [ending(99)],
+  heard = {},
+  gateways = 1,
+  namesServer = false,
+  roots = [] as object[],
+  by = managementAuthorizer,
+}) {
   const callers = [{ name: 'billing', certificates: pins, subjectAltNames: cas.length > 0 ? ['billing.example.com'] : [] }]
   const entries: Record<string, object> = {
     mesh: { guests: { domain: 'partners.example.com' } },
@@ -20,7 +28,7 @@ function problems({ cas = [] as string[], pins = [ending(99)], heard = {}, gatew
     peerings: () => ({ value: [{ name: 'acme', state: 'PENDING', guest: { cas, callers } }] }),
     configEntry: (kind: string) => ({ value: entries[kind] }),
     configEntries: () => ({ value: [] }),
-    caRoots: () => ({ value: { roots: [] } }),
+    caRoots: () => ({ value: { roots } }),
     gateways: () => ({ value: Array.from({ length: gateways }, () => ({ node: { node: 'edge' }, service: { id: 'gateway' } })) }),
   }
   const scene = { tables, nowMs, heard: [{ reports: [], ...heard }] } as unknown as TrafficScene
@@ -36,6 +44,12 @@ t.test('an expired certificate is critical only if a caller has no valid one', a
   t.match(problems({ pins: [ending(-10), ending(99)] }), /^warning .* expired 10d ago.*remove it/)
   t.match(problems({ pins: [], cas: [ending(-10)] }), /^critical A CA of the guest acme .* --ca @FILE/)
   t.match(problems({ cas: [ending(-10)] }), /^warning A CA of the guest acme/, 'the caller also has a pin')
+})
+
+t.test('a former root is named in its last 30 days', async t => {
+  const crossSignedFor = (days: number) => problems({ roots: [{ active: true, intermediateCerts: [ending(days)] }] })
+  t.equal(crossSignedFor(400), '', 'right after a rotation, which names the guests itself, check --strict still passes')
+  t.match(crossSignedFor(20), /A former root .* the guest acme .* isthmus guest instructions acme/, 'the warning has the next step')
 })
 
 t.test('gateways that cannot serve guests are named', async t => {

@@ -2,7 +2,7 @@
 import { otherListenerAdvice } from '../../lib/dial/other-listener.ts'
 import { compareText } from '../../lib/collections/order.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
-import { detailMarks, faultShares, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
+import { detailMarks, faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { failureReasons, type Explained } from '../../mesh/records/failure-reasons.ts'
 import { shown } from '../../mesh/names/service-name.ts'
 import {
@@ -27,9 +27,9 @@ export const problemLimits = {
   slowMs,
   /** If a request and its response average at least this size, slowness is attributed to the transfer and not to the app. */
   transferBytes: 100_000,
-  errorShare: faultShares.errorShare,
+  errorFraction: faultFractions.errorFraction,
   /** The threshold for the fraction of TCP connections to a peer that are closed without a response. */
-  unansweredShare: faultShares.unansweredShare,
+  unansweredFraction: faultFractions.unansweredFraction,
   /** A leaf certificate is valid for at least an hour and is renewed earlier than this, so less remaining time means that renewal fails. */
   leafSeconds: 300,
   /** A peer that is silent for this long has missed two heartbeats. */
@@ -182,7 +182,7 @@ function* ofApp({ traffic: all, usage, failures, isEdge }: ServiceRows, timedOut
   const share = failedShare(traffic, failures.inbound, traffic.connections)
   const { reason } = failures.inbound
   const isCutShort =
-    share > problemLimits.errorShare && isByProxy(traffic, failures.inbound) && (reason === 'timeout' || reason === 'client-abort')
+    share > problemLimits.errorFraction && isByProxy(traffic, failures.inbound) && (reason === 'timeout' || reason === 'client-abort')
   if (!isEdge && !isCutShort && (traffic.p90Ms ?? 0) > slowMs) {
     const { requests, receivedBytes, sentBytes } = usageRates(usage)
     const bytes = requests > 0 ? (receivedBytes + sentBytes) / requests : 0
@@ -198,13 +198,13 @@ function* ofApp({ traffic: all, usage, failures, isEdge }: ServiceRows, timedOut
     if (reason === 'client-abort' && timedOut.has(service)) return
     const text = `${percent(share)} of the requests to ${service} are cut short`
     yield { kind: 'app-failing', severity: severityOf(share), advice, ...withCause(text, explainFailures(failures.inbound)) }
-  } else if (share > problemLimits.errorShare && traffic.requests === 0 && failures.inbound.reason === 'rate-limited') {
+  } else if (share > problemLimits.errorFraction && traffic.requests === 0 && failures.inbound.reason === 'rate-limited') {
     yield {
       kind: 'calls-denied',
       text: `${service} refuses ${percent(share)} of its connections: their callers are over a quota.`,
       advice: `Raise the quota, or have the callers open fewer connections. To see it: isthmus why CALLER ${shellWord(service)}`,
     }
-  } else if (share > problemLimits.errorShare) {
+  } else if (share > problemLimits.errorFraction) {
     const text = `${service} fails ${percent(share)} of its ${traffic.requests > 0 ? 'requests' : 'connections'}`
     const cause = isByProxy(traffic, failures.inbound) ? withCause(text, explainFailures(failures.inbound)) : { text: `${text}.` }
     yield { kind: 'app-failing', severity: severityOf(share), advice, ...cause }
@@ -284,7 +284,7 @@ function* ofUpstreams(
       continue
     }
     const share = failedShare(each, known, connections + known.rate)
-    if (share > problemLimits.errorShare) {
+    if (share > problemLimits.errorFraction) {
       const text = `${percent(share)} of the ${requests > 0 ? 'calls' : 'connections'} ${between} fail`
       const { target, explained } = known
       const cause = isByProxy(each, known)
@@ -320,7 +320,7 @@ function* ofUpstreams(
     // The remaining checks are only for remote services. A service of this partition reports slowness and refusals through its own sidecar.
     if (peer === '' && !partition) continue
     const lacks = `${partition ? `partition ${partition}` : 'the peer'} may lack an intention for them`
-    if (isSlow(each, known) && !(known.reason === 'timeout' && share > problemLimits.errorShare))
+    if (isSlow(each, known) && !(known.reason === 'timeout' && share > problemLimits.errorFraction))
       yield { ...calls, kind: 'upstream-slow', text: `Calls ${between} are slow${at(only)}: ${slowness(each)}.` }
     if (requests > 0 && each.clientErrors === requests && denials.size === 0)
       yield {
@@ -328,7 +328,7 @@ function* ofUpstreams(
         kind: 'upstream-refusing',
         text: `All calls ${between} get a 4xx status${at(only)}; the app may refuse their Host header, ${lacks}, or they are over a quota.`,
       }
-    if (known.unanswered > connections * problemLimits.unansweredShare) {
+    if (known.unanswered > connections * problemLimits.unansweredFraction) {
       const text = `Connections ${between} are closed without a response${at(only)}; ${lacks}, they may be over a quota, or its app is down.`
       yield { ...calls, kind: 'upstream-refusing', text }
     }

@@ -104,4 +104,4 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
  * If more than these fractions of its calls fail or go unanswered, an upstream is a problem in the traffic summary, and its proxy logs a
  * warning.
  */
-export const faultShares = { errorShare: 0.05, unansweredShare: 0.5 } as const
+export const faultFractions = { errorFraction: 0.05, unansweredFraction: 0.5 } as const

@@ -5,13 +5,13 @@
 import { visible } from '../../lib/text/escaped-text.ts'
 import type { Logger } from '../../lib/log.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
-import { faultShares, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
+import { faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { shown } from '../../mesh/names/service-name.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { Target, UpstreamCounts } from '../../wire/traffic-report.ts'
 
 /** A fault is logged again only after `quietMs` without it. */
-export const warningLimits = { ...faultShares, quietMs: 60_000 } as const
+export const warningLimits = { ...faultFractions, quietMs: 60_000 } as const
 
 export class UpstreamWarnings {
   readonly #logger: Logger
@@ -41,14 +41,14 @@ function* faultsOf(counts: UpstreamCounts): Generator<[kind: string, text: strin
   const name = shown(counts)
   const at = (other: Target | undefined) => (other && shown(other) !== name ? ` at ${shown(other)}` : '')
   const [failed, all] = requests > 0 ? [errors, requests] : [cause?.count ?? 0, connections + (cause?.count ?? 0)]
-  if (failed > all * warningLimits.errorShare) {
+  if (failed > all * warningLimits.errorFraction) {
     const text = `${failed} of ${all} ${requests > 0 ? 'calls' : 'connections'} to ${name} failed`
     if (cause === undefined || cause.count * 2 < failed) yield ['status', `${text}${at(target)}: the other end answers with a server error`]
     else if (cause.reason !== 'client-abort')
       yield [cause.reason, `${text}${at(cause.target)}: ${explainFailures(cause, cause.target).cause}`]
   }
   for (const by of deniedBy) yield [`denied ${shown(by)}`, `calls to ${name} are denied${at(by)}, by the intentions of ${ownerName(by)}`]
-  if (unanswered > connections * warningLimits.unansweredShare)
+  if (unanswered > connections * warningLimits.unansweredFraction)
     yield [
       'unanswered',
       `connections to ${name} are closed without a response${at(target)}: no intention allows them, a quota is exceeded, or the app is down`,

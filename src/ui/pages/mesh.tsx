@@ -7,7 +7,7 @@ import { Check } from '../parts/fields.tsx'
 import { Icon } from '../parts/icon.tsx'
 import { Empty, Page, Show } from '../parts/page.tsx'
 import { ServiceLink, toneOf } from '../parts/status.tsx'
-import { ErrorShare } from '../parts/usage.tsx'
+import { ErrorFraction } from '../parts/usage.tsx'
 import { href, remember, type Route } from '../route.ts'
 import { counted, label, number, rate, visible } from '../text.ts'
 
@@ -112,7 +112,7 @@ function NodeText({ kind, name, problem, hidden, calls, errors }: MeshNode) {
       </span>
       <span class="row hint">
         <span>
-          {calls > 0 && rate(calls)} {errors > 0 && <ErrorShare calls={calls} errors={errors} />}
+          {calls > 0 && rate(calls)} {errors > 0 && <ErrorFraction calls={calls} errors={errors} />}
         </span>
         {hidden > 0 && (
           <a href={href('mesh', { q: name })} aria-label={`+${number(hidden)} more neighbours of ${visible(name)}`}>

@@ -11,7 +11,7 @@ import { useView } from '../live/views.ts'
 import { Card, Empty, Page, Show, Tabs, useIsPartial } from '../parts/page.tsx'
 import { healthRank, ServiceLink, Status, Tags } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
-import { errorShare, ErrorShare, Sparkline, UsageCard } from '../parts/usage.tsx'
+import { errorFraction, ErrorFraction, Sparkline, UsageCard } from '../parts/usage.tsx'
 import { href, serviceHref, type Route } from '../route.ts'
 import { counted, gatewayLabel, isSame, nameText, number, rate } from '../text.ts'
 import { ExportsCard } from './exports.tsx'
@@ -81,8 +81,8 @@ export function ServicesPage() {
                 {
                   title: 'Errors',
                   class: 'number short',
-                  sort: row => (row.rates ? errorShare(row.rates) : 0),
-                  cell: row => row.rates && <ErrorShare {...row.rates} />,
+                  sort: row => (row.rates ? errorFraction(row.rates) : 0),
+                  cell: row => row.rates && <ErrorFraction {...row.rates} />,
                 },
                 { title: 'Last 5 minutes', class: 'narrow widest-only', cell: row => <Sparkline of={row.rates?.history} /> },
                 { title: 'Kind', class: 'narrow widest-only', sort: kindText, cell: row => <span class="muted">{kindText(row)}</span> },

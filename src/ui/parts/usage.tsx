@@ -9,10 +9,10 @@ import { Table, type Column } from './table.tsx'
 
 type Row = UsageView['callers'][number]
 
-export const errorShare = ({ calls, errors }: CallRate) => (errors > 0 ? errors / Math.max(calls, errors) : 0)
+export const errorFraction = ({ calls, errors }: CallRate) => (errors > 0 ? errors / Math.max(calls, errors) : 0)
 
-export function ErrorShare(of: CallRate) {
-  const percent = 100 * errorShare(of)
+export function ErrorFraction(of: CallRate) {
+  const percent = 100 * errorFraction(of)
   if (percent === 0) return <span class="muted">{of.calls > 0 ? '0%' : '–'}</span>
   return <span class="tinted bad">{percent < 1 ? '<1' : Math.round(percent)}%</span>
 }
@@ -40,7 +40,7 @@ function byteRate(count: number): string {
 const rateOf = (row: Row): CallRate => ({ calls: row.requests + row.connections, errors: row.errors + row.failedConnections })
 const figures: Column<Row>[] = [
   { title: 'Calls', class: 'number short', sort: row => rateOf(row).calls, cell: row => rate(rateOf(row).calls) },
-  { title: 'Errors', class: 'number short', sort: row => errorShare(rateOf(row)), cell: row => <ErrorShare {...rateOf(row)} /> },
+  { title: 'Errors', class: 'number short', sort: row => errorFraction(rateOf(row)), cell: row => <ErrorFraction {...rateOf(row)} /> },
   { title: '4xx', class: 'number short wide-only', sort: row => row.clientErrors, cell: row => rate(row.clientErrors) },
   { title: 'p99', class: 'number short wide-only', sort: row => row.p99Ms ?? 0, cell: row => duration(row.p99Ms) },
   { title: 'Received', class: 'number widest-only', sort: row => row.receivedBytes, cell: row => byteRate(row.receivedBytes) },

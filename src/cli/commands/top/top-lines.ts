@@ -56,7 +56,7 @@ function peerLines({ peers }: TrafficSummary, { width }: Layout): Line[] {
     each.freshness?.state ?? '-',
     each.gateways === 0 ? '-' : `${each.gatewaysUp}/${each.gateways}`,
     rate(each.requests),
-    errorShare(each),
+    errorFraction(each),
     latency(each.p99Ms),
   ])
   return columns(['PEER', 'STATE', 'HEARD', 'RTT', 'DATA', 'GATEWAYS', 'REQ/S', 'ERR', 'P99'], rows, width)
@@ -66,7 +66,7 @@ function serviceLines({ services, omitted, complete }: TrafficSummary, { sort, w
   if (services.length === 0) return [{ text: 'No service with a proxy matches, or the token may read none (service:read and node:read).' }]
   const cells = (each: Rates, denied: string) => [
     rate(each.requests),
-    errorShare(each),
+    errorFraction(each),
     denied,
     rate(each.connections),
     ...[each.p50Ms, each.p90Ms, each.p99Ms].map(latency),
@@ -92,7 +92,7 @@ function callerLines({ peers, services }: TrafficSummary, { sort, width }: Layou
   const row = (name: string, each: UsageRates) => [
     name,
     rate(each.requests),
-    errorShare(each.requests > 0 ? each : { errors: each.failedConnections, requests: each.connections }),
+    errorFraction(each.requests > 0 ? each : { errors: each.failedConnections, requests: each.connections }),
     rate(each.clientErrors),
     rate(each.connections),
     bytes(each.receivedBytes),
@@ -181,7 +181,7 @@ function bytes(count: number): string {
   return `${Number((count / 1000 ** power).toPrecision(3))}${['B', 'kB', 'MB', 'GB'][power]}`
 }
 
-function errorShare({ errors, requests }: Pick<Rates, 'errors' | 'requests'>): string {
+function errorFraction({ errors, requests }: Pick<Rates, 'errors' | 'requests'>): string {
   if (requests === 0) return '-'
   const percent = (100 * errors) / requests
   return percent > 0 && percent < 1 ? '<1%' : `${Math.round(percent)}%`

@@ -7,9 +7,11 @@ import t from 'tap'
 import { HandshakeQueue } from '../../../src/proxy/gateway/guests/handshake-queue.ts'
 import { tlsServerLimits } from '../../../src/proxy/identity/tls-server.ts'
 
+let nowMs = 0
+
 /** `begun` gets the index of each address when its handshake begins. */
 function queued(...addresses: string[]) {
-  const queue = new HandshakeQueue()
+  const queue = new HandshakeQueue(() => nowMs)
   const begun: number[] = []
   const sockets = addresses.map(remoteAddress => Object.assign(new PassThrough(), { remoteAddress }) as unknown as Socket)
   for (const [i, socket] of sockets.entries()) queue.add(socket, () => begun.push(i))
@@ -25,6 +27,12 @@ await t.test('turns of the event loop pass between two handshakes, in which conn
   for (let i = 0; i < 10; i++) await nextTurn()
   t.strictSame(begun, [0], 'one has begun after ten turns')
   t.strictSame(await drained(), [0, 1], 'the other follows')
+})
+
+await t.test('long turns of a busy gateway shorten the pause', async t => {
+  const { begun } = queued('192.0.2.1', '192.0.2.2', '192.0.2.3')
+  for (let i = 0; i < 6; i++, nowMs += 50) await nextTurn()
+  t.strictSame(begun, [0, 1, 2], 'all have begun within six turns of 50 ms')
 })
 
 await t.test('sources take turns', async t => {

@@ -1,5 +1,6 @@
 /** One `GuestTerminator` for each guest that calls, so that guests share no TLS context, connection pool, circuit breaker or retry budget. */
 import type { Socket } from 'node:net'
+import { logInternalError } from '../../../lib/internal-error.ts'
 import { limitsBandwidth } from '../../../mesh/config/quotas.ts'
 import { parseGuestHost } from '../../../mesh/names/guest-names.ts'
 import type { GatewayPlan } from '../../../mesh/plan/plan.ts'
@@ -62,15 +63,24 @@ export class GuestTerminators {
    */
   accept(serverName: string, client: Socket, open: () => Socket, refuse: () => void): void {
     this.#handshakes.add(client, () => {
-      const [guest, pair] = [this.guestOf(serverName), this.#options.guestCertificate?.()]
-      if (guest === undefined || pair === undefined || this.#identity === undefined) return refuse()
-      let terminator = this.#byGuest.get(guest)
-      if (terminator === undefined) {
-        this.#byGuest.set(guest, (terminator = new GuestTerminator(guest, this.#plan!, this.#identity, this.#refusedBudget, this.#options)))
-        if (this.#isDraining) terminator.drain()
+      try {
+        this.#begin(serverName, open, refuse)
+      } catch (error) {
+        logInternalError(this.#options.logger, error, 'accepting a connection; it is closed')
+        client.destroy()
       }
-      terminator.accept(open(), pair)
     })
+  }
+
+  #begin(serverName: string, open: () => Socket, refuse: () => void): void {
+    const [guest, pair] = [this.guestOf(serverName), this.#options.guestCertificate?.()]
+    if (guest === undefined || pair === undefined || this.#identity === undefined) return refuse()
+    let terminator = this.#byGuest.get(guest)
+    if (terminator === undefined) {
+      this.#byGuest.set(guest, (terminator = new GuestTerminator(guest, this.#plan!, this.#identity, this.#refusedBudget, this.#options)))
+      if (this.#isDraining) terminator.drain()
+    }
+    terminator.accept(open(), pair)
   }
 
   drain(): void {

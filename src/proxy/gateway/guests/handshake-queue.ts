@@ -4,17 +4,24 @@
  * the kernel's queue, ahead of every other client.
  */
 import { isIPv6, type Socket } from 'node:net'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { addressBytes } from '../../../lib/net/address-bytes.ts'
 import { tlsServerLimits } from '../../identity/tls-server.ts'
-import { CpuBudget, inTurn } from '../../io/cpu-budget.ts'
+
+/** The pause between two handshakes ends with whichever limit comes first. The time keeps a busy gateway, whose turns are long, accepting guests. */
+const pause = { turns: 20, ms: 20 } as const
 
 export class HandshakeQueue {
   /** The source that is next comes first. No set is empty. */
   readonly #bySource = new Map<string, Set<() => void>>()
-  readonly #budget = new CpuBudget()
-  #isScheduled = false
+  readonly #now: () => number
+  #isRunning = false
 
-  /** Calls `begin` in its turn. A connection that waits for longer than the time limit of a handshake is closed. */
+  constructor(now = () => performance.now()) {
+    this.#now = now
+  }
+
+  /** Calls `begin` in its turn; it must not throw. A connection that waits for longer than the time limit of a handshake is closed. */
   add(socket: Socket, begin: () => void): void {
     const source = sourceOf(socket.remoteAddress ?? '')
     const waiting = this.#bySource.get(source) ?? new Set()
@@ -31,23 +38,22 @@ export class HandshakeQueue {
     }
     socket.once('close', leave)
     this.#bySource.set(source, waiting.add(start))
-    this.#schedule()
+    if (!this.#isRunning) void this.#run()
   }
 
-  #schedule(): void {
-    if (this.#isScheduled || this.#bySource.size === 0) return
-    this.#isScheduled = true
-    inTurn(this.#budget, () => {
-      this.#isScheduled = false
+  async #run(): Promise<void> {
+    this.#isRunning = true
+    await nextTurn()
+    while (this.#bySource.size > 0) {
       this.#startNext()
-      this.#schedule()
-    })
+      const untilMs = this.#now() + pause.ms
+      for (let turn = 0; turn < pause.turns && (turn === 0 || this.#now() < untilMs); turn++) await nextTurn()
+    }
+    this.#isRunning = false
   }
 
   #startNext(): void {
-    const [next] = this.#bySource
-    if (next === undefined) return
-    const [source, waiting] = next
+    const [source, waiting] = this.#bySource.entries().next().value!
     this.#bySource.delete(source)
     this.#bySource.set(source, waiting)
     waiting.values().next().value!()

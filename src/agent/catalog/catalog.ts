@@ -1,6 +1,6 @@
 /**
  * All writes of the catalog: registrations, deregistrations and imported sets. A registration is one store transaction; an identical one
- * writes nothing. Each method resolves when the write is durable and visible in this process's tables.
+ * writes nothing. Each method resolves when the write is durable and visible in this process's in-memory indexes of the store (the tables).
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { HealthCheck } from '../../mesh/catalog/check.ts'
@@ -41,8 +41,8 @@ interface DeregisterRequest {
 }
 
 /**
- * Several registrations and deregistrations, with operations of the caller's own records and the conditions for all of it. Conditions that another
- * server may change are given as a function: it is called for each attempt, and throws if the change is outdated.
+ * Registrations and deregistrations to write together with the caller's own operations (`ops`), if the conditions in `compare` hold. Pass
+ * conditions that another server may change as a function: it is called for each attempt, and throws if the change is outdated.
  */
 export interface CatalogChange {
   register?: readonly RegisterRequest[]
@@ -51,7 +51,7 @@ export interface CatalogChange {
   compare?: readonly Compare[] | (() => readonly Compare[])
 }
 
-/** Virtual addresses that one write claims, by service: several of its registrations may need the same. */
+/** Virtual addresses that one write reserves, by service name. Several registrations in the write may need the same address. */
 type Claims = Map<string, string>
 
 /** A validated registration with all defaults. */
@@ -89,14 +89,18 @@ export class Catalog {
     return this.#propose(checkRegistration(request, this.#datacenter), new Map()).ops!.length === 0
   }
 
-  /** Writes all of it in one transaction, or nothing. What exceeds the size of a transaction is written in parts, if it has no conditions. */
+  /**
+   * Writes the whole change in one transaction, or nothing. A change that is too large for that is written in parts, if it has no
+   * conditions.
+   */
   async change({ register = [], deregister = [], ops = [], compare = [] }: CatalogChange): Promise<void> {
     const registrations = register.map(each => checkRegistration(each, this.#datacenter))
     try {
       await commit(this.#store, this.#tables, () => {
         const claims: Claims = new Map()
         const parts = [...deregister.map(each => this.#proposeRemoval(each)), ...registrations.map(each => this.#propose(each, claims))]
-        // The last one counts: two registrations may both contain the record of their node, and a check may move from a service that is removed.
+        // The last operation on a key wins: two registrations may both contain the record of their node, and a check may move from a
+        // service that is removed.
         const byKey = new Map(
           [...parts.flatMap(each => each.ops ?? []), ...ops].map(op => [op.op === 'delete-prefix' ? op.prefix : op.key, op]),
         )
@@ -110,7 +114,7 @@ export class Catalog {
     }
   }
 
-  /** The caller's records are written before what the catalog shows, and removed after it. */
+  /** Writes a change in several transactions. The caller's own records are put before the catalog changes, and deleted afterwards. */
   async #changeInParts({ register = [], deregister = [], ops = [] }: CatalogChange): Promise<void> {
     const isPut = (op: Op) => op.op === 'put'
     for (const batch of batches(ops.filter(isPut))) await this.#store.txn({ ops: batch })
@@ -175,7 +179,10 @@ export class Catalog {
     return this.#imports.collect()
   }
 
-  /** Deletes checks of a service separately when they do not fit into one transaction with it. Failing ones stay, so a crash makes no instance healthy. */
+  /**
+   * Deletes checks of a service separately when they do not fit into one transaction with it. Failing checks are deleted last, so a crash
+   * makes no instance healthy.
+   */
   async #deregisterManyChecks(node: string, serviceId: string): Promise<void> {
     const rank = ({ status }: { status: string }) => ['warning', 'critical'].indexOf(status)
     const many = [...this.#tables.checksOfInstance(node, serviceId)].sort((a, b) => rank(b) - rank(a)).slice(maxChecksAtOnce)

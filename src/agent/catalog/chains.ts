@@ -1,6 +1,6 @@
 /**
- * Compiles discovery chains from the config entries in the tables, and returns everything each depends on. Also checks whether all affected
- * chains stay valid when an entry is written or deleted.
+ * Compiles discovery chains from the config entries in the in-memory tables, and returns the topics (change notifications) that each chain
+ * depends on. Also checks whether all affected chains stay valid when an entry is written or deleted.
  */
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import { NameIndex } from '../../mesh/names/name-index.ts'
@@ -52,7 +52,7 @@ class TableEntries implements ChainEntries {
   }
 }
 
-/** Cached chains for one set of tables. The cache is cleared when it is full. */
+/** Maximum number of cached chains for one set of tables. The cache is cleared when it is full. */
 const maxRemembered = 4096
 const remembered = new WeakMap<ChainTables, Map<string, Reading<CompiledChain>>>()
 
@@ -68,7 +68,7 @@ export function readChain(tables: ChainTables, request: ChainRequest): Reading<C
   return reading
 }
 
-/** For requests with arbitrary parameters: the result is not cached, so it cannot displace cached chains. */
+/** Compiles a chain without caching it. Use it for requests with arbitrary parameters, which would displace the cached chains. */
 export function readChainOnce(tables: ChainTables, request: ChainRequest): Reading<CompiledChain> {
   const entries = new TableEntries(tables)
   const value = compileChain(request, entries)
@@ -89,8 +89,8 @@ export function chainNames(tables: ListTables): Reading<string[]> {
 }
 
 /**
- * The target to which a mesh gateway passes connections of a peer's callers without reading their requests: that of a chain consisting of a
- * resolver. Its failover is ignored, and connections are never passed on to another peer, partition or datacenter.
+ * Returns the target to which a mesh gateway forwards a peer's connections without reading their requests. Only a chain that starts with a
+ * resolver has one. The resolver's failover is ignored, and connections are never forwarded to another peer, partition or datacenter.
  */
 export function passedThrough(chain: DiscoveryChain): ChainTarget | undefined {
   const target = chain.targets[chain.nodes[chain.startNode]?.resolver?.target ?? '']
@@ -101,7 +101,7 @@ export function passedThrough(chain: DiscoveryChain): ChainTarget | undefined {
 const chainKinds = ['service-router', 'service-splitter', 'service-resolver'] as const
 const graphKinds: ReadonlySet<string> = new Set([...chainKinds, 'service-defaults', 'proxy-defaults', 'exported-services'])
 
-/** True for kinds whose name can be dialled. */
+/** True if an entry of this kind makes its name callable like a service. */
 export function beginsChain(kind: ConfigEntryKind): boolean {
   return (chainKinds as readonly string[]).includes(kind)
 }
@@ -110,7 +110,10 @@ export function concernsChains(kind: ConfigEntryKind): boolean {
   return graphKinds.has(kind)
 }
 
-/** Explains why an entry must not be written or deleted; undefined if all affected chains stay valid. `together`: the entries of its transaction. */
+/**
+ * Explains why an entry must not be written or deleted; undefined if all affected chains stay valid. `together` lists the changes that are
+ * written in the same transaction.
+ */
 export function chainProblem(tables: Tables, datacenter: string, change: Change, together: readonly Change[] = []): string | undefined {
   const exported = exportedNames(tables, change)
   const entries = new TableEntries(tables, [change, ...together])
@@ -140,7 +143,7 @@ function concerned(tables: Tables, { kind, name }: Change, exported: ReadonlySet
 
 const byReference = new NameIndex(namesIn)
 
-/** A service, and the names whose entries refer to it, directly or through others. No other chain can contain the service. */
+/** Returns the service and the names whose entries refer to it, directly or indirectly. No other chain can contain the service. */
 export function namesLeadingTo(tables: ListTables, service: string): Reading<string[]> {
   return readTogether(reads => {
     const lists = chainKinds.map(kind => reads.read(tables.configEntries(kind)))

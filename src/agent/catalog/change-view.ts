@@ -1,4 +1,7 @@
-/** The entries from which a change of shares or imports is computed. Reading one adds the condition that it is unchanged at the commit. */
+/**
+ * The config entries from which a change of imports or shares (exports plus intentions) is computed. Reading an entry adds the condition
+ * that it is unchanged at the commit.
+ */
 import { claimsOf, sourceMeta, withClaims } from '../../mesh/sharing/claims.ts'
 import type { EntryOf } from '../../mesh/config/config-entry.ts'
 import type { ItemEntry, ItemKind } from '../../mesh/sharing/entry-items.ts'
@@ -14,7 +17,7 @@ export interface ChangeView extends ShareEntries {
   suspension(peer: string): Suspension | undefined
 }
 
-/** Without `entry`, it is deleted. */
+/** A write of a config entry, or its deletion if `entry` is undefined. */
 export interface EntryChange {
   kind: ItemKind
   name: string
@@ -28,7 +31,8 @@ export function changeView(tables: Tables, compare = new Map<string, Compare>())
   }
   function entry<K extends ItemKind>(kind: K, name: string): EntryOf<K> | undefined {
     const stored = read<ItemEntry>(keys.configEntry(kind, name), tables.configEntry<ItemKind>(kind, name).value)
-    // The implied claims of an earlier release must not extend to the items that this change adds.
+    // An entry that an earlier release wrote from Kubernetes has no explicit claims (marks of the resources that own its items). Record the
+    // implied claims now, so that they do not extend to the items that this change adds.
     const isImplied = stored?.meta?.[sourceMeta] !== undefined && !('claims' in stored)
     return (isImplied ? withClaims(stored, claimsOf(stored)) : stored) as EntryOf<K> | undefined
   }

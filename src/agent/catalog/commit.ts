@@ -1,6 +1,6 @@
 /**
- * Makes one write: computes it from the tables, commits it on the condition that the data it was computed from is unchanged, and computes
- * it again after a conflict. Resolves when the write is durable and in this process's tables.
+ * Makes one write: computes it from the in-memory tables, commits it on the condition that the data it was computed from is unchanged, and
+ * computes it again after a conflict. Resolves when the write is durable and in this process's tables.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
@@ -11,11 +11,11 @@ import type { Tables } from './tables.ts'
 import { WriteGate } from './write-gate.ts'
 
 const maxAttempts = 20
-/** After so many conflicts, a write runs without others of this process. */
+/** After this many conflicts, a write runs while all other writes of this process wait. */
 const attemptsBeside = 4
 
 /**
- * Locks by the first record that a write depends on. A write that had a conflict waits for the lock, and later ones queue behind it.
+ * Locks, keyed by the first record that a write depends on. A write that had a conflict waits for the lock, and later ones queue behind it.
  * Without this, many writers of one record would conflict again and again.
  */
 const contended = new WeakMap<Tables, KeyedMutex>()
@@ -28,7 +28,7 @@ export async function commit<T>(store: Store, tables: Tables, propose: () => Pro
   return (await commitAt(store, tables, propose)).result
 }
 
-/** Also returns the revision of the write, or that of the tables if nothing was written. */
+/** Like `commit`, but also returns the revision of the write, or the revision of the tables if nothing was written. */
 export async function commitAt<T>(store: Store, tables: Tables, propose: () => Proposal<T>): Promise<{ result: T; revision: number }> {
   let gate = gates.get(tables)
   if (!gate) gates.set(tables, (gate = new WriteGate()))
@@ -52,7 +52,10 @@ export async function commitAt<T>(store: Store, tables: Tables, propose: () => P
   })
 }
 
-/** What writes nothing follows from the tables alone, which may lack what another server wrote. Then it is computed again when they have it. */
+/**
+ * Calls `propose`. The store does not verify a refusal or a proposal without operations, and the tables may lack another server's write. So
+ * in those cases `propose` is called again once the tables have caught up.
+ */
 function proposed<T>(tables: Tables, propose: () => Proposal<T>): Proposal<T> | Promise<Proposal<T>> {
   let found: Proposal<T> | undefined
   let refusal: unknown
@@ -68,7 +71,7 @@ function proposed<T>(tables: Tables, propose: () => Proposal<T>): Proposal<T> | 
   throw refusal
 }
 
-/** Undefined after a conflict. */
+/** Tries to commit a proposal once. Returns undefined after a conflict. */
 async function attempt<T>(
   store: Store,
   tables: Tables,
@@ -83,7 +86,10 @@ async function attempt<T>(
 
 const merging = new WeakSet<Tables>()
 
-/** Keeps the number of floors limited. Those that cannot be merged now are merged after a later write. */
+/**
+ * Limits the number of floors (stored revisions of deletions) by merging them. Floors that cannot be merged now are merged after a later
+ * write.
+ */
 async function mergeFloors(store: Store, tables: Tables): Promise<void> {
   const parts = tables.surplusFloors()
   if (parts.length === 0) return
@@ -91,7 +97,7 @@ async function mergeFloors(store: Store, tables: Tables): Promise<void> {
   try {
     for (const part of parts) await tables.reached((await store.txn(part)).revision)
   } catch {
-    // The writer that comes next learns what is wrong with the store.
+    // The next write reports what is wrong with the store.
   } finally {
     merging.delete(tables)
   }
@@ -99,7 +105,7 @@ async function mergeFloors(store: Store, tables: Tables): Promise<void> {
 
 const encoder = new TextEncoder()
 
-/** Puts a record without its indexes, which are the revisions of its entry. */
+/** Returns the operation that stores a record without `createIndex` and `modifyIndex`, which the store's revisions supply. */
 export function putRecord(key: string, record: object): Op {
   return { op: 'put', key, value: encoder.encode(bare(record)) }
 }

@@ -1,6 +1,7 @@
 /**
- * Keeps the conditions of a large write within the limit of the store. Neighbouring keys become one range that no write has touched since the tables
- * were read, with the floors that deletions in it raise. So such a write is also refused for a change between its keys, and is tried again.
+ * Keeps the number of conditions of a large write within the store's limit. Conditions on neighbouring keys become one condition on a
+ * range: no key in it was written since the in-memory tables were read. Deletions are detected through floors, the keys that store the
+ * revision of the last deletion. Such a write also conflicts with a change between its keys, and is then retried.
  */
 import { compareUtf8 } from '../../lib/collections/order.ts'
 import { earlyFloor, floorPrefix, storeLimits, type Compare, type CompareRange } from '../store/store.ts'
@@ -12,8 +13,8 @@ type Condition = Compare | CompareRange
 export const maxConditions = storeLimits.maxCompares - 4
 
 /**
- * Kinds of records that many conditions of one write are about, and the floor that each deletion raises, or one below it. Conditions on others stay
- * as they are: they may come from an earlier reading of the tables.
+ * Maps each kind of record that a write may have many conditions on to the floor that a deletion raises, or to the prefix of such floors.
+ * Conditions on other kinds are not merged, because they may come from an earlier read of the tables.
  */
 const floorsByKind: Readonly<Record<string, string>> = {
   kv: 'kv',
@@ -27,12 +28,12 @@ const floorsByKind: Readonly<Record<string, string>> = {
   'trust-bundle': 'trust-bundle',
   'virtual-ip': 'virtual-ip',
 }
-/** Floors that ranges of all kinds have in common: one a kind, that of everything, and that of early writes. */
+/** Number of floor conditions that all ranges have in common: one for each kind, plus `baseFloor` and `earlyFloor`. */
 const commonFloors = Object.keys(floorsByKind).length + 2
-/** Kinds without floors, which are only asked not to exist. */
+/** Kinds without floors. A range can replace only the condition that such a key does not exist. */
 const claimed: ReadonlySet<string> = new Set(['virtual-address', 'lock-delay'])
 
-/** `revision` is that of the tables from which the conditions were made. */
+/** Merges conditions into ranges if there are too many. `revision` is the revision of the tables from which the conditions were made. */
 export function withinLimit(compare: readonly Compare[], revision: number): readonly Condition[] {
   if (compare.length <= maxConditions) return compare
   const seen = new Map<string, number>()
@@ -56,18 +57,18 @@ export function withinLimit(compare: readonly Compare[], revision: number): read
   return [...single, ...inRanges(sorted, at => ranks[at]! < many, revision)]
 }
 
-/** How many conditions there are at most if the first gaps are joined: each range has a floor of its own, and all have some in common. */
+/** Upper bound on the number of conditions if the first `joined` gaps are closed. Each range adds a floor, besides the common floors. */
 function mostConditions(ranks: readonly number[], joined: number): number {
   let count = joined > 0 ? commonFloors : 0
   for (let at = 0; at < ranks.length; at += 1) {
     if (ranks[at]! >= joined) count += 1
-    // The second key makes a range of the first.
+    // The second key of a group turns it into a range, which adds a floor condition.
     else if (ranks[at - 1]! >= joined) count += 1
   }
   return count
 }
 
-/** True if a range can stand for the condition: nothing that it forbids stays unseen. */
+/** True if a range condition detects every change that this condition forbids. */
 function isCovered({ key, modRevision }: Compare): boolean {
   return floorsByKind[kindOf(key)] !== undefined || (modRevision === 0 && claimed.has(kindOf(key)))
 }
@@ -76,7 +77,7 @@ function kindOf(key: string): string {
   return key.slice(0, key.indexOf('/'))
 }
 
-/** The length of the common beginning of two keys of one kind; 0 for two kinds. */
+/** Length of the common prefix of two keys; 0 if they are of different kinds. */
 function closeness(a: string, b: string): number {
   if (kindOf(a) !== kindOf(b)) return 0
   let length = 0
@@ -102,7 +103,7 @@ function inRanges(sorted: readonly Compare[], isJoined: (at: number) => boolean,
     if (group.every(each => each.modRevision === 0)) continue
     const kind = kindOf(from)
     if (kind === 'kv') {
-      // A deleted key raises the floor of its name, a deleted prefix another; merged, they are one floor for all.
+      // Deleting a key raises the floor `kv/KEY`, and deleting a prefix raises `kv-tree/PREFIX`. Both may have been merged into `kv`.
       floor(from, to)
       floor('kv', `kv-tree/${last}`)
     } else floor(floorsByKind[kind]!, `${floorsByKind[kind]}/${last}`)
@@ -112,5 +113,5 @@ function inRanges(sorted: readonly Compare[], isJoined: (at: number) => boolean,
   return [...conditions, ...floors.values()]
 }
 
-/** After every character of a name. */
+/** The highest code point, which sorts after every character of a name. */
 const last = '\u{10ffff}'

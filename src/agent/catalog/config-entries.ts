@@ -34,8 +34,8 @@ const saysTcp = { saysTcp: true }
 
 export class ConfigEntries {
   /**
-   * Set on Kubernetes, and called before a stored entry is changed or deleted. The controller throws if it would undo that change. `overridden`: the peers
-   * whose resources the change suspends.
+   * Hook that runs before a stored entry is changed or deleted. The Kubernetes controller sets it, and throws if it would undo the change.
+   * `overridden` lists the peers whose Kubernetes resources the change suspends.
    */
   beforeChange: ((current: ConfigEntry, next: ConfigEntry | undefined, overridden: readonly string[]) => void) | undefined
   readonly #store: Store
@@ -56,8 +56,8 @@ export class ConfigEntries {
   }
 
   /**
-   * Returns false if `cas` is not the stored revision; 0 means that the entry must not exist. Stored restrictions that the entry omits are kept, unless
-   * it `isComplete`.
+   * Returns false if `cas` is not the stored revision; 0 means that the entry must not exist. Stored restrictions that the entry omits are
+   * kept, unless `isComplete` is set.
    */
   async write(entry: ConfigEntry, cas?: number, { isComplete = false, exposesOwnPortOnly = false } = {}): Promise<boolean> {
     const given = { ...this.#checked(entry), ...(exposesOwnPortOnly && ownPortMark) }
@@ -79,8 +79,9 @@ export class ConfigEntries {
   }
 
   /**
-   * Stores what `compute` makes of the entries of shares, in one transaction. Returns the entries that differ. `suspends`: the same transaction stores the
-   * suspensions that this function returns, and the change may override the Kubernetes resources of their peers.
+   * Changes shares (exports to a peer plus intentions for its callers): stores the entries that `compute` returns, in one transaction, and
+   * returns the entries that differ. The same transaction stores the suspensions that `suspends` returns, and the change may then override
+   * the Kubernetes resources that share with the suspended peers.
    */
   async changeShares(
     compute: (entries: ShareEntries) => ShareEntry[],
@@ -104,7 +105,7 @@ export class ConfigEntries {
     return changes.map(({ before, change }) => ({ ...(before && { before: before as ShareEntry }), after: change.entry ?? change.given }))
   }
 
-  /** Stores entries with the claims that they have, in one transaction. For the controller of Kubernetes resources. */
+  /** Stores entries in one transaction, with their claims (marks of the owning Kubernetes resources) as given. Used by the controller. */
   async changeClaimed(compute: (view: ChangeView) => EntryChange[]): Promise<void> {
     await this.#change(false, view => {
       const entries = compute(view).map(({ kind, name, entry }) => ({ kind, name, entry: entry && this.#checked(entry) }))
@@ -117,7 +118,7 @@ export class ConfigEntries {
     return this.#olderServers?.(importsFormat) ?? []
   }
 
-  /** Lets Kubernetes resources share with the peer again. */
+  /** Ends a suspension, so that Kubernetes resources may export services to the peer again. */
   async resume(suspension: Suspension): Promise<void> {
     await this.changeClaimed(view =>
       (['exported-services', 'service-intentions'] as const).flatMap(kind =>
@@ -167,7 +168,7 @@ export class ConfigEntries {
     return next
   }
 
-  /** The stored form. Throws if the entry is invalid by itself. */
+  /** Returns the entry in its stored form. Throws if the entry is invalid by itself. */
   #checked<E extends ConfigEntry>(entry: E): E {
     const normal = normaliseConfigEntry(entry, this.#tables.partitionName)
     const problem = checkConfigEntry(normal, this.#tables.partitionName)

@@ -1,4 +1,7 @@
-/** Reads what the entries of ingress and API gateways refer to, and tells their state: as conditions to readers, and as notes to writers. */
+/**
+ * Reads the config entries that ingress and API gateways refer to, and reports their state: as status conditions on reads, and as warnings
+ * (notes) on writes.
+ */
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 import type { ApiGateway, IngressGateway } from '../../mesh/config/gateway-entry.ts'
 import { rulesOf } from '../../mesh/edge/api-gateway.ts'
@@ -13,7 +16,7 @@ import { isSameName } from '../../mesh/names/service-name.ts'
 import { ReadSet } from './read-set.ts'
 import type { Tables } from './tables.ts'
 
-/** The notes of an entry are sent in one header. */
+/** Limited, because all warnings for an entry are sent in one HTTP header. */
 const maxNotes = 5
 
 type EntryTables = Pick<Tables, 'configEntry' | 'configEntries' | 'protocol'>
@@ -40,14 +43,14 @@ function conditionsOf(entry: ConfigEntry, tables: EntryTables, reads: ReadSet): 
   return routeConditions(entry, name => reads.read(tables.configEntry('api-gateway', name)), edgeSources(tables, reads))
 }
 
-/** An entry as readers get it: with its present conditions, and without a private key. */
+/** Returns an entry as the API shows it: with its current status conditions, and without a private key. */
 export function shownEntry(entry: ConfigEntry, tables: EntryTables, reads: ReadSet): ConfigEntry {
   if (entry.kind === 'inline-certificate') return { ...entry, privateKey: '' }
   const conditions = conditionsOf(entry, tables, reads)
   return conditions ? ({ ...entry, status: { conditions } } as ConfigEntry) : entry
 }
 
-/** What an entry that is being written does not serve, and why. */
+/** Returns warnings that say which parts of an entry will not be served, and why. Call it before the entry is written. */
 export function edgeNotes(entry: ConfigEntry, tables: EntryTables): string[] {
   return (
     entry.kind === 'ingress-gateway'
@@ -56,7 +59,7 @@ export function edgeNotes(entry: ConfigEntry, tables: EntryTables): string[] {
   ).slice(0, maxNotes)
 }
 
-/** Must be called before the entry is written. */
+/** Warns of what a gateway loses by this write. Must be called before the entry is written. */
 function changeNotes(entry: ConfigEntry, tables: EntryTables): string[] {
   if (entry.kind !== 'api-gateway' && entry.kind !== 'http-route') return []
   const reads = new ReadSet()
@@ -90,7 +93,7 @@ function settingNotes(entry: ConfigEntry): string[] {
   return notes
 }
 
-/** `lacks` names what would turn TLS on; undefined if it is on. */
+/** Warns of TLS settings without effect. `lacks` names the missing field that would turn TLS on; it is undefined if TLS is on. */
 function tlsNotes(
   listener: string,
   settings: { minVersion: string; maxVersion: string; cipherSuites: readonly string[] | null },

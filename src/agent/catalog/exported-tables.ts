@@ -1,6 +1,6 @@
 /**
- * The tables of a caller's own partition, in which instances are those that another partition exports to it. An instance is shown without what it tells
- * of other services there: its upstreams, the settings of its proxy, and the requests of its checks.
+ * A read view of the caller's own partition in which instance lookups return the instances that another partition exports to it. The view
+ * omits details that reveal other services of the exporter: an instance's upstreams, its proxy settings and the requests of its checks.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
@@ -28,7 +28,7 @@ export class ExportedTables extends VisibleTables {
     return this.#exported(service, peer, () => this.#exporter.connectInstances(service))
   }
 
-  /** The index is that of the instances alone, so that other exports do not show in it. */
+  /** Reads exported instances. The index covers only the instances, so that it does not reveal changes of other exports. */
   #exported(service: string, peer: string, read: () => Reading<CheckServiceNode[]>): Reading<CheckServiceNode[]> {
     const exported = this.#exporter.exports(service)
     const refused = (why: string) => new MeshError('permission-denied', `Permission denied: ${why}`)

@@ -1,7 +1,9 @@
 /**
- * Which floors a change raises. A floor has the name of a topic and keeps its index where no record of the topic has the revision any more:
- * after a deletion, or when a record has moved to another topic. Floors of names that are gone are merged into that of their class, so that
- * there are at most as many as there are names, and `maxDead` more.
+ * Decides which floors a change of the store raises. A topic is a named set of records that a blocking query waits on, and its index is the
+ * newest revision among them. When a record is deleted or moves to another topic, that index could decrease. So the write also stores its
+ * revision as a floor: a key with the name of the topic.
+ * Floors of deleted names are merged into the floor of their class (see `classOf`). So there is at most one floor for each existing name,
+ * plus `maxDead` (topics.ts).
  */
 import { nameKey } from '../../mesh/names/service-name.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
@@ -38,7 +40,7 @@ const withinPartition: FloorRule = {
     try {
       return raisedBy(change, read)
     } catch {
-      // A damaged record does not say what it was part of.
+      // A damaged record does not reveal its topics, so raise the floor of all topics.
       return [baseFloor]
     }
   },
@@ -77,7 +79,7 @@ function raisedBy(change: ValueChange, read: Read): readonly string[] {
   }
 }
 
-/** Kinds of records with one topic for all of them, which has their name. */
+/** Kinds whose records all belong to one topic, which is named after the kind. */
 const listed: ReadonlySet<string> = new Set([
   'session',
   'query',
@@ -121,8 +123,8 @@ function ofCheck(before: Uint8Array, after: Uint8Array | undefined, nodePart: st
 const serviceMember = '"serviceId":'
 
 /**
- * True if everything from the service of a check on is the same text. Most writes of checks change their status only, and need not be parsed
- * for this. The text cannot be part of a value, where its quotes would be escaped.
+ * True if both JSON texts of a check are identical from `"serviceId":` on. Most writes change only a check's status, and this test avoids
+ * parsing them. The marker cannot occur inside a value, where its quotes would be escaped.
  */
 function isOfSameService(before: Uint8Array, after: Uint8Array): boolean {
   const [old, next] = [viewOf(before), viewOf(after)]
@@ -153,8 +155,8 @@ function parse(value: Uint8Array): unknown {
 }
 
 /**
- * The class of a topic whose subject does not exist: `config/KIND` for an entry, `instances/PEER` for a service, otherwise the text before the
- * first slash. Undefined for a class itself.
+ * Returns the class of a topic, whose floor applies when the topic has no records: `config/KIND` for a config entry, `instances/PEER` for a
+ * service, otherwise the text before the first slash. Undefined for a top-level class.
  */
 export function classOf(topic: string): string | undefined {
   const first = topic.indexOf('/')
@@ -164,23 +166,23 @@ export function classOf(topic: string): string | undefined {
   return topic.slice(0, second < 0 ? first : second)
 }
 
-/** Kinds of floors with one for each name. */
+/** Kinds of topics that have a separate floor for each node, service or peer name. */
 const named: ReadonlySet<string> = new Set(['instances', 'connect', 'node-services', 'checks-node', 'node-checks', 'imported'])
 
-/** True for the floor of one name, which can be merged into that of its class when the name is gone. */
+/** True if the floor belongs to a single name, and so can be merged into the floor of its class once that name is deleted. */
 export function isNamed(floor: string): boolean {
   const slash = floor.indexOf('/')
   return slash > 0 && slash < floor.length - 1 && named.has(floor.slice(0, slash))
 }
 
-/** A topic that has an index as long as the name of a floor exists. */
+/** Returns the topic that has an index for as long as the floor's node, service or peer exists. */
 export function subjectOf(floor: string): string {
   if (floor.startsWith('node-checks/')) return `node-services/${floor.slice('node-checks/'.length)}`
   const isOfPeer = floor.startsWith('instances/') && floor.indexOf('/', 'instances/'.length) < 0
   return isOfPeer ? `imported/${floor.slice('instances/'.length)}` : floor
 }
 
-/** Replaces floors by those of their classes, which are newer. */
+/** Returns the transaction that deletes these floors and raises the floors of their classes instead. */
 export function mergeFloors(floors: readonly (readonly [name: string, revision: number])[]): { ops: Op[]; compare: Compare[] } {
   const classes = new Set(floors.map(([name]) => classOf(name)!))
   return {

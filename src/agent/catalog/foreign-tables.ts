@@ -1,6 +1,7 @@
 /**
- * What one admin partition reads of another. Readings have topics that the tables of the reader can wait for. A partition that does not exist reads
- * like one that exports nothing. Only `exports` decides who may know of a service: ask it first, and show nothing else of a service that it refuses.
+ * One admin partition's read access to the in-memory tables of another. Each result has topics (change notifications) that the reading
+ * partition can wait on. A partition that does not exist looks like one that exports nothing.
+ * Only `exports` checks who may know of a service. Call it first, and show nothing of a service for which it returns false.
  */
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import { isExportedToPartition } from '../../mesh/routing/exported.ts'
@@ -19,7 +20,7 @@ export class ForeignTables {
     this.#tables = tables
   }
 
-  /** Whether the partition exports this service to that of the reader. */
+  /** Whether this partition exports the service to the reader's partition. */
   exports(service: string): Reading<boolean> {
     const entry = this.configEntry('exported-services', this.partition)
     return { ...entry, value: isExportedToPartition(entry.value, service, this.#reader.partitionName) }
@@ -59,7 +60,7 @@ export class ForeignTables {
     return this.#reader.indexOf(topics)
   }
 
-  /** Any other reading, for decisions that the cluster makes for all partitions. */
+  /** Runs any other read on the partition's tables, for decisions that the cluster makes for all partitions. */
   read<T>(read: (tables: Tables) => Reading<T>): Reading<T> {
     return this.#read(read(this.#tables()))
   }

@@ -14,7 +14,7 @@ export function generationIn(record: { value: Uint8Array } | undefined): number 
   return Number.isSafeInteger(generation) ? (generation as number) : 0
 }
 
-/** Higher than the former ones. The time tells two servers apart that were restored from the same backup. */
+/** Returns a generation higher than all `former` ones. The current time distinguishes two servers restored from the same backup. */
 export function nextGeneration(former: readonly number[], nowMs: number): number {
   return Math.max(nowMs, ...former.map(each => each + 1))
 }

@@ -1,6 +1,7 @@
 /**
- * Turns an imported set into store rows, one for each instance, named by its node and id and with a hash of its text. The digest of a set
- * does not depend on the order of its instances. Instances that are the same objects as before are not hashed again.
+ * Turns the instances of an imported service (a set) into store rows, one for each instance, named by its node and id and with a hash of
+ * its text. The digest of a set does not depend on the order of its instances. Instances that are the same objects as before are not hashed
+ * again.
  */
 import { hash } from 'node:crypto'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
@@ -14,7 +15,7 @@ export interface ImportRow {
   text: () => string
 }
 
-/** A set as this process wrote it: hashes by row name. */
+/** A set as this process last wrote it. `rows` maps row names to hashes. */
 export interface WrittenSet {
   generation: string
   digest: string

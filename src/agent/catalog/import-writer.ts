@@ -1,7 +1,8 @@
 /**
- * Combines writes of imported sets: those that arrive while transactions are running are written together, up to the size of a transaction.
- * Each set is still written completely or not at all, and a refused one does not affect the others. They are early writes: readers see them
- * at once, because a peer sends everything again on its next stream. The peer gets its acknowledgement once they are durable.
+ * Batches writes of imported instance sets. Writes that arrive while transactions are in flight are combined, up to the size limit of a
+ * transaction. Each set is still written completely or not at all, and a refused set does not affect the others.
+ * These writes are `early`: readers see them before they are durable, which is safe because a peer resends everything on its next stream.
+ * The peer gets its acknowledgement once they are durable.
  */
 import { storeLimits, type Compare, type Op, type Store } from '../store/store.ts'
 import { maxConditions } from './conditions.ts'

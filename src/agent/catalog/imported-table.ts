@@ -1,6 +1,7 @@
 /**
- * Imported services, stored by peer and separate from the local catalog. A set becomes visible, completely, when its record names its
- * generation; chunks alone change nothing that readers see. Changed chunks of the current generation become visible with the set's record.
+ * In-memory table of imported services, stored by peer and separate from the local catalog. The instances of a service (a set) are stored
+ * in chunks under a generation id. A set becomes visible all at once, when its record names that generation. Changed chunks of the current
+ * generation also become visible only with the record.
  * Unchanged instances stay the same objects. They are shared between readers, so do not modify them.
  */
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
@@ -11,7 +12,7 @@ import { compareText } from '../../lib/collections/order.ts'
 
 interface ImportedSet {
   record: ImportedService
-  /** Sorted. */
+  /** Instances, sorted by node name and service id. */
   instances: CheckServiceNode[]
   /** All chunks that the record counts exist and are unchanged since it was written. */
   whole: boolean
@@ -23,9 +24,9 @@ type Chunks = Map<string, readonly CheckServiceNode[]>
 
 export class ImportedTable {
   readonly #topics: Topics
-  /** By peer, then folded service name. */
+  /** Sets by peer, then by lower-case service name. */
   readonly #sets = new Map<string, Map<string, ImportedSet>>()
-  /** By peer, folded service name and generation; then by chunk name. */
+  /** Chunks by peer, lower-case service name, generation and chunk name. */
   readonly #chunks = new Map<string, Map<string, Map<string, Chunks>>>()
 
   constructor(topics: Topics) {
@@ -44,7 +45,7 @@ export class ImportedTable {
     if (current?.record.generation === generation) {
       const before = current.altered.get(chunk)?.before ?? this.#chunksOf(current.record, service)?.get(chunk) ?? []
       current.altered.set(chunk, { before, revision: change.modifyIndex })
-      // Until a record of the same revision confirms the change.
+      // The set counts as incomplete until a record of the same revision confirms the change.
       current.whole = false
     }
     if (change.value !== undefined) {
@@ -99,7 +100,7 @@ export class ImportedTable {
     return this.#topics.read(records, `imported/${peer}`)
   }
 
-  /** A stored record, for its writer. */
+  /** Returns the stored record of a set, without topics to wait on. Meant for the code that writes imports. */
   record(peer: string, service: string): ImportedService | undefined {
     return this.#sets.get(peer)?.get(nameKey(service))?.record
   }
@@ -150,7 +151,7 @@ function amend({ instances, altered }: ImportedSet, chunks: Chunks | undefined):
   return made
 }
 
-/** Index of the first instance that is not before it. */
+/** Binary search: returns the position in `sorted` at which `instance` is, or belongs. */
 function placeOf(instance: CheckServiceNode, sorted: readonly CheckServiceNode[]): number {
   const node = nameKey(instance.node.node)
   let [low, high] = [0, sorted.length]

@@ -1,7 +1,7 @@
 /**
  * Writes imported services. All keys start with the peer's own prefixes, so these writes cannot change local data or that of another peer.
- * A set has a row for each instance under a generation, and becomes visible with its record, which is written last or together with all
- * changes. So changing one instance of a large set writes one row.
+ * The instances of a service (a set) are stored as one row each, under a generation id. They become visible with the set's record, which is
+ * written last or together with all changes. So changing one instance of a large set writes one row.
  */
 import { randomBytes } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
@@ -18,7 +18,10 @@ import type { ImportedService } from './records.ts'
 import type { Tables } from './tables.ts'
 import type { VirtualIps } from './virtual-ips.ts'
 
-/** Well below the store's limits: rows, the record, a virtual address and the deletion of old generations must fit into one transaction. */
+/**
+ * A batch stays well below the store's limits, because the set's record, a virtual address and the deletion of old generations must fit
+ * into the same transaction.
+ */
 const maxBatchRows = storeLimits.batchOps - 48
 const maxBatchBytes = 768 * 1024
 const maxOld = 32
@@ -33,10 +36,10 @@ export class Imports {
   readonly #tables: Tables
   readonly #virtualIps: VirtualIps
   readonly #writer: ImportWriter
-  /** By peer and service, so that writes of one service stay in order. */
+  /** One lock for each peer and service, so that the writes of a service stay in order. */
   readonly #locks = new KeyedMutex()
   readonly #rows = new ImportRows()
-  /** By peer and service: what this process stored, valid while the record is unchanged. */
+  /** The row hashes that this process last stored, by peer and service. They are valid while the set's record is unchanged. */
   readonly #written = new Map<string, WrittenSet>()
 
   constructor(options: { store: Store; tables: Tables; virtualIps: VirtualIps }) {
@@ -46,7 +49,7 @@ export class Imports {
     this.#writer = new ImportWriter(options.store, options.tables)
   }
 
-  /** Returns the digest of the set, as in its record; undefined for an empty set. */
+  /** Replaces the instances of a peer's service. Returns the digest stored in the set's record, or undefined for an empty set. */
   async replace(peer: string, service: string, instances: CheckServiceNode[], receivedAtMs: number): Promise<string | undefined> {
     checkPeer(peer)
     return this.#locks.run(lockKey(peer, service), async () => {
@@ -110,8 +113,8 @@ export class Imports {
   }
 
   /**
-   * Writes all but the last rows of a new generation. Returns what must be written with the record: the last rows, and the deletion of
-   * older generations.
+   * Writes all but the last rows of a new generation. Returns the operations that must be written with the record: the last rows, and the
+   * deletion of older generations.
    */
   async #writeAllButLast({ peer, service, generation }: ImportedService, rows: readonly ImportRow[]): Promise<Op[]> {
     const batches = batchesOf(rows.map(row => putRow(row, { peer, service, generation })))
@@ -160,7 +163,7 @@ export class Imports {
   }
 }
 
-/** The service behind a set of virtual proxies, whatever case the peer uses. */
+/** Returns `NAME` for a set called `NAME-sidecar-proxy`, whatever case the peer uses; otherwise undefined. */
 function meshServiceOf(set: string): string | undefined {
   return nameKey(set).endsWith(syntheticSuffix) ? set.slice(0, -syntheticSuffix.length) : undefined
 }
@@ -169,7 +172,7 @@ function lockKey(peer: string, service: string): string {
   return `${peer}/${nameKey(service)}`
 }
 
-/** The name is part of every key written here. An invalid one could address data of others. */
+/** The peer name is part of every key written here, so an invalid name could address other data. */
 function checkPeer(peer: string): void {
   if (!peerNamePattern.test(peer)) throw new MeshError('invalid', `"${peer}" is not the name of a peer; give the local name of a peering`)
 }
@@ -193,7 +196,7 @@ function putRow(row: ImportRow, { peer, service, generation }: Place): Op & { op
   return { op: 'put', key: keys.importedChunk(peer, service, generation, row.name), value }
 }
 
-/** Undefined if the changes do not fit into one transaction. */
+/** Returns the operations that update a generation in place, or undefined if they do not fit into one transaction. */
 function partOf(
   generation: string,
   { changed, gone }: { changed: readonly ImportRow[]; gone: readonly string[] },

@@ -12,7 +12,7 @@ interface IngressTables {
   protocol(service: string): Reading<string>
 }
 
-/** Whether `*` of a listener with this protocol stands for the service. */
+/** Whether the wildcard `*` on a listener with this protocol matches the service. */
 export function isInWildcard(tables: IngressTables, service: string, protocol: string, reads: ReadSet): boolean {
   return (
     reads.read(tables.protocol(service)) === protocol &&
@@ -21,7 +21,7 @@ export function isInWildcard(tables: IngressTables, service: string, protocol: s
   )
 }
 
-/** The names of the gateways. */
+/** Returns the names of the ingress gateways that expose the service. */
 export function ingressGateways(tables: IngressTables, service: string, reads: ReadSet): string[] {
   const exposes = ({ listeners }: IngressGateway) =>
     listeners?.some(({ protocol, services }) =>
@@ -35,7 +35,7 @@ export function ingressGateways(tables: IngressTables, service: string, reads: R
     .map(({ name }) => name)
 }
 
-/** A service that only has the name of such a gateway is left out. */
+/** Returns the instances of the ingress gateways that expose the service. Other kinds of services with a gateway's name are left out. */
 export function ingressInstances(tables: IngressTables, service: string): Reading<CheckServiceNode[]> {
   return readTogether(reads =>
     ingressGateways(tables, service, reads)

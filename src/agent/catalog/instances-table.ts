@@ -1,7 +1,7 @@
 /**
  * Local nodes, services and checks, joined into instances. For each revision, nodes are applied before services, and services before
- * checks. A change of a node or of its own checks touches every service of the node; a change of a service or its checks touches that
- * service only. Returned objects are shared between readers, so do not modify them.
+ * checks. A change of a node or of its own checks wakes the readers of every service of the node (touches their topics); a change of a
+ * service or its checks wakes only the readers of that service. Returned objects are shared between readers, so do not modify them.
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { HealthCheck } from '../../mesh/catalog/check.ts'
@@ -18,8 +18,8 @@ interface InstanceEntry {
   node: string
   service: NodeService
   /**
-   * The joined instance, until one of its records changes. So a change in a large service creates one new object, and readers can see
-   * which.
+   * Cached join of node, service and checks; cleared when one of them changes. So a change in a large service creates only one new object,
+   * and readers can detect it by identity.
    */
   instance: CheckServiceNode | undefined
 }
@@ -30,13 +30,13 @@ type ById<T> = Map<string, T>
 
 export class InstancesTable {
   readonly #topics: Topics
-  /** All keyed by the lower-case node name. */
+  /** This map and the next two are keyed by the lower-case node name. */
   readonly #nodes = new Map<string, Node>()
   readonly #services = new Map<string, ById<NodeService>>()
   readonly #checks = new Map<string, ById<HealthCheck>>()
   /** Checks by node and service id; the id is empty for checks of the node. */
   readonly #checksOf = new Map<string, ById<HealthCheck>>()
-  /** Instances by lower-case service name; by the service that they are a proxy of; and the mesh gateways. */
+  /** Three indexes of instances: by lower-case service name, by the service that they are a proxy of, and the mesh gateways. */
   readonly #byName = new Map<string, ById<InstanceEntry>>()
   readonly #byTarget = new Map<string, ById<InstanceEntry>>()
   readonly #gateways: ById<InstanceEntry> = new Map()
@@ -44,7 +44,7 @@ export class InstancesTable {
   readonly #joined = new Map<string, CheckServiceNode[]>()
   /** The sorted members of a group, until one is added or removed. */
   readonly #orders = new WeakMap<ById<InstanceEntry>, InstanceEntry[]>()
-  /** The result of `services`, until it changes. */
+  /** Cached result of `services()`. */
   #names: Map<string, string[]> | undefined
   /** Names of services with an instance that was added, removed or retagged since `#names` was checked. */
   readonly #dirtyNames = new Set<string>()
@@ -127,7 +127,7 @@ export class InstancesTable {
     }
   }
 
-  /** Checks of a node were deleted, which were part of each of its instances. */
+  /** Applies a floor (the stored revision of a deletion). If checks of a node were deleted, each instance on the node has changed. */
   applyFloor(name: string, revision: number): void {
     if (name.startsWith(nodeChecks)) this.#makeDirty(name.slice(nodeChecks.length), revision)
   }
@@ -136,7 +136,7 @@ export class InstancesTable {
     this.#dirtyNodes.set(node, Math.max(revision, this.#dirtyNodes.get(node) ?? 0))
   }
 
-  /** Ends a revision: touches topics that depend on several of its records. */
+  /** Call it after all records of a revision are applied: it touches the topics that depend on several records. */
   seal(): void {
     for (const [node, revision] of this.#dirtyNodes) {
       this.#topics.at(revision)
@@ -156,7 +156,7 @@ export class InstancesTable {
     )
   }
 
-  /** For decisions: it has no topic, and does not sort the nodes. */
+  /** Finds a node without sorting. The result has no topic, so a blocking query cannot wait on it. */
   findNode(test: (node: Node) => boolean): Node | undefined {
     for (const node of this.#nodes.values()) if (test(node)) return node
     return undefined
@@ -266,7 +266,7 @@ export class InstancesTable {
     return { node: at, service, checks: [...nodeChecks, ...sortedValues(this.#checksOf.get(key))] }
   }
 
-  /** By node, then service id. */
+  /** Returns the instances sorted by node, then by service id. */
   #ordered(entry: ById<InstanceEntry> | undefined): readonly InstanceEntry[] {
     if (!entry) return []
     let order = this.#orders.get(entry)
@@ -357,7 +357,7 @@ function sortedValues<T>(map: ById<T> | undefined): T[] {
   return map.size === 1 ? [...map.values()] : [...map].sort(byKey).map(pair => pair[1])
 }
 
-/** True if both are found under the same names. */
+/** True if both versions of a service belong to the same groups of the instance indexes. */
 function isIndexedAlike(a: NodeService, b: NodeService): boolean {
   return a.service === b.service && a.kind === b.kind && meshTarget(a) === meshTarget(b)
 }

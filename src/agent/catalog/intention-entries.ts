@@ -7,12 +7,12 @@ import type { Reading, Tables } from './tables.ts'
 const kind = 'service-intentions'
 const bySource = new NameIndex<ServiceIntentions>(entry => entry.sources.map(({ name }) => name))
 
-/** The entry of a destination, and that of `*`. */
+/** Returns the entries whose destination is this service or `*`. */
 export function entriesTo(tables: Pick<Tables, 'configEntry'>, destination: string): Reading<ServiceIntentions[]> {
   return readTogether(reads => [...new Set([destination, '*'])].flatMap(name => reads.read(tables.configEntry(kind, name)) ?? []))
 }
 
-/** The entries with this source or `*`, of any cluster. */
+/** Returns the entries that have a source with this name or `*`, whether local or of a peer. */
 export function entriesFrom(tables: Pick<Tables, 'configEntries'>, source: string): Reading<ServiceIntentions[]> {
   const reading = tables.configEntries(kind)
   return { ...reading, value: bySource.find(reading.value, source, '*') }

@@ -1,7 +1,7 @@
 /**
  * The key layout of the store, defined only here. Values are UTF-8 JSON of the types in mesh/, without their indexes (the revisions of the
- * entry). Path parts are percent-encoded, so that a name cannot forge a key.
- *
+ * entry). Path parts are percent-encoded, so that a name cannot forge a key. In the comments below, `->` introduces the value stored under
+ * a key, and "table" means one of the agent's in-memory indexes.
  * These are the keys of the admin partition `default`. Other partitions have the same ones under a prefix (store/partition-store.ts).
  */
 import { hash } from 'node:crypto'
@@ -26,7 +26,7 @@ export const keys = {
   lockDelay: (key: string) => `lock-delay/${hash('sha256', key, 'base64url')}`,
   /** -> Session. */
   session: (id: string) => `session/${part(id)}`,
-  /** -> SessionLocks: from the first lock of a session until its last key is released. */
+  /** -> SessionLocks. Exists from the first lock of a session until its last key is released. */
   sessionLocks: (id: string) => `session-locks/${part(id)}`,
   /** -> PreparedQuery. */
   query: (id: string) => `query/${part(id)}`,
@@ -48,11 +48,11 @@ export const keys = {
   /** -> CheckServiceNode[], a part of one generation of an imported service. */
   importedChunk: (peer: string, service: string, generation: string, chunk: string) =>
     `imported-data/${peer}/${part(nameKey(service))}/${generation}/${chunk}`,
-  /** Every generation of one service. */
+  /** Prefix of all generations of one imported service. */
   importedChunks: (peer: string, service: string) => `imported-data/${peer}/${part(nameKey(service))}/`,
   importedGeneration: (peer: string, service: string, generation: string) =>
     `imported-data/${peer}/${part(nameKey(service))}/${generation}/`,
-  /** Everything imported from one peer. */
+  /** Prefixes of everything imported from one peer. */
   importedPrefixes: (peer: string) => [`imported/${peer}/`, `imported-data/${peer}/`, `virtual-ip/${peer}/`],
   /** -> { address }. `peer` is empty for local services. */
   virtualIp: (peer: string, service: string) => `virtual-ip/${peer}/${part(nameKey(service))}`,
@@ -60,7 +60,7 @@ export const keys = {
   virtualAddress: (address: string) => `virtual-address/${address}`,
   /** -> ClusterIp, of a Kubernetes Service. */
   clusterIp: (namespace: string, name: string) => `cluster-ip/${part(namespace)}/${part(name)}`,
-  /** -> ServiceRoute, of one of its ports. */
+  /** -> ServiceRoute, for one port of a Kubernetes Service. */
   serviceRoute: (namespace: string, name: string, port: number) => `service-route/${part(namespace)}/${part(name)}/${port}`,
   /** -> PodRecord, with its address. */
   pod: (address: string) => `pod/${part(address)}`,
@@ -68,12 +68,12 @@ export const keys = {
   podRanges: () => 'pod-ranges/all',
   /** -> ExternalName. */
   externalName: (namespace: string, name: string) => `external-name/${part(namespace)}/${part(name)}`,
-  /** -> Suspension, of the Kubernetes resources that share with a peer. */
+  /** -> Suspension: stops Kubernetes resources from exporting services to a peer. */
   suspension: (peer: string) => `suspension/${part(peer)}`,
   /** -> SharePeriod. */
   sharePeriod: (peer: string, service: string, caller: string) =>
     `share-period/${[peer, service, caller].map(each => part(nameKey(each))).join('/')}`,
-  /** -> Partition, for each but the default one. */
+  /** -> Partition. The default partition has no such record. */
   partition: (name: string) => `partitions/${part(name)}`,
   /** -> CaConfiguration. */
   caConfiguration: () => 'ca/configuration',
@@ -85,7 +85,7 @@ export const keys = {
   caKey: (id: string) => `ca-key/${part(id)}`,
   /** -> the credentials for Vault that were set through the API. Never read by an API. */
   caCredentials: () => 'ca-key/credentials',
-  /** -> what this agent runs: ServiceDefinition and CheckDefinition with their state. */
+  /** -> ServiceDefinition (and below, CheckDefinition) registered at this agent, with its state. */
   localService: (node: string, serviceId: string) => `local/${part(node)}/service/${part(serviceId)}`,
   localCheck: (node: string, checkId: string) => `local/${part(node)}/check/${part(checkId)}`,
   /** -> LocalNode: the node of this data directory's agent. */
@@ -94,37 +94,40 @@ export const keys = {
   localEpoch: () => 'local/epoch',
   /** -> { service, token }: the token with which an agent that is not a server registered a service. */
   localToken: (node: string, serviceId: string) => `local-token/${part(node)}/${part(serviceId)}`,
-  /** The same for the proxies of a server's own node. */
+  /** Like `localToken`, for the proxies of a server's own node. */
   localProxyToken: (serviceId: string) => `local/@token/${part(serviceId)}`,
-  /** -> { services, checks }: ids of those that came from configuration files. */
+  /** -> { services, checks }: ids of the services and checks that came from configuration files. */
   localConfigured: () => 'local/configured',
   /** -> { server }, with a lease: the server that leads the cluster. */
   leader: () => 'upkeep/server',
-  /** -> ServerRecord, with a lease: a server that lives, by the id of its node. Only if several share the store. */
+  /** -> ServerRecord, with a lease: a running server, by its node id. Exists only if several servers share the store. */
   server: (id: string) => `server/${part(id)}`,
-  /** -> { heard, left }, with a lease: what a server last said of proxies without an agent, see agentless/proxy-sightings.ts. */
+  /** -> { heard, left }, with a lease: a server's latest report on the liveness of agentless proxies (agentless/proxy-sightings.ts). */
   proxySightings: (server: string) => `proxy-sightings/${part(server)}`,
   /** -> how fresh the data of all peers is: see peering/shared-freshness.ts. Only if several servers share the store. */
   importedFreshness: () => 'imported-freshness',
   /** -> AutopilotSettings. */
   autopilot: () => 'autopilot',
-  /** -> the id of the cluster key, and the key for new servers, sealed; with `-handover`, after a change for the others. Only if several servers share the store. */
+  /**
+   * -> the id of the cluster key, and the sealed key for new servers. After a key change, the record with the suffix `-handover` passes the
+   * key to the other servers. Exists only if several servers share the store.
+   */
   clusterKey: () => 'cluster/key',
   /** -> the format of the data. Only if several servers share the store. */
   dataFormat: () => 'cluster/format',
   /** -> Member: a node whose agent joined this cluster, by the id in its certificate. */
   member: (id: string) => `member/${part(id)}`,
-  /** -> { untilMs }: a node that was removed, as long as a certificate of it may be valid. */
+  /** -> { untilMs }: a removed node, stored for as long as one of its certificates may be valid. */
   removedNode: (id: string) => `removed-node/${part(id)}`,
   /** -> LostNode: an agentless proxy that may still run, although its node was removed. No table reads it. */
   lostNode: (node: string) => `lost-node/${part(nameKey(node))}`,
   /** -> ObservedService: the callers that the sidecars of a service have seen. No table reads it. */
   observed: (service: string) => `observed/${part(nameKey(service))}`,
-  /** -> number: see generation.ts. */
+  /** -> number: increases when a server takes over the cluster from a backup (generation.ts). */
   generation: () => 'cluster/generation',
   /** -> { startedMs, backupIndex }: a restore has begun and not ended. No table reads it, and no archive has it. */
   restore: () => 'cluster/restore',
-  /** -> see backup-status.ts. Likewise. */
+  /** -> status of restores and backups, in this key and the next two (backup-status.ts). No table reads them, and no archive has them. */
   partialRestore: () => 'cluster/partial-restore',
   partialBackup: () => 'cluster/partial-backup',
   latestBackup: () => 'cluster/latest-backup',
@@ -142,11 +145,11 @@ export const keys = {
   aclBindingRule: (id: string) => `acl/binding-rule/${part(id.toLowerCase())}`,
   /** -> { accessorId } of the first management token. Its existence prevents a second bootstrap. */
   aclBootstrap: () => 'acl/bootstrap/done',
-  /** -> { mode: AclMode }. A restore keeps the present one: an archive must not switch access control lists off. */
+  /** -> { mode: AclMode }. A restore keeps the current mode: an archive must not switch access control lists off. */
   aclMode: () => 'acl/mode/cluster',
   /** -> AuditRecord, by `GROUP/ID`. No table reads it, and a restore removes none. */
   audit: (path: string) => `audit/${path}`,
-  /** All keys above that belong to one agent. A backup contains them for the restored agent. */
+  /** Prefix of the keys above that belong to one agent. A backup contains them for the restored agent. */
   localAll: () => 'local/',
   /** The service or check that a local key belongs to. */
   localRecordOf(key: string): { kind: 'service' | 'check'; id: string } | undefined {
@@ -156,7 +159,7 @@ export const keys = {
   },
 } as const
 
-/** What opens something, by prefix: whole records, or members at these paths. Requests of checks may carry credentials. */
+/** Secrets in the store, by key prefix: either the whole record, or the fields at these paths. A check's request may carry credentials. */
 const secrets: readonly (readonly [prefix: string, secrets: 'all' | readonly string[]])[] = [
   ['ca-key/', 'all'],
   ['peering-secret/', 'all'],
@@ -170,7 +173,7 @@ const secrets: readonly (readonly [prefix: string, secrets: 'all' | readonly str
   ['local/', ['definition.header', 'definition.body', 'definition.token']],
 ]
 
-/** Only keys with these prefixes can have secrets. None of them starts with another. */
+/** Only keys with these prefixes can have secrets. No prefix starts with another. */
 export const secretPrefixes: readonly string[] = [...new Set(secrets.map(([prefix]) => prefix.replace(/\/.*/, '/'))), everyPartition]
 
 /** The secrets in the record of a key, which are stored sealed; undefined for none. */

@@ -1,6 +1,7 @@
 /**
- * Keys and values, in byte order of the keys. A deleted key leaves a floor behind, and a deleted prefix one for all its keys, so that the
- * index of a prefix never decreases. When there are `maxDeletions` of them, they are merged into one, which counts for every prefix.
+ * In-memory table of the KV store, in byte order of the keys. Deleting a key or a prefix stores the revision of the deletion (a floor), so
+ * that the blocking-query index of a prefix never decreases. More than `maxDeletions` floors are merged into one, which applies to every
+ * prefix.
  */
 import { SortedKeys } from '../lib/sorted-keys.ts'
 import { floorPrefix, floorValue, type Compare, type Op } from '../store/store.ts'
@@ -15,7 +16,7 @@ export class KvTable {
   readonly #topics: Topics
   readonly #records = new Map<string, KvRecord>()
   #keys = new SortedKeys()
-  /** The latest list, shared by its readers until one of its keys changes. */
+  /** Cached result of the latest listing, shared by its readers until a key under the prefix changes. */
   #listed: { prefix: string; records: KvRecord[] } | undefined
   /** Locked keys by the session that holds them. */
   readonly #held = new Map<string, Set<string>>()
@@ -38,7 +39,7 @@ export class KvTable {
     this.#keys = new SortedKeys()
   }
 
-  /** Returns false for floors of other tables. */
+  /** Records a floor, or forgets it if `revision` is undefined. Returns false if the floor belongs to another table. */
   applyFloor(name: string, revision: number | undefined): boolean {
     const [prefix, deleted] = name.startsWith(ofKey) ? [ofKey, this.#deleted] : [ofTree, this.#deletedTrees]
     if (!name.startsWith(prefix)) return false
@@ -86,7 +87,10 @@ export class KvTable {
     return first?.startsWith(prefix) ?? false
   }
 
-  /** There may be ten thousand waiting prefixes, or a key with a thousand prefixes. Search the smaller set. */
+  /**
+   * Wakes the readers of each prefix of a key. Readers may wait on ten thousand prefixes, and a key may have a thousand, so this iterates
+   * over the smaller set.
+   */
   #touchPrefixes(longest: string): void {
     const waited = this.#topics.waited('kv-prefix')
     if (waited.size < longest.length) {
@@ -104,8 +108,8 @@ export class KvTable {
   }
 
   /**
-   * The index of an empty list also changes with its neighbours: the keys that share the longest beginning with the prefix. Consul does so,
-   * and clients that wait for several prefixes in turn rely on it.
+   * The index of an empty list also changes with its neighbours: the keys that have the longest common prefix with `prefix`. Consul does
+   * so, and clients that wait for several prefixes in turn rely on it.
    */
   list(prefix: string): Reading<KvRecord[]> {
     const records = this.#under(prefix)
@@ -147,7 +151,7 @@ export class KvTable {
     if (!this.#records.has(key)) this.#keys.add(key)
     const { createIndex, modifyIndex } = change
     const { value, flags, lockIndex, session } = change.value as Omit<KvRecord, 'key'>
-    // Member by member, which takes a fraction of the time of a copy.
+    // Listing the fields is several times faster than copying the object.
     const record: KvRecord = { key, value, flags, lockIndex, createIndex, modifyIndex }
     if (session !== undefined) record.session = session
     this.#records.set(key, record)

@@ -1,6 +1,6 @@
 /**
- * The links of terminating-gateway entries. The instances of a gateway are mesh endpoints of each service that its entry links: by name, or by `*`
- * if the service has an instance that is neither a proxy nor native, or is a Destination.
+ * Finds the services that terminating-gateway entries link. The instances of a gateway are mesh endpoints of each service that its entry
+ * links: by name, or by `*` if the service has an instance that is neither a proxy nor native, or is a Destination.
  */
 import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { TerminatingGateway, TerminatingLink } from '../../mesh/config/terminating-entry.ts'
@@ -22,7 +22,7 @@ interface LinkTables {
 
 const byName = new WeakMap<TerminatingGateway, Map<string, TerminatingLink>>()
 
-/** The link of an entry for a service: its own, else `*`. `instances` and `defaults` are called only for `*`. */
+/** Returns the entry's link that names the service, or else its `*` link. `instances` and `defaults` are called only for `*`. */
 export function linkOf(
   entry: TerminatingGateway,
   service: string,
@@ -39,7 +39,10 @@ export function linkOf(
 
 const plain = new WeakMap<Instances, Instances>()
 
-/** The instances that a gateway can dial: those that expect no certificate of the mesh. Of names that differ in case, those of the first. */
+/**
+ * Returns the instances that a gateway can dial, which expect no mesh certificate. If service names differ only in case, only the instances
+ * of the first registered name count.
+ */
 export function plainInstances(instances: Instances): Instances {
   let found = plain.get(instances)
   if (found === undefined) {
@@ -53,7 +56,7 @@ export function isTerminating({ service }: CheckServiceNode): boolean {
   return service.kind === 'terminating-gateway'
 }
 
-/** By the instances of the service, or by its link or Destination if it has none. */
+/** Cache for `withGateways`, keyed by the service's instance array, or by its link or Destination if it has no instances. */
 const joined = new WeakMap<object, { from: Instances[]; value: CheckServiceNode[] }>()
 
 /** Adds the gateways that link a service to its sidecars and native instances. Returns the same array until one of them changes. */

@@ -1,4 +1,7 @@
-/** The check that says whether a server hears of a node. Only servers write it; its texts are those that tools for Consul know. */
+/**
+ * The `serfHealth` check says whether a server still hears from a node. Only servers write it. Its texts match Consul's, for existing
+ * tools.
+ */
 import { aggregateStatus, type HealthCheck } from '../../mesh/catalog/check.ts'
 import type { Node } from '../../mesh/catalog/node.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
@@ -12,27 +15,33 @@ export function livenessCheck(isAlive: boolean): Pick<HealthCheck, 'checkId' | '
   return { checkId: livenessId, name: 'Serf Health Status', ...(isAlive ? alive : lost) }
 }
 
-/** Of that check on the node of a proxy without an agent. */
+/** Name of the liveness check on the node of an agentless proxy. */
 export const proxyLivenessName = 'Proxy Alive'
 
-/** Metadata of the node of a proxy without an agent: the server that judges it, if several share the store. */
+/**
+ * Node metadata key that marks the node of an agentless proxy. If several servers share the store, the value names the server that monitors
+ * the proxy.
+ */
 export const proxyNodeMark = 'isthmus-proxy-node'
 
 export function isProxyNode({ meta }: Pick<Node, 'meta'>): boolean {
   return meta?.[proxyNodeMark] !== undefined
 }
 
-/** No server hears the agent or the proxy of the node with these checks. */
+/** True if these checks say that no server hears from the node's agent or agentless proxy. */
 export function isNodeLost(checks: readonly HealthCheck[]): boolean {
   return checks.some(({ checkId, status }) => checkId === livenessId && status === lost.status)
 }
 
-/** True for a check that fails only because no server hears the agent of its node. Its sidecars may still answer; a lost proxy gets no calls. */
+/**
+ * True if the check fails only because no server hears from the node's agent, whose sidecars may still answer. False for an unreachable
+ * agentless proxy, which gets no calls.
+ */
 export function isOfLostAgent({ checkId, name, status, output }: HealthCheck, isImported: boolean): boolean {
   return status === lost.status && (isImported ? output === lost.output : checkId === livenessId && name !== proxyLivenessName)
 }
 
-/** The output of the one check that peers get for an instance. It is empty, as in Consul, unless only the agent is lost. */
+/** The output of the one check that peers get for an instance. It is empty, as in Consul, unless the only failure is an unreachable agent. */
 export function exportedOutput(checks: readonly HealthCheck[]): string {
   const others = checks.filter(each => !isOfLostAgent(each, false))
   return others.length < checks.length && ['passing', 'warning'].includes(aggregateStatus(others)) ? lost.output : ''

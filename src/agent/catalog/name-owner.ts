@@ -1,6 +1,6 @@
 /**
- * Resolves services whose names differ only in case. Callers cannot tell them apart, so only the one registered first has the name in the
- * mesh. The next one gets it when that is gone.
+ * Chooses among services whose names differ only in case. Callers cannot tell them apart, so only the one registered first has the name in
+ * the mesh. That service is the name's owner. When it is deregistered, the next oldest takes over.
  */
 import { compareText } from '../../lib/collections/order.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
@@ -59,7 +59,7 @@ export function distinctNames(names: Iterable<string>, instancesOf: (name: strin
   return [...spellings.values()].map(group => (group.length === 1 ? group[0]! : (nameOwner(instancesOf(group[0]!)).spelling ?? group[0]!)))
 }
 
-/** The services of a name that cannot be reached, with the one that has the name. */
+/** Lists the services that are unreachable because another spelling owns their name, each with that owner. */
 export function unreachableBy(instances: readonly CheckServiceNode[]): { service: string; owner: string }[] {
   const { spelling, others } = nameOwner(instances)
   return spelling === undefined ? [] : others.map(service => ({ service, owner: spelling }))

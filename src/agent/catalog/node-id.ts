@@ -1,9 +1,12 @@
-/** An agent knows its node by the id. So a program that registers on that node must not take the id away. */
+/** An agent recognizes its node by the node id, so a catalog registration on that node must not remove or replace the id. */
 import { MeshError } from '../../lib/errors.ts'
 import { livenessId } from './liveness-check.ts'
 import type { Tables } from './tables.ts'
 
-/** The id that the node has after a program has written it with the id `given`, or with none. Throws if it belongs to a living agent with another. */
+/**
+ * Returns the id that a node has after a registration with the id `given`, or with none. Throws if a running agent owns the node under
+ * another id.
+ */
 export function nodeIdAfter(tables: Pick<Tables, 'node' | 'checkOf'>, name: string, given: string | undefined): string | undefined {
   const current = tables.node(name).value
   const health = tables.checkOf(name, livenessId)?.status

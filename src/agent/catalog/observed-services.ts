@@ -1,4 +1,7 @@
-/** The services whose pods are in the mode `observe` (mesh/catalog/kubernetes.ts). Whatever answers "may this caller call?" must know them, or it reports open access as closed. */
+/**
+ * Finds the Kubernetes services whose pods are in the mode `observe` (mesh/catalog/kubernetes.ts). Code that reports whether a caller is
+ * allowed must take them into account, or it reports open access as closed.
+ */
 import type { Observed } from '../../mesh/catalog/kubernetes.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { ReadSet } from './read-set.ts'

@@ -10,7 +10,7 @@ export function openClusterStore(options: Pick<EmbeddedStoreOptions, 'dir' | 'lo
   return openSealedStore({ ...options, secretsOf, secretPrefixes, openEngine: openStore })
 }
 
-/** The store of a cluster with several servers. */
+/** Opens the store that several servers of a cluster share. */
 export function openClusterStoreOfMany(
   options: Omit<SharedStoreOptions, 'secretsOf' | 'keyRecord' | 'formatRecord'>,
 ): Promise<SharedStore> {

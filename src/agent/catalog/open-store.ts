@@ -1,20 +1,23 @@
-/** Opens the store with what the catalog knows of its data: the steps from earlier formats, and the floors that a change raises. */
+/**
+ * Opens the store with the catalog's migrations from earlier data formats, and with its rules for floors (stored revisions of deletions,
+ * which keep blocking-query indexes from decreasing).
+ */
 import { openEmbeddedStore, type EmbeddedStoreOptions } from '../store/embedded.ts'
 import type { Migration } from '../store/migration.ts'
 import { keyInPartition } from '../store/partition-store.ts'
 import { floorPrefix, floorValue, type Store } from '../store/store.ts'
 import { baseFloor, catalogFloors } from './floors.ts'
 
-/** The first format of builds that know admin partitions. */
+/** The first data format that supports admin partitions. */
 export const partitionsFormat = 4
-/** The first that knows the members of config entries that Consul added after 1.16. */
+/** The first data format that supports the config entry fields that Consul added after 1.16. */
 export const newerMembersFormat = 5
-/** The first whose records carry a checksum. */
+/** The first data format whose records carry a checksum. */
 export const checksumFormat = 6
-/** The first that knows `imported-services`. */
+/** The first data format that supports `imported-services`. */
 export const importsFormat = 6
 
-/** Records that decide who may do what. They may stay unchanged for years. */
+/** Keys of records that control access. They may not be rewritten for years, so the migration adds their checksums at once. */
 const decidesAccess = /^(?:acl|ca|config|member|peering|trust-bundle)\//
 
 /** A new format needs a row here and in ARCHITECTURE.md, a section in docs/upgrade.md, and its number in lib/version.ts. */
@@ -23,7 +26,7 @@ export const migrations: readonly Migration[] = [
     format: 3,
     about: 'indexes come from the revisions of entries and floors',
     entry: entry => entry,
-    // Until now, each topic had the revision of the last start or a newer one.
+    // Before format 3, each topic's index was at least the revision of the last start. This floor keeps those indexes from decreasing.
     adds: [{ key: `${floorPrefix}${baseFloor}`, value: floorValue }],
   },
   // Earlier builds would take an intention for a service of another partition as one for their own.

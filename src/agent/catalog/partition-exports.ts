@@ -1,6 +1,7 @@
 /**
- * What the admin partitions of a cluster export to each other. Callers follow the discovery chain of the exporting partition, so an export also
- * opens the targets of that chain. Both sides compute these here, and so agree on them.
+ * Computes which services the admin partitions of a cluster export to each other. Callers follow the discovery chain of the exporting
+ * partition, so an export also opens the targets of that chain. Exporter and importer both use these functions, and so agree on the
+ * targets.
  */
 import type { ChainRequest } from '../../mesh/routing/discovery-chain-compiler.ts'
 import type { ChainTarget, DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
@@ -14,7 +15,10 @@ import type { Reading } from './topics.ts'
 
 export type Cluster = Pick<ChainRequest, 'datacenter' | 'trustDomain'>
 
-/** With a `protocol` that has no requests, routers and splitters are left out. Undefined if the entries make no valid chain. */
+/**
+ * Compiles the chain of an exported service. A non-HTTP `protocol` leaves out routers and splitters. The value is undefined if the chain is
+ * invalid.
+ */
 export function exportedChain(tables: ChainTables, service: string, cluster: Cluster, protocol = ''): Reading<DiscoveryChain | undefined> {
   const overrides = protocol === '' ? undefined : { overrideMeshGateway: {}, overrideProtocol: protocol }
   const reading = readChain(tables, { service, datacenter: cluster.datacenter, trustDomain: cluster.trustDomain, overrides })

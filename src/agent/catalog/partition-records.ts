@@ -1,4 +1,7 @@
-/** Creates, changes and deletes admin partitions. A deletion is marked first, and the leading server then removes all that is in it in one transaction. */
+/**
+ * Creates, changes and deletes admin partitions. A deletion is marked first, and the leading server then removes all records of the
+ * partition in one transaction.
+ */
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { defaultPartition, partitionNameProblem } from '../../mesh/names/partition-name.ts'
@@ -11,16 +14,16 @@ import type { Reading, Tables } from './tables.ts'
 
 export interface PartitionRecordsOptions {
   store: Store
-  /** Of the default partition. */
+  /** In-memory tables of the default partition. */
   tables: Tables
-  /** What each new partition has, by its own keys. They do not count as its contents. */
+  /** Records that every new partition starts with, keyed without the partition's prefix. They do not count as its contents. */
   firstRecords: readonly Op[]
-  /** Names of the servers that know no partitions. */
+  /** Names of the servers whose release does not support partitions. */
   olderServers: () => string[]
   clock: Clock
 }
 
-/** What people have put into a partition, by the prefixes of its keys. */
+/** Key prefixes of the records that count as a partition's contents, by their name in messages. */
 const kinds = {
   nodes: 'node/',
   'service instances': 'service/',
@@ -47,7 +50,7 @@ export class PartitionRecords {
     this.#options = options
   }
 
-  /** The default one first. */
+  /** Lists all partitions, the default partition first. */
   list(): Reading<Partition[]> {
     const reading = this.#options.tables.partitions()
     return { ...reading, value: [builtin, ...reading.value] }
@@ -70,7 +73,7 @@ export class PartitionRecords {
       if (current?.deletedAt) throw beingDeleted(name)
       if (current) throw new MeshError('conflict', `the partition ${name} already exists; to change it: isthmus partition update`)
       if (tables.partition(name)) throw new MeshError('conflict', `an interrupted restore has left records of ${name}; repeat it first`)
-      // Indexes in it are higher than those of a former partition with this name.
+      // Raising the base floor (the minimum of all indexes) keeps this partition's indexes above those of a deleted one with the same name.
       const own = [
         ...firstRecords,
         putRecord(existenceKey, {}),
@@ -94,12 +97,12 @@ export class PartitionRecords {
     return this.#existing(name)
   }
 
-  /** How many records of each kind it has; without the kinds that it has none of. */
+  /** Counts the partition's records by kind. Kinds without records are left out. */
   async contents(name: string): Promise<Record<string, number>> {
     return (await this.#count(name)).counts
   }
 
-  /** Marks it for deletion. Refuses one that is not empty, unless `force` is set. */
+  /** Marks a partition for deletion. Refuses a partition that is not empty, unless `force` is set. */
   async delete(name: string, force: boolean): Promise<void> {
     const { store, tables, clock } = this.#options
     for (;;) {
@@ -119,7 +122,7 @@ export class PartitionRecords {
     }
   }
 
-  /** Removes a partition that is marked for deletion. `store` is that of the leading server. */
+  /** Removes a partition that is marked for deletion. Pass the leader's `store`. */
   async remove(name: string, store: Store): Promise<void> {
     await commit(store, this.#options.tables, (): Proposal<void> => {
       const current = this.read(name).value

@@ -1,13 +1,13 @@
 /**
- * Topics for one peer's part of the exports and of the intentions. One entry may name a thousand peers, and a change for one of them must not wake the
- * readers for all others. Their index is that of the entries.
+ * Topics (change notifications) for one peer's part of the exports and intentions. One entry may name a thousand peers, and a change for
+ * one peer must not wake the readers for all others. These topics have the same index as the config entries of their kind.
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { withChangedSources } from '../../mesh/config/changed-sources.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 import type { Topics } from './topics.ts'
 
-/** By the kind of entry. */
+/** Topic name prefix for each kind of config entry. */
 const classes = { 'exported-services': 'peer-exports', 'service-intentions': 'peer-intentions' } as const
 
 export function peerTopic(kind: keyof typeof classes, peer: string): string {
@@ -18,7 +18,7 @@ export function delegatePeerTopics(topics: Topics): void {
   for (const [kind, className] of Object.entries(classes)) topics.delegate(className, () => topics.indexOf(`config/${kind}`))
 }
 
-/** Call it for each change of a config entry. */
+/** Wakes the readers for each peer whose part of the entry changed. Call it for every change of a config entry. */
 export function touchPeerTopics(topics: Topics, before: ConfigEntry | undefined, after: ConfigEntry | undefined): void {
   const kind = (before ?? after)?.kind
   if (kind !== 'exported-services' && kind !== 'service-intentions') return

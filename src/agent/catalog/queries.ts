@@ -1,6 +1,6 @@
 /**
- * Prepared queries: stored, found by id, name or template, and executed on the tables. A query without local results tries its failover
- * targets in order. Of a peer or another partition, only services exported to this one are visible.
+ * Prepared queries: stored, found by id, name or template, and executed on the in-memory catalog. A query without local results tries its
+ * failover targets in order. A service of a peer or another partition is visible only if it is exported to this partition.
  */
 import { randomInt, randomUUID } from 'node:crypto'
 import { parseDuration } from '../../lib/duration.ts'
@@ -25,7 +25,7 @@ export interface Execution {
   /** Where the nodes are: the local datacenter, or a peer. */
   datacenter: string
   peerName: string
-  /** Set if they are in another partition. */
+  /** Partition of the nodes, if it is not the local one. */
   partition?: string
   /** Number of targets that were tried. */
   failovers: number
@@ -38,14 +38,14 @@ export interface ExecutionOptions {
   limit?: number
   /** Filters what the caller may see. A target whose instances are all hidden counts as empty. */
   visible?: (nodes: CheckServiceNode[]) => CheckServiceNode[]
-  /** What is on this node comes first. */
+  /** Name of a node whose instances are sorted first. */
   near?: string
 }
 
 interface Names {
-  /** By folded name. */
+  /** Queries that are not templates, by lower-case name. */
   plain: ReadonlyMap<string, PreparedQuery>
-  /** Longest prefix first. */
+  /** Templates, longest name prefix first. */
   templates: readonly PreparedQuery[]
 }
 
@@ -57,7 +57,7 @@ export class Queries {
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
-  /** With the revision of the tables that they are based on. */
+  /** Cached lookup by name, with the index of the queries from which it was built. */
   #names: (Names & { index: number }) | undefined
 
   constructor(options: { store: Store; tables: Tables; datacenter: string }) {
@@ -87,7 +87,7 @@ export class Queries {
     })
   }
 
-  /** By id, then by name, then by the longest prefix of a template. */
+  /** Finds a query by id, then by name, then by the template with the longest matching prefix. */
   resolve(idOrName: string): PreparedQuery | undefined {
     if (idOrName.length === idLength) {
       const byId = this.#tables.preparedQuery(idOrName).value
@@ -96,7 +96,7 @@ export class Queries {
     return queryNamed(idOrName, this.#byName())
   }
 
-  /** Sorted once for each change, because DNS clients may ask for names at any rate. */
+  /** Returns the lookup by name. It is rebuilt only after a change, because DNS clients may ask for names at any rate. */
   #byName(): Names {
     const index = this.#tables.indexOf(['query'])
     if (this.#names?.index === index) return this.#names
@@ -174,7 +174,7 @@ export class Queries {
     const foreign = this.#tables.foreign(partition)
     if (!foreign.exports(service).value) return []
     const nodes = chosenBy(query, (connect ? foreign.connectInstances(service) : foreign.instances(service)).value).map(asExported)
-    // Rules of this partition do not name them: they are judged like the instances of a peer, all or none.
+    // This partition's ACL rules do not name these instances, so they are authorized like a peer's instances: all or none.
     const imported = nodes.map(each => ({ ...each, service: { ...each.service, peerName: names.partitionSource(partition) } }))
     if (visible(imported).length === 0) return []
     return near === '' ? shuffled(nodes) : nodes
@@ -246,14 +246,14 @@ function queryNamed(asked: string, { plain, templates }: Names): PreparedQuery |
   return best && renderTemplate(best, asked)
 }
 
-/** By id or name, as `Queries.resolve`, among queries that were read already. */
+/** Finds a query by id or name in `all`, in the same way as `Queries.resolve`. */
 export function findQuery(all: readonly PreparedQuery[], idOrName: string): PreparedQuery | undefined {
   const byId = all.find(({ id }) => id === idOrName)
   if (byId) return byId.template.type === '' ? byId : renderTemplate(byId, byId.name)
   return queryNamed(idOrName, namesOf(all))
 }
 
-/** The instances that a query returns, of those of its service. */
+/** Filters the instances of a query's service by the query's health, metadata and tag conditions. */
 export function chosenBy({ service }: PreparedQuery, instances: readonly CheckServiceNode[]): CheckServiceNode[] {
   const ignored = new Set(service.ignoreCheckIds ?? [])
   return instances.filter(
@@ -265,7 +265,7 @@ export function chosenBy({ service }: PreparedQuery, instances: readonly CheckSe
   )
 }
 
-/** Where a query goes on if it finds nothing, in order. Other datacenters are unknown: peers are not datacenters. */
+/** Returns the targets that a query tries, in order, if it finds nothing. Other datacenters are left out: peers are not datacenters. */
 export function failoverTargets({ service }: PreparedQuery, own: string): QueryTarget[] {
   const { targets, datacenters } = service.failover
   const all = targets ?? (datacenters ?? []).map((datacenter): QueryTarget => ({ peer: '', datacenter }))

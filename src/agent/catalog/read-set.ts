@@ -1,6 +1,6 @@
 /**
- * Collects what a result was read from. The result of several readings has the newest of their indexes, and is out of date when any of
- * their topics changes.
+ * Combines several reads of the in-memory tables. Each `Reading` has a value, an index and topics (the names of the data it depends on).
+ * The combined result has the newest index, and is out of date when any of the topics changes.
  */
 import type { Reading } from './topics.ts'
 

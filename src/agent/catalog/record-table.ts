@@ -1,4 +1,7 @@
-/** A table of independent records: found by key without regard to case, listed in key order. */
+/**
+ * An in-memory table of independent records, found by key without regard to case and listed in key order. Reads return topics: the names
+ * that a blocking query waits on.
+ */
 import { indexed } from './instances-table.ts'
 import type { Change } from './records.ts'
 import type { Reading, Topics } from './topics.ts'
@@ -9,7 +12,7 @@ export class RecordTable<T> {
   readonly #className: string
   readonly #grouped: boolean
   readonly #records = new Map<string, T>()
-  /** The list of each group, until one of its records changes. */
+  /** Cached list of each group, dropped when one of its records changes. */
   readonly #lists = new Map<string, T[]>()
 
   /** `className` is also the topic of the whole list. A grouped table has another topic for each first part of its keys. */
@@ -46,13 +49,13 @@ export class RecordTable<T> {
     return this.#topics.read(this.#records.get(key), `${this.#className}/${key}`)
   }
 
-  /** Without topics, for lookups that nothing waits on. */
+  /** Finds a record without returning topics, for lookups that nothing waits on. */
   find(wanted: (record: T) => boolean): T | undefined {
     for (const record of this.#records.values()) if (wanted(record)) return record
     return undefined
   }
 
-  /** Unsorted, and without topics. */
+  /** Returns all records, unsorted and without topics. */
   values(): Iterable<T> {
     return this.#records.values()
   }

@@ -1,4 +1,7 @@
-/** Finds the terms of expired shares in the audit log. Only the record of the expiry itself counts, and only if it hides nothing. */
+/**
+ * Recovers the terms (such as paths and methods) of an expired share, an intention for a peer's caller, from the audit log. Only the audit
+ * record of the expiry itself is used, and only if nothing in it was redacted.
+ */
 import * as z from 'zod'
 import { decode } from '../../lib/shape.ts'
 import { IntentionSource, type ServiceIntentions } from '../../mesh/config/intention-entry.ts'

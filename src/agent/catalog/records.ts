@@ -1,4 +1,7 @@
-/** Stored records that are not in mesh/: what the tables return besides nodes, services and entries. */
+/**
+ * Types of the stored records that mesh/ does not define: everything that the in-memory tables return besides nodes, services and config
+ * entries.
+ */
 
 export interface KvRecord {
   key: string
@@ -37,7 +40,10 @@ export interface CaRoot {
   rootCert: string
   /** Cross-certificates that lead to former roots, newest first. */
   intermediateCerts: string[] | null
-  /** Only of a company's anchor: the certificate that signs leaves, then its chain. The stored key is then that of the issuer. */
+  /**
+   * Set only if the root is a company's own trust anchor: the certificate that signs leaves, then its chain. The stored key is then the
+   * issuer's key.
+   */
   issuerChain?: string[] | undefined
   /** How long before its creation the issuer is valid, if that was requested. */
   issuerBackdatedMs?: number | undefined
@@ -59,8 +65,8 @@ export interface Change {
 }
 
 /**
- * Each new lock of a session rewrites this record, and the end of the session compares it, so that the end cannot miss a key. If the keys do not
- * fit into the transaction that ends the session, the record says what to do with the rest, to whichever process continues.
+ * Each new lock of a session rewrites this record, and destroying the session compares it, so that no locked key is missed. If the keys do
+ * not fit into the transaction that destroys the session, `ended` tells whichever process continues what to do with the remaining keys.
  */
 export interface SessionLocks {
   ended?: { behavior: string; lockDelayMs: number }

@@ -1,4 +1,7 @@
-/** Turns expired shares into denials and removes their exports, while this server leads. Proxies enforce an expiry by themselves (proxy/control/expiring-intentions.ts). */
+/**
+ * Turns expired shares (an export to a peer plus an intention for its caller) into denials and removes their exports, while this server is
+ * the leader. Proxies enforce an expiry by themselves (proxy/control/expiring-intentions.ts).
+ */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { expiryPollMs } from '../../lib/time/expiry.ts'
@@ -12,7 +15,7 @@ import type { ConfigEntries } from './config-entries.ts'
 import { withRecordedTerms, type RecordedChange } from './recorded-terms.ts'
 import type { Tables } from './tables.ts'
 
-/** After a write that failed. */
+/** Delay before a failed write is retried. */
 const recheckMs = 15_000
 /** Changes of intentions within this time cost one scan. */
 const settleMs = 500

@@ -1,4 +1,7 @@
-/** Checks a request to share, and words its warnings. The share command and the Share resource both use these functions. */
+/**
+ * Validates a request to share a service (export it to a peer and allow the peer's callers), and produces its warnings. The share command
+ * and the Kubernetes Share resource both use these functions.
+ */
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { quotaText } from '../../mesh/config/quotas.ts'
@@ -16,7 +19,7 @@ import type { Tables } from './tables.ts'
 import { guestHostProblem } from '../../mesh/names/guest-names.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 
-/** A member needs up to five writes, and etcd allows 128 in a transaction. */
+/** Sharing a member (an instance that peers call by its own name) needs up to five writes, and etcd allows 128 in a transaction. */
 const maxMembers = 20
 const badRequest = (text: string) => new MeshError('bad-request', text)
 
@@ -57,7 +60,7 @@ export function demandHttp(
   if (hostHeader) throw badRequest(`a Host header needs an HTTP service, and ${tcp} is tcp: ${remedy}`)
 }
 
-/** Throws if a guest among the callers could not call one of the services. */
+/** Throws if one of the callers is a guest (a partner that calls with client certificates) and could not call one of the services. */
 export function demandReachableByGuests(
   { services, callers, members }: Shared,
   tables: Tables,
@@ -76,14 +79,14 @@ export function demandReachableByGuests(
 
 export interface NotesSource {
   tables: Tables
-  /** The tables as the reader of the notes may see them. */
+  /** The in-memory tables, filtered to what the recipient of the warnings may read. */
   visible: Pick<Tables, 'configEntry' | 'connectInstances'>
   mayRead: (service: string) => boolean
   datacenter: string
   trustDomain: string
 }
 
-/** Call it after the share is stored. */
+/** Returns the warnings for a share. Call it after the share is stored. */
 export function shareNotes({ services, callers, members }: Shared, source: NotesSource): string[] {
   const { tables, visible } = source
   const notes: string[] = []

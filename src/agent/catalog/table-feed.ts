@@ -1,28 +1,28 @@
 /**
- * Feeds the tables of all admin partitions from one watch of the store, so that they always show the same revision. A write costs only the
- * partitions that it changes.
+ * Feeds the in-memory tables of all admin partitions from one watch of the store, so that they always show the same revision. A write
+ * causes work only in the partitions that it changes.
  */
 import { placeOf } from '../store/partition-store.ts'
 import { baseFloor, earlyFloor, floorPrefix, type Store, type Watch, type WatchBatch, type WatchEvent } from '../store/store.ts'
 import { spanOf } from '../store/watch-hub.ts'
 import { keys } from './keys.ts'
 
-/** A server that the store has not answered for so long is cut off. Requests wait no longer for it. */
+/** A server counts as cut off once the store has not answered for this long. Requests then stop waiting for the store. */
 export const cutOffMs = 7000
 
-/** The part of the store that the tables need. An archive has nothing to catch up with. */
+/** The part of the store that the tables need. `catchUp` and `lagMs` are optional, because a backup archive never changes. */
 export type Source = Pick<Store, 'revision' | 'list' | 'watch'> & Partial<Pick<Store, 'catchUp' | 'lagMs'>>
 
-/** The tables of one partition. They get keys without its prefix. */
+/** The tables of one partition, as the feed updates them. Event keys come without the partition's prefix. */
 export interface Fed<T> {
   readonly tables: T
   apply(events: readonly WatchEvent[]): void
   /** Deletes a prefix of the key-value store. */
   deleteTree(prefix: string, revision: number): void
-  /** Ends a revision. */
+  /** Called after all events of a revision were applied. */
   commit(revision: number): void
   clear(): void
-  /** After everything was applied again. */
+  /** Called after all records were loaded again. */
   restart(revision: number): void
   close(): void
 }
@@ -57,7 +57,7 @@ export class TableFeed<T> {
     return this.#others.size > 0
   }
 
-  /** Undefined for the default partition, and for one without records. */
+  /** Returns the tables of a non-default partition; undefined if it has no records, and for the default partition. */
   other(partition: string): T | undefined {
     return this.#others.get(partition)?.tables
   }
@@ -127,7 +127,7 @@ export class TableFeed<T> {
     this.#advance(revision)
   }
 
-  /** Returns the events of the partitions beside the default one. */
+  /** Applies events to their partitions. Returns the events of the non-default partitions, by partition. */
   #apply(events: readonly WatchEvent[]): Map<string, WatchEvent[]> {
     const own: WatchEvent[] = []
     const byPartition = new Map<string, WatchEvent[]>()
@@ -145,7 +145,7 @@ export class TableFeed<T> {
     return byPartition
   }
 
-  /** Its readers are woken, and find it empty. */
+  /** Removes a partition. Its readers are woken and find it empty. */
   #drop(name: string, partition: Fed<T>, revision: number): void {
     this.#others.delete(name)
     partition.clear()

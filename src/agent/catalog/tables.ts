@@ -1,6 +1,7 @@
 /**
- * In-memory indexes over the records of one admin partition, fed only by the store's watch. Reads are synchronous and never touch the disk. Every read returns its topics
- * and the last revision that touched them, so that a blocking query wakes only for relevant changes.
+ * In-memory indexes over the records of one admin partition, fed only by the store's watch. Reads are synchronous and never touch the disk.
+ * Every read returns its topics (names of the data that it depends on) and the last revision that changed them, so that a blocking query
+ * wakes only for relevant changes.
  */
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import { protocolOf } from '../../mesh/config/protocol.ts'
@@ -40,7 +41,7 @@ const decoder = new TextDecoder()
 interface Subject {
   prefix: string
   apply: (change: Change, key: string) => void
-  /** The key after the prefix is one text, not parts of a path. */
+  /** True if the key after the prefix is a single string, not a path to split and decode. */
   isWhole?: boolean
 }
 
@@ -74,12 +75,12 @@ export class Tables {
   readonly #suspensions: RecordTable<Suspension & { modifyIndex: number }>
   readonly #sharePeriods: RecordTable<SharePeriod>
   readonly #partitions: RecordTable<Partition>
-  /** The holder of each virtual address. */
+  /** The service that owns each virtual address. */
   readonly #addresses = new Map<string, { peer: string; service: string; address: string }>()
   readonly #caRoots: RecordTable<CaRoot>
   readonly #lockDelays = new Set<string>()
   readonly #sessionLocks = new Map<string, SessionLocks>()
-  /** In the order in which the changes of one revision are applied. Keys with other prefixes are ignored. */
+  /** Handlers by key prefix, in the order in which the changes of one revision are applied. Keys with other prefixes are ignored. */
   readonly #subjects: Subject[] = [
     { prefix: 'node/', apply: change => this.#catalog.applyNode(change) },
     { prefix: 'service/', apply: change => this.#catalog.applyService(change) },
@@ -117,7 +118,7 @@ export class Tables {
   ]
   readonly #private: readonly PrivateTable[]
   readonly #foreign = new Map<string, ForeignTables>()
-  /** Stands in for partitions that do not exist. */
+  /** Empty tables, which are read in place of a partition that does not exist. */
   #empty: Tables | undefined
   /** The revision at which this partition was created; undefined for the default one, and once it is deleted. */
   existsSince: number | undefined
@@ -160,28 +161,28 @@ export class Tables {
     return feed.ofDefault
   }
 
-  /** The tables of a partition, with all that it has; undefined if it does not exist. Readers in another partition use `foreign`. */
+  /** Returns a partition's unfiltered tables; undefined if it does not exist. Readers in another partition must use `foreign` instead. */
   partition(name: string): Tables | undefined {
     return name === defaultPartition ? this.#feed.ofDefault : this.#feed.other(name)
   }
 
-  /** Another partition as this one may read it. */
+  /** Returns this partition's read access to another partition. */
   foreign(name: string): ForeignTables {
     const ofDefault = this.#feed.ofDefault
     const tables = () => this.partition(name) ?? (ofDefault.#empty ??= ofDefault.#another('', () => []))
     const found = this.#foreign.get(name) ?? new ForeignTables(name, this, tables)
-    // Clients may ask for any name.
+    // Cache only existing partitions, because clients may ask for any name.
     if (this.partition(name)) this.#foreign.set(name, found)
     else this.#foreign.delete(name)
     return found
   }
 
-  /** Whether the cluster has others than the default one. */
+  /** Whether the cluster has partitions besides the default one. */
   get hasPartitions(): boolean {
     return this.#feed.hasOthers
   }
 
-  /** Without the default one. Empty in the tables of the others. */
+  /** Lists the non-default partitions. Only the default partition's tables hold this list; elsewhere it is empty. */
   partitions(): Reading<Partition[]> {
     return this.#partitions.list()
   }
@@ -233,7 +234,7 @@ export class Tables {
     return this.#topics.latest(kind)
   }
 
-  /** Floors that can be merged, in parts of one transaction each. */
+  /** Returns transactions that merge surplus floors (stored revisions of deletions). */
   surplusFloors(): { ops: Op[]; compare: Compare[] }[] {
     return [...this.#kv.surplusFloors(), ...this.#topics.surplusFloors()]
   }
@@ -281,7 +282,10 @@ export class Tables {
     return this.#catalog.gateways()
   }
 
-  /** See mesh/catalog/gateway-restarts.ts. */
+  /**
+   * Returns the random IDs that mesh gateways register after a hot restart. A proxy drains its connections through gateways when a new one
+   * appears.
+   */
   gatewayRestarts(): Reading<string[]> {
     const reading = this.gateways()
     return { ...reading, value: restartsOf(reading.value) }
@@ -328,12 +332,15 @@ export class Tables {
     return this.#config.list(kind)
   }
 
-  /** The reading does not follow changes for other consumers, so use only the rows that name `peer`. */
+  /** Returns the exported-services entry. Changes for other consumers do not wake this reader, so use only the rows that name `peer`. */
   exportsFor(peer: string): Reading<EntryOf<'exported-services'> | undefined> {
     return this.#topics.read(this.configEntry('exported-services', this.partitionName).value, peerTopic('exported-services', peer))
   }
 
-  /** The reading follows only the sources that name `peer`, and the `jwt` of their entries. */
+  /**
+   * Returns all service-intentions entries. This reader is woken only by changes of the sources that name `peer`, or of their entries'
+   * `jwt`.
+   */
   intentionsFor(peer: string): Reading<EntryOf<'service-intentions'>[]> {
     return this.#topics.read(this.configEntries('service-intentions').value, peerTopic('service-intentions', peer))
   }
@@ -403,7 +410,7 @@ export class Tables {
     return this.#addresses.get(address)
   }
 
-  /** The same as a reading. A free address may be assigned by any later write. */
+  /** Like `virtualIpHolder`, but with topics to wait on. For a free address these cover all addresses, because any write may assign it. */
   virtualIpOwner(address: string): Reading<{ peer: string; service: string } | undefined> {
     const holder = this.#addresses.get(address)
     return holder ? { ...this.virtualIp(holder.service, holder.peer), value: holder } : this.#topics.read(undefined, 'virtual-ip')
@@ -477,7 +484,7 @@ export class Tables {
     return this.#kv.heldBy(session)
   }
 
-  /** By the id of the session, which may have ended. */
+  /** Lock records by session id. The session may already have been destroyed. */
   sessionLocks(): ReadonlyMap<string, SessionLocks> {
     return this.#sessionLocks
   }
@@ -487,12 +494,12 @@ export class Tables {
     return this.#kv.holders()
   }
 
-  /** Sorted by id. */
+  /** Returns all sessions, sorted by id. */
   sessions(): Reading<Session[]> {
     return this.#sessions.list()
   }
 
-  /** Unsorted. */
+  /** Returns the sessions of a node, unsorted. */
   sessionsOfNode(node: string): Session[] {
     return this.#sessions.ofNode(node)
   }

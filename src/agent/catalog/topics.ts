@@ -1,8 +1,9 @@
 /**
- * Topics: names of what a read can depend on (`instances//web`, `config/mesh`, `kv/lead`), with the last revision that touched each and the
- * readers that wait for it. That revision is computed from the store alone: it is the newest one of the topic's records and of its floor
- * (`floors.ts`). So the index is the same on each server and after a restart, and never decreases. A topic whose subject does not exist has
- * the index of its floor, or else of its class.
+ * A topic names data that a read can depend on (`instances//web`, `config/mesh`, `kv/lead`). This file tracks each topic's index, and the
+ * readers that wait for it to change.
+ * The index is computed from the store alone: it is the newest revision among the topic's records and its floor, the stored revision of its
+ * last deletion (`floors.ts`). So the index is the same on each server and after a restart, and never decreases. A topic without records
+ * has the index of its floor, or else of the floor of its class, such as `config/KIND` for a config entry.
  */
 import { setImmediate } from 'node:timers'
 import { timerDelay } from '../../lib/duration.ts'
@@ -18,9 +19,9 @@ export interface Reading<T> {
 }
 
 interface Waiter {
-  /** Called for each of its topics that a revision touched. */
+  /** Called for each of the waiter's topics that a revision changed. */
   note?(topic: string): void
-  /** Then called once, after that revision; after a restart without any `note`. */
+  /** Called once for the revision, after the `note` calls. `everything` means that any topic may have changed, as after a restart. */
   wake(revision: number, everything: boolean): void
 }
 
@@ -28,12 +29,14 @@ interface Waiter {
 export type Changed = ReadonlySet<string> | undefined
 
 export interface Subscription {
-  /** Returns the changes that were not reported yet, which the tables already show. The next callback still comes, but without them. */
+  /**
+   * Returns the changes that were not reported yet, which the tables already show. The next callback still runs, but without these changes.
+   */
   takePending(): Changed
   close(): void
 }
 
-/** Stands for all topics of a kind in a subscription. The callback gets those that changed. */
+/** Returns a wildcard that subscribes to all topics of a kind. The callback gets the topics that changed. */
 export function everyOf(kind: string): string {
   return `*${kind}`
 }
@@ -41,10 +44,10 @@ export function everyOf(kind: string): string {
 /** The topic of the list of partitions. */
 export const partitionsTopic = 'partitions'
 
-/** Topics of the default partition that mean the same in all others. */
+/** Cluster-wide topics, which the default partition tracks for all partitions. */
 const ofCluster: ReadonlySet<string> = new Set(['acl-mode', 'ca-roots', 'server'])
 
-/** A topic of a partition as the readers in other partitions name it. */
+/** Returns the name by which readers in other partitions refer to a topic of `partition`. */
 export function foreignTopic(partition: string, topic: string): string {
   return isForeign(topic) || ofCluster.has(topic) ? topic : `@${partition}/${topic}`
 }
@@ -53,22 +56,22 @@ function isForeign(topic: string): boolean {
   return topic.startsWith('@')
 }
 
-/** What the topics of all partitions of a cluster share. */
+/** State that the `Topics` of all partitions share. */
 interface Shared {
   byPartition: Map<string, Topics>
-  /** Readers that wait for a topic of another partition, by the name that they gave it. */
+  /** Readers that wait for a topic of another partition, by the topic's `foreignTopic` name. */
   waiters: Map<string, Set<Waiter>>
 }
 
-/** Computes the indexes of a class elsewhere, so that no index is stored here for each of its topics. */
+/** Computes the index of a topic on demand, for a class of topics whose indexes are not stored here. */
 type ClassIndex = (subject: string) => number
 
 const maxDead = 1000
-/** Floors merged in one transaction, which compares each. */
+/** Number of floors merged in one transaction, which needs a condition for each. */
 const floorsAtOnce = 100
 
 export class Topics {
-  /** Of topics whose subject exists. */
+  /** Index of each topic that has records. */
   readonly #indexes = new Map<string, number>()
   /** The floors in the store. */
   readonly #floors = new Map<string, number>()
@@ -78,23 +81,23 @@ export class Topics {
   readonly #waiters = new Map<string, Set<Waiter>>()
   /** For classes with a ClassIndex: the topics that readers wait for. */
   readonly #waited = new Map<string, Set<string>>()
-  /** Touched since the last commit, with the revision of the newest change. */
+  /** Topics changed since the last commit, each with the revision of its newest change. */
   readonly #touched = new Map<string, number>()
   readonly #lost = new Set<string>()
-  /** Ends each running wait. */
+  /** Functions that cancel the pending `waitFor` calls. */
   readonly #waits = new Set<() => void>()
   /** The revision of the change that is being applied. */
   #at = 1
   #base = 1
   #early = 1
   #everything = false
-  /** How many floors there were when they were last counted, without those to merge. */
+  /** Number of floors at the last count, excluding the floors that were due to be merged. */
   #counted = 0
 
   readonly #partition: string
   readonly #shared: Shared
 
-  /** `ofDefault`: the topics of the default partition, for another one. */
+  /** For a non-default partition, pass the default partition's topics as `ofDefault`. */
   constructor(partition = defaultPartition, ofDefault?: Topics) {
     this.#partition = partition
     this.#shared = ofDefault ? ofDefault.#shared : { byPartition: new Map(), waiters: new Map() }
@@ -127,7 +130,7 @@ export class Topics {
     return isForeign(topic) || (this.#partition !== defaultPartition && ofCluster.has(topic))
   }
 
-  /** The floor of a topic whose subject does not exist. */
+  /** Returns the floor of a topic without records: its own, or else the floor of the nearest class that has one. */
   #floorOf(topic: string): number {
     for (let at: string | undefined = topic; at !== undefined; at = classOf(at)) {
       const floor = this.#floors.get(at)
@@ -152,19 +155,19 @@ export class Topics {
     return { value, index, topics }
   }
 
-  /** Names the revision of the changes that are applied next. */
+  /** Sets the revision of the changes that are applied next. */
   at(revision: number): void {
     this.#at = revision
   }
 
-  /** Marks a topic as changed by the current revision, or by an earlier one that the record tells. */
+  /** Marks a topic as changed by the current revision, or by the earlier `revision` of a record. */
   touch(topic: string, revision = this.#at): void {
     const known = this.#touched.get(topic)
     if (known === undefined || known < revision) this.#touched.set(topic, revision)
     this.#lost.delete(topic)
   }
 
-  /** Like `touch`, for a deleted subject. */
+  /** Like `touch`, for a topic whose last record was deleted. */
   lose(topic: string): void {
     this.touch(topic)
     this.#lost.add(topic)
@@ -175,7 +178,7 @@ export class Topics {
     return this.#touched.keys()
   }
 
-  /** Takes over a floor of the store; undefined if it was merged into that of its class. */
+  /** Records a floor from the store. `revision` is undefined if the floor was merged into the floor of its class. */
   setFloor(name: string, revision: number | undefined): void {
     if (revision === undefined) this.#floors.delete(name)
     else if (name === baseFloor) this.#raise(() => (this.#base = Math.max(this.#base, revision)))
@@ -184,8 +187,8 @@ export class Topics {
   }
 
   /**
-   * Merges floors of names that are gone into those of their classes, once there are `maxDead`. Counts them only after that many floors are
-   * new, so that a call costs nothing otherwise.
+   * Returns transactions that merge the floors of deleted names into the floors of their classes. It scans only after `maxDead` new floors,
+   * so other calls cost nothing.
    */
   surplusFloors(): { ops: Op[]; compare: Compare[] }[] {
     if (this.#floors.size < this.#counted + maxDead) return []
@@ -196,7 +199,7 @@ export class Topics {
     return parts
   }
 
-  /** Many topics get a newer index: every reader looks again. */
+  /** Raises a floor that applies to many topics, so the next commit wakes every reader. */
   #raise(set: () => void): void {
     set()
     this.#everything = true
@@ -238,14 +241,14 @@ export class Topics {
         continue
       }
       this.#indexes.delete(topic)
-      // Only for a store that was opened without floors.
+      // This happens only with a store that was opened without floors.
       if (this.#floorOf(topic) < revision) this.#floors.set(topic, revision)
     }
     this.#touched.clear()
     this.#lost.clear()
   }
 
-  /** Before everything is read again. */
+  /** Forgets all indexes. Call it before the store is loaded again. */
   clear(): void {
     this.#indexes.clear()
     this.#floors.clear()
@@ -256,7 +259,7 @@ export class Topics {
     this.#early = 1
   }
 
-  /** After everything was read again: topics get the index that the store tells, and all readers are woken. */
+  /** Call it after the store was loaded again: topics get their indexes from the loaded records and floors, and all readers are woken. */
   restart(revision: number): void {
     this.#settle()
     for (const [name, floor] of this.#floors) if (floor > (this.#indexes.get(name) ?? floor)) this.#indexes.set(name, floor)
@@ -382,7 +385,7 @@ function kindOf(topic: string): string {
   return slash < 0 ? topic : topic.slice(0, slash)
 }
 
-/** True for what early writes are about: the data of peers. */
+/** True for topics of data imported from peers, which readers see before it is durable (early writes). */
 function isImported(topic: string): boolean {
   if (topic.startsWith('imported')) return true
   const isOfPeer = topic.startsWith('instances/') || topic.startsWith('virtual-ip/')

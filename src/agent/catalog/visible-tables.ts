@@ -1,6 +1,7 @@
 /**
- * The tables as one token may see them: every reading leaves out what the token may not read, and reports that something was hidden. The
- * APIs read only through this, so that a new endpoint cannot forget the check. The topics stay those of the unfiltered reading.
+ * Filters the in-memory tables by one ACL token: every read leaves out the records that the token may not read, and reports that something
+ * was hidden. The APIs read only through this class, so that a new endpoint cannot forget the check. A filtered read wakes on the same
+ * changes (topics) as the unfiltered one.
  */
 import { allowsImported, managementAuthorizer, type Authorizer, type Resource } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
@@ -50,18 +51,18 @@ export type ReadTables = Pick<
 export interface Viewer {
   readonly authorizer: Authorizer
   /**
-   * Called with the permissions that are missing when a reading leaves something out, or would if `overlooks` were false. `isTold` is false where
-   * Consul's answers do not say that something is hidden.
+   * Called with the missing permissions when a read leaves something out, or would if `overlooks` were false. `isTold` is false where
+   * Consul's response does not say that results were filtered.
    */
   onHidden(missing: readonly Permission[], isTold?: boolean): void
-  /** True: nothing is left out. */
+  /** If true, missing permissions are only reported, and nothing is left out. */
   readonly overlooks?: boolean
 }
 
-/** Asks `by` for every permission that would show a hidden record. `own` has the caller's permissions. */
+/** Asks the authorizer `by` for every permission that would make a hidden record visible. `own` is the caller's real authorizer. */
 type Needs<T> = (record: T, by: Authorizer, own: Authorizer) => unknown
 
-/** Hidden records whose missing permissions are named. The report makes one rule of more names than that. */
+/** Maximum number of hidden records whose missing permissions are listed. The report merges that many names into one rule anyway. */
 export const maxNamed = 101
 
 /** The missing permissions for hidden records, without duplicates. */
@@ -70,14 +71,14 @@ export function missingFor<T>(own: Authorizer, hidden: readonly T[], needs: Need
   return [...new Map(missing.map(each => [`${each.resource} ${each.access} ${each.of} ${each.name}`, each])).values()]
 }
 
-/** Asks for permission for all nodes, because instances may move to another one. */
+/** Asks for the permissions needed to read an instance. It asks for all nodes, because the instance may move to another node. */
 export function needsOfInstance({ node, service }: CheckServiceNode, by: Authorizer, own: Authorizer): void {
   if (service.peerName !== '') return void mayReadImported(by)
   by.allows('service', 'read', service.service)
   if (!own.allows('node', 'read', node.node)) by.allowsAll('node', 'read')
 }
 
-/** For a local or imported instance, with its node and checks. */
+/** Whether the token may read a local or imported instance, including its node and checks. */
 export function mayReadInstance(authorizer: Authorizer, { node, service }: CheckServiceNode): boolean {
   if (service.peerName !== '') return mayReadImported(authorizer)
   return authorizer.allows('service', 'read', service.service) && authorizer.allows('node', 'read', node.node)
@@ -88,8 +89,8 @@ export function mayReadImported(authorizer: Authorizer): boolean {
 }
 
 /**
- * What of a list of instances was visible last, and to which authorizer: that one alone is shown it again. The tables give out the same list
- * until one of its instances changes.
+ * Caches the visible part of an instance list for the last authorizer that read it; no other authorizer gets that result. The tables return
+ * the same array until one of its instances changes.
  */
 const lastVisible = new WeakMap<
   readonly CheckServiceNode[],
@@ -237,7 +238,7 @@ export class VisibleTables implements ReadTables {
     return this.#viewer.authorizer
   }
 
-  /** Proxies or gateways of a local service. */
+  /** Filters the proxies or gateways of a local service. All are hidden if the token may not read that service. */
   #serving(service: string, reading: Reading<CheckServiceNode[]>): Reading<CheckServiceNode[]> {
     const sees = (by: Authorizer) => seesService(by, service)
     if (sees(this.#authorizer)) return this.#instances(reading, '')
@@ -271,7 +272,7 @@ export class VisibleTables implements ReadTables {
     return value === reading.value ? reading : { ...reading, value }
   }
 
-  /** Returns the same array if nothing is hidden. `asked` is the permission for all that was asked for. */
+  /** Filters records, and returns the same array if nothing is hidden. `asked` is the one permission that would cover the whole request. */
   #visible<T>(all: T[], sees: Sees<T>, asked?: Permission): T[] {
     const authorizer = this.#authorizer
     if (authorizer === managementAuthorizer) return all
@@ -289,7 +290,7 @@ function allOf(resource: Resource, name = ''): Permission {
   return { resource, access: 'read', name, of: 'all' }
 }
 
-/** A name that does not exist yet may be read: what is hidden has rules of its own. */
+/** True if the token may read a new name under the prefix, which means that the hidden records are denied by more specific rules. */
 function hasRuleFor(authorizer: Authorizer, { resource, access, name = '' }: Permission): boolean {
   return authorizer.allows(resource, access, `${name}\u{10ffff}`)
 }

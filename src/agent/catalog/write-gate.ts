@@ -1,4 +1,4 @@
-/** Lets one write run without others beside it, after it has met too many of them. */
+/** Lets a write that has conflicted too often run exclusively, while other writes wait. */
 export class WriteGate {
   #running = 0
   #idle: (() => void) | undefined

@@ -1,4 +1,7 @@
-/** The names that a transparent Envoy gets in advance, because it cannot subscribe at a first call: what its intentions allow, and all imported services. */
+/**
+ * Lists the names that a transparent Envoy gets in advance, because it cannot subscribe to a name on the first call: the services that
+ * intentions allow it to call, and all imported services.
+ */
 import { decidingIntention } from '../../mesh/config/intention.ts'
 import { auditMeta } from '../../mesh/authorization/intention-sources.ts'
 import { names } from '../../mesh/snapshot/snapshot.ts'
@@ -20,7 +23,7 @@ export function callableNames(caller: string, builder: SnapshotBuilder, context:
     return targets.some(each => each.peer !== undefined || each.partition !== tables.partitionName || mayCall(each.service))
   }
   const all = builder.read(tables.virtualIpOwners())
-  // Local ones first, so that a peer cannot displace them.
+  // Local services come first, so that a peer's services cannot push them over the limit.
   return [...all.filter(({ service, peer }) => peer === '' && hasAllowedTarget(service)), ...all.filter(({ peer }) => peer !== '')]
     .slice(0, snapshotLimits.maxUpstreams)
     .map(names.of)

@@ -1,6 +1,7 @@
 /**
- * Real addresses that lead into the mesh: those of a `Destination`, through its terminating gateways, and the instances of a service that is
- * `DialedDirectly`. A sidecar gets only their list, as `host:port`, and subscribes to one like to a name.
+ * Finds the real (not virtual) addresses that a transparent proxy routes into the mesh: the addresses of a `Destination`, reached through
+ * its terminating gateways, and the instances of a service that is `DialedDirectly`. A sidecar gets only the list of `host:port` keys, and
+ * subscribes to a key as it does to a service name.
  */
 import { isIPv6, SocketAddress } from 'node:net'
 import { hostPort } from '../../lib/net/address.ts'
@@ -18,7 +19,7 @@ import { trafficOf } from './traffic.ts'
 
 export interface CapturedAddress {
   service: string
-  /** As a Destination has it. Absent for an instance. */
+  /** The address as written in the Destination. Absent for an instance. */
   external?: string
 }
 
@@ -42,13 +43,13 @@ export function capturedAddresses(builder: SnapshotBuilder, { tables }: Snapshot
       .filter(each => !isTerminating(each) && hasVerifiedAddress(each))
       .map(each => ({ service, key: addressOfApp(each), isDown: isDown(servingStatus(each)), since: each.service.createIndex })),
   )
-  // The oldest instance keeps an address. That of a failed instance may have been given to another one.
+  // The oldest instance keeps an address. Healthy instances win over failed ones, whose address may have been reassigned.
   claims.sort((a, b) => Number(b.isDown) - Number(a.isDown) || b.since - a.since)
   for (const { key, service } of claims) captured.set(key, { service })
-  // Of several entries with one address, the oldest keeps it.
+  // If several entries have the same address, the oldest entry wins.
   for (const entry of entries.toSorted((a, b) => b.createIndex - a.createIndex)) {
     const { addresses = [], port = 0 } = destinationOf(entry) ?? {}
-    // Also while no gateway runs: the connection must fail, and not bypass the intentions.
+    // Capture the address even while no gateway runs: the connection must fail rather than bypass the intentions.
     if (
       !builder.read(tables.configEntries('terminating-gateway')).some(each =>
         linkOf(
@@ -65,7 +66,7 @@ export function capturedAddresses(builder: SnapshotBuilder, { tables }: Snapshot
   return captured
 }
 
-/** Returns the name of the upstream. */
+/** Adds the upstream for a captured address, and returns its name. */
 export function addCaptured(
   key: string,
   { service, external }: CapturedAddress,
@@ -99,7 +100,7 @@ interface DirectTarget {
   endpoints: Endpoint[]
 }
 
-/** Returns the name of the upstream. Routes and failover do not apply, because the app has chosen the address. */
+/** Adds an upstream with fixed endpoints, and returns its name. Routes and failover do not apply, because the app has chosen the address. */
 export function addDirectUpstream(
   { id, service, partition, sni, protocol, endpoints }: DirectTarget,
   caller: string,

@@ -1,6 +1,7 @@
 /**
- * Upstreams in the local cluster. If the discovery chain leads to a single target without looking at requests, a plain upstream is sent,
- * which is cheapest for the proxy; otherwise the chain and its targets. A service in another partition has the chain of that partition.
+ * Adds the upstreams in the local cluster to a proxy's snapshot. If the discovery chain leads to a single target without looking at
+ * requests, a plain upstream is sent, which is cheapest for the proxy; otherwise the chain and its targets. A service in another partition
+ * has the chain of that partition.
  */
 import type { ChainNode, ChainTarget, DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
 import { names, type ChainResource, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
@@ -40,7 +41,10 @@ export function addLocalUpstream(dialled: Dialled, builder: SnapshotBuilder, con
   }
 }
 
-/** Adds a service of another partition as the resource `name`. While it is not exported, it has a listener, `protocol`, and no endpoints. */
+/**
+ * Adds a service of another partition as the resource `name`. While it is not exported, the upstream has its listener and protocol, but no
+ * endpoints.
+ */
 export function addInPartition(
   { name, service, partition, protocol }: { name: string; service: string; partition: string; protocol?: string },
   listen: ChainResource['listen'],
@@ -57,7 +61,7 @@ export function addInPartition(
   builder.add('upstream', name, { ...closed, protocol: asked || protocol || 'tcp', ...(listen && { listen }), connectTimeoutMs: 5000 })
 }
 
-/** Adds what a proxy needs to route requests by a chain. Chains without a listener serve requests of peers at a gateway. */
+/** Adds the resources that a proxy needs to route requests by a chain. Chains without a listener serve requests of peers at a gateway. */
 export function addChain(
   chain: DiscoveryChain,
   listen: ChainResource['listen'],
@@ -108,7 +112,7 @@ function addTargets(
   builder.add('chain', dialledName, resourceOf(chain, { protocol, ...at, chain, targets }))
 }
 
-/** Empty if the upstream sets none. */
+/** Returns the `protocol` in the upstream's Config; empty if it sets none. */
 function protocolAsked({ upstream }: Dialled): string {
   const protocol = upstream.config?.['protocol']
   return typeof protocol === 'string' ? protocol.toLowerCase() : ''
@@ -122,7 +126,7 @@ function chainOf(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotCo
   return compiled.ok ? compiled.chain : undefined
 }
 
-/** The resolver of a chain that consists of just that. */
+/** Returns the start node if the chain is a single resolver without failover. */
 function onlyResolver({ nodes, startNode }: DiscoveryChain): ChainNode | undefined {
   const start = nodes[startNode]!
   return start.resolver !== undefined && start.resolver.failover === undefined ? start : undefined
@@ -142,7 +146,7 @@ function targetsOf({ nodes, targets }: DiscoveryChain): [ChainNode, ChainTarget]
   return [...found].flatMap(([id, node]) => (targets[id] ? [[node, targets[id]] as [ChainNode, ChainTarget]] : []))
 }
 
-/** What a proxy needs to dial a target; undefined if it cannot be reached from here. */
+/** Returns the upstream resource for a target; undefined if this proxy cannot reach it. */
 function targetOf(
   target: ChainTarget,
   chain: DiscoveryChain,

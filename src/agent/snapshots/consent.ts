@@ -1,4 +1,7 @@
-/** Applies the `imported-services` entries to the snapshot of one caller: a sidecar, or an edge gateway under its own name. */
+/**
+ * Applies the `imported-services` entries, which say who may call a peer's services, to the snapshot of one caller: a sidecar, or an
+ * ingress or API gateway under its own name.
+ */
 import { importsOfCaller, mayImport } from '../../mesh/authorization/imports.ts'
 import { hasEnded } from '../../mesh/peering/peering.ts'
 import { endAdvice, endedShareOf, endText } from '../../mesh/sharing/terms.ts'
@@ -23,7 +26,7 @@ export function refusedCaller(
   return mayImport(entries, callerOf(proxy), service, peer) ? undefined : callerOf(proxy)
 }
 
-/** Set if the peer has reported that the caller's share has ended. */
+/** Returns the protocol and an error text if the peer has reported that it no longer shares the service with this caller. */
 export function endedShare(
   proxy: NodeService,
   service: string,

@@ -1,6 +1,7 @@
 /**
- * Virtual addresses for services that have none in this partition's catalog: those behind a terminating gateway (252/8), and those of other partitions
- * (253/8). They are hashes of the name, so all processes agree without any state. An address that two names share belongs to neither.
+ * Virtual addresses for services that have none in this partition's catalog: services behind a terminating gateway (252.0.0.0/8), and
+ * services of other partitions (253.0.0.0/8). The addresses are hashes of the name, so all processes agree without any state. An address
+ * that two names share belongs to neither.
  */
 import { hashText } from '../../mesh/balance/hash.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'

@@ -1,4 +1,7 @@
-/** The resources of an ingress or API gateway: its listeners, and the services behind them, which it calls like a sidecar under its own name. */
+/**
+ * Builds the snapshot of an ingress or API gateway: its listeners and their backend services, which it calls like a sidecar under its own
+ * name.
+ */
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import type { IngressGateway } from '../../mesh/config/gateway-entry.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
@@ -56,7 +59,7 @@ export function addEdgeGateway(instance: CheckServiceNode, builder: SnapshotBuil
 }
 
 function listenersOfIngress(entry: IngressGateway, builder: SnapshotBuilder, { tables }: SnapshotContext): EdgeListener[] {
-  // A part, because every new instance touches the list of services, and few change its names.
+  // A separate part avoids a full rebuild: every new instance touches the list of services, but few change the names in it.
   const services = () =>
     builder.part(part => [...part.read(tables.services()).keys()].filter(name => part.read(tables.connectInstances(name)).length > 0))
   return ingressListeners(entry, { ...edgeSources(tables, builder), services })
@@ -67,7 +70,10 @@ function listenersOfApi({ service }: CheckServiceNode, builder: SnapshotBuilder,
   return entry ? apiListeners(entry, allRoutes(tables, builder), edgeSources(tables, builder)) : []
 }
 
-/** As the Config of an upstream. A service on several listeners has one pool, with the limits of the first. */
+/**
+ * Returns a service's limits in the form of an upstream's Config. A service on several listeners has one pool, with the limits of the first
+ * listener.
+ */
 function limitsOf(service: string, { listeners, defaults }: IngressGateway): Record<string, unknown> {
   const all = (listeners ?? []).flatMap(({ services }) => services)
   const own = all.find(each => isSameName(dialledName(each), service)) ?? all.find(({ name }) => name === '*')

@@ -1,4 +1,4 @@
-/** Tells the writer of a router, a splitter or a resolver that it sends calls to a subset without an instance. */
+/** Warns, when a router, splitter or resolver is written, that it sends calls to a subset without instances. */
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
 import type { CompiledChain } from '../../mesh/routing/discovery-chain-compiler.ts'
 import type { Tables } from '../catalog/tables.ts'
@@ -6,7 +6,7 @@ import { subsetEndpoints } from './endpoints.ts'
 
 const maxNotes = 5
 
-/** Says nothing of a service without any instance: its entries may be written before it is deployed. */
+/** A service without any instance causes no warning, because its entries may be written before it is deployed. */
 export function emptySubsetNotes(compiled: CompiledChain, instances: Pick<Tables, 'connectInstances'>): string[] {
   if (!compiled.ok) return []
   const { nodes, targets } = compiled.chain

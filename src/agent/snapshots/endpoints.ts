@@ -19,8 +19,8 @@ export function isDown(status: AggregateStatus): boolean {
 }
 
 /**
- * A node whose agent no server hears may still serve. Its callers find out by themselves: they skip an address that they cannot reach, and try it in
- * the background. DNS and the health endpoints leave such instances out.
+ * Returns an instance's health, ignoring the check that fails when servers lose contact with its agent: the instance may still serve.
+ * Callers skip an address that they cannot reach, and retry it in the background. DNS and the health API do leave such instances out.
  */
 export function servingStatus({ node, checks }: Pick<CheckServiceNode, 'node' | 'checks'>): AggregateStatus {
   return aggregateStatus(checks.filter(each => !isOfLostAgent(each, Boolean(node.peerName))))
@@ -29,31 +29,31 @@ export function servingStatus({ node, checks }: Pick<CheckServiceNode, 'node' | 
 type AddressOf = (instance: CheckServiceNode) => ServiceAddress
 
 /**
- * Endpoints by instance array. The tables return the same array until one of its instances changes, so a health flip rebuilds the endpoints
- * of one service only.
+ * Cache of endpoints by instance array. The catalog returns the same array until one of its instances changes, so a health change rebuilds
+ * the endpoints of one service only.
  */
 const made = new Map<AddressOf, WeakMap<readonly CheckServiceNode[], Endpoints>>([
   [lanAddress, new WeakMap()],
   [wanAddress, new WeakMap()],
 ])
 
-/** With LAN addresses, for callers inside the cluster. */
+/** Endpoints with LAN addresses, for callers inside the cluster. */
 export function lanEndpoints(instances: readonly CheckServiceNode[]): Endpoints {
   return endpointsOf(instances, lanAddress)
 }
 
-/** The mesh gateways of this partition, for callers that reach the gateways `behind` them. */
+/** Endpoints of this partition's mesh gateways. `behind` lists the addresses of the remote gateways that callers reach through them. */
 export function ownGatewayEndpoints(gateways: readonly CheckServiceNode[], behind: string[]): Endpoints {
   const restarts = restartsOf(gateways)
   return { ...lanEndpoints(gateways), behind, ...(restarts.length > 0 && { restarts }) }
 }
 
-/** With WAN addresses, for callers in other clusters. */
+/** Endpoints with WAN addresses, for callers in other clusters. */
 export function wanEndpoints(instances: readonly CheckServiceNode[]): Endpoints {
   return endpointsOf(instances, wanAddress)
 }
 
-/** The same endpoints, all unhealthy. */
+/** Returns a copy with every endpoint marked unhealthy. */
 export function allDown({ endpoints }: Endpoints): Endpoints {
   return { endpoints: endpoints.map(endpoint => ({ ...endpoint, healthy: false })) }
 }
@@ -82,7 +82,10 @@ export function localityOf({ node, service }: CheckServiceNode): Locality | unde
   return [service.locality, node.locality].find(each => each?.region)
 }
 
-/** A peer may have nodes of the same names: an agent must not take these for its own host (own-host.ts). */
+/**
+ * Names an instance in endpoint ids. Imported instances get a prefix: a peer may have the same node names, and an agent must not mistake
+ * them for its own host (own-host.ts).
+ */
 export function instanceName({ node, service }: CheckServiceNode): string {
   return `${node.peerName ? `peer:${node.peerName}/` : ''}${node.node}/${service.id}`
 }
@@ -107,7 +110,7 @@ function endpointsAt(instances: readonly CheckServiceNode[], addressOf: AddressO
     const weight = status === 'warning' ? warning : passing
     const locality = localityOf(instance)
     endpoints.push({
-      // Includes the address: a peer renumbers its gateways when one is removed, and an id must not move to another address.
+      // The id includes the address: a peer renumbers its gateways when one is removed, and an id must not move to another address.
       id: `${instanceName(instance)}@${address}:${port}`,
       address,
       port,

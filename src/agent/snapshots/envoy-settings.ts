@@ -1,4 +1,4 @@
-/** What only an Envoy takes from the settings of a proxy. The registration goes before service-defaults, and that before proxy-defaults. */
+/** Collects the proxy settings that only Envoy uses. The registration overrides service-defaults, which overrides proxy-defaults. */
 import { gatewaySettingsOf, ifAny, sidecarSettingsOf, upstreamSettingsOf } from '../../mesh/catalog/envoy-keys.ts'
 import { leadsToService, listenAddress, type CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { names, type Self } from '../../mesh/snapshot/snapshot.ts'

@@ -51,7 +51,10 @@ export function callersOf(service: string, builder: SnapshotBuilder, context: Sn
   return [...peers].sort()
 }
 
-/** See `Self.peerRoutes`. A digest, because it is made of the names of other services. */
+/**
+ * Returns a digest of the routes by which peers reach the service, for the sidecar's `peerRoutes`. The routes are hashed because they
+ * contain the names of other services.
+ */
 export function peerRoutesOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string | undefined {
   const { tables, datacenter, ca } = context
   const routes = [...new Set([service, ...builder.read(namesLeadingTo(tables, service))])].sort().flatMap(name => {
@@ -65,7 +68,10 @@ export function peerRoutesOf(service: string, builder: SnapshotBuilder, context:
   return routes.length === 0 ? undefined : versionOf(routes)
 }
 
-/** `Self.consumerExports` of a sidecar. */
+/**
+ * Describes the exports to each peer or partition that the service's intentions name, but to which the service is not exported under its
+ * own name. The exported names are sent to the sidecar only as digests.
+ */
 export function sidecarExports(service: string, builder: SnapshotBuilder, context: SnapshotContext): Self['consumerExports'] {
   const { tables } = context
   const consumers = allConsumers(builder, context)
@@ -83,7 +89,7 @@ export function sidecarExports(service: string, builder: SnapshotBuilder, contex
   return found.length > 0 ? Object.fromEntries(found) : undefined
 }
 
-/** `Self.consumerExports` of a mesh gateway. */
+/** Lists, for a mesh gateway, the names that are exported to each live peer and each partition. */
 export function gatewayExports(
   livePeers: ReadonlySet<string>,
   builder: SnapshotBuilder,
@@ -95,7 +101,7 @@ export function gatewayExports(
   return found.length > 0 ? Object.fromEntries(found) : undefined
 }
 
-/** The name keys that are exported to the peer, and `*`. Changes for other peers do not wake the reader. */
+/** Returns the lower-case names exported to the peer, which may include `*`. Changes for other peers do not wake the reader. */
 export function namesExportedTo(peer: string, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
   return [
     ...(consumersOfEntry(builder.read(tables.exportsFor(peer)))
@@ -106,7 +112,7 @@ export function namesExportedTo(peer: string, builder: SnapshotBuilder, { tables
 
 interface Consumer {
   isPeer: boolean
-  /** Of the names that are exported to it, by name key. */
+  /** Digest of each name that is exported to this consumer, by lower-case name. */
   digests: Map<string, string>
 }
 

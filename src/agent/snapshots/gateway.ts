@@ -1,8 +1,10 @@
 /**
- * What a mesh gateway serves: an explicit resource for every server name. Exported services under their external names, for each peer; the
- * peering servers, if the mesh entry routes peering through gateways; and for callers inside the cluster, local services under internal
- * names, imported ones in the trust domain of their peer, and the peering servers that this cluster dials. For other partitions see
- * partition-routes.ts.
+ * Builds the snapshot of a mesh gateway, with one resource for every server name (SNI) that it serves:
+ * - for each peer, the exported services under their external names;
+ * - this cluster's peering servers, if the mesh entry routes peering through gateways;
+ * - for callers inside the cluster: local services under their internal names, imported services in the trust domain of their peer, and the
+ *   peering servers that this cluster dials.
+ * partition-routes.ts adds the routes between partitions.
  */
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
@@ -40,7 +42,7 @@ const lanNamesOnWan = 'isthmus_lan_names_on_wan'
  */
 const terminateHttp = 'isthmus_terminate_http'
 
-/** The route of an exported service, without the members that differ by peer. */
+/** The route of an exported service, without the fields that differ by peer. */
 type ExportedRoute = Omit<SniRoute, 'sni' | 'peer'>
 
 export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
@@ -65,7 +67,7 @@ export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder,
   )
 }
 
-/** `dialsOthers`: it has routes to peers, to other partitions, or to their peers. */
+/** Builds the gateway's own settings. `dialsOthers` is true if it has routes to peers, to other partitions, or to their peers. */
 function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: SnapshotBuilder, context: SnapshotContext): Self {
   const { service } = instance
   const metrics = metricsSettings(service.proxy.config, builder.read(context.tables.configEntry('proxy-defaults', 'global'))?.config)
@@ -110,11 +112,13 @@ function hasLocalMode(builder: SnapshotBuilder, { tables }: SnapshotContext): bo
     [{ meshGateway }, upstreamConfig?.defaults, ...(upstreamConfig?.overrides ?? [])].some(isLocal)
   if (builder.part(part => part.read(tables.configEntries('service-defaults')).some(dials))) return true
   const isLocalProxy = ({ service: { proxy } }: CheckServiceNode) => isLocal(proxy) || proxy.upstreams?.some(isLocal)
-  // By the proxies' own names: their service need not be registered.
+  // Look up proxies by their own names, because their destination service need not be registered.
   return serviceNames(builder, tables).some(service => builder.part(part => part.read(tables.instances(service)).some(isLocalProxy)))
 }
 
-/** A part, because every new instance touches the list of services, and few change its names. */
+/**
+ * Reads the service names in a separate part, to avoid a full rebuild: every new instance touches the list, but few change the names in it.
+ */
 function serviceNames(builder: SnapshotBuilder, tables: SnapshotContext['tables']): string[] {
   return builder.part(part => [...part.read(tables.services()).keys()])
 }
@@ -126,7 +130,7 @@ function unreachableServices(builder: SnapshotBuilder, { tables }: SnapshotConte
   return others.flatMap(name => unreachableBy(builder.read(tables.connectInstances(name))).filter(each => each.service === name))
 }
 
-/** Returns the routes of the services that are exported to a live peer, by name key. */
+/** Adds this partition's services. Returns the routes of the services that are exported to a live peer, by lower-case name. */
 function addOwnServices(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): Map<string, ExportedRoute> {
   const { tables } = context
   const exportable = builder.part(part => exportableNames(part, context))
@@ -153,8 +157,8 @@ function addInternal(service: string, sni: string, builder: SnapshotBuilder, { t
 }
 
 /**
- * Adds what the external names of a service lead to. If its chain leads to a single target, the gateway passes bytes through, so that TLS is end to
- * end. If requests must be read, or the operator wants it, the gateway terminates TLS and routes by the chain.
+ * Adds the targets behind the external server names of a service. If its chain leads to a single target, the gateway passes bytes through,
+ * so that TLS is end to end. If requests must be read, or the operator wants it, the gateway terminates TLS and routes by the chain.
  */
 function addExported(
   service: string,
@@ -179,7 +183,8 @@ function addExported(
       context,
     )
   }
-  // A gateway always terminates the TLS of guests. Asking whether one is among the consumers would read every peering.
+  // A gateway always terminates the TLS of guests (partners that call with client certificates). Asking whether a guest is among the
+  // consumers would read every peering.
   if (isHttpLike(chain.protocol) && builder.read(tables.configEntry('mesh', 'mesh'))?.guests) addRouting()
   if (!readsRequests(chain) && !(isHttpLike(chain.protocol) && isAsked(instance))) {
     const endpoints = passedEndpoints(chain, builder, context)
@@ -217,7 +222,10 @@ function isAsked({ service }: CheckServiceNode): boolean {
   return service.proxy.config?.[terminateHttp] === true
 }
 
-/** Endpoints of the single target that bytes may pass to; undefined if there is none or it has no mesh instances. */
+/**
+ * Adds the endpoints of the chain's single TLS passthrough target, and returns their resource name; undefined if there is no such target or
+ * it has no mesh instances.
+ */
 function passedEndpoints(chain: DiscoveryChain, builder: SnapshotBuilder, context: SnapshotContext): string | undefined {
   const target = passedThrough(chain)
   if (target === undefined) return undefined

@@ -1,7 +1,7 @@
 /**
- * The imported host names that a sidecar resolves. In a pod, local Kubernetes Services win over patterns, whether or not they have a ready pod: two clusters
- * often have the same member names, and a local broker that restarts must not be replaced by the peer's. A Service of the type ExternalName
- * is a further host of the mesh name or imported host that it leads to.
+ * Collects the host names of imported services that a sidecar resolves. In a pod, local Kubernetes Services win over patterns, whether or
+ * not they have a ready pod: two clusters often have the same pod host names, and a local broker that restarts must not be replaced by the
+ * peer's. A Service of the type ExternalName is a further host of the mesh name or imported host that it leads to.
  */
 import { domainOf, serviceOfHost, type ImportedHost } from '../../mesh/names/imported-hosts.ts'
 import { importedHosts } from '../../mesh/authorization/imports.ts'
@@ -13,7 +13,6 @@ import type { SnapshotTables } from './snapshot-builder.ts'
 
 type Source = Pick<SnapshotTables, 'configEntries' | 'clusterIps' | 'externalNames'>
 
-/** `sidecar` is the registration of the sidecar. */
 export function hostNamesOf(sidecar: Pick<NodeService, 'meta' | 'proxy'>, reads: ReadSet, tables: Source): HostNames {
   const imported = importedNames(sidecar.meta, reads, tables)
   const aliases = sidecar.meta?.[podMeta.uid] ? reads.read(tables.externalNames()).flatMap(each => aliasesOf(each, sidecar, imported)) : []
@@ -23,7 +22,10 @@ export function hostNamesOf(sidecar: Pick<NodeService, 'meta' | 'proxy'>, reads:
   return { importedHosts: [...(imported.importedHosts ?? []), ...aliases], ...(localHosts?.length && { localHosts }) }
 }
 
-/** With capture, the app's resolver completes a short name. Without it, the sidecar gets the name as it is in the URL. */
+/**
+ * Returns the hosts of an ExternalName Service. With transparent proxying, the app's resolver expands short names. Otherwise the sidecar
+ * gets the name as written in the URL, and needs the short forms too.
+ */
 function aliasesOf(
   { namespace, name, domain, target }: ExternalName,
   { meta, proxy }: Pick<NodeService, 'meta' | 'proxy'>,

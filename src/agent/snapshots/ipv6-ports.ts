@@ -1,4 +1,7 @@
-/** Finds the ports at which ::1 belongs to another registration than a sidecar's app (`Self.othersIpv6Ports`). */
+/**
+ * Finds the ports of a sidecar's app at which ::1 belongs to another registration on the same node. The sidecar gets them as
+ * `othersIpv6Ports`.
+ */
 import type { CheckServiceNode, NodeService } from '../../mesh/catalog/service.ts'
 import type { SnapshotContext } from './snapshot-builder.ts'
 
@@ -8,8 +11,8 @@ type Claim = [port: number | undefined, owner: string]
 const claimsByList = new WeakMap<readonly NodeService[], Claim[]>()
 
 /**
- * The read is not recorded, or each registration would wake all sidecars of its node. The result matters while the app is down, and a change of the
- * app's health rebuilds `self`.
+ * This read is deliberately not recorded as a dependency, or each registration would wake all sidecars of its node. The result matters only
+ * while the app is down, and a change of the app's health rebuilds the sidecar's `self` resource anyway.
  */
 export function ipv6PortsOfOthers({ node, service }: CheckServiceNode, ports: number[], tables: SnapshotContext['tables']): number[] {
   const services = tables.nodeServices(node.node).value?.services ?? []

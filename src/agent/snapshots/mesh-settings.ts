@@ -1,4 +1,7 @@
-/** The settings that apply to every proxy of a cluster: those of the mesh entry, and the outage tolerance of proxy-defaults. */
+/**
+ * Collects the settings that apply to every proxy of a cluster: TLS and HTTP settings from the mesh entry, and the outage tolerance from
+ * proxy-defaults.
+ */
 import { tlsLimits } from '../../mesh/config/mesh-tls.ts'
 import { numberOf, outageToleranceKey } from '../../mesh/config/proxy-settings.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'

@@ -1,6 +1,6 @@
 /**
- * The rules that the token of a proxy lacks: what they would show is left out of its snapshot. The proxy gets them with its own resource, and
- * warns of them.
+ * Collects the ACL rules that a proxy's token lacks, and for lack of which data is left out of its snapshot. The proxy gets the rules in
+ * its `self` resource, and warns about them.
  */
 import { hash } from 'node:crypto'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
@@ -13,7 +13,7 @@ const maxNames = 10
 
 export class MissingRules {
   readonly #present: Authorizer
-  /** By resource and access, then by name. */
+  /** Missing permissions by resource and access, then by name. */
   readonly #permissions = new Map<string, Map<string, Permission>>()
   #text: string | undefined
 
@@ -38,7 +38,7 @@ export class MissingRules {
     }
   }
 
-  /** The resources of a proxy, whose own one names the rules. */
+  /** Returns the resources with the missing rules added to the `self` resource. */
   addTo(resources: Resource[]): Resource[] {
     if (this.#permissions.size === 0) return resources
     const all = [...this.#permissions.values()].flatMap(names => [...names.values()])

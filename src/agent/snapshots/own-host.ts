@@ -1,6 +1,7 @@
 /**
- * Corrects snapshots that came from a server by what the agent of this host knows better: its own services and their checks. While servers answer, that
- * only takes away instances that have failed here. While none does, it decides alone about the instances of this host.
+ * Corrects snapshots from a server with what this host's agent knows first-hand: its own services and their checks. While a server answers,
+ * the agent only marks instances unhealthy that have failed here. While no server answers, the agent alone decides the health of this
+ * host's instances.
  */
 import { aggregateStatus, type AggregateStatus } from '../../mesh/catalog/check.ts'
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
@@ -21,7 +22,7 @@ export interface SentResource {
 export class OwnHost {
   readonly #tables: Tables
   readonly #node: string
-  /** The beginning of the ids of this host's endpoints, as it is in the JSON of a resource. */
+  /** Prefix of the ids of this host's endpoints, as it appears in the JSON of a resource. */
   readonly #mark: string
 
   constructor(tables: Tables, node: string) {
@@ -30,7 +31,7 @@ export class OwnHost {
     this.#mark = JSON.stringify(`${node}/`).slice(0, -1)
   }
 
-  /** Called after each change of a service or check of this host. */
+  /** Calls `listener` after each change of a service or check of this host. */
   onChange(listener: () => void): { close(): void } {
     return this.#tables.subscribe(
       () => [...this.#tables.nodeServices(this.#node).topics, ...this.#tables.checksOfNode(this.#node).topics],
@@ -38,7 +39,10 @@ export class OwnHost {
     )
   }
 
-  /** `isConfirmed`: a server answers, and has sent this resource. Returns the same object if nothing is to be corrected. */
+  /**
+   * Returns the corrected resource, or the same object if it needs no correction. `isConfirmed` means that a server is reachable and sent
+   * it.
+   */
   correct(resource: SentResource, isConfirmed: boolean): SentResource {
     if (resource.kind === 'endpoints' && resource.text.includes(this.#mark)) {
       return replaced<Endpoints>(resource, value => {
@@ -55,14 +59,14 @@ export class OwnHost {
     if (!endpoint.id.startsWith(prefix)) return endpoint
     const status = this.#statusOf(endpoint.id.slice(prefix.length, endpoint.id.lastIndexOf('@')))
     if (status === undefined || isDown(status)) return endpoint.healthy ? { ...endpoint, healthy: false } : endpoint
-    // Of a warning, only the server knows what the callers make of it.
+    // An instance with a warning is not marked healthy here: only the server knows whether callers accept warnings.
     return isConfirmed || status !== 'passing' || endpoint.healthy ? endpoint : { ...endpoint, healthy: true }
   }
 
   #self(self: Self): Self {
     const instance = this.#instanceOf(self.proxyId)
     if (!instance) return self.deregistered || clientOnlyService(self.proxyId) ? self : { ...self, draining: true, deregistered: true }
-    // The proxy may have been registered again since a server said so.
+    // The proxy may have been registered again since a server reported it as deregistered.
     const { deregistered: _, ...registered } = self
     const isSidecar = self.kind === 'sidecar'
     const draining = isSidecar
@@ -85,7 +89,7 @@ export class OwnHost {
     return this.#instanceOf(serviceId)?.checks.some(each => aggregateStatus([each]) === 'critical') === true
   }
 
-  /** Undefined if the instance is no longer registered. */
+  /** Returns the health of a local instance; undefined if it is no longer registered. */
   #statusOf(serviceId: string): AggregateStatus | undefined {
     const instance = this.#instanceOf(serviceId)
     return instance && aggregateStatus(instance.checks)
@@ -105,7 +109,7 @@ export class OwnHost {
   }
 }
 
-/** The version is that which a server would give to the same content. */
+/** Applies `change` to a resource. The result gets the version that a server would compute for the same content. */
 function replaced<T extends object>(resource: SentResource, change: (value: T) => T): SentResource {
   const sent = JSON.parse(resource.text) as { value: T }
   const value = change(sent.value)

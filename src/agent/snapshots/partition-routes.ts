@@ -1,6 +1,7 @@
 /**
- * The routes of a mesh gateway for calls between admin partitions. Both gateways pass TLS on, by the internal server name of the target: the
- * caller's to the gateways of the exporting partition, and these to the instances. A name is served only while it has mesh instances.
+ * The routes of a mesh gateway for calls between admin partitions. Both gateways pass TLS through, routing by the target's internal server
+ * name: the caller's gateway forwards to the exporting partition's gateways, which forward to the instances. A name is served only while it
+ * has mesh instances.
  */
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
@@ -48,7 +49,7 @@ export function addImportedFrom(partition: string, builder: SnapshotBuilder, con
     builder.part(part => addImported(service, partition, part, context))
 }
 
-/** The names in the rows that another partition exports to this one, with `*`. */
+/** Returns the names that another partition's exported-services entry exports to this partition, which may include `*`. */
 function namesFrom(partition: string, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
   const rows = builder.read(tables.foreign(partition).configEntry('exported-services', partition))?.services ?? []
   return rows

@@ -1,6 +1,6 @@
 /**
- * How a proxy dials a service in another admin partition: at its sidecars, or through mesh gateways, which pass TLS on by its internal server name.
- * Of a service that is not exported, nothing is read but the exports.
+ * How a proxy dials a service in another admin partition: at its sidecars, or through mesh gateways, which pass TLS through by its internal
+ * server name. If the service is not exported, only the other partition's exports are read.
  */
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
 import { internalSni } from '../../mesh/names/sni.ts'
@@ -41,7 +41,7 @@ export function resolvedTarget(
   return target ? exportedTarget(target, dialled, builder, context) : closedTarget(service, partition, context)
 }
 
-/** `target` must be one of a chain that is exported to this partition. */
+/** Adds the endpoints of a target in another partition. `target` must belong to a chain that is exported to this partition. */
 export function exportedTarget(target: ChainTarget, dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): PartitionTarget {
   const { service, partition, subset } = target
   const foreign = context.tables.foreign(partition)
@@ -76,7 +76,10 @@ export function gatewaysOf(foreign: ForeignTables, builder: SnapshotBuilder): En
 
 const renamed = new WeakMap<Endpoints, Endpoints>()
 
-/** Two partitions may have nodes of the same name: an agent must not take these for instances of its own host (own-host.ts). */
+/**
+ * Prefixes endpoint ids with the partition. Partitions may have the same node names, and an agent must not mistake these endpoints for
+ * instances on its own host (own-host.ts).
+ */
 function inPartition(own: Endpoints, partition: string): Endpoints {
   let value = renamed.get(own)
   if (value === undefined) {

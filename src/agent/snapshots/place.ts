@@ -1,4 +1,4 @@
-/** The members of `Self` that say where a proxy is. */
+/** Fills in the fields that say where a proxy runs, for `Self`, the snapshot resource with the proxy's own identity and settings. */
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { Cluster } from '../catalog/partition-exports.ts'

@@ -1,6 +1,7 @@
 /**
- * The calls of a pod to Kubernetes Services and to the addresses of other pods. Kubernetes decides which pod and port a call reaches (mesh/catalog/kubernetes.ts); a
- * mesh name, with its routes and failover, is used where it leads to the same endpoints. Of another partition, only the ports of exported names are in the mesh.
+ * Resolves the calls of a pod to Kubernetes Services and to the addresses of other pods. Kubernetes decides which pod and port a call
+ * reaches (mesh/catalog/kubernetes.ts); a mesh name, with its routes and failover, is used where it leads to the same endpoints. In another
+ * partition, only the ports of exported names are in the mesh.
  */
 import { isIP } from 'node:net'
 import { hostPort, splitHostPort } from '../../lib/net/address.ts'
@@ -33,18 +34,23 @@ export interface ServicePort extends ClusterPort {
 }
 
 export interface ClusterAddresses {
-  /** By `host:port`. */
+  /** Service ports by `host:port`. */
   ports: Map<string, ServicePort>
   podRanges: PodRanges[]
-  /** Both, as the resource for the sidecar. */
+  /** The keys of `ports` and the pod ranges, as the `captured` resource for the sidecar. */
   captured: { addresses: string[]; podRanges?: PodRanges[] }
 }
 
 const noAddresses: ClusterAddresses = { ports: new Map(), podRanges: [], captured: { addresses: [] } }
-/** By the tables of a partition, and then by the namespace of sidecars that get host names. All others share one entry. */
+/**
+ * Cache by the tables of a partition, then by namespace for sidecars that get host names. All transparent sidecars use the key `undefined`.
+ */
 const sharedAddresses = new WeakMap<object, Map<string | undefined, Reading<ClusterAddresses>>>()
 
-/** Empty unless the sidecar is in a pod. Sidecars share the result, because a new Service changes it for all of them at once. Do not modify it. */
+/**
+ * Returns the Service addresses and pod ranges that a sidecar routes; empty unless the sidecar is in a pod. Sidecars share the result,
+ * because a new Service changes it for all of them at once. Do not modify it.
+ */
 export function clusterAddresses(
   { service: { meta } }: CheckServiceNode,
   isTransparent: boolean,
@@ -66,7 +72,10 @@ export function clusterAddresses(
   return builder.read(shared.get(namespace)!)
 }
 
-/** `own`: the namespace of an app that is not captured, and so sends DNS names to its sidecar's HTTP proxy. */
+/**
+ * `own` is the namespace of an app that is not transparently proxied, and so sends DNS names to its sidecar's HTTP proxy. Otherwise it is
+ * undefined.
+ */
 function readAddresses(own: string | undefined, reads: ReadSet, context: SnapshotContext): ClusterAddresses {
   const ports = new Map<string, ServicePort>()
   const podRanges: PodRanges[] = []
@@ -126,7 +135,7 @@ export function addServicePort(key: string, port: ServicePort, caller: PodCaller
   return { upstream: backends.find(each => each.upstream)?.upstream, backends, affinityMs: route.affinityMs }
 }
 
-/** Undefined unless the key is an IP address with a port. */
+/** Adds the upstream for a call to a pod's address. Returns undefined unless the key is an IP address with a port. */
 export function addPodAddress(key: string, caller: PodCaller): NameResource | undefined {
   const { builder, context } = caller
   const { host: address = '', port = 0 } = splitHostPort(key) ?? {}
@@ -163,14 +172,14 @@ function groupOf({ service, isFurther, routesByPort }: PodTarget, port: number):
   return port === 0 ? service : `${service}:${port}${isFurther ? '-tcp' : ''}${routesByPort ? '' : '-by-name'}`
 }
 
-/** The operator's routing wins over the Service's own way of choosing an endpoint. */
+/** True if config entries configure routing for the service. Such routing overrides the Kubernetes Service's choice of endpoint. */
 function hasRouting(service: string, source: ForeignTables, builder: SnapshotBuilder): boolean {
   const { redirect, failover, defaultSubset, loadBalancer } = builder.read(source.configEntry('service-resolver', service)) ?? {}
   const entries = (['service-router', 'service-splitter'] as const).map(kind => builder.read(source.configEntry(kind, service)))
   return [redirect, defaultSubset, loadBalancer, ...entries].some(Boolean) || Object.keys(failover ?? {}).length > 0
 }
 
-/** Like kube-proxy: hints count only if every endpoint has them, and some are for the caller. */
+/** Selects endpoints like kube-proxy: topology hints apply only if every endpoint has them, and some match the caller. */
 function endpointsFor({ endpoints, isNodeLocal }: ServiceRoute, caller: PodRecord | undefined): RouteEndpoint[] {
   if (isNodeLocal) return endpoints.filter(each => each.host === caller?.host)
   const hinted = (field: 'forNodes' | 'forZones', place = '') =>
@@ -178,7 +187,7 @@ function endpointsFor({ endpoints, isNodeLocal }: ServiceRoute, caller: PodRecor
   return [hinted('forNodes', caller?.host), hinted('forZones', caller?.zone)].find(each => each.length > 0) ?? endpoints
 }
 
-/** For a record of format 5, until the controller has replaced it. */
+/** Builds a route from a Service record of data format 5, until the controller has replaced that record. */
 function formerRoute({ service, instances = [] }: ServicePort, source: ForeignTables, builder: SnapshotBuilder): ServiceRoute {
   const selected =
     instances.length === 0 ? [] : builder.read(source.connectInstances(service)).filter(each => instances.includes(each.node.address))

@@ -1,4 +1,7 @@
-/** The fields of a sidecar's `self` that follow from the record of its pod (mesh/catalog/kubernetes.ts). */
+/**
+ * Fills in the fields of a sidecar's own settings (its `self` resource) that follow from the record of its Kubernetes pod
+ * (mesh/catalog/kubernetes.ts).
+ */
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { podMeta, podSourceAddress, type PodRecord } from '../../mesh/catalog/kubernetes.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
@@ -7,7 +10,7 @@ import { gatewayNames } from '../catalog/observed-services.ts'
 import type { ReadSet } from '../catalog/read-set.ts'
 import type { SnapshotTables } from './snapshot-builder.ts'
 
-/** Undefined outside Kubernetes, and until a server has seen the pod's address. */
+/** Returns the record of the sidecar's pod; undefined outside Kubernetes, and until a server has seen the pod's address. */
 export function podOf(
   { node, service }: CheckServiceNode,
   reads: ReadSet,
@@ -26,7 +29,8 @@ export function withPod(self: Self, instance: CheckServiceNode, reads: ReadSet, 
   const registered = self.app!
   const port = own.port ?? 0
   const loopback = { address: ipv4Loopback, sourceAddress: registered.sourceAddress ?? podSourceAddress }
-  // With a mode, the sidecar connects like a caller without the mesh, so that the app's rules for loopback do not apply.
+  // If the pod has a `mode`, the sidecar connects to the app as a caller without the mesh would, so that the app's rules for loopback do
+  // not apply.
   const adopted = isCaptured ? { address, port, fallback: loopback } : { ...loopback, port }
   return {
     ...self,

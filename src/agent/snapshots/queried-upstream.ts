@@ -1,6 +1,6 @@
 /**
- * An upstream that leads to a prepared query: to the first place where the query finds something, in this partition, in another or in a peer. It is looked at again with
- * each change of the catalog, so that it follows failures at once.
+ * Adds an upstream that targets a prepared query. It leads to the first place where the query finds instances: this partition, another
+ * partition or a peer. The query is evaluated again on each change of the catalog, so that failover is immediate.
  */
 import { chosenBy, failoverTargets, findQuery } from '../catalog/queries.ts'
 import { isOfLostAgent } from '../catalog/liveness-check.ts'
@@ -41,7 +41,7 @@ function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBui
   for (const { peer, partition: given } of places) {
     const partition = otherPartition(given, tables.partitionName)
     if (partition !== undefined) {
-      // As for a peer, the query decides whether the service is called there, and the exporter at which instances.
+      // As with a peer, the query decides whether to call this partition, and the exporter decides which instances serve the call.
       const foreign = tables.foreign(partition)
       const isFound = builder.read(foreign.exports(service)) && chosenBy(query, builder.read(foreign.connectInstances(service))).length > 0
       if (isFound) return resolvedTarget(service, partition, dialled, builder, context)
@@ -65,7 +65,7 @@ function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBui
   return lastResort(query, dialled, builder, context) ?? refused
 }
 
-/** Instances whose agent is away may still serve, as for any upstream (endpoints.ts). They count only if the query finds no other. */
+/** Falls back to instances whose agent is unreachable, which may still serve. They are used only if the query finds no other instance. */
 function lastResort(query: PreparedQuery, { upstream }: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
   const { service, peer } = query.service
   const instances = peer === '' ? builder.read(context.tables.connectInstances(service)) : []

@@ -1,4 +1,7 @@
-/** Access logs and traces of a proxy. Its registration goes before proxy-defaults: `AccessLogs` as a whole, `Config` key by key. */
+/**
+ * Collects a proxy's access log and tracing settings. The registration overrides proxy-defaults: `AccessLogs` as a whole, `Config` key by
+ * key.
+ */
 import { tracingOf } from '../../mesh/config/tracing-settings.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'

@@ -1,4 +1,7 @@
-/** What a gateway needs for reverse sessions with a peer (proxy/gateway/reverse), and whether the sidecars have to call that peer through it. */
+/**
+ * Configures reverse sessions: connections that a gateway behind NAT opens to a peer in order to receive its calls (proxy/gateway/reverse).
+ * Also decides whether sidecars must call a peer through a local gateway.
+ */
 import { splitHostPort } from '../../lib/net/address.ts'
 import { allowsReverse, maxReverseGateways } from '../../mesh/peering/peer-way.ts'
 import { hasEnded, type StoredPeering } from '../../mesh/peering/peering.ts'
@@ -7,8 +10,8 @@ import { namesExportedTo } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 /**
- * Calls to this peer pass a gateway of this cluster. That stays so when the direct way opens: it may be open to the gateways alone, and open connections
- * would end with a change of their endpoint.
+ * True if calls to this peer must pass a gateway of this cluster. It stays true when the peer becomes directly reachable: only the gateways
+ * may be able to reach it, and changing the endpoints would close open connections.
  */
 export function needsOwnGateway(peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
   const { tables } = context
@@ -17,7 +20,7 @@ export function needsOwnGateway(peer: string, builder: SnapshotBuilder, context:
   return found.way === 'reverse' || builder.read(tables.gateways()).length > 0
 }
 
-/** `imported`: the gateways in the services that the peer exports. */
+/** Adds the gateway's `reverse` resource for a peering. `imported` lists the peer's gateways, taken from the services that it exports. */
 export function addReverse(
   peering: StoredPeering,
   imported: readonly Endpoint[],
@@ -29,7 +32,7 @@ export function addReverse(
   if (reverse !== undefined) builder.add('reverse', peering.name, reverse)
 }
 
-/** Only a cluster that exports something to the peer. */
+/** Settings for the side that opens reverse sessions. A cluster needs them only if it exports something to the peer. */
 function dialling({ name, offer }: StoredPeering, builder: SnapshotBuilder, context: SnapshotContext): Reverse | undefined {
   if (offer === undefined || namesExportedTo(name, builder, context).length === 0) return undefined
   if (!isAllowed(builder, context)) return { role: 'answer', gateways: [], way: 'direct' }
@@ -43,7 +46,7 @@ function accepting(
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): Reverse | undefined {
-  // What was found stays while the peer has no gateway for a moment.
+  // Keep the detected way of reaching the peer (`found`) while the peer briefly has no gateway.
   if ((imported.length === 0 && found === undefined) || !isAllowed(builder, context)) return undefined
   const distinct = new Map(imported.map(({ address, port }) => [addressOf({ address, port }), { address, port }]))
   const gateways = [...distinct.values()].slice(0, maxReverseGateways)

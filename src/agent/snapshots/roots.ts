@@ -3,7 +3,7 @@ import { names, type Resource, type Roots } from '../../mesh/snapshot/snapshot.t
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { hasEnded, type TrustBundle } from '../../mesh/peering/peering.ts'
 
-/** All local roots, including rotated-out ones. */
+/** Adds all local roots, including rotated-out ones. */
 export function localRoots(builder: SnapshotBuilder, context: SnapshotContext): void {
   const { roots } = builder.read(context.ca.roots())
   builder.add('roots', names.localRoots, {
@@ -27,7 +27,10 @@ export function rootsOfPeer(peer: string, builder: SnapshotBuilder, context: Sna
   return true
 }
 
-/** Like `rootsOfPeer`, unless the peering has ended. It is a part of its own, so that a rotation builds nothing else. */
+/**
+ * Like `rootsOfPeer`, unless the peering has ended. The roots are a separate part of the snapshot, so that a rotation rebuilds nothing
+ * else.
+ */
 export function rootsOfLivePeer(peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
   return builder.part(part => {
     const peering = part.read(context.tables.peering(peer))

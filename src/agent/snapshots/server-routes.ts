@@ -12,7 +12,7 @@ import { lanEndpoints } from './endpoints.ts'
 import { otherPartitions } from './partition-routes.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
-/** Addresses that one partition adds to a route that several share. */
+/** Maximum number of addresses that one partition adds to a route that several partitions use. */
 const maxOfPartition = 8
 
 interface PeerServers {
@@ -38,9 +38,9 @@ export function addServers(builder: SnapshotBuilder, context: SnapshotContext): 
   builder.add('endpoints', own, lanEndpoints(builder.read(tables.instances('consul')).map(atGrpcTls)))
   builder.add('server', own, { sni: own, service: 'consul', peer: '', endpoints: own })
   const ofOthers = serversOfPartitions(builder, context)
-  // A name that is claimed twice is refused, so no partition may claim that of these servers.
+  // The gateway refuses a server name with two routes, so no partition may claim the name of this cluster's servers.
   ofOthers.delete(own.toLowerCase())
-  // Of two routes with one name the first counts: no peering of another partition can divert one of this partition.
+  // The first route with a given name wins, so a peering of another partition cannot divert a peering of this one.
   for (const [sni, { peer, endpoints }] of [...serversByName(builder.read(tables.peerings())), ...ofOthers]) {
     builder.add('endpoints', sni, { endpoints })
     builder.add('peer-server', sni, { sni, service: 'consul', peer, endpoints: sni })
@@ -48,8 +48,8 @@ export function addServers(builder: SnapshotBuilder, context: SnapshotContext): 
 }
 
 /**
- * A token can name any server, and any address. So partitions that dial the same server name share a route with the addresses of each: a wrong
- * one fails the dialer's check of the certificate, and the next attempt takes another.
+ * A peering token can name any server and any address. So partitions that dial the same server name get one route with the addresses of all
+ * of them: a wrong address fails the dialer's certificate check, and the next attempt uses another.
  */
 function serversOfPartitions(builder: SnapshotBuilder, context: SnapshotContext): Map<string, PeerServers> {
   const routes = new Map<string, PeerServers>()

@@ -1,6 +1,6 @@
 /**
- * The resources of a sidecar: its identity, who may call it and with which permissions, and its upstreams. It contains only what this
- * service needs, so that a proxy cannot learn about others.
+ * Builds the snapshot of a sidecar: its identity, who may call it and with which permissions, and its upstreams. The snapshot contains only
+ * what this service needs, so that a proxy cannot learn about others.
  */
 import { isIP } from 'node:net'
 import { exposedAddress, exposedPaths } from '../../mesh/catalog/exposed-check.ts'
@@ -54,7 +54,7 @@ export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder,
   addUpstreams(instance, builder, context)
 }
 
-/** A sidecar without an app or a registration (mesh/catalog/client-only.ts). */
+/** Makes up the instance for a client-only sidecar, which has no app and no registration (mesh/catalog/client-only.ts). */
 export function clientOnlyInstance(service: string, builder: SnapshotBuilder, { tables, node }: SnapshotContext): CheckServiceNode {
   const id = clientOnlyId(service)
   return {
@@ -64,7 +64,10 @@ export function clientOnlyInstance(service: string, builder: SnapshotBuilder, { 
   }
 }
 
-/** It gets no port of proxy-defaults, which the registered sidecars of its host have, and leaves the standard output to its program. */
+/**
+ * Builds the snapshot of a client-only sidecar. It opens none of the ports in proxy-defaults, which the host's registered sidecars use, and
+ * leaves the standard output to the program that it runs.
+ */
 export function addClientOnly(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const service = instance.service.proxy.destinationServiceName!
   localRoots(builder, context)
@@ -202,7 +205,7 @@ function intentionsOf(service: string, builder: SnapshotBuilder, context: Snapsh
   return compileSources(name => builder.read(context.tables.configEntry('service-intentions', name)), service)
 }
 
-/** Tokens of a missing provider are not accepted. */
+/** Adds the named JWT providers. A provider without a config entry is left out, so its tokens are not accepted. */
 export function addProviders(names: Iterable<string>, builder: SnapshotBuilder, context: SnapshotContext): void {
   for (const name of names) {
     const entry = builder.read(context.tables.configEntry('jwt-provider', name))

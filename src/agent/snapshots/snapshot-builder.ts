@@ -1,6 +1,6 @@
 /**
- * Builds the resources of one proxy and records every table reading they depend on. The version of a resource is a hash of its content, so
- * equal content has the same version, even after a restart. After a change, `amend` builds only the parts that read it.
+ * Builds the resources of one proxy and records the topics (names of catalog data) that they depend on. The version of a resource is a hash
+ * of its content, so equal content has the same version, even after a restart. After a change, `amend` builds only the parts that read it.
  */
 import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
@@ -50,11 +50,11 @@ export interface SnapshotContext {
   /** The node whose proxies are served. */
   node: string
   datacenter: string
-  /** A reading where it may change. */
+  /** The action for calls that no intention matches. Pass a function if it can change. */
   defaultAction: 'allow' | 'deny' | (() => Reading<'allow' | 'deny'>)
-  /** Whether sidecars tell of calls that only the default allows. */
+  /** Whether sidecars report calls that only the default action allows. */
   reportsDefaultCalls?: () => Reading<boolean>
-  /** Set if `tables` show only what a token may read: all of them, for decisions that reveal nothing. */
+  /** The unfiltered tables, set if `tables` is filtered by a token. Use them only for decisions that reveal nothing to the proxy. */
   unfiltered?: SnapshotTables
   /** Whether the token of the proxy may act for a service. Absent if it may for all. */
   mayWrite?: (service: string) => Reading<boolean>
@@ -62,18 +62,21 @@ export interface SnapshotContext {
   names?: Iterable<string> | undefined
   /** The proxy runs on the host of its agent, so it must not follow a registration that `runsElsewhere`. */
   isLocalProxy?: boolean | undefined
-  /** The cluster stores nothing. */
+  /** True if the cluster does not persist its data. */
   isTemporary?: boolean
 }
 
 /** Limits for one proxy. Resources beyond them are left out, in order. */
 export const snapshotLimits = { maxUpstreams: 4096, maxEndpoints: 1024, maxImportedPerPeer: 10_000 } as const
 
-/** Of the endpoints in one part, as JSON. A service could otherwise multiply its own by subsets, until its callers refuse their whole snapshots. */
+/**
+ * Maximum JSON length of the endpoints in one part. Without it, a service could multiply its endpoints through subsets until its callers
+ * refuse their whole snapshots.
+ */
 const maxEndpointsLength = 8 * 1024 * 1024
 
 interface Part {
-  /** Absent for what a group has read and added outside of its parts. */
+  /** Builds the part again. Absent for the part that holds a group's reads and resources outside of its `part` calls. */
   build?: ((builder: SnapshotBuilder) => unknown) | undefined
   result: unknown
   resources: readonly Resource[]
@@ -81,7 +84,7 @@ interface Part {
   index: number
   /** Set if the part belongs to the group of this key. */
   owner?: { family: Family; key: string }
-  /** Set if the result of the part is the keys of this family. */
+  /** Set if the part's result is the list of this family's keys. */
   listOf?: Family
   isSummary?: true
 }
@@ -140,9 +143,9 @@ export class SnapshotBuilder extends ReadSet {
   }
 
   /**
-   * Runs `build` for each of the distinct keys that `list` returns, and then `summarize` with the keys for which `build` has returned true. After a
-   * change, `amend` builds only the keys that are new or concerned. All three functions have the duties of a `part`. `list` must not add resources, and
-   * `build` must not call `groups`.
+   * Runs `build` for each of the distinct keys that `list` returns, and then `summarize` with the keys for which `build` has returned true.
+   * After a change, `amend` builds only the keys that are new or concerned. All three functions must follow the rules of `part`. `list`
+   * must not add resources, and `build` must not call `groups`.
    */
   groups(
     list: (builder: SnapshotBuilder) => readonly string[],
@@ -188,8 +191,9 @@ export class SnapshotBuilder extends ReadSet {
   }
 
   /**
-   * Builds the parts again that read a changed topic, and adds and drops names. Undefined if a new builder has to build everything: a changed topic
-   * was read outside of the parts, or a part outside of the groups now has another result or other names of resources.
+   * Rebuilds the parts that read a changed topic, and adds and drops subscribed names. Returns undefined if a new builder has to build
+   * everything: a changed topic was read outside of the parts, or a part outside of the groups now has another result or other resource
+   * names.
    */
   amend(changed: ReadonlySet<string>, { add, drop }: Pick<NameChange, 'add' | 'drop'> = { add: [], drop: [] }): Amendment | undefined {
     const isChanged = (topic: string) => changed.has(topic)
@@ -199,7 +203,7 @@ export class SnapshotBuilder extends ReadSet {
     const regroupings = new Map<Family, Regrouping>()
     if (this.#names) regroupings.set(this.#names, { drop: new Set(drop), add: new Set(add.filter(name => !this.#names!.groups.has(name))) })
     const summaries = new Set<Part>()
-    // A list comes before its groups.
+    // A family's list part comes before the parts of its groups, so removed keys are known first.
     for (const part of stale) {
       const { owner, listOf } = part
       if (owner) {
@@ -218,7 +222,7 @@ export class SnapshotBuilder extends ReadSet {
       if (family.summary) summaries.add(family.summary)
     }
     for (const part of summaries) if (!this.#rebuild(part, amendment)) return undefined
-    // The roots of a called peer outlast its upstreams (roots.ts).
+    // Removed roots need a full rebuild, because a called peer's roots must stay after its upstreams are gone (`CalledPeers` in roots.ts).
     return amendment.resources.some(({ kind, value }) => kind === 'roots' && value === null) ? undefined : amendment
   }
 
@@ -244,7 +248,7 @@ export class SnapshotBuilder extends ReadSet {
     return this.#resources.get(resourceKey(resource)) === resource
   }
 
-  /** `next` has the same names of resources. */
+  /** Replaces a part by its rebuilt version. `next` must have the same resource names. */
   #update(part: Part, next: Part, amendment: Amendment): void {
     for (const resource of next.resources.filter((_, i) => this.#isInUse(part.resources[i]!))) {
       this.#resources.set(resourceKey(resource), resource)
@@ -255,7 +259,7 @@ export class SnapshotBuilder extends ReadSet {
     Object.assign(part, next)
   }
 
-  /** Returns the resources that were taken from these parts. Another part that has such a resource provides it from now on. */
+  /** Removes parts, and returns their resources that were in use. If another part has one of these resources, its copy is used from now on. */
   #remove(parts: readonly Part[]): Resource[] {
     const lost = parts.flatMap(part => part.resources.filter(each => this.#isInUse(each)))
     for (const resource of lost) this.#resources.delete(resourceKey(resource))

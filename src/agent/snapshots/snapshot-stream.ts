@@ -21,7 +21,7 @@ import type { Tables } from '../catalog/tables.ts'
 import type { Changed, Reading, Subscription } from '../catalog/topics.ts'
 import type { Amendment } from './snapshot-builder.ts'
 
-/** Changes within this time are sent as one set, so that a flapping check costs a proxy little. */
+/** Changes within this time are sent as one set, so that a flapping check causes few updates in a proxy. */
 export const coalesceMs = 20
 
 /** Each change of names adds a subscription. At this number they are merged, which also ends the watch on topics that are no longer read. */
@@ -30,7 +30,7 @@ const maxSubscriptions = 64
 interface StreamParts {
   tables: Tables
   gather: () => { found: boolean; reading: Reading<Resource[]> }
-  /** Returns undefined if `gather` is needed. */
+  /** Rebuilds only the changed parts. Returns undefined if `gather` must rebuild everything. */
   amend: (changed: ReadonlySet<string>, change?: NameChange) => Amendment | undefined
   /** Returns all topics that the present resources depend on. */
   topics: () => readonly string[]
@@ -74,12 +74,15 @@ export class SnapshotStream {
     this.#pause?.cancel()
   }
 
-  /** Sends the pending changes now, and a `sync` also without any. */
+  /** Sends the pending changes now. A `sync` is sent even if there are none. */
   flush(): void {
     if (!this.#closed) this.#tell(true)
   }
 
-  /** Sends what the change brings at once. Reserved names concern the whole snapshot, so they need a new stream. */
+  /**
+   * Changes the subscribed names and sends the resulting resources at once. Reserved names affect the whole snapshot, so they are refused
+   * and need a new stream.
+   */
   changeNames(change: NameChange): boolean {
     if ([...change.add, ...change.drop].some(resourceNames.isReserved) || !applyNameChange(this.#parts.names!, change)) return false
     this.#tell(true, change)
@@ -94,7 +97,7 @@ export class SnapshotStream {
     return { namesKey: this.#namesKey }
   }
 
-  /** The targets of the sent snapshot that no import allows. */
+  /** Lists the peer services in the sent snapshot that no `imported-services` entry allows this proxy to call. */
   refusedImports(): UpstreamName[] {
     return [...this.#sent.values()].flatMap(each =>
       each.kind === 'upstream' && each.value?.refusedCaller !== undefined ? { service: each.value.service, peer: each.value.peer } : [],
@@ -167,7 +170,7 @@ export class SnapshotStream {
       const key = resourceKey(resource)
       if (this.#sent.get(key)?.version !== resource.version) lines.push(resource)
       if (resource.value === null) this.#sent.delete(key)
-      // Also if it is unchanged, so that the stream and its builder hold one copy.
+      // Store even an unchanged resource, so that the stream and its builder hold the same copy.
       else this.#sent.set(key, resource)
     }
     return lines
@@ -186,7 +189,10 @@ export class SnapshotStream {
     return lines
   }
 
-  /** A deregistered proxy drains, so that callers move to other instances. Without new resources, it keeps those that it has. */
+  /**
+   * Marks a deregistered proxy as draining, so that callers move to other instances. If `resources` is empty, the proxy keeps its current
+   * ones.
+   */
   #gone(resources: readonly Resource[]): Resource[] {
     const marked = (resources.length > 0 ? resources : [...this.#sent.values()]).map(each => {
       if (each.kind !== 'self' || each.value!.deregistered) return each

@@ -60,7 +60,7 @@ function proxyInstance(proxyId: string, builder: SnapshotBuilder, context: Snaps
 }
 
 export class Snapshots {
-  /** Set on a server in Kubernetes, for `why`. */
+  /** Resolves where a pod's call leads, for the `why` command. Set only on a server in Kubernetes. */
   locate: ((call: PodCall) => Located) | undefined
   readonly #tables: Tables
   readonly #context: SnapshotContext
@@ -87,7 +87,7 @@ export class Snapshots {
     return found ? reading : undefined
   }
 
-  /** The spelling of a service that this proxy serves as a terminating gateway; undefined if it does not. */
+  /** If this proxy is a terminating gateway that links the service, returns the service's registered spelling; otherwise undefined. */
   linkedService(proxyId: string, node: string, name: string): string | undefined {
     const [builder, context] = [new SnapshotBuilder(), { ...this.#context, node }]
     const instance = proxyInstance(proxyId, builder, context)
@@ -111,7 +111,8 @@ export class Snapshots {
 
   /**
    * Sends all resources at once, then changes. Undefined if the proxy is not registered on the node. `view` says what the proxy's token may
-   * read; without it the proxy gets everything. `held` is the digest of a snapshot that the receiver has. With `names`, the stream accepts changes of them.
+   * read; without it the proxy gets everything. `held` is the digest of a snapshot that the receiver has. If `names` is given, the receiver
+   * may change these subscribed names later.
    */
   stream(
     proxyId: string,
@@ -126,10 +127,10 @@ export class Snapshots {
   ): Pick<SnapshotStream, 'flush' | 'close' | 'refusedImports'> | undefined {
     const names = given && new Set(given)
     const context = { ...this.#context, node, names, isLocalProxy }
-    // What is remembered of tables is remembered by the object: one for as long as the token may see the same.
+    // Caches are keyed by the tables object, so reuse one filtered object for as long as the token's permissions stay the same.
     let seen: { view: TokenView; context: SnapshotContext; missing: MissingRules } | undefined
     let builder: SnapshotBuilder
-    // It has no topic, and a restore may change it.
+    // A restore may change the trust domain, and no topic reports that, so it is compared on each update.
     let trustDomain = ''
     const called = new CalledPeers()
     // A deregistered proxy may still have callers, so it must still get revocations.
@@ -153,7 +154,7 @@ export class Snapshots {
       if (!amended) return undefined
       called.note(amended.resources)
       const self = builder.get('self', proxyId)
-      // Any part may find a missing rule, which `self` names.
+      // Any rebuilt part may find a missing ACL rule. The `self` resource lists those rules, so include it.
       return seen && self ? { ...amended, resources: seen.missing.addTo([self, ...amended.resources]) } : amended
     }
     const first = gather()
@@ -173,7 +174,7 @@ function seenBy(
 ): SnapshotContext {
   const { node, tables } = context
   const proxy = tables.nodeServices(node).value?.services.find(each => each.id === proxyId) ?? former?.service
-  // Not for an unknown token, whose stream ends.
+  // Missing rules are collected only if the view has `onHidden`. An unknown token has none, and its stream is closed.
   const onHidden: TokenView['onHidden'] =
     view.onHidden &&
     (permissions => {

@@ -16,7 +16,7 @@ import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './sn
 
 type AddUpstream = (upstream: Upstream, builder: SnapshotBuilder) => void
 
-/** A name that is also `listed` keeps the settings of the registration. */
+/** A subscribed name that is also among the registration's upstreams (`listed`) keeps that upstream's settings. */
 export function addSubscribedNames(
   instance: CheckServiceNode,
   listed: readonly Upstream[],

@@ -1,6 +1,7 @@
 /**
- * The resources of a terminating gateway. For each linked service it gets what a sidecar of that service would get, and in place of an app an
- * upstream for each subset, with the server names that lead there. Services that its token may not write are left out.
+ * Builds the snapshot of a terminating gateway. For each linked service, the gateway gets the resources that a sidecar of that service
+ * would get. In place of a local app, it gets an upstream for each subset, with the server names that lead there. Services that its token
+ * may not write are left out.
  */
 import { hostPort } from '../../lib/net/address.ts'
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
@@ -20,7 +21,7 @@ import { addSidecar } from './sidecar.ts'
 import { SnapshotBuilder, snapshotLimits, type SnapshotContext } from './snapshot-builder.ts'
 import { trafficOf } from './traffic.ts'
 
-/** `only`: leaves out all other services. */
+/** If `only` is given, all other linked services are left out. */
 export function addTerminatingGateway(gateway: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext, only?: string): void {
   localRoots(builder, context)
   builder.part(part => part.add('self', gateway.service.id, asSidecarOf(gateway.service.service, gateway, part, context).self))
@@ -28,7 +29,7 @@ export function addTerminatingGateway(gateway: CheckServiceNode, builder: Snapsh
   for (const name of linked) builder.part(part => addLinked(name, gateway, part, context))
 }
 
-/** Names that the entry may link. */
+/** Returns the service names that the gateway's config entry may link. */
 function candidates(gateway: CheckServiceNode, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
   const listed = builder.read(tables.configEntry('terminating-gateway', gateway.service.service))?.services?.map(({ name }) => name) ?? []
   const destinations = () =>
@@ -47,7 +48,7 @@ export function linkedBy(
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): { link: TerminatingLink; service: string } | undefined {
-  // What is linked does not depend on what the token may read.
+  // The set of linked services does not depend on what the token may read.
   const tables = context.unfiltered ?? context.tables
   const entry = builder.read(tables.configEntry('terminating-gateway', gateway.service.service))
   const link =
@@ -76,7 +77,7 @@ function addLinked(name: string, gateway: CheckServiceNode, builder: SnapshotBui
   })
 }
 
-/** The resources of a sidecar of `service` that had the registration of the gateway. */
+/** Builds the resources that a sidecar of `service` would get if it had the gateway's registration. */
 function asSidecarOf(
   service: string,
   gateway: CheckServiceNode,
@@ -124,7 +125,7 @@ function addSubsets(
     builder.add('upstream', name, { service, peer: '', protocol, sni, spiffeIds: [spiffeId], endpoints: name, ...traffic })
     serverNames.set(sni, name)
   }
-  // By its name, a Destination is called like a service with these instances.
+  // When a Destination is called by name, its addresses serve as the instances.
   if (outside.length > 0 && instances.length === 0) builder.add('endpoints', service, { endpoints: outside })
   for (const subset of ['', ...Object.keys(resolver?.subsets ?? {})]) {
     const [name, sni] = [upstreamOf(subset), subset === '' ? own : `${subset}.${own}`]
@@ -133,7 +134,7 @@ function addSubsets(
     serverNames.set(sni, name)
   }
   const external = defaults?.externalSni
-  // A name in the trust domain may be that of another service.
+  // Ignore an external SNI inside the trust domain, because it could be the server name of another service.
   if (external && !external.toLowerCase().endsWith(trustDomain)) serverNames.set(external, service)
   for (const [sni, subset] of exportedNames(service, builder, context)) serverNames.set(sni, upstreamOf(subset))
   return [...serverNames].map(([name, to]) => ({ name: name.toLowerCase(), upstream: to }))

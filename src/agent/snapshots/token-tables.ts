@@ -1,6 +1,6 @@
 /**
- * The tables as the token of one proxy sees them. Services that it may not read have no endpoints, except the proxy's own service. Data that
- * decides about requests, such as intentions, is never left out.
+ * Filters the in-memory tables by the ACL token of one proxy. Services that the token may not read have no endpoints, except the proxy's
+ * own service. Data that authorizes requests, such as intentions, is never left out.
  */
 import { managementAuthorizer, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
@@ -14,13 +14,13 @@ import type { SnapshotTables } from './snapshot-builder.ts'
 export interface TokenView {
   authorizer: Authorizer
   topics: readonly string[]
-  /** In the mode `report`: nothing is left out. */
+  /** True in the ACL mode `report`, in which nothing is left out. */
   overlooks?: boolean
   /** Called with the permissions without which endpoints are left out, or would be if `overlooks` were false. */
   onHidden?: (missing: readonly Permission[]) => void
 }
 
-/** `own`: the service of the sidecar, or the name of the gateway. */
+/** `own` is the sidecar's service or the gateway's name. Its instances are always visible. */
 export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlooks, onHidden }: TokenView, own: string): SnapshotTables {
   const visible = (reading: Reading<CheckServiceNode[]>): Reading<CheckServiceNode[]> => {
     const sees = (each: CheckServiceNode) => isOwn(each, own) || mayReadInstance(authorizer, each)
@@ -44,7 +44,7 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     instances: (service, peer) => visible(tables.instances(service, peer)),
     connectInstances: (service, peer) => visible(tables.connectInstances(service, peer)),
     gateways: () => visible(tables.gateways()),
-    // The IDs are random, and name no gateway.
+    // Not filtered: the restart IDs are random and identify no gateway.
     gatewayRestarts: () => tables.gatewayRestarts(),
     configEntry: (kind, name) => tables.configEntry(kind, name),
     configEntries: tables.configEntries.bind(tables),

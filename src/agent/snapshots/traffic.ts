@@ -1,7 +1,7 @@
 /**
- * Load balancing, timeouts, limits and outlier detection of a sidecar's upstream, from where Consul configures them: the resolver of the
- * dialled service, and the caller's service-defaults or registration. Settings that are not configured are left out, so that the proxy's defaults
- * apply.
+ * Collects the load balancing, timeouts, limits and outlier detection of a sidecar's upstream from the places where Consul configures them:
+ * the resolver of the dialled service, and the caller's service-defaults or registration. Settings that are not configured are left out, so
+ * that the proxy's defaults apply.
  */
 import { decode, type Decoded } from '../../lib/shape.ts'
 import { Balance, balancePolicies, CircuitLimits, OutlierLimits, type HashPolicy } from '../../mesh/routing/balance-settings.ts'
@@ -53,13 +53,16 @@ export function trafficOf({ upstream, client, resolver, peered, locality }: Traf
   return traffic
 }
 
-/** The upstream of a registration, with `destinationPartition` only if that is not `own`. */
+/** Returns the upstream with `destinationPartition` cleared if it names the proxy's own partition, `own`. */
 export function upstreamIn(upstream: Upstream, own: string): Upstream {
   const given = upstream.destinationPartition
   return given === undefined ? upstream : { ...upstream, destinationPartition: otherPartition(given, own) }
 }
 
-/** The caller's service-defaults for this upstream by name. Both name a partition only if it is another one. */
+/**
+ * Finds the override for this upstream in the caller's service-defaults. Both the override and the upstream name a partition only if it is
+ * not the caller's.
+ */
 export function overrideFor(upstream: Upstream, client: ServiceDefaults | undefined) {
   return client?.upstreamConfig?.overrides?.find(
     each =>
@@ -77,7 +80,7 @@ function connectTimeoutMs(upstream: Upstream, client: ServiceDefaults | undefine
   return configured || resolverMs || 5000
 }
 
-/** A part of the registration's Config, in Consul's spelling. An invalid part is ignored. */
+/** Decodes one value of the upstream's Config, written in Consul's spelling. An invalid value is ignored. */
 function readable<T>(given: unknown, read: (given: unknown) => Decoded<T>): T | undefined {
   if (given === undefined) return undefined
   const decoded = read(given)
@@ -98,8 +101,8 @@ function outlierOf(check: PassiveHealthCheck, peered: boolean): OutlierLimits {
 }
 
 /**
- * Options of an upstream's Config that Consul does not have: `slow_start_ms`, and `prioritize_by_locality` (`failover`), which Consul
- * accepts in a resolver of its enterprise edition only.
+ * Builds the load balancing settings. Two options of an upstream's Config are extensions: `slow_start_ms`, and `prioritize_by_locality`
+ * (`failover`), which Consul accepts only in a resolver of its enterprise edition.
  */
 function balanceOf(given: LoadBalancer | undefined, config: Upstream['config'], locality: Locality | undefined): Balance | undefined {
   const slowStartMs = numberOf(config?.['slow_start_ms']) ?? 0

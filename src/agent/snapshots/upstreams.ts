@@ -1,6 +1,6 @@
 /**
- * The upstreams of a sidecar, in its partition, in others and in peers. For a service of a peer, SNI and identities are taken from the peer's
- * data, never computed, and there is no listener until it is imported.
+ * Adds the upstreams of a sidecar: in its own partition, in other partitions and in peers. For a service of a peer, SNI and identities are
+ * taken from the peer's data, never computed, and there is no listener until it is imported.
  */
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import type { ProxyDefaults, ServiceDefaults } from '../../mesh/config/config-entry.ts'
@@ -36,16 +36,16 @@ export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilde
   addSubscribedNames(instance, listed, addUpstream, builder, context)
 }
 
-/** Where an upstream leads, and whose settings apply. */
+/** An upstream together with its caller, whose settings apply to it. */
 export interface Dialled {
-  /** Its `destinationPartition` is set only for another partition. */
+  /** The upstream. Its `destinationPartition` is set only for another partition. */
   upstream: Upstream
   proxy: NodeService
   /** The caller's own service-defaults. */
   client: ServiceDefaults | undefined
   /** Locality of the caller. */
   locality: Locality | undefined
-  /** The app calls it only by name, so it has no listener. */
+  /** True if the app calls the upstream only by name, so that it has no listener. */
   isOnDemand?: boolean
 }
 
@@ -61,7 +61,10 @@ function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: Snapshot
   builder.add('upstream', name, { ...found, ...(!dialled.isOnDemand && { listen: listenOf(upstream) }), ...traffic })
 }
 
-/** How to reach a service of a peer, with its endpoints; undefined until the peer has sent it. Every way to a peer leads here, so this enforces the imports. */
+/**
+ * Adds the endpoints of a peer's service and returns how to dial it; undefined until the peer has sent the service. Every upstream to a
+ * peer is built here, so this function enforces the `imported-services` entries.
+ */
 export function peerTarget(
   service: string,
   peer: string,
@@ -71,11 +74,11 @@ export function peerTarget(
 ): Pick<UpstreamResource, 'service' | 'peer' | 'protocol' | 'sni' | 'spiffeIds' | 'endpoints' | 'refusedCaller' | 'shareEnd'> | undefined {
   const instances = builder.read(context.tables.connectInstances(service, peer))
   const meta = peerMetaOf(instances)
-  // The roots stay while the peer sends no gateway, so that the proxy lets calls end that are under way.
+  // Add the roots even while the peer sends no gateway, so that the proxy lets in-flight calls finish.
   if (!rootsOfPeer(peer, builder, context)) return undefined
   const ended = endedShare(dialled.proxy, service, peer, builder, context)
   const shareEnd = ended && { shareEnd: ended.text }
-  // The port stays open, so that a call learns why it fails.
+  // If the peer has stopped sharing the service, the listener stays open, so that a call gets the reason for its failure.
   if (meta === undefined) return ended && { service, peer, protocol: ended.protocol, sni: '', spiffeIds: [], endpoints: '', ...shareEnd }
   const refused = refusedCaller(dialled.proxy, service, peer, builder, context)
   if (refused !== undefined)
@@ -83,7 +86,8 @@ export function peerTarget(
   const isChosenLocal = gatewayMode(dialled, builder, context) === 'local'
   // Two upstreams may lead to this service in different modes.
   const name = names.upstream(service, peer) + (isChosenLocal && hasOtherModes(dialled, builder, context) ? '&gateways=local' : '')
-  // Otherwise the peer's gateways, from the virtual proxies that it sent: their WAN addresses and health.
+  // Unless calls pass a local gateway, the endpoints are the peer's gateways, with the WAN addresses and health of the virtual proxies that
+  // it sent.
   const local = isChosenLocal || needsOwnGateway(peer, builder, context)
   const theirs = wanEndpoints(instances)
   const endpoints = local
@@ -110,8 +114,8 @@ export function peerMetaOf(instances: readonly CheckServiceNode[]): PeerMeta | u
 }
 
 /**
- * Virtual proxies show only the health of gateways. If all plain instances of the service are unhealthy, there is nothing to dial behind
- * healthy gateways. Without any plain instance, nothing is known.
+ * True if the peer's service has instances and all are unhealthy, so that there is nothing to dial behind its gateways. The imported
+ * proxies cannot show this, because they carry only the gateways' health. False if the peer sent no plain instances.
  */
 export function hasNoInstance(service: string, peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
   const instances = builder.read(context.tables.instances(service, peer))
@@ -138,7 +142,10 @@ export function gatewayMode({ upstream, proxy, client }: Dialled, builder: Snaps
   return chosenGatewayMode(client, builder.read(tables.configEntry('proxy-defaults', 'global')), upstream, proxy.proxy)
 }
 
-/** The mesh gateway mode; the first one set counts. The exporter's modes do not matter. Without `upstream` and `proxy`, that of the entries alone. */
+/**
+ * Returns the first mesh gateway mode that is set, in order of precedence. The exporter's modes do not matter. Without `upstream` and
+ * `proxy`, only the config entries count.
+ */
 export function chosenGatewayMode(
   client: ServiceDefaults | undefined,
   global: ProxyDefaults | undefined,

@@ -1,4 +1,7 @@
-/** Collects what `why` says about the listeners and certificates of an ingress or API gateway. It reads no private key. */
+/**
+ * Collects the facts that the `why` command reports about the listeners and certificates of an ingress or API gateway. It reads no private
+ * key.
+ */
 import { X509Certificate } from 'node:crypto'
 import { missingCertificates } from '../../mesh/edge/binding.ts'
 import type { EdgeCertificate } from '../../mesh/snapshot/edge-listener.ts'

@@ -1,6 +1,6 @@
 /**
- * Collects what this agent knows about one call for mesh/explain: the snapshots of the proxies on its path, compiled as the proxies do,
- * with the registrations, entries and peers they came from. Read-only.
+ * Collects what this agent knows about one call for the `why` command (mesh/explain): the snapshots of the proxies on its path, compiled as
+ * the proxies do, with the registrations, entries and peers they came from. Read-only.
  */
 import { encode } from '../../lib/shape.ts'
 import { membersOf } from '../../mesh/sharing/share-members.ts'
@@ -48,13 +48,13 @@ import { addChain } from './chains.ts'
 import { clusterOf } from './place.ts'
 import { upstreamIn } from './traffic.ts'
 
-/** Data that only the peerings have. */
+/** Live peering state, which the stored records lack. */
 export interface PeeringFacts {
   read(name: string): { value: Peering | undefined }
   freshness(peer: string, service: string): Freshness
 }
 
-/** The tables of another partition, if the reader may see all of it that a report shows. */
+/** Returns the tables of another partition, if the reader may see everything that a report shows of that partition. */
 export type Entering = (partition: string) => SnapshotTables | undefined
 
 export function whyScene(
@@ -135,7 +135,7 @@ function chainOrProblem(service: string, chain: DiscoveryChain | undefined): Com
   return chain ? { ok: true, chain } : { ok: false, problem: `the config entries of ${service} do not form a valid discovery chain` }
 }
 
-/** The plan of a sidecar that has nothing but the chain that other partitions get. */
+/** Compiles the plan of a made-up sidecar whose only upstream is the service's chain, as other partitions get it. */
 function exportedPlan(service: string, context: SnapshotContext): ReturnType<WhyScene['exportedPlan']> {
   const chain = exportedChain(context.tables, service, clusterOf(context)).value
   const proxy = NodeService.parse({ id: 'caller', service: 'caller' })
@@ -149,8 +149,8 @@ function exportedPlan(service: string, context: SnapshotContext): ReturnType<Why
 }
 
 /**
- * The question with names in their registered spelling, which identities and resources use. A destination without a partition is that of the
- * caller's upstream, if its only one of this name leads to another partition.
+ * The question with names in their registered spelling, which identities and resources use. If the destination names no partition, and the
+ * caller's upstreams of that name all lead to one other partition, that partition is assumed.
  */
 export function asRegistered(question: Question, context: SnapshotContext): Question {
   if (question.origin) return question
@@ -184,7 +184,8 @@ function intentionsEntry({ tables }: SnapshotContext, service: string): Intentio
 function expiredShare({ tables }: SnapshotContext, service: string, caller: PeerCaller): ReturnType<WhyScene['expiredShare']> {
   const resolver = (name: string) => tables.configEntry('service-resolver', name).value
   const main = resolver(service)?.redirect?.service ?? ''
-  // By descending precedence, like the sources of an entry. A member has the share of its service.
+  // Search by descending precedence, like the sources of an entry. A member (an instance called by its own name) uses its service's
+  // intentions.
   for (const name of [membersOf({ resolver }, main).includes(service) ? main : service, '*']) {
     const entry = tables.configEntry('service-intentions', name).value
     const source = entry?.sources.find(each => isCaller(each, caller) || isCaller(each, { ...caller, name: '*' }))
@@ -264,7 +265,7 @@ function gatewayOf(name: string, context: SnapshotContext): WhyScene['caller'] {
   }
 }
 
-/** Each as if it were the sidecar of a service with its name. */
+/** Returns the ingress or API gateways of this name, each presented as the sidecar of a service with that name. */
 function edgeGatewaysOf(name: string, { tables }: SnapshotContext): CheckServiceNode[] {
   const gateways = tables.instances(name).value.filter(({ service }) => isEdgeKind(service.kind))
   return gateways.map(({ service, ...rest }) => ({
@@ -367,7 +368,7 @@ function importedFacts(service: string, peer: string, { tables }: SnapshotContex
   return { instances: instances.length, ...servingInstances(instances), freshness: peerings.freshness(peer, service) }
 }
 
-/** The checks that determine an endpoint's health. */
+/** Describes the checks that determine an endpoint's health. */
 function healthOf(service: string, peer: string, endpoint: Endpoint, { tables }: SnapshotContext): string {
   const known = [...tables.connectInstances(service, peer).value, ...tables.gateways().value, ...tables.instances(service, peer).value]
   const instance = known.find(each => endpoint.id.startsWith(`${instanceName(each)}@`))

@@ -5,22 +5,25 @@ export interface Actor {
   /** What was done, in the words of the command, such as `peering delete`. */
   operation: string
   token?: { accessorId: string; partition?: string } | undefined
-  /** Names an actor without an ACL token, such as `peer east`. It must not contain a secret. Without both, the actor is the server or an anonymous client. */
+  /**
+   * Names an actor without an ACL token, such as `peer east`. It must not contain a secret. If `token` and `name` are both absent, the
+   * actor is the server or an anonymous client.
+   */
   name?: string | undefined
-  /** Absent for work that no client has requested. */
+  /** The client's address. Absent for work that no client has requested. */
   from?: string
   request?: string
-  /** The token may write config entries only of its own services. */
+  /** True if the token may write config entries only for its own services. */
   isServiceOwner?: boolean
   /** If set, the audited changes that are committed for this actor are added to it. */
   changes?: CommittedChange[]
 }
 
-/** The stored records, with their secrets. A side is undefined if the record does not exist, or counts as deleted. */
+/** A record before and after a change, including its secrets. A side is undefined if the record does not exist or counts as deleted. */
 export interface CommittedChange {
-  /** As in subjects.ts. */
+  /** The `kind` of the record's row in subjects.ts, such as `peering`. */
   kind: string
-  /** Undefined for the default one. */
+  /** Undefined for the default partition. */
   partition: string | undefined
   before: object | undefined
   after: object | undefined
@@ -36,12 +39,12 @@ export async function actingAs<T>(actor: Actor | undefined, work: () => T | Prom
     return await storage.run(scope, work)
   } finally {
     scope.actor = undefined
-    // Before Node 24, an enabled storage slows every promise of the process.
+    // Before Node 24, an enabled AsyncLocalStorage slows every promise of the process.
     if (--running === 0) storage.disable()
   }
 }
 
-/** Adds what a handler has learnt about its request. It applies to the writes that follow. */
+/** Adds details that a handler has learnt about its request to the current actor. They apply to the writes that follow. */
 export function refineActor(more: Partial<Actor>): void {
   const scope = storage.getStore()
   if (scope?.actor) scope.actor = { ...scope.actor, ...more }

@@ -1,4 +1,4 @@
-/** Reads the audit log of one partition. A token sees the history only of what it may read. */
+/** Reads the audit log of one partition. A token sees the history only of the objects that it may read. */
 import * as z from 'zod'
 import { compareText } from '../../lib/collections/order.ts'
 import { forEachInSlices } from '../../lib/time/slices.ts'
@@ -12,15 +12,15 @@ import type { Store } from '../store/store.ts'
 import { operationOf } from './operations.ts'
 
 export interface AuditSelection {
-  /** Empty for all, like `name`. */
+  /** An empty `kind` or `name` matches every record. */
   kind: string
   name: string
   afterIndex: number
-  /** The newest are returned. */
+  /** Maximum number of records. If more match, the newest are returned. */
   limit: number
 }
 
-/** Records may come from an archive. */
+/** Stored records are validated, because they may come from a backup archive. */
 const StoredRecord = z.looseObject({
   Time: z.string(),
   Server: z.string(),
@@ -38,7 +38,7 @@ export class AuditLog {
     this.#store = store
   }
 
-  /** Oldest first. */
+  /** Returns the matching records that the token may read, oldest first. */
   async read(by: Authorizer, { kind, name, afterIndex, limit }: AuditSelection): Promise<AuditRecord[]> {
     const { entries } = await this.#store.list(keys.audit(''))
     const newestFirst = entries
@@ -62,7 +62,10 @@ export class AuditLog {
   }
 }
 
-/** The route has demanded `operator:read` and `acl:read`, which cover the other kinds. */
+/**
+ * Whether the token may read a record. The HTTP route has already required `operator:read` and `acl:read`, which cover the kinds not listed
+ * here.
+ */
 function mayRead(by: Authorizer, { Kind, Name }: Pick<AuditRecord, 'Kind' | 'Name'>): boolean {
   if (isConfigEntryKind(Kind)) return mayReadEntry(by, Kind, Name)
   if (Kind === 'suspension') return by.allows('mesh', 'read')

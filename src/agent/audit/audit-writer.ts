@@ -1,4 +1,7 @@
-/** Adds audit records to the transactions of a server, so that a change and its record are stored together or not at all. Also drops the oldest. */
+/**
+ * Adds audit records to the transactions of a server, so that a change and its record are stored together or not at all. Also deletes the
+ * oldest audit records.
+ */
 import { randomBytes } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -18,21 +21,27 @@ import { redacted } from './redact.ts'
 import { subjects, type Stored, type Subject } from './subjects.ts'
 
 export const auditLimits = {
-  /** Of one group in one partition. Each server may exceed them by the share `slack` before it trims the group. */
+  /**
+   * Retention limits for one group of records in one partition. Each server may exceed them by the fraction `slack` before it trims the
+   * group.
+   */
   records: 2000,
   bytes: 2 * 1024 * 1024,
   slack: 0.05,
-  /** Of `Before` and `After` together: larger ones are reduced to what changed, and then left out. */
+  /**
+   * Size limits for `Before` and `After` together. Above `wholeBytes` only the changed parts are recorded; above `changeBytes` both are
+   * left out.
+   */
   wholeBytes: 2048,
   changeBytes: 32 * 1024,
 } as const
 
 const maxNameLength = 128
-/** This many unchanged sources exceed `wholeBytes`, so `fitted` omits them all. Further ones need not be encoded and redacted. */
+/** This many unchanged intention sources exceed `wholeBytes`, so `fitted` omits them all. Further ones need not be encoded and redacted. */
 const unchangedSources = auditLimits.wholeBytes / 64
 
 export interface AuditWriterOptions {
-  /** Its `engine` also has the sealed records that do not open. */
+  /** The store. Its `engine` also returns the sealed records that cannot be decrypted. */
   store: StoreLayer
   server: string
   clock: Clock
@@ -59,9 +68,12 @@ export class AuditWriter {
   readonly #process = randomBytes(4).toString('hex')
   /** Orders the records that were made at the same revision. */
   #sequence = 0
-  /** By the prefix of a group: the share of its limits that was written since it was trimmed. */
+  /** For each group's key prefix, the fraction of its retention limits that was written since it was last trimmed. */
   readonly #growth = new Map<string, number>()
-  /** By the key of a peering's secrets. A peering is never renamed, and finding its name in the store reads all peerings. */
+  /**
+   * Cache of peering names, by the key of the peering's secrets. A peering is never renamed, and finding its name in the store reads all
+   * peerings.
+   */
   readonly #peeringNames = new RecentMap<unknown>()
 
   constructor(options: AuditWriterOptions) {
@@ -71,7 +83,8 @@ export class AuditWriter {
   write(txn: Txn, write: Write): Promise<TxnResult> {
     const actor = currentActor()
     const run = () => (txn.isRestore || !txn.ops.some(isAudited) ? write(txn) : this.#writeAudited(txn, write, actor))
-    // The engine calls watches, also for the writes of others, and what these do is not this caller's doing.
+    // Clear the actor: the engine runs watch callbacks, also for other callers' writes, and their work must not be attributed to this
+    // caller.
     return actor ? actingAs(undefined, run) : run()
   }
 
@@ -85,7 +98,8 @@ export class AuditWriter {
     for (;;) {
       const guards = await this.#revisions(unguarded)
       const changes = (await Promise.all(ops.map(op => this.#changeOf(op, ops)))).filter(each => each !== undefined)
-      // Only the deletion of an auth method with over a thousand binding rules has no room for all. The method comes first.
+      // Only deleting an auth method with over a thousand binding rules leaves no room for all records. The method's own record comes
+      // first.
       const records = this.#records(changes.slice(0, storeLimits.maxOps - txn.ops.length), cause, txn, actor)
       const result = await write({ ...txn, compare: [...compare, ...guards], ops: [...txn.ops, ...records] })
       if (result.ok) actor?.changes?.push(...changes.map(each => each.stored))
@@ -154,20 +168,20 @@ export class AuditWriter {
     const { store, clock, server: Server } = this.#options
     const Time = new Date(clock.nowMs()).toISOString()
     const used = txn.ops.reduce((sum, op) => sum + (op.op === 'put' ? op.value.length : 0), 0)
-    // The other half is for keys and the remaining members.
+    // Use at most half of the remaining transaction size. The other half is for keys and the other fields of the records.
     const room = Math.min(auditLimits.changeBytes, (storeLimits.maxTxnBytes - used) / 2 / changes.length)
     return changes.map(({ group, key, before, after, stored: _stored, ...change }) => {
       this.#sequence = Math.max(this.#sequence + 1, Math.floor(clock.nowMs()))
       const id = `${sortable(Math.max(store.revision, txn.after ?? 0))}-${sortable(this.#sequence)}-${this.#process}`
       const record = { Time, Server, ...cause, ...change, ...fitted(redacted(before), redacted(after), room) }
-      // What a peer, a timer or a service causes does not displace what operators did.
+      // Changes by peers, timers and services go to separate groups, so that they do not displace the records of operators' changes.
       const by = cause.Actor.From === undefined ? '-automatic' : group === 'config' && actor?.isServiceOwner ? '-of-services' : ''
       const own = keys.audit(`${group}${by}/${id}`)
       return { op: 'put', key: within(placeOf(key)?.partition, own), value: Buffer.from(JSON.stringify(record)) }
     })
   }
 
-  /** Never fails: the change is stored. */
+  /** Deletes a group's oldest records once it has grown enough. Never throws, because the audited change is already stored. */
   async #trimIfDue({ key, value }: Put, write: Write): Promise<void> {
     const { records, bytes, slack } = auditLimits
     const prefix = key.slice(0, key.lastIndexOf('/') + 1)
@@ -192,7 +206,7 @@ function fitted(before: unknown, after: unknown, room: number): Values {
   return bytes([Before, After]) <= room ? { Before, After, Omitted: 'unchanged' } : { Omitted: 'all' }
 }
 
-/** A damaged record can still be replaced or deleted. */
+/** Returns the value to audit. It does not throw for a damaged record, so that such a record can still be replaced or deleted. */
 function valueOf(subject: Subject, stored: Stored): object {
   try {
     return subject.value(stored)

@@ -26,7 +26,10 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   ),
 }
 
-/** Default: the fixed words of the path, and `delete` for that method. `DELETE /v1/peering/*` is `peering delete`. */
+/**
+ * Returns the route's row, or by default the fixed words of the path, plus `delete` for that method: `DELETE /v1/peering/*` is `peering
+ * delete`.
+ */
 export function operationOf(request: string): string {
   const [, method, path] = /^(\w+) \/v1\/(?:internal\/)?(?:isthmus\/|agent\/|operator\/)?(.*)/.exec(request) ?? []
   if (path === undefined) return request

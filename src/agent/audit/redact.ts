@@ -1,9 +1,12 @@
-/** Hides secrets in an audited value: the members that isthmus defines, and credentials that users put into headers, URLs and free-form settings. */
+/**
+ * Hides secrets in an audited value: the secret fields that isthmus defines, and credentials that users put into headers, URLs and
+ * free-form settings.
+ */
 import { isObject } from '../../lib/shape.ts'
 
 const hidden = '(hidden)'
 const secretName = /secret|passw|credential|authorization|cookie|digest|(?:key|token|jwt|jwks|_json|_tpl)$/i
-/** Everything below these is hidden: values that are added to headers, and arguments of extensions. */
+/** Everything below these fields is hidden: values that are added to headers, and arguments of extensions. */
 const secretTree = /^(?:add|set|arguments|secretconfig|\w*_headers)$/i
 const matchedValue = /^(?:Exact|Prefix|Suffix|Contains|Regex|Value)$/
 

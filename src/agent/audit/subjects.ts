@@ -13,7 +13,7 @@ export interface Subject {
   kind: string
   /** Each group has its own retention limit. */
   group: string
-  /** Default: all records under the prefix. */
+  /** Selects the records that this row covers. Default: all records under the prefix. */
   applies?: (stored: Stored) => boolean
   /** True for a record that is only kept until its data is removed. Marking it is recorded as the deletion, and its removal not at all. */
   isDeleted?: (stored: Stored) => boolean
@@ -26,7 +26,7 @@ const configGroups: Record<string, string> = {
   'imported-services': 'imports',
 }
 
-/** The first match counts. */
+/** The first row that matches a record applies. */
 export const subjects: readonly Subject[] = [
   ...Object.keys(configEntryKinds).map(kind => ({
     prefix: keys.configEntry(kind, ''),
@@ -50,7 +50,7 @@ export const subjects: readonly Subject[] = [
     prefix: keys.trustBundle(''),
     kind: 'peer-ca',
     group: 'peer-cas',
-    // The bundle of a guest is empty.
+    // A guest (a partner that calls with client certificates) has an empty bundle.
     applies: ({ rootPems }) => (rootPems as string[]).length > 0,
     value: ({ trustDomain, rootPems }) => ({ TrustDomain: trustDomain, Roots: (rootPems as string[]).map(fingerprint) }),
   },
@@ -105,7 +105,7 @@ function configEntry(stored: Stored): object {
   return entry
 }
 
-/** The secret makes a new token a change. */
+/** The secret is included so that generating a new token counts as a change. It is redacted later. */
 function peeringToken({ role, establishment, stream }: Stored): object {
   const isUnused = role === 'acceptor' ? establishment !== undefined : stream === undefined
   return { Role: role, State: isUnused ? 'unused' : 'redeemed', Secret: establishment ?? stream }
@@ -124,7 +124,7 @@ function except(...names: string[]): Subject['value'] {
   return stored => inApiCase(Object.entries(stored).filter(([key]) => key !== 'hash' && !names.includes(key)))
 }
 
-/** The keys of `meta` and `config` are the user's. */
+/** Converts field names to the API's case. Keys inside `meta` and `config` are chosen by the user, and stay unchanged. */
 function inApiCase(members: [string, unknown][]): object {
   const convert = (value: unknown): unknown =>
     Array.isArray(value) ? value.map(convert) : isObject(value) ? inApiCase(Object.entries(value)) : value

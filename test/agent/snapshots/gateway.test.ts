@@ -206,7 +206,8 @@ t.test('imported names go to the gateways of their peer', async t => {
     ],
   )
   const route = plan().lan.get(externalSni('api', 'us', east))!
-  t.same([route.picker.size, route.picker.pick()?.address], [1, '192.0.2.1'])
+  t.same(route.picker.size, 1, 'the imported route has one endpoint')
+  t.same(route.picker.pick()?.address, '192.0.2.1', "the route leads to the peer's gateway")
   t.equal(plan().wan.size, 0)
   await world.importedInstances('east', 'api', ['critical'])
   t.equal(plan().lan.get(externalSni('api', 'us', east))!.picker.size, 0, 'nobody is there')

@@ -69,7 +69,8 @@ t.test('a sidecar learns the state and the port of its app, and its end', async 
   await host.check('c', 'critical', 'web')
   t.equal(own.correct(before, true), before)
   const { draining, app } = valueOf(own.correct(before, false)) as Self
-  t.same([draining, app], [true, { address: '127.0.0.1', port: 8001 }])
+  t.same(draining, true, 'the sidecar drains while its app is critical')
+  t.same(app, { address: '127.0.0.1', port: 8001 }, 'the sidecar gets the new port of its app')
   await host.delete(keys.service('n1', 'web-sidecar-proxy'))
   t.match(valueOf(own.correct(before, false)), { draining: true, deregistered: true })
 })
@@ -84,7 +85,8 @@ t.test('a gateway that stopped while a server answered, and starts again while n
     text: JSON.stringify({ kind: 'self', name: 'gw', version: `${version}-gone`, value: gone }),
   }
   const corrected = own.correct(last, false)
-  t.same([corrected.version, valueOf(corrected)], [version, value])
+  t.same(corrected.version, version, 'the version is the one from before the deregistration')
+  t.same(valueOf(corrected), value, 'the proxy is no longer marked as draining or deregistered')
 })
 
 t.test('tells of changes of this host', async t => {

@@ -58,7 +58,8 @@ await t.test('both gateways serve the targets of that chain, and no other servic
       .sort(),
     names,
   )
-  t.same([planOf(theirs).problems, planOf(ours).problems], [[], []])
+  t.same(planOf(theirs).problems, [], "the exporter's gateway refuses no route")
+  t.same(planOf(ours).problems, [], "the importer's gateway refuses no route")
 })
 
 await t.test('a health flip there sends one resource here', async t => {

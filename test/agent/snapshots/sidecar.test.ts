@@ -374,7 +374,8 @@ t.test('two upstreams that lead to one service of a peer keep their own modes', 
   await world.service({ id: 'gateway', service: 'mesh-gateway', kind: 'mesh-gateway', address: '10.0.0.9', port: 8443 })
   await world.entry({ kind: 'service-resolver', name: 'via', redirect: { service: 'api', peer: 'east' } })
   await world.meshService('web', { upstreams: [{ ...upstream('via'), localBindPort: 9999, meshGateway: { mode: 'local' } }, peered] })
-  t.same([health(name), health(`${name}&gateways=local`)], [{ '192.0.2.1:9443': true }, { '10.0.0.9:8443': true }])
+  t.same(health(name), { '192.0.2.1:9443': true }, "the default mode dials the peer's gateway")
+  t.same(health(`${name}&gateways=local`), { '10.0.0.9:8443': true }, 'the mode local dials the local gateway')
 })
 
 t.test('a sidecar learns nothing of services, peers and intentions that are not its own', async t => {

@@ -148,7 +148,8 @@ t.test('a plan has the defaults, and a peer is not judged by what its apps answe
 
 t.test('the outage tolerance and tcp_multiplexing reach the proxy', async t => {
   await peeredWeb({ tcp_multiplexing: false })
-  t.same([told('api')?.tcpMultiplexing, told('api?peer=east')?.tcpMultiplexing], [undefined, false])
+  t.same(told('api')?.tcpMultiplexing, undefined, 'the local upstream keeps the default')
+  t.same(told('api?peer=east')?.tcpMultiplexing, false, 'the peered upstream has multiplexing off')
   for (const [given, expected] of [
     [120_000, 120_000],
     [0, 0],

@@ -106,7 +106,8 @@ t.test('an upstream counts for the target that it fails over to', async t => {
 t.test('steps say whether they are about the local gateways', async t => {
   await importApi()
   const isLocal = (source: string, destination: string) => why(source, destination).steps.some(each => each.isLocalGateway)
-  t.same([isLocal('web', 'api@east'), isLocal('api@east', 'web')], [false, true])
+  t.same(isLocal('web', 'api@east'), false, 'a call to a peer passes no local gateway')
+  t.same(isLocal('api@east', 'web'), true, 'a call from a peer passes a local gateway')
   await world.entry(entryOf({ Kind: 'proxy-defaults', Name: 'global', MeshGateway: { Mode: 'local' } }))
   t.equal(isLocal('web', 'api@east'), true)
 })
@@ -114,7 +115,8 @@ t.test('steps say whether they are about the local gateways', async t => {
 t.test('a service of a peer: health, age, names and bundle', async t => {
   await importApi()
   const whole = why('web', 'api@east', 'GET', '/x')
-  t.same([whole.verdict, amiss(whole)], ['unknown', ['intentions exporter-decides']])
+  t.same(whole.verdict, 'unknown', 'the importer cannot know the verdict')
+  t.same(amiss(whole), ['intentions exporter-decides'], "only the exporter's intentions are left open")
   t.match(whole.steps.at(-1)?.next, / \(if it is a Consul cluster: consul config read -kind service-intentions -name api\)$/)
   const gateway = whole.steps.find(({ step }) => step === 'gateway')!
   t.equal(gateway.text, '2 gateways towards east, 1 healthy; 1 of 2 instances behind them healthy; FRESH 1.0s (digest)')
@@ -174,7 +176,8 @@ t.test('a call is found by its names in any case', async t => {
   await world.meshService('Web', upstreams('API'))
   await world.entry({ kind: 'service-intentions', name: 'aPi', sources: [{ name: 'Web', action: 'allow', precedence: 9 }] })
   const report = why('wEB', 'api')
-  t.same([report.verdict, amiss(report)], ['allow', []])
+  t.same(report.verdict, 'allow', 'the intention matches in any case')
+  t.same(amiss(report), [], 'no step reports a problem')
 })
 
 t.test('what a peer may not say of itself', async t => {
@@ -236,7 +239,8 @@ t.test('a caller of a peer, at our gateway and behind it', async t => {
   await world.exports([{ name: 'front', peers: ['east'] }])
   await write({ sources: [{ name: 'web', peer: 'east', permissions: [{ action: 'allow', http: { pathExact: '/x' } }] }] })
   const through = why('web@east', 'front', 'GET', '/v1/x')
-  t.same([through.verdict, amiss(through)], ['allow', []])
+  t.same(through.verdict, 'allow', 'the rewritten path is allowed')
+  t.same(amiss(through), [], 'no step reports a problem')
   t.match(
     through.steps.find(({ step }) => step === 'route'),
     { from: [{ entry: 'service-router/front[0]' }] },
@@ -304,7 +308,8 @@ t.test('what entries alone decide is what the plans decide', async t => {
   for (const name of ['api', 'api2', 'db']) await world.meshService(name)
   for (const name of ['web', 'cron']) await world.meshService(name, upstreams('api', 'api2', 'db', 'split'))
   const { cases, unsampled, cut } = await runInSlices(boundaryCases([new EntrySet(entries)], ['web', 'cron']))
-  t.same([unsampled, cut], [[], false])
+  t.same(unsampled, [], 'nothing is left without a sample')
+  t.same(cut, false, 'the list of cases is complete')
   const outcomes = new Outcomes(new EntrySet(entries), { datacenter: 'dc1', defaultAction: 'deny' })
   const seen: Record<string, number> = {}
   for (const { source, destination, method, target, headers } of cases) {

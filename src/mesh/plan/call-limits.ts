@@ -1,4 +1,4 @@
-/** Which quotas apply to a call. Sidecars enforce them, and `why` names them. */
+/** Which quotas apply to a call. Sidecars enforce them, and the `why` command reports them. */
 import { ruleOf, type Principal } from '../authorization/authorize.ts'
 import type { HttpFacts } from '../match/http-facts.ts'
 import { limitOfPeer, quotaText, type Quota } from '../config/quotas.ts'
@@ -10,7 +10,7 @@ import type { Self } from '../snapshot/snapshot.ts'
 export interface CallLimit {
   /** Whose calls count together. */
   scope: 'caller' | 'peer' | 'service'
-  /** Where it is configured. Unique within a proxy's service. */
+  /** Says where the limit is configured. Unique within a proxy's service. */
   name: string
   quota: Quota
 }
@@ -36,7 +36,7 @@ export function compileServiceLimits({ service, rateLimits }: Self): (request: H
   const ofInstance = quota.requestsPerSecond ? ({ scope: 'service', name, quota } as const) : undefined
   if (routes.length === 0) return () => ofInstance
   const ofRoutes = routes.map((each, i) => ({ scope: 'service', name: `${name}, route ${i}`, quota: each }) as const)
-  // Matched like denials, so that another spelling of a path does not evade its limit.
+  // Routes are matched like deny permissions, so that another spelling of a path does not evade its limit.
   const matcher = new Permissions(
     routes.map(http => ({ action: 'deny', http })),
     true,

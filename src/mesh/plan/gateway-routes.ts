@@ -1,6 +1,6 @@
 /**
  * Compiles a gateway's routes: which SNI leads where, for each listening address. A route whose server name does not belong to its cluster
- * and partition is refused, and so are all routes of a name that several may claim.
+ * and partition is refused, and so are all routes of a name that is claimed more than once.
  */
 import type { Memo } from './memo.ts'
 import { partitionOf } from '../names/partition-name.ts'
@@ -16,7 +16,7 @@ export interface RouteRow {
 
 interface RouteContext {
   self: Self
-  /** Proxies of this cluster call the peer through this gateway. The empty name stands for other partitions. */
+  /** True if proxies of this cluster call the peer through this gateway. The empty name stands for other partitions. */
   passesTo(peer: string): boolean
   rootsOf: (peer: string) => RootsPlan | undefined
   /** Names of the upstreams and chains that requests may be routed to. */
@@ -28,9 +28,9 @@ interface RouteContext {
 
 interface Tables {
   wan: Map<string, GatewayRoute>
-  /** The same as `shared` if the gateway has only one address. */
+  /** Routes for the LAN address. Identical to `shared` if the gateway has only one address. */
   lan: Map<string, GatewayRoute>
-  /** For one address, at which callers from here and from other clusters cannot be told apart. */
+  /** Routes for a single address, at which local callers cannot be told apart from callers in other clusters. */
   shared: Map<string, GatewayRoute>
   problems: string[]
 }
@@ -40,7 +40,7 @@ export function compileRoutes(rows: readonly RouteRow[], context: RouteContext):
   const problems: string[] = []
   const claims = new Map<string, number>()
   const checked = rows.map(row => ({ row, sni: row.value.sni.toLowerCase(), fault: rowProblem(row.scope, row.value, context) }))
-  // A peer must not disable the route of another one by naming its server name.
+  // Count only valid routes, so that a peer cannot disable another peer's route by claiming its server name.
   for (const { sni, fault } of checked) if (fault === undefined) claims.set(sni, (claims.get(sni) ?? 0) + 1)
   const routeOf = routeCompiler(context)
   const wan = new Map<string, GatewayRoute>()
@@ -94,7 +94,7 @@ function hasOwnLan({ listen, wan }: Self): boolean {
 function rowProblem(scope: GatewayRoute['scope'], row: SniRoute, { self, rootsOf, routableNames }: RouteContext): string | undefined {
   const { datacenter, trustDomain } = self
   const partition = partitionOf(self.partition)
-  // Do not pass such connections through instead: that would skip the routing of their requests.
+  // Refuse a route whose upstream is missing. Passing its connections through instead would skip the routing of their requests.
   if (row.upstream !== undefined && (scope !== 'exported' || row.peer === '' || !routableNames.has(row.upstream)))
     return `no upstream ${row.upstream} for its requests`
   if (scope === 'server') return sameName(row.sni, peeringServerName(datacenter, trustDomain)) ? undefined : 'not our peering server'

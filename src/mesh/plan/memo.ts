@@ -11,7 +11,7 @@ export class Memo {
     this.#before = before === undefined ? undefined : before.#parts
   }
 
-  /** The part with this key and version. `build` gets the part that it replaces. Always use a key for the same type. */
+  /** The part with this key and version. `build` gets the part that it replaces. A key must always be used with the same type. */
   part<T>(key: string, version: string, build: (before: T | undefined) => T): T {
     const current = this.#parts.get(key)
     if (current?.version === version) return current.part as T
@@ -21,12 +21,12 @@ export class Memo {
     return part
   }
 
-  /** What the previous compilation has passed to `store`. */
+  /** Returns the value that the previous compilation passed to `store`. */
   previous(key: string): unknown {
     return this.#before?.get(key)?.part
   }
 
-  /** For a part without a version, which each compilation derives from the previous one. */
+  /** Stores a part without a version, which each compilation derives from the previous one. */
   store<T>(key: string, part: T): T {
     this.#parts.set(key, { version: '', part })
     return part

@@ -8,26 +8,29 @@ import { otherPartition, partitionOf } from '../names/partition-name.ts'
 import { nameKey } from '../names/service-name.ts'
 import type { Self, UpstreamName } from '../snapshot/snapshot.ts'
 
-/** Where the caller is. */
+/** The caller's datacenter and partition, and the imported host names that it knows. */
 export type Place = Pick<Self, 'partition' | 'datacenter'> & HostNames
 export type HostNames = Pick<Self, 'importedHosts' | 'localHosts'>
 
 const ofCluster = /^(.+)\.virtual(?:\.([^.]+)(?:\.peer)?)?\.consul\.?$/
 const ofPartition = /^(.+)\.(virtual|service)(?:\.default\.ns)?\.([^.]+)\.ap(?:\.([^.]+)\.dc)?\.consul\.?$/
 
-/** The name is in lower case, and without a partition if that is the caller's. */
+/** Parses a host into an upstream name in lower case. The partition is left out if it is the caller's own. */
 export function parseMeshName(host: string, place?: Place): UpstreamName | undefined {
   const match = ofCluster.exec(nameKey(host))
   return match ? { service: match[1]!, peer: match[2] ?? '' } : (parseInPartition(host, 'virtual', place) ?? parseImportedHost(host, place))
 }
 
-/** Also for a service that the caller may not call, or that the peer does not share: such a call must fail, and not go to the public host. */
+/**
+ * Finds the service behind an imported host. It matches even if the caller may not call the service or the peer does not export it: such a
+ * call must fail, and not go to the public host.
+ */
 export function parseImportedHost(host: string, { importedHosts, localHosts }: HostNames = {}): UpstreamName | undefined {
   const found = importedHosts && serviceOfHost(importedHosts, host)
   return found && !localHosts?.includes(hostKey(host)) ? { service: found.service, peer: found.peer } : undefined
 }
 
-/** `api.service.b.ap.consul`, for another partition than the caller's. */
+/** Parses a name such as `api.service.b.ap.consul`. Returns undefined unless it is in another partition than the caller's. */
 export function parseForeignServiceName(host: string, place: Place | undefined): UpstreamName | undefined {
   const name = parseInPartition(host, 'service', place)
   return name?.partition === undefined ? undefined : name

@@ -1,7 +1,8 @@
 /**
- * Compiles a snapshot into a plan, which requests read. A request uses the plan it started with. A change creates a new plan in which
- * unchanged parts are the same objects, so that their TLS contexts and connection pools stay valid. Contradictory resources (a peer's name
- * in another trust domain, two owners of one SNI) are refused and listed in `problems`; the rest of the plan works.
+ * Compiles a snapshot (the configuration that the agent sends) into a plan, the form that the proxy routes and authorizes requests by. A
+ * request uses the plan it started with. A change creates a new plan in which unchanged parts are the same objects, so that their TLS
+ * contexts and connection pools stay valid. Contradictory resources (a peer's name in another trust domain, two owners of one SNI) are
+ * refused and listed in `problems`; the rest of the plan works.
  */
 import { changedKeys, patched } from '../../lib/collections/map-versions.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
@@ -49,7 +50,7 @@ import {
 import { partitionOfId, realmOf, trustDomainOf } from '../names/spiffe.ts'
 import { nameKey } from '../names/service-name.ts'
 
-/** By `resourceKey`. A deleted resource may be missing, or present with a null value. */
+/** The resources of a snapshot, by `resourceKey`. A deleted resource may be missing, or present with a null value. */
 export type Resources = ReadonlyMap<string, Resource>
 
 export function resourceKey(resource: { kind: string; name: string }): string {
@@ -64,11 +65,14 @@ export function changedResources(before: Resources | undefined, after: Resources
 /** The CA roots of the local cluster, which are valid for all its partitions, or those of a peer, valid for its exported partition. */
 export interface RootsPlan {
   trustDomain: string
-  /** See `realmOf`. For the local cluster, the trust domain. */
+  /**
+   * The trust domain and partition that these roots verify, written like the prefix of a SPIFFE ID. For the local cluster, just the trust
+   * domain.
+   */
   realm: string
-  /** Empty for the local cluster. */
+  /** Name of the peer; empty for the local cluster. */
   peer: string
-  /** Never empty. */
+  /** The partition that the peer exports from. Never empty. */
   exportedPartition: string
   pems: readonly string[]
   version: string
@@ -84,20 +88,20 @@ export interface UpstreamPlan extends EndpointsPlan {
   resource: UpstreamResource
   /** Trust domain of the cluster that owns the service; empty while unknown. */
   trustDomain: string
-  /** That of its roots; empty while unknown. */
+  /** Trust domain and partition whose CA roots verify this upstream; empty while unknown. */
   realm: string
   spiffeIds: ReadonlySet<string>
   /** The only roots that may verify the server. */
   rootPems: readonly string[]
   /** Number of healthy instances behind endpoints that are gateways, if known. */
   instances?: number | undefined
-  /** The peer's gateways behind endpoints that are gateways of this cluster. */
+  /** If the endpoints are this cluster's gateways: the addresses of the peer's gateways behind them. */
   behind?: readonly string[] | undefined
-  /** See `Endpoints.restarts`. */
+  /** If the endpoints are this cluster's gateways: the IDs of their last hot restarts. A new ID drains the connections through them. */
   restarts?: readonly string[] | undefined
-  /** Set if it must not be dialled. */
+  /** Set if the upstream must not be dialled. */
   problem: UpstreamProblem | undefined
-  /** For policies that send equal requests to the same endpoint: what makes requests equal. */
+  /** Computes a request's hash, for load balancing policies that send equal hashes to the same endpoint. */
   hash: RequestHash | undefined
   limits: CircuitLimits
   outlier: OutlierLimits
@@ -126,7 +130,7 @@ export interface ChainPlan {
 
 export interface LinkedPlan {
   resource: LinkedService
-  /** Decides about the callers of the service. The upstreams are in the plan of the gateway. */
+  /** Plan that authorizes the callers of the linked service. Its upstreams are in the gateway's own plan. */
   plan: SidecarPlan
 }
 
@@ -137,30 +141,30 @@ export interface SidecarPlan {
   authorizer: Authorizer
   /** The sources that the authorizer is compiled from. */
   intentions: Intentions['sources']
-  /** The app's protocol has requests, and each is authorized. Otherwise the connection is. */
+  /** True if the app speaks HTTP or gRPC, so that each request is authorized. Otherwise the connection is authorized as a whole. */
   l7: boolean
-  /** By realm: those of the local cluster and of every known peer. */
+  /** CA roots of the local cluster and of every known peer, by realm (trust domain and partition). */
   roots: ReadonlyMap<string, RootsPlan>
-  /** By the realms whose identities may connect: the own partition, and the partitions and peers to which this service is exported. */
+  /** CA roots for callers, by realm: the proxy's own partition, and the partitions and peers to which this service is exported. */
   inboundRoots: ReadonlyMap<string, RootsPlan>
-  /** By `names.of`. */
+  /** Upstreams by resource name, such as `api` or `api?peer=east`. */
   upstreams: ReadonlyMap<string, UpstreamPlan>
-  /** By the name that the app dials. Their targets are in `upstreams`. */
+  /** Discovery chains, by the name that the app dials. Their targets are in `upstreams`. */
   chains: ReadonlyMap<string, ChainPlan>
   /** The names that the sidecar has subscribed to. */
   names: ReadonlyMap<string, NameResource>
   /** Real addresses that lead into the mesh, as `host:port`. */
   captured: ReadonlySet<string>
-  /** False for an address and port that cannot be those of a pod in the mesh. See `PodRanges`. */
+  /** False if the address and port are outside the ranges of the mesh's pods (`PodRanges`), and so cannot belong to one. */
   mayBePod(address: string, port: number): boolean
   /** Providers that the intentions refer to, by name. */
   jwtProviders: ReadonlyMap<string, JwtProviderResource>
-  /** Only an edge gateway has any. It calls like a sidecar, and has no app. */
+  /** Listeners of an ingress or API gateway, which calls services like a sidecar but has no app. Empty for other proxies. */
   listeners: readonly EdgeListener[]
-  /** Only a terminating gateway has any. By service. */
+  /** The services that a terminating gateway links, by name. Empty for other proxies. */
   linked: ReadonlyMap<string, LinkedPlan>
   problems: readonly string[]
-  /** The next compilation uses these two. */
+  /** The next compilation uses `resources` and `memo` to find out which parts it can reuse. */
   resources: Resources
   memo: Memo
 }
@@ -169,12 +173,12 @@ export interface GatewayRoute extends EndpointsPlan {
   sni: string
   service: string
   peer: string
-  /** See `SniRoute`. */
+  /** For a route between partitions: the partition that the service is imported from, or `*` if it is exported to other partitions. */
   partition?: string | undefined
   scope: 'exported' | 'server' | 'internal' | 'imported' | 'peer-server'
   /** Set if TLS is terminated here: the upstream or chain that requests are routed to. */
   upstream?: string | undefined
-  /** See `SniRoute`. */
+  /** True if the passed-through traffic is HTTP or gRPC. */
   hasRequests?: boolean | undefined
 }
 
@@ -192,16 +196,19 @@ export interface GatewayPlan {
   lan: ReadonlyMap<string, GatewayRoute>
   /** Routes at an address where callers of this cluster and of others arrive. */
   shared: ReadonlyMap<string, GatewayRoute>
-  /** By realm: those of the local cluster and of the peers that it deals with. */
+  /** CA roots of the local cluster and of the peers that the gateway deals with, by realm (trust domain and partition). */
   roots: ReadonlyMap<string, RootsPlan>
   /** Upstreams for requests whose TLS ends here, by name. */
   upstreams: ReadonlyMap<string, UpstreamPlan>
   chains: ReadonlyMap<string, ChainPlan>
-  /** By peer. */
+  /** Settings for reverse sessions (connections that a gateway behind NAT opens to receive calls), by peer. */
   reverse: ReadonlyMap<string, ReversePlan>
-  /** By name. They have no routes in the tables above, so an Envoy gateway cannot serve them by accident. */
+  /**
+   * Guests (partners that call with client certificates), by name. They have no routes in `wan`, `lan` or `shared`, so an Envoy gateway
+   * cannot serve them by accident.
+   */
   guests: ReadonlyMap<string, GuestResource>
-  /** The names of the upstreams and chains that speak HTTP, by name key. */
+  /** The names of the upstreams and chains that speak HTTP, by lower-case name. */
   routable: ReadonlyMap<string, string>
   /** The endpoint with this address, if any service has one, whether or not a route leads to it. */
   listed(endpoint: Endpoint): Endpoint | undefined
@@ -212,7 +219,10 @@ export interface GatewayPlan {
 
 export type Plan = SidecarPlan | GatewayPlan
 
-/** Compiles a complete set of resources, ended by a `sync`. The caller must not modify it afterwards. Undefined without `self`: the proxy is not registered. */
+/**
+ * Compiles a complete set of resources, ended by a `sync`. The caller must not modify `resources` afterwards. Returns undefined if there is
+ * no `self` resource, which means that the proxy is not registered.
+ */
 export function compile(resources: Resources, previous?: Plan, revision = 0): Plan | undefined {
   const self = allOf(resources, 'self')[0]
   if (self === undefined) return undefined
@@ -258,7 +268,7 @@ class Compiler {
   readonly #self: Self
   readonly #memo: Memo
   readonly #problems: string[] = []
-  /** By the name of their resource, including refused ones. */
+  /** All roots in the snapshot, including refused ones, by resource name. */
   readonly #offeredRoots: ReadonlyMap<string, OfferedRoots>
 
   constructor(resources: Resources, self: Self, previous: Plan | undefined) {
@@ -387,7 +397,10 @@ class Compiler {
     return valueOf(this.#resources, kind, name)?.version ?? ''
   }
 
-  /** Each realm has one owner. All of the local trust domain belong to this cluster; one claimed by two peers belongs to neither. */
+  /**
+   * Returns the accepted roots. Each realm has one owner: every realm of the local trust domain belongs to this cluster, and a realm that
+   * two peers claim belongs to neither.
+   */
   #roots(): Map<string, RootsPlan> {
     const roots = new Map<string, RootsPlan>()
     const contested = new Set<string>()
@@ -407,7 +420,7 @@ class Compiler {
     return roots
   }
 
-  /** Undefined unless they are among the accepted `roots`. The empty name stands for the local cluster. */
+  /** Returns a peer's roots if they are among the accepted `roots`. The empty name stands for the local cluster. */
   #rootsOf(peer: string, roots: ReadonlyMap<string, RootsPlan>): RootsPlan | undefined {
     const plan = this.#offeredRoots.get(peer || names.localRoots)?.plan
     return plan?.peer === peer && roots.get(plan.realm) === plan ? plan : undefined
@@ -532,7 +545,7 @@ function compileUpstream(
     problem,
     hash: isHashing(balance.policy) && balance.hashPolicies.length > 0 ? new RequestHash(balance.hashPolicies) : undefined,
     limits: value.limits ?? defaultCircuitLimits,
-    // Gateways should not be ejected for errors of the apps behind them, so this is off for them unless configured.
+    // Gateways should not be ejected for errors of the apps behind them, so outlier detection is off for gateways unless configured.
     outlier: value.passiveHealthCheck ?? { ...defaultOutlierLimits, enabled: !isBehindGateways(value) },
     retry: value.retry ?? defaultRetryLimits,
     version,

@@ -7,8 +7,9 @@ import type { Self } from '../snapshot/snapshot.ts'
 import { lanAddress, type CheckServiceNode, type NodeService } from '../catalog/service.ts'
 
 /**
- * `dnsRelay` gets the captured queries of the app, each with the address of its name server. `dns` gets those whose server is unknown, as under the rules of
- * earlier releases. `stubZone` gets those that the host's resolver forwards.
+ * Default ports for captured traffic. `dnsRelay` gets the app's captured DNS queries, each with the address of its name server. `dns` gets
+ * queries whose name server is unknown, as under the redirect rules of earlier releases. `stubZone` gets queries that the host's resolver
+ * forwards.
  */
 export const capturePorts = { outbound: 15_001, dns: 8653, stubZone: 8654, dnsRelay: 8655 } as const
 export const virtualNetwork = '240.0.0.0/4'
@@ -18,8 +19,9 @@ export function isVirtualAddress(address: string): boolean {
 }
 
 /**
- * The loopback address at which the sidecar of a service captures on a shared host. Each service has its own, so that sidecars need no ports of their
- * own, and a rule cannot lead to the sidecar of another service. Installed rules contain it, so it must not change.
+ * The loopback address at which the sidecar of a service receives redirected traffic on a shared host. Each service has its own, so that
+ * sidecars need no ports of their own, and a rule cannot lead to the sidecar of another service. Installed redirect rules contain the
+ * address, so this formula must not change.
  */
 export function captureAddress(service: string): string {
   const hash = hashText(service)
@@ -27,8 +29,8 @@ export function captureAddress(service: string): string {
 }
 
 /**
- * Earlier releases stored these settings without effect. They apply only in an entry with this mark, which every write adds, so that an upgrade opens no
- * service. No API shows it.
+ * Earlier releases stored the settings for transparent proxying without effect. The settings apply only in an entry with this mark, which
+ * every write adds, so that an upgrade opens no service. No API shows the mark.
  */
 export const captureMark = { appliesCapture: true }
 
@@ -46,7 +48,10 @@ export function isDialedDirectly(entry: ServiceDefaults | ProxyDefaults | undefi
   return entry?.transparentProxy.dialedDirectly === true && !isDormant(entry)
 }
 
-/** Otherwise any service could claim any address, and cut all callers off from it. The server that follows Kubernetes vouches for a pod's address. */
+/**
+ * True if an instance's address may be captured. Without this check, any service could claim any address and cut all callers off from it. A
+ * pod's address is verified by the check that the server watching Kubernetes writes.
+ */
 export function hasVerifiedAddress(instance: CheckServiceNode): boolean {
   const isOfPod = ({ checkId, serviceId, notes }: HealthCheck) =>
     checkId === podCheck.checkId && serviceId === '' && notes === lanAddress(instance).address
@@ -57,7 +62,7 @@ export function destinationOf(entry: ServiceDefaults | undefined): ServiceDefaul
   return entry?.destination && !isDormant(entry) ? entry.destination : undefined
 }
 
-/** The registration takes precedence over service-defaults, and those over proxy-defaults. */
+/** Returns a sidecar's transparent proxy settings. The registration overrides service-defaults, which overrides proxy-defaults. */
 export function captureSettings(
   proxy: NodeService['proxy'],
   defaults: ServiceDefaults | undefined,

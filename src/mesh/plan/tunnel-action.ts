@@ -1,4 +1,7 @@
-/** Decides what a new plan of a mesh gateway means for a connection that the gateway forwards unchanged. Only a revocation, or the removal of a lost endpoint, closes it at once. */
+/**
+ * Decides whether a mesh gateway keeps, drains or closes a passthrough connection (a tunnel) when its configuration (the plan) changes.
+ * Only a revocation, or the removal of an endpoint that is cut off from the servers, closes the connection at once.
+ */
 import { keepsExports } from '../snapshot/consumer-exports.ts'
 import type { GatewayPlan, GatewayRoute } from './plan.ts'
 import { addressOf, names, type Endpoint } from '../snapshot/snapshot.ts'
@@ -7,15 +10,18 @@ import { nameKey } from '../names/service-name.ts'
 /** The route of a connection when it was opened. */
 export interface TunnelFacts extends Pick<GatewayRoute, 'scope' | 'service' | 'peer'> {
   hasRequests: boolean
-  /** Undefined over a reverse session. */
+  /** Undefined if the connection runs over a reverse session, which the peer's gateway has opened. */
   endpoint: Endpoint | undefined
-  /** The previous plan gave `route-removed`. */
+  /** True if the previous plan's action for this connection was a drain with the reason `route-removed`. */
   isStillExported: boolean
 }
 
 /**
- * The limits of a drain. `requests`: long enough for in-flight requests. `short`: for a connection that may be revoked. `idle`: short, or as soon as
- * it is idle. `idle-later`: the same after a delay, because the peer learns the new address of the servers through this connection.
+ * How long a drain may last:
+ * - `requests`: long enough for in-flight requests.
+ * - `short`: briefly, for a connection whose access may have been revoked.
+ * - `idle`: like `short`, but the connection closes as soon as it is idle.
+ * - `idle-later`: like `idle` after a delay, because the peer learns the servers' new address through this connection.
  */
 export type DrainLimit = 'requests' | 'short' | 'idle' | 'idle-later'
 
@@ -24,7 +30,7 @@ export type TunnelAction =
   | { kind: 'close'; reason: 'export-revoked' | 'name-withdrawn' | 'endpoint-lost' }
   | { kind: 'drain'; reason: 'route-removed' | 'name-removed' | 'endpoint-removed' | 'tls-terminated'; limit: DrainLimit }
 
-/** `route` is that of the connection's server name in `plan`. */
+/** `route` is the route that the new `plan` has for the connection's server name, if any. */
 export function tunnelAction(
   tunnel: TunnelFacts,
   route: GatewayRoute | undefined,
@@ -37,7 +43,7 @@ export function tunnelAction(
   if (route?.upstream !== undefined) return { kind: 'drain', reason: 'tls-terminated', limit: 'requests' }
   if (route) return hasEndpoint(route, endpoint) ? { kind: 'keep' } : { kind: 'drain', reason: 'endpoint-removed', limit: usualLimit }
   if (scope === 'exported' && (peer !== '' || !hasRequests)) {
-    // The name has lost its last instance, or a route.
+    // The service is still exported, so the server name is gone only because it lost its last instance or a route.
     if (keepsExport(tunnel, before, plan)) return { kind: 'drain', reason: 'route-removed', limit: 'requests' }
     if (tunnel.isStillExported) return { kind: 'close', reason: 'export-revoked' }
   }
@@ -59,7 +65,10 @@ function keepsExport({ service, peer }: TunnelFacts, before: GatewayPlan | undef
   return partitions.length > 0 && partitions.every(([key, exports]) => keepsExports(exports, self.consumerExports?.[key]))
 }
 
-/** The name is gone although its endpoint is not: it may be called no longer. Otherwise its last endpoint is leaving, and calls may end there. */
+/**
+ * True if the server name was removed while its endpoint remains, which means that calling it is no longer allowed. Otherwise its last
+ * endpoint is shutting down, and in-flight calls may finish there.
+ */
 function isWithdrawn({ scope, peer, endpoint, hasRequests }: TunnelFacts, plan: GatewayPlan): boolean {
   // The exporter enforces its exports. Here the name also disappears with its last caller or instance.
   if (scope === 'imported') return peer !== '' && ![...plan.roots.values()].some(roots => roots.peer === peer)

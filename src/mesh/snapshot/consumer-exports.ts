@@ -1,8 +1,8 @@
-/** What is exported to one peer or partition. A proxy compares two of these to tell a revoked export from a changed route. */
+/** Describes the exports to one peer or partition. A proxy compares the old and new value to tell a revoked export from a changed route. */
 import * as z from 'zod'
 
 export const ConsumerExports = z.object({
-  /** Name keys, and `*`. A sidecar gets digests of the names, because they are those of other services. */
+  /** Exported names in lower case, which may include `*`. A sidecar gets only digests, because these are the names of other services. */
   names: z.array(z.string()).readonly(),
   /** The exported names whose routes lead to the service of a sidecar. If absent, any of them may. */
   via: z.array(z.string()).readonly().optional(),

@@ -1,4 +1,7 @@
-/** A port of an edge gateway, which is an ingress or an API gateway: the form in which both kinds of entries reach a proxy. It contains no private key. */
+/**
+ * Schemas for the listeners of ingress and API gateways (edge gateways). Both kinds of config entries reach a proxy in this form, which
+ * contains no private key.
+ */
 import * as z from 'zod'
 import { HeaderModifiers } from '../config/entry-members.ts'
 import { JwtRequirement } from '../config/intention-entry.ts'
@@ -14,7 +17,7 @@ const ValueMatch = z.object({ name: z.string(), match: z.enum(['exact', 'prefix'
 
 export const EdgeMatch = z.object({
   path: z.object({ match: z.enum(['exact', 'prefix', 'regex']), value: z.string() }),
-  /** Empty for any. */
+  /** Empty matches any method. */
   method: z.string(),
   headers: z.array(ValueMatch),
   query: z.array(ValueMatch),
@@ -25,22 +28,22 @@ export const EdgeTarget = z.object({
   /** The name of an `upstream` or `chain` resource. */
   service: z.string(),
   weight: z.number().int(),
-  /** Applied in this order. */
+  /** Header modifiers, applied in list order. */
   requestHeaders: z.array(HeaderModifiers),
   responseHeaders: z.array(HeaderModifiers),
   /** Replaces the matched prefix, or the whole path. */
   rewrite: z.string().optional(),
-  /** Its timeouts and retries replace those of the service's router and resolver. */
+  /** Timeouts and retries that replace the ones of the service's router and resolver. */
   limits: RouteDestination.optional(),
 })
 export type EdgeTarget = z.infer<typeof EdgeTarget>
 
 export const EdgeRule = z.object({
-  /** Where it is written, as in `http-route/shop[0]`. */
+  /** The config entry and rule index that define this rule, as in `http-route/shop[0]`. */
   entry: z.string(),
   match: EdgeMatch,
   targets: z.array(EdgeTarget),
-  /** All have to hold. */
+  /** JWT requirements, all of which a request must meet. */
   jwt: z.array(JwtRequirement).optional(),
 })
 export type EdgeRule = z.infer<typeof EdgeRule>
@@ -48,12 +51,12 @@ export type EdgeRule = z.infer<typeof EdgeRule>
 export const EdgeHost = z.object({
   /** In lower case: `shop.example.com`, `*.example.com`, `web.ingress.*` or `*`; with a port only if requests must name it. */
   name: z.string(),
-  /** The first that matches counts. */
+  /** The first matching rule applies. */
   rules: z.array(EdgeRule),
 })
 export type EdgeHost = z.infer<typeof EdgeHost>
 
-/** `mesh`: the gateway's own leaf. `inline`: the gateway asks its agent for the key. */
+/** A listener's certificate. `mesh` is the gateway's own leaf certificate. For `inline`, the gateway asks its agent for the private key. */
 export const EdgeCertificate = z.discriminatedUnion('source', [
   z.object({ source: z.literal('mesh') }),
   z.object({ source: z.literal('inline'), name: z.string(), certPem: z.string() }),
@@ -62,9 +65,9 @@ export const EdgeCertificate = z.discriminatedUnion('source', [
 export type EdgeCertificate = z.infer<typeof EdgeCertificate>
 
 export const EdgeTls = z.object({
-  /** The first is for clients that name no host of any. Without one, no handshake succeeds. */
+  /** The first certificate is the default, for clients whose SNI matches none. With an empty list, no handshake succeeds. */
   certificates: z.array(EdgeCertificate),
-  /** As Consul writes them; empty for the default. */
+  /** TLS settings in Consul's spelling; empty for the default. */
   minVersion: z.string(),
   maxVersion: z.string(),
   cipherSuites: z.array(z.string()),
@@ -74,7 +77,7 @@ export type EdgeTls = z.infer<typeof EdgeTls>
 /** Resource name: the port. */
 export const EdgeListener = z.object({
   port: z.number().int(),
-  /** `http` is any version of it. A `tcp` listener has the host `*` with one rule. */
+  /** `http` covers every HTTP version. A `tcp` listener has the single host `*` with one rule. */
   protocol: z.enum(['tcp', 'http']),
   tls: EdgeTls.optional(),
   hosts: z.array(EdgeHost),

@@ -1,15 +1,18 @@
-/** The names of snapshot resources. Apart from their schemas, so that the hook in child processes loads none of those. */
+/**
+ * Builds and parses the names of snapshot resources. This file is separate from the schemas, so that the hook in child processes does not
+ * load them.
+ */
 import type { UpstreamName } from './snapshot.ts'
 
 export const names = {
-  /** Of an upstream that leads to a prepared query. Differs from the names of all services. */
+  /** Name of an upstream that targets a prepared query. It differs from the names of all services. */
   queried: (query: string) => `query ${query}`,
-  /** Undefined for an upstream that leads to a service. */
+  /** Returns the prepared query of an upstream name; undefined if the upstream targets a service. */
   queryOf: (upstream: string) => (upstream.startsWith('query ') ? upstream.slice('query '.length) : undefined),
   upstream: (service: string, peer: string) => (peer === '' ? service : `${service}?peer=${peer}`),
-  /** Of a service in another partition. */
+  /** Upstream name of a service in another partition. */
   inPartition: (service: string, partition: string) => `${service}?partition=${partition}`,
-  /** Of a service here, at a peer or in another partition. */
+  /** Upstream name of any service: local, at a peer or in another partition. */
   of: ({ service, peer, partition }: UpstreamName): string =>
     partition === undefined ? names.upstream(service, peer) : names.inPartition(service, partition),
   /** The reverse of `of`. */
@@ -17,15 +20,15 @@ export const names = {
     const [, service = upstream, kind, place = ''] = /^(.*)\?(peer|partition)=(.*)$/.exec(upstream) ?? []
     return kind === 'partition' ? { service, peer: '', partition: place } : { service, peer: place }
   },
-  /** Cannot be the name of a peer. */
+  /** Stands for a partition where a peer name is expected, as in intention sources. No peer can have such a name. */
   partitionSource: (partition: string) => `partition:${partition}`,
-  /** The subscription of an Envoy: to every service that it may call, if it is transparent. */
+  /** Reserved name by which a transparent Envoy subscribes to every service that it may call. */
   allCallable: '?all',
-  /** That of a sidecar with an HTTP proxy port: to the `captured` resource. */
+  /** Reserved name by which a sidecar with an HTTP proxy port subscribes to the `captured` resource. */
   captured: '?captured',
   isReserved: (name: string) => name.startsWith('?'),
   /** The name of a chain's target. */
   target: (service: string, id: string) => `${service}/${id}`,
-  /** Cannot be the name of a peer. */
+  /** Resource name of the local cluster's CA roots. No peer can have this name. */
   localRoots: '@local',
 } as const

@@ -1,6 +1,6 @@
 /**
- * The snapshot: what an agent sends to a proxy, as named, versioned resources. agent/snapshots builds it and mesh/plan compiles it. It
- * contains no functions and no private keys. These schemas define the format (NDJSON, one resource or marker a line).
+ * A snapshot is the configuration that an agent sends to a proxy, as named, versioned resources. agent/snapshots builds it and mesh/plan
+ * compiles it. It contains no functions and no private keys. These schemas define the format (NDJSON, one resource or marker a line).
  */
 import * as z from 'zod'
 import { Balance, CircuitLimits, OutlierLimits, RetryLimits } from '../routing/balance-settings.ts'
@@ -38,24 +38,33 @@ export const Self = z.object({
   /** Absent in the default partition. */
   partition: z.string().optional(),
   trustDomain: z.string(),
-  /** The cluster stores nothing, so each start of its agent has another trust domain. */
+  /** True if the cluster does not persist its data, so that each start of its agent creates a new trust domain. */
   isTemporary: z.boolean().optional(),
-  /** The URI that its certificate must contain. */
+  /** The URI that the proxy's certificate must contain. */
   spiffeId: z.string(),
-  /** Gateways that present their leaf to clients outside the mesh: the host names that it must contain, too. */
+  /** For gateways that present their leaf certificate to clients outside the mesh: the host names that the certificate must also contain. */
   dnsNames: z.array(z.string()).optional(),
   protocol: z.string(),
-  /** Where it listens: the sidecar's public port, or the gateway's LAN address. */
+  /** Where the proxy listens: the sidecar's public port, or the gateway's LAN address. */
   listen: address,
   /** Gateways: the advertised WAN address. Equal to `listen` if there is only one. */
   wan: address.optional(),
   /** Gateways: serve internal and imported names on the WAN address, too. Only if the operator configured it. */
   lanNamesOnWan: z.boolean().default(false),
-  /** Gateways: proxies here dial services of peers or other partitions through them (mode `local`), at the WAN address if there is no other. */
+  /**
+   * Mesh gateways: true if local proxies dial peers or other partitions through the gateway (mode `local`), at its WAN address if it has no
+   * other.
+   */
   passesToPeers: z.boolean().optional(),
-  /** Mesh gateways: the domain of the guests' host names, and the certificate to present to guests. */
+  /**
+   * Mesh gateways: the domain of the host names for guests (partners that call with client certificates), and the certificate presented to
+   * them.
+   */
   guests: z.object({ domain: z.string(), certificate: EdgeCertificate }).optional(),
-  /** The app: an address, or a unix socket. For `sourceAddress`, see mesh/catalog/source-address.ts. `fallback` is dialled if the address refuses. */
+  /**
+   * The app's address or unix socket. The sidecar connects from `sourceAddress`, so that the app does not treat mesh callers as local
+   * clients on 127.0.0.1. `fallback` is dialled if the address refuses the connection.
+   */
   app: address
     .extend({
       socketPath: z.string().optional(),
@@ -63,7 +72,7 @@ export const Self = z.object({
       fallback: z.object({ address: z.string(), sourceAddress: z.string().optional() }).optional(),
     })
     .optional(),
-  /** Set in a pod that the servers have seen. See `PodRecord`. */
+  /** The sidecar's Kubernetes pod, once the servers have seen it. */
   pod: z.object({ namespace: z.string(), name: z.string(), mode: z.enum(podModes).optional(), ports: z.array(z.number()) }).optional(),
   /** Ports of the app at which another service of its node has registered ::1, so the app is not looked for there. */
   othersIpv6Ports: z.array(z.number()).optional(),
@@ -72,26 +81,32 @@ export const Self = z.object({
   expose: z.array(ExposePath).default([]),
   /** Set for `Expose.Checks`. These paths are open only to the addresses of the agent. */
   exposedChecks: z.object({ paths: z.array(ExposePath), sources: z.array(z.string()) }).optional(),
-  /** For local callers that no intention matches. Callers of peers are always denied by default. */
+  /** Action for local callers that no intention matches. Callers of peers are always denied by default. */
   defaultAction: z.enum(['allow', 'deny']),
   /** Local callers for which the default stays `deny`: the gateways, while a pod is in the mode `observe`. */
   deniedByDefault: z.array(z.string()).optional(),
-  /** Tell the agent of callers that no intention matches. */
+  /** If true, the sidecar reports callers that no intention matches to its agent. */
   reportsDefaultCalls: z.boolean().optional(),
   /** Peers whose identities may connect: those to which this service is exported. */
   inboundPeers: z.array(z.string()).default([]),
-  /** Likewise, other partitions of this cluster. Absent for none. Their callers are denied by default, too. */
+  /**
+   * Other partitions of this cluster whose identities may connect; absent if there are none. Like peers' callers, theirs are denied by
+   * default.
+   */
   inboundPartitions: z.array(z.string()).optional(),
   /**
-   * Stands for where the gateway leads the exported names that concern this service; absent if it passes them all on to any instance. When it changes, peers
-   * are asked to connect again.
+   * Digest of the routes by which the mesh gateway leads exported names to this service; absent if it passes them all through to any
+   * instance. When the digest changes, peers are asked to reconnect.
    */
   peerRoutes: z.string().optional(),
-  /** Set if peers or other partitions may call, and a mesh gateway was hot-restarted (mesh/catalog/gateway-restarts.ts). */
+  /**
+   * IDs of the mesh gateways' last hot restarts; a new ID drains the connections through gateways. Set only if peers or other partitions
+   * may call.
+   */
   gatewayRestarts: z.array(z.string()).optional(),
   /**
-   * Keyed like `peer` in the sources of intentions. A mesh gateway has all peers and partitions; a sidecar has those with an intention but no
-   * export of its service itself.
+   * Exports by peer or partition, keyed like `peer` in intention sources. A mesh gateway gets all consumers. A sidecar gets only the
+   * consumers that its intentions name, but to which its service is not exported under its own name.
    */
   consumerExports: z.record(z.string(), ConsumerExports).optional(),
   /** The app fails a check, and no server can report that to callers. The sidecar refuses new connections, so that they try other instances. */
@@ -112,7 +127,7 @@ export const Self = z.object({
   imports: z.array(z.object({ name: z.string(), services: z.array(ImportedService) })).optional(),
   maxInboundConnections: z.number().int().default(0),
   rateLimits: RateLimits.optional(),
-  /** A sidecar has only those of its `inboundPeers`. */
+  /** Limits for each peer. A sidecar gets only the limits of its `inboundPeers`. */
   peerLimits: z.array(PeerLimit).optional(),
   localConnectTimeoutMs: z.number().default(5000),
   /** Timeout of requests to the app; 0 for none. */
@@ -123,29 +138,32 @@ export const Self = z.object({
   localIdleTimeoutMs: z.number().optional(),
   /** Services that cannot be called, because an earlier registered name differs only in case. */
   unreachable: z.array(z.object({ service: z.string(), owner: z.string() })).optional(),
-  /** Absent if the metrics go to no other host. */
+  /** Settings for exposing metrics to other hosts; absent if there are none. */
   metrics: MetricsSettings.optional(),
-  /** Rules that the token of the proxy lacks: the services that they are about are left out. */
+  /** ACL rules that the proxy's token lacks. The services that these rules cover are left out of the snapshot. */
   missingRules: z.string().optional(),
-  /** Only if they are enabled. */
+  /** Absent unless access logs are enabled. */
   accessLogs: AccessLogs.optional(),
   tracing: Tracing.optional(),
   /** Why the settings for traces are refused. */
   tracingProblem: z.string().optional(),
-  /** For mesh TLS that it accepts, and that it dials. Absent without limits. */
+  /** TLS restrictions for inbound and (below) outbound mesh connections; absent if there are none. */
   incomingTls: TlsLimits.optional(),
   outgoingTls: TlsLimits.optional(),
-  /** See `outageToleranceKey`. Absent if it is not configured. */
+  /** The longest network outage that a connection with in-flight requests survives. Absent if not configured. */
   outageToleranceMs: z.number().optional(),
   /** The app gets no X-Forwarded-Client-Cert. */
   hidesClientCert: z.boolean().optional(),
   requestNormalization: RequestNormalization.optional(),
-  /** Absent if none is set. The proxies of isthmus ignore them. */
+  /** Settings that only Envoy uses; absent if none is set. */
   envoy: EnvoySettings.optional(),
 })
 export type Self = z.infer<typeof Self>
 
-/** CA roots of one trust domain; a peer's count only for its `exportedPartition`. Resource name: `names.localRoots` or the peer's name. */
+/**
+ * CA roots of one trust domain; a peer's roots are valid only for its `exportedPartition`. Resource name: `names.localRoots` or the peer's
+ * name.
+ */
 export const Roots = z.object({
   trustDomain: z.string(),
   peer: z.string(),
@@ -193,9 +211,15 @@ export const UpstreamResource = z.object({
   sni: z.string(),
   /** Accepted identities of the server, compared byte for byte. */
   spiffeIds: z.array(z.string()),
-  /** Names the caller if no import allows it this target. `spiffeIds` and `endpoints` are then empty, so no release can dial it. */
+  /**
+   * Set to the caller's name if no `imported-services` entry allows it to call this target. `spiffeIds` and `endpoints` are then empty, so
+   * no release can dial it.
+   */
   refusedCaller: z.string().optional(),
-  /** Why the peer refuses this caller, by its terms. It only explains failures, because terms may be stale. Without `spiffeIds`, the export has ended, too. */
+  /**
+   * Text that says why the peer no longer shares the service with this caller. It only explains failures, because the peer's report may be
+   * stale. If `spiffeIds` is empty, the export has ended too.
+   */
   shareEnd: z.string().optional(),
   connectTimeoutMs: z.number().default(5000),
   /** Overrides the proxy's request timeout; 0 for none. */
@@ -206,7 +230,7 @@ export const UpstreamResource = z.object({
   keepsHost: z.boolean().optional(),
   /** Name of the `endpoints` resource. */
   endpoints: z.string(),
-  /** Absent if not configured: the plan has the defaults. */
+  /** This setting and the next three are absent if not configured; the proxy then applies its defaults. */
   balance: Balance.optional(),
   limits: CircuitLimits.optional(),
   passiveHealthCheck: OutlierLimits.optional(),
@@ -230,14 +254,14 @@ export const ChainResource = z.object({
 })
 export type ChainResource = z.infer<typeof ChainResource>
 
-/** The reason for an address in the pod networks that does not lead into the mesh. A sidecar calls it in plaintext. */
+/** Refusal reason for an address in the pod networks that is not in the mesh. A sidecar connects to such an address in plaintext. */
 export const outsideMesh = 'outside'
 
 /** `reason` is `unknown`, `unexported`, `unavailable` or `outsideMesh`. */
 export const NameRefusal = z.object({ reason: z.string(), text: z.string() })
 export type NameRefusal = z.infer<typeof NameRefusal>
 
-/** Gets a share of the connections to a Kubernetes Service: an `upstream` or `chain` resource, or a pod without a sidecar. */
+/** One weighted destination of the connections to a Kubernetes Service: an `upstream` or `chain` resource, or a pod without a sidecar. */
 export const Backend = z.object({ upstream: z.string().optional(), plaintext: address.optional(), weight: z.number() })
 export type Backend = z.infer<typeof Backend>
 
@@ -263,7 +287,10 @@ export const Endpoint = z.object({
   port: z.number().int(),
   weight: z.number().int().default(1),
   healthy: z.boolean(),
-  /** Its node is cut off from the servers, or being evicted. It would hear neither of its removal nor of later revocations, so a removal closes its connections. */
+  /**
+   * True if the endpoint's node is cut off from the servers, or being evicted. Its proxy would learn neither of its removal nor of later
+   * revocations, so removing the endpoint closes its connections.
+   */
   isLost: z.boolean().optional(),
   /** Absent if unknown. */
   locality: Locality.optional(),
@@ -286,9 +313,9 @@ export const Endpoints = z.object({
   endpoints: z.array(Endpoint),
   /** If the endpoints are gateways: the known number of healthy instances behind them. */
   instances: z.number().int().optional(),
-  /** If they are gateways of this cluster: the addresses of the peer's gateways, to which they pass connections. */
+  /** If the endpoints are this cluster's gateways: the addresses of the peer's gateways, to which they forward connections. */
   behind: z.array(z.string()).optional(),
-  /** If they are gateways of this cluster: the IDs of their last hot restarts (mesh/catalog/gateway-restarts.ts). */
+  /** If the endpoints are this cluster's gateways: the IDs of their last hot restarts. A new ID drains the connections through them. */
   restarts: z.array(z.string()).optional(),
 })
 export type Endpoints = z.infer<typeof Endpoints>
@@ -301,19 +328,22 @@ export const SniRoute = z.object({
   sni: z.string(),
   service: z.string(),
   peer: z.string(),
-  /** Set, with an empty `peer`, for a service that is `imported` from this partition of the cluster; `*` for one that is `exported` to others. */
+  /**
+   * For routes between partitions, where `peer` is empty: the partition that an `imported` service comes from, or `*` for an `exported`
+   * one.
+   */
   partition: z.string().optional(),
   endpoints: z.string(),
   /** `exported` only: terminate TLS here, and route requests by the upstream or chain of this name. If absent, bytes pass through. */
   upstream: z.string().optional(),
-  /** The bytes that pass through are HTTP or gRPC: an endpoint that leaves tells its callers so. */
+  /** True if the passed-through traffic is HTTP or gRPC, so that an endpoint that shuts down can tell its callers itself. */
   hasRequests: z.boolean().optional(),
 })
 export type SniRoute = z.infer<typeof SniRoute>
 
 /** A service outside the mesh that a terminating gateway serves. Resource name: the service, as for its `intentions`. */
 export const LinkedService = z.object({
-  /** That of a sidecar of the service, without an app. */
+  /** The settings that a sidecar of the service would have, without an app. */
   self: Self,
   /** Names of the `jwt-provider` resources that its intentions refer to. */
   jwtProviders: z.array(z.string()),
@@ -326,27 +356,36 @@ export const LinkedService = z.object({
 })
 export type LinkedService = z.infer<typeof LinkedService>
 
-/** Reverse sessions of a gateway with one peer. Resource name: the peer's. */
+/**
+ * A gateway's settings for reverse sessions with one peer: connections that a gateway behind NAT opens to receive calls. Resource name: the
+ * peer's name.
+ */
 export const Reverse = z.object({
   /** `answer`: sessions are forbidden, and the gateway only answers the peer's probes. */
   role: z.enum(['dial', 'accept', 'answer']),
-  /** The peer's gateways: those to dial sessions to, or those to probe. */
+  /** The peer's gateways, to open sessions to or to probe. */
   gateways: z.array(address),
-  /** Of calls to the peer, as the cluster has last found it. */
+  /** Whether calls reach the peer directly or over reverse sessions, as the cluster last detected. */
   way: z.enum(peerWays),
-  /** Sidecars call the peer through the gateways here, whatever the way. */
+  /** True if `way` was ever `reverse`. Sidecars then keep calling the peer through the local gateways. */
   wasReverse: z.boolean().optional(),
 })
 export type Reverse = z.infer<typeof Reverse>
 
-/** The credentials of a guest, which only mesh gateways get. Resource name: the guest's. Its exports are in `Self.consumerExports`. */
+/**
+ * The credentials of a guest, a partner that calls with client certificates. Only mesh gateways get them. Resource name: the guest's name.
+ * Its exports are in `Self.consumerExports`.
+ */
 export const GuestResource = Guest.extend({ trustDomain: z.string() })
 export type GuestResource = z.infer<typeof GuestResource>
 
 /**
- * `exported`: local services under external names, on the WAN and LAN address. `server`: the peering servers, likewise. `internal`: local
- * services under internal names, LAN only. `imported`: services of peers (mode local), LAN only, each in its peer's trust domain.
- * `peer-server`: peering servers of clusters that this one dials, LAN only.
+ * The schema of each resource kind. The kinds of gateway routes are:
+ * - `exported`: local services under external names, on the WAN and LAN address.
+ * - `server`: this cluster's peering servers, on the WAN and LAN address.
+ * - `internal`: local services under internal names, LAN only.
+ * - `imported`: services of peers (mode local), LAN only, each in its peer's trust domain.
+ * - `peer-server`: peering servers of clusters that this one dials, LAN only.
  */
 const kinds = {
   self: Self,
@@ -355,7 +394,10 @@ const kinds = {
   upstream: UpstreamResource,
   chain: ChainResource,
   name: NameResource,
-  /** Real addresses that lead into the mesh, as `host:port`, and the `PodRanges` of each partition, in which others may. */
+  /**
+   * Real addresses that lead into the mesh, as `host:port`, and the `PodRanges` of each partition, which may contain further mesh
+   * addresses.
+   */
   captured: z.object({
     addresses: z.array(z.string()),
     podRanges: z.array(z.object({ networks: z.array(z.string()), ports: z.array(z.number()) })).optional(),
@@ -385,18 +427,21 @@ export interface SyncMarker {
   revision: number
   /** Set by agents that are not servers: how long ago a server confirmed the resources. */
   ageMs?: number | undefined
-  /** The snapshot is the one that the agent said it has (wire/snapshot-digest.ts). */
+  /** True if the snapshot equals the one whose digest the receiver sent, so that no resources were resent (wire/snapshot-digest.ts). */
   isHeld?: boolean | undefined
   /** The wall clock of the server, or a client agent's estimate of it. Earlier releases do not send it. */
   nowMs?: number | undefined
-  /** In the first `sync`, and in the one that completes a change of names (wire/name-subscriptions.ts). Earlier releases do not send it. */
+  /**
+   * Key for the next request that changes the subscribed names. It comes in the first `sync`, and in each one that completes such a change
+   * (wire/name-subscriptions.ts). Earlier releases do not send it.
+   */
   namesKey?: string | undefined
   asks?: Asks | undefined
 }
 
 /**
- * What a server wants of the proxy until the next `sync`, by subject: `traffic` (wire/traffic-report.ts), `taps` (records/tap.ts), `confirm` (wire/internal-api.ts). Agents pass it on unread and never store it.
- * A proxy ignores subjects that it does not know.
+ * Requests of a server to the proxy, valid until the next `sync`, by subject: `traffic` (wire/traffic-report.ts), `taps` (records/tap.ts),
+ * `confirm` (wire/internal-api.ts). Agents pass them on unread and never store them. A proxy ignores subjects that it does not know.
  */
 export const Asks = z.record(z.string(), z.unknown())
 export type Asks = z.infer<typeof Asks>

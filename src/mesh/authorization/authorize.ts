@@ -26,7 +26,9 @@ export interface Principal {
 
 export interface Decision {
   allow: boolean
-  /** `identity`: the caller is not a service that an intention could name. `peer-default`: also for other partitions. */
+  /**
+   * `identity` means that the caller is not a service that an intention could name. `peer-default` also covers callers in other partitions.
+   */
   reason: 'intention' | 'default' | 'peer-default' | 'identity'
   /** `web => api`, `peer:east/web => api`, `partition:b/web => api`; empty if no source matched. */
   rule: string
@@ -44,16 +46,16 @@ export interface Decision {
 
 export interface AuthorizeContext {
   localTrustDomain: string
-  /** Absent for `default`. */
+  /** The proxy's own partition; absent for `default`. */
   localPartition?: string | undefined
-  /** Other partitions of the local cluster whose callers may connect. Sources of the remaining ones never match. */
+  /** Other partitions of the local cluster whose callers may connect. Intention sources of any other partition never match. */
   partitions?: readonly string[] | undefined
   /** Peers whose callers may connect and whose trust bundle is known. Sources of other peers never match. */
   peers: ReadonlyMap<string, { trustDomain: string; exportedPartition: string }>
   defaultAction: 'allow' | 'deny'
   /** Local callers for which the default is `deny` in any case. */
   deniedByDefault?: readonly string[] | undefined
-  /** The service's protocol has requests. Otherwise, a source with L7 permissions denies. */
+  /** True if the service speaks HTTP or gRPC. Otherwise, a source with L7 permissions denies. */
   httpLike: boolean
 }
 
@@ -67,22 +69,25 @@ export interface Authorizer {
    * the first element of `xfcc` (the first X-Forwarded-Client-Cert line) then names the caller. For all others, `xfcc` is ignored.
    */
   authorizeForwarded(tlsPeer: Principal, xfcc: string | undefined, request: HttpFacts | undefined, tokens?: TokenReader): Decision
-  /** The source that decides about a caller; undefined if the default does. */
+  /** Returns the intention source that applies to a caller; undefined if the default action applies. */
   sourceOf(principal: Principal): Source | undefined
   /** Explains how `authorize` decides about a request. For diagnostics. */
   explain(principal: Principal, request: HttpFacts, tokens?: TokenExplainer): RuleView
-  /** Which source decides about which caller, for a proxy that judges by itself. The own partition is first. */
+  /**
+   * Lists which source applies to which caller, for a proxy such as Envoy that evaluates the rules itself. The proxy's own partition is
+   * first.
+   */
   callerRules(): CallerRules[]
 }
 
-/** For the callers of one partition of one trust domain. */
+/** The rules for the callers of one partition of one trust domain. */
 export interface CallerRules {
   trustDomain: string
   peer: string
   partition: string
-  /** For callers without a source, and for requests that no permission matches. */
+  /** Whether callers without a source, and requests that no permission matches, are allowed. */
   defaultAllow: boolean
-  /** Names that differ only in case are one element. `others` decides about the spellings that no source has. */
+  /** Sources by caller name. Names that differ only in case form one element, whose `others` applies to the spellings that no source has. */
   named: { spellings: Map<string, Source>; others: Source | undefined }[]
   otherwise: Source | undefined
 }
@@ -91,7 +96,7 @@ export interface CallerRules {
 export interface RuleView {
   /** `web => api`: the first source that matches the caller; empty if none does. */
   rule: string
-  /** A requirement for every caller that this one does not meet. */
+  /** Describes the JWT requirement that applies to every caller, if this request does not meet it. */
   unmet: string | undefined
   /** Every permission; empty if there are none, or if the path is malformed. */
   permissions: PermissionMatch[]
@@ -128,12 +133,12 @@ interface Side {
   peer: string
   partition: string
   defaultAllow: boolean
-  /** By folded name. */
+  /** Rules by lower-case caller name. */
   named: Map<string, NamedRule[]>
   /** Cached decisions by the exact name of the caller. */
   known: Map<string, Rule>
   otherwise: Rule
-  /** The rules for the callers that are denied by default, by their folded names. */
+  /** The callers in `deniedByDefault`, by lower-case name, and the rules that apply to them. */
   strict?: { callers: ReadonlySet<string>; side: Side }
 }
 
@@ -142,7 +147,7 @@ const partitionPrefix = names.partitionSource('')
 
 /** The callers of one partition of one trust domain. */
 interface Origin {
-  /** The `peer` of their sources. */
+  /** The value of `peer` in the intention sources for these callers. */
   key: string
   peer: string
   trustDomain: string
@@ -277,12 +282,12 @@ function compileSource(source: Source, fallback: Decision, httpLike: boolean): R
   }
 }
 
-/** The reason sent with a denial. Only callers of the own partition get the rule. */
+/** The reason sent with a denial. Only callers in the proxy's own partition are told the rule. */
 export function toldOf({ reason, rule, permission, unproven: needsToken }: Decision): string | undefined {
   if (reason === 'default') return 'no intention; default deny'
   if (reason !== 'intention' || rule.startsWith('peer:') || rule.startsWith(partitionPrefix)) return undefined
   const why = needsToken ? ', a token is needed' : permission === undefined ? '' : `, permission ${permission}`
-  // Used in a header, but service names may contain other characters than ASCII.
+  // The text goes into a header, but service names may contain non-ASCII characters.
   return `${rule}${why}`.replace(/[^ -~]/g, '?')
 }
 
@@ -290,17 +295,17 @@ const unknownCaller: Decision = { allow: false, reason: 'identity', rule: '' }
 const forUnknownCaller = plainRule(unknownCaller)
 const forPeers = plainRule(foreignDefault)
 
-/** Callers that an authorizer caches by URI. The cache is cleared when it is full. */
+/** Maximum number of callers that an authorizer caches. The cache is cleared when it is full. */
 export const authorizerLimits = { maxKnownCallers: 1024 } as const
 
 class CompiledAuthorizer implements Authorizer {
-  /** By realm. The own partition is first. */
+  /** Origins by realm (trust domain and partition). The proxy's own partition is first. */
   readonly #origins: ReadonlyMap<string, Origin>
   readonly #compile: (origin: Origin) => Side
   readonly #own: Side
   /** The sides that are compiled, by trust domain and partition. */
   readonly #byRealm = new Map<string, Map<string, Side>>()
-  /** Parsing a URI costs more than deciding, and few callers send most requests. */
+  /** Cache of parsed identities by URI. Parsing costs more than authorizing, and few callers send most requests. */
   readonly #known = new Map<string, Principal>()
 
   constructor(origins: ReadonlyMap<string, Origin>, compile: (origin: Origin) => Side) {

@@ -7,15 +7,18 @@ import type { ImportedServices } from '../config/imported-services.ts'
 import { coversService, serviceOfHost, servicePlaceholder, type ImportedHost } from '../names/imported-hosts.ts'
 import { nameKey } from '../names/service-name.ts'
 
-/** The members of an entry that decide who may call. */
+/** The fields of an `imported-services` entry that decide who may call. */
 export type Consent = Pick<ImportedServices, 'name' | 'services'>
 
-/** The entry that decides for `peer`: its own, or else `*`. */
+/** Returns the entry that applies to `peer`: the one with its name, or else `*`. */
 export function importEntryOf<T extends Consent>(entries: readonly T[], peer: string): T | undefined {
   return entries.find(each => each.name === nameKey(peer)) ?? entries.find(each => each.name === '*')
 }
 
-/** The items that cover a service add up. A caller is compared exactly, like the source of an intention that allows. A local service has the peer ''. */
+/**
+ * True if any row that covers the service lists the caller. The caller's name is compared exactly, like the source of an allow intention.
+ * Pass the peer '' for a local service, which is always allowed.
+ */
 export function mayImport(entries: readonly Consent[], caller: string, service: string, peer: string): boolean {
   const entry = peer === '' ? undefined : importEntryOf(entries, peer)
   return (
@@ -79,7 +82,7 @@ export function hostConflict(
   return undefined
 }
 
-/** Patterns of one peer agree on the service of every host. */
+/** True if two host patterns could lead one host to different services. Patterns of the same peer never do. */
 function patternsCollide(a: ImportedHost, b: ImportedHost): boolean {
   return a.peer !== b.peer && (coversService(a.service, b.service.slice(0, -1)) || coversService(b.service, a.service.slice(0, -1)))
 }

@@ -1,6 +1,6 @@
 /**
- * The intention sources that apply to one service, from its service-intentions entry and that of `*`, by descending precedence. Sent to
- * sidecars, and used by tests of intentions.
+ * Collects the intention sources that apply to one service, from its service-intentions entry and the `*` entry, by descending precedence.
+ * The result is sent to sidecars, and used by tests of intentions.
  */
 import type { Permission, ServiceIntentions } from '../config/intention-entry.ts'
 import { precedenceOf } from '../config/intention.ts'
@@ -13,7 +13,7 @@ type Source = Intentions['sources'][number]
 /** Key in an entry's Meta that enables audit mode: denied requests are counted, logged and allowed. */
 export const auditMeta = 'isthmus-audit'
 
-/** What operators are told wherever they write or list such an entry. */
+/** The warning that operators see wherever they write or list an entry in audit mode. */
 export function auditNote(service: string): string {
   return `the intentions of ${service} are in audit mode: every caller that they deny gets through, even where the default is to deny, and unlisted callers are authorized as usual`
 }

@@ -12,7 +12,7 @@ export type Claims = Readonly<Record<string, unknown>>
 
 /** The parts of a request in which tokens can be. */
 export interface TokenFacts {
-  /** Flat: lower-case name, value, … */
+  /** Headers as a flat list: lower-case name, value, name, value, and so on. */
   readonly headers: readonly string[]
   /** The path with its query. */
   readonly target?: string
@@ -36,7 +36,7 @@ export interface Token {
   signature: Uint8Array
 }
 
-/** The token of a login comes in a body, and may list hundreds of groups. */
+/** Maximum token lengths. A login token may be longer, because it comes in a request body and may list hundreds of groups. */
 export const tokenLimits = { length: 8192, loginLength: 256 * 1024 } as const
 
 export function parseToken(text: string, maxLength: number = tokenLimits.length): Token | undefined {
@@ -95,7 +95,7 @@ export function requirementHolds({ providers }: JwtRequirement, tokens: TokenRea
   return false
 }
 
-/** For diagnostics: what each provider's token lacks; undefined if the requirement is met. */
+/** For diagnostics: describes why each provider's token fails the requirement; undefined if the requirement is met. */
 export function unmetRequirement(requirement: JwtRequirement, tokens: TokenExplainer | undefined): string | undefined {
   if (tokens === undefined) return 'tokens cannot be read here'
   if (requirementHolds(requirement, tokens)) return undefined

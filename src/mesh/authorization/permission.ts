@@ -10,13 +10,13 @@ import { byteString, decodeEscapes, decodeUnreserved, withoutParameters, type Ju
 import { isPlainPath, lowerAscii, pathText } from '../match/text.ts'
 import type { HttpFacts } from '../match/http-facts.ts'
 
-/** `text` is the path as text in this form, `sent` the same as bytes. */
+/** Matches one form of a request's path, such as the raw or the decoded one. `text` is that form as text, and `sent` is the same as bytes. */
 type PathMatch = (text: string, form: keyof JudgedPath, sent: string) => boolean
 
 interface CompiledPermission {
   allow: boolean
   path: PathMatch | undefined
-  /** The path as lenient routers read it; only for a permission that can refuse. */
+  /** Matches the path as lenient routers do, ignoring case and a trailing slash. Set only for a permission that can deny. */
   lenientPath: PathMatch | undefined
   methods: ReadonlySet<string> | undefined
   headers: readonly HeadersMatch[]
@@ -34,7 +34,7 @@ export interface PermissionMatch {
   permission: number
   allow: boolean
   matches: boolean
-  /** What does not match: `method`, `path`, `header x-role`, or what the token lacks. */
+  /** Names the part that does not match: `method`, `path`, `header x-role`, or a problem with the token. */
   why: string
 }
 
@@ -44,7 +44,7 @@ export class Permissions {
   readonly #list: readonly CompiledPermission[]
   readonly #defaultAllow: boolean
   readonly #restricts: boolean
-  /** Some pattern for paths is not plain ASCII. */
+  /** True if a path pattern is a regex or not plain ASCII, so that paths must be converted to text before matching. */
   readonly #readsText: boolean
 
   constructor(permissions: readonly Permission[], defaultAllow: boolean) {
@@ -126,7 +126,10 @@ const firstHeader = partNames.length
 const formNames = ['raw', 'normalised', 'decoded', 'bare'] as const
 const lenientReading = 'the path differs only in case or by a slash at its end, which apps may ignore'
 
-/** Express and others serve `/ADMIN` and `/admin/` as `/admin`. Such a spelling is refused where the permission would refuse, and gains nothing by it. */
+/**
+ * Express and others serve `/ADMIN` and `/admin/` as `/admin`. So such a spelling is denied wherever the permission would deny the exact
+ * path, but is never allowed by it.
+ */
 function refusesLeniently(
   permission: CompiledPermission,
   facts: HttpFacts,
@@ -190,7 +193,10 @@ function compilePath(http: Permission['http']): PathMatch | undefined | typeof n
   return undefined
 }
 
-/** A regex says by itself whether case counts. */
+/**
+ * Compiles a path match that ignores case and, for an exact path, a trailing slash. A regex gets none, because it specifies case
+ * sensitivity itself.
+ */
 function compileLenientPath(http: Permission['http']): PathMatch | undefined {
   const pattern = http?.pathExact || http?.pathPrefix
   if (!pattern) return undefined

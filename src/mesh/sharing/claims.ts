@@ -1,6 +1,7 @@
 /**
- * Records which Kubernetes resources define the items of an entry (entry-items.ts), so that resources and commands can write the same entry. An item without
- * a claim was written by a command. `claims` is only stored: no API shows or accepts it.
+ * Records which Kubernetes resources define each item of a config entry, such as one intention source or one export (entry-items.ts). That
+ * record is a claim, and it lets resources and CLI commands write the same entry. An item without a claim was written by a command. The
+ * field `claims` is only stored: no API shows or accepts it.
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
@@ -8,7 +9,7 @@ import type { ConfigEntry } from '../config/config-entry.ts'
 import { hasItems, itemKey, itemsOf, peerOfItem, type Item, type ItemEntry } from './entry-items.ts'
 import { isSuspended, type Suspension } from './suspension.ts'
 
-/** A key in the metadata of entries and peerings: the resource that they come from. It replaces finalizers. */
+/** Metadata key of entries and peerings that names the Kubernetes resource they come from. It is used in place of finalizers. */
 export const sourceMeta = 'k8s-resource'
 
 export interface Claim {
@@ -52,7 +53,10 @@ export function withCommandsNeed<E extends ItemEntry>(entry: E, item: Item, isNe
   return claims[key] ? withClaims(entry, { ...claims, [key]: { ...claims[key], isOfCommand: isNeeded || undefined } }) : entry
 }
 
-/** Marks the grants and exports that commands have made under the suspension, so that a hasty share does not override the terms of a resource for ever. */
+/**
+ * Marks the intentions and exports that commands wrote while the resources were suspended, so that a resource can take them over again.
+ * Otherwise a hasty `share` command would override the resource's settings for ever.
+ */
 export function withStandIns<E extends ItemEntry>(entry: E, suspension: Suspension): E {
   const marked = itemsOf(entry).filter(item => {
     const service = item.type === 'export' ? item.service : entry.name
@@ -86,7 +90,10 @@ export function claimedChanges(stored: ItemEntry | undefined, next: ItemEntry | 
   })
 }
 
-/** Gives a command's version of an entry the claims that still apply. Changed items of the `overridden` peers become the command's. */
+/**
+ * Carries the claims that still apply over to a command's new version of an entry. Changed items of the `overridden` peers lose their
+ * claims, and so belong to the command.
+ */
 export function keepClaims<E extends ConfigEntry>(stored: ConfigEntry | undefined, next: E, overridden: readonly string[] = []): E {
   if (!stored || !hasItems(stored) || !hasItems(next)) return next
   if (!('claims' in next) && Object.keys(claimsOf(stored)).length === 0) return next

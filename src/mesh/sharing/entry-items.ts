@@ -6,7 +6,7 @@ import type { IntentionSource } from '../config/intention-entry.ts'
 import type { ServiceResolver } from '../config/routing-entry.ts'
 import { isMemberSubset } from './share-members.ts'
 
-/** The kinds that `share` and `import` write. An entry of another kind has one writer. */
+/** The kinds that the `share` and `import` commands write. An entry of any other kind has a single writer. */
 const itemKinds = ['exported-services', 'imported-services', 'service-defaults', 'service-intentions', 'service-resolver'] as const
 export type ItemKind = (typeof itemKinds)[number]
 export type ItemEntry = EntryOf<ItemKind>
@@ -54,7 +54,7 @@ export function peerOfItem(item: Item): string | undefined {
 export function itemsOf(entry: ItemEntry | undefined): Item[] {
   if (entry === undefined) return []
   const { items, fields } = split(entry)
-  // Defaults and imports have an effect also without a field.
+  // A service-defaults or imported-services entry has an effect even without any field, so it always has a settings item.
   const isImplied = !['service-defaults', 'imported-services'].includes(entry.kind) && isSameJson(fields, split(empty(entry)).fields)
   const meta = Object.entries(entry.meta ?? {}).map(([name, value]): Item => ({ type: 'meta', name, value }))
   return [...(isImplied ? [] : [{ type: 'settings', fields } as const]), ...meta, ...items]
@@ -90,7 +90,7 @@ function split(entry: ItemEntry): { items: Item[]; fields: object } {
   }
 }
 
-/** Undefined if the items make no entry. */
+/** Joins items into an entry. Returns undefined if there are no items, or no sources for a service-intentions entry. */
 export function entryOfItems(kind: ItemKind, name: string, items: readonly Item[]): ItemEntry | undefined {
   if (items.length === 0) return undefined
   const of = <T extends Item['type']>(type: T) => items.filter((each): each is Extract<Item, { type: T }> => each.type === type)

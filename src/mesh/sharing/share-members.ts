@@ -39,7 +39,7 @@ function isRedirect(entry: ServiceResolver | undefined, service: string, member:
   return isSameName(target, service) && serviceSubset === member && !datacenter
 }
 
-/** The entries that define these members, in addition to the present ones. Throws rather than replace anything handwritten. */
+/** Returns the entries that add these members to the existing ones. Throws rather than replace anything handwritten. */
 export function withMembers(entries: MemberEntries, service: string, members: readonly string[]): (ServiceResolver | ServiceDefaults)[] {
   if (members.length === 0) return []
   const main = entries.resolver(service) ?? ServiceResolver.parse({ kind: 'service-resolver', name: service })

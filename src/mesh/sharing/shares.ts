@@ -22,13 +22,16 @@ export interface ShareEntries extends MemberEntries {
   intentions: (service: string) => ServiceIntentions | undefined
 }
 
-/** `name` may be `*`. */
+/** A calling service of a peer. `name` may be `*`. */
 export interface PeerCaller {
   name: string
   peer: string
 }
 
-/** What is not given stays as it is, unless `replace` is set: sharing again never widens access by accident. */
+/**
+ * The conditions of a share. Omitted fields keep their stored values unless `replace` is set, so sharing again never widens access by
+ * accident.
+ */
 export interface ShareTerms {
   paths?: string[] | undefined
   methods?: string[] | undefined
@@ -37,18 +40,21 @@ export interface ShareTerms {
   replace?: boolean | undefined
   /** Like `replace`, but keeps the expiry and the limits. */
   replaceRequests?: boolean | undefined
-  /** Exported in addition to the present ones. */
+  /** Members (instances that peers call by their own names) to export in addition to the current ones. */
   members?: string[] | undefined
-  /** For all callers of the service, so `replace` keeps it. Empty removes it. */
+  /** Host header for all callers of the service, so `replace` keeps it. The empty string removes it. */
   hostHeader?: string | undefined
 }
 
-/** The denial that an expiry leaves. `beforeExpiry` is only stored: no API shows or accepts it, and earlier releases ignore it. */
+/**
+ * The denial that replaces an expired intention source. `beforeExpiry` holds the former terms. It is only stored: no API shows or accepts
+ * it, and earlier releases ignore it.
+ */
 export type ExpiredSource = IntentionSource & {
   beforeExpiry?: (Pick<IntentionSource, 'action' | 'permissions' | 'description'> & { members?: string[] }) | undefined
 }
 
-/** An entry without sources or services is to be deleted. */
+/** A changed config entry. The caller must delete an entry that has no sources or services left. */
 export type ShareEntry = ExportedServices | ServiceIntentions | ServiceResolver | ServiceDefaults
 
 export function grantsAccess({ action, permissions = [] }: Pick<IntentionSource, 'action' | 'permissions'>): boolean {
@@ -156,7 +162,7 @@ export function requestTermsOf(source: IntentionSource): { paths: string[]; meth
   return isSameJson(permissionsOf(terms) ?? [], grant.permissions ?? []) ? terms : undefined
 }
 
-/** Also if `*` exports the service, because that may be removed. */
+/** Adds an export under the service's own name, even if `*` already exports it, because the wildcard may be removed later. */
 function withExport(entry: ExportedServices, service: string, peer: string): ExportedServices {
   if (entry.services.some(row => isSameName(row.name, service) && row.consumers.some(each => each.peer === peer))) return entry
   const at = entry.services.findIndex(each => isSameName(each.name, service))
@@ -165,8 +171,9 @@ function withExport(entry: ExportedServices, service: string, peer: string): Exp
 }
 
 /**
- * Revokes the access of callers, by service; a caller without a name is the whole peer. One that a wildcard would still let in gets a denial.
- * A peer loses the export, and those of the members, with its last caller, unless an ExportedServices resource lists it.
+ * Revokes the access of callers, by service. A caller with an empty name stands for the whole peer. A caller that a wildcard would still
+ * allow gets a denial. When a peer's last caller is revoked, the exports of the service and its members to that peer are removed, unless a
+ * Kubernetes ExportedServices resource lists them.
  */
 export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, readonly PeerCaller[]>): ShareEntry[] {
   const remaining = (service: string) => {
@@ -180,7 +187,7 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
   let { exports } = entries
   const intentions = [...revoked].map(([service, callers]) => {
     const sources = remaining(service)
-    // By descending precedence.
+    // The sources for a peer, by descending precedence.
     const applying = (peer: string) => [...sources, ...remaining('*')].filter(each => each.peer === peer)
     const deciding = (caller: PeerCaller) => applying(caller.peer).find(each => isCaller(each, caller) || each.name === '*')
     const isAllowed = (caller: PeerCaller) => grantsAccess(deciding(caller) ?? {})
@@ -233,12 +240,15 @@ export function expiryOf(source: IntentionSource): string | undefined {
   return hasExpired(source) ? source.description!.slice(expiredMark.length).split(' ')[0] : source.expiresAt
 }
 
-/** A clock that was ahead has expired the source. */
+/** True if the source was expired before its time, by a clock that was ahead. */
 export function hasExpiredEarly(source: IntentionSource, nowMs: number): boolean {
   return hasExpired(source) && isEarly(Date.parse(expiryOf(source)!), nowMs)
 }
 
-/** The source as it allows calls, now or after a renewal. Undefined for a denial, and for an expired source whose terms are lost. */
+/**
+ * Returns the source in the form that allows calls, now or after a renewal. Undefined for a denial, and for an expired source whose terms
+ * are lost.
+ */
 function grantOf(source: ExpiredSource): IntentionSource | undefined {
   if (!hasExpired(source)) return source.action === 'deny' ? undefined : source
   // Earlier releases stored only the description. It is abridged and ambiguous, unless it says "all".
@@ -261,7 +271,10 @@ export function expiryText({ name }: ServiceIntentions, source: IntentionSource)
   return `the share of ${name} with ${source.name}@${source.peer} ${source.description}`
 }
 
-/** How to renew an expired source, or to extend one that will expire. Ends with the command, which for one that expired early keeps its end. */
+/**
+ * How to renew an expired source, or to extend one that will expire. The text ends with the command to run. For a source that expired
+ * early, that command keeps the original expiry time.
+ */
 export function renewalAdvice(entry: ServiceIntentions, source: IntentionSource, nowMs = Infinity): string {
   const verb = hasExpired(source) ? 'renew' : 'extend'
   const item = { type: 'source', source } as const
@@ -277,7 +290,7 @@ export function renewalAdvice(entry: ServiceIntentions, source: IntentionSource,
   return `${reason}, so add --path, --method and --rate to this command, or it allows all requests: ${command} --replace`
 }
 
-/** An expired source that the operator has also denied. */
+/** True for an expired source that the operator has also denied. */
 export function wasDenied(source: IntentionSource): boolean {
   return hasExpired(source) && /^[^(]*\(denied/.test(source.description!)
 }
@@ -287,7 +300,7 @@ export function withDenial(expired: IntentionSource): IntentionSource {
   return wasDenied(expired) ? expired : { ...expired, description: expired.description!.replace('(', '(denied; ') }
 }
 
-/** The denial keeps the limits, the former terms and the shared members, for a renewal. */
+/** Replaces an expired source by a denial, which keeps the limits, the former terms and the shared members for a renewal. */
 export function deniedIfExpired(source: IntentionSource, nowMs: number, members: string[] = []): ExpiredSource {
   const { name, peer, action, permissions, description, limits, expiresAt } = source
   if (!(peer && expiryMsOf(source) <= nowMs)) return source
@@ -308,7 +321,7 @@ export function expire(entries: ShareEntries, service: string, nowMs: number): S
   ]
 }
 
-/** Without `service`: all of them. */
+/** Removes the export of `service` to the peer, or all exports to the peer if `service` is undefined. */
 function withoutExport(entry: ExportedServices, service: string | undefined, peer: string): ExportedServices {
   const rows = entry.services.map(row =>
     isSameName(row.name, service ?? row.name) ? { ...row, consumers: row.consumers.filter(each => each.peer !== peer) } : row,

@@ -1,12 +1,15 @@
-/** On Kubernetes, `unshare --peer` leaves a suspension: no resource shares those services with the peer until `share --resume`. */
+/**
+ * A suspension stops Kubernetes resources from sharing services with a peer (exporting them and allowing its callers). `unshare --peer`
+ * creates it, and `share --resume` ends it.
+ */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { isSameName } from '../names/service-name.ts'
 
 export interface Suspension {
   peer: string
-  /** Absent for all services. */
+  /** The suspended services; absent if all are suspended. */
   services?: string[] | undefined
-  /** RFC 3339. */
+  /** When the suspension began, in RFC 3339. */
   since: string
 }
 
@@ -14,7 +17,7 @@ export function isSuspended(suspension: Suspension | undefined, service: string)
   return suspension !== undefined && (suspension.services?.some(each => isSameName(each, service)) ?? true)
 }
 
-/** Adds the services to the present suspension. None means all. */
+/** Adds services to the current suspension. An empty list means all services. */
 export function widened(present: Suspension | undefined, peer: string, services: readonly string[], since: string): Suspension {
   if (services.length === 0 || services.includes('*')) return { peer, since: present && !present.services ? present.since : since }
   const added = services.filter(each => !isSuspended(present, each))

@@ -1,6 +1,7 @@
 /**
- * The terms of the shares with one peer, as that peer may see them. The exporter lists only what it allows that peer at the services which it exports to
- * it: no denial, header value, JWT claim or other peer. The importer remembers which shares have ended, so the exporter need not name them.
+ * Terms are what an exporting cluster tells a peer about that peer's shares (exports plus intentions): which callers may call which
+ * services, with which limits and until when. The exporter lists only what it allows that peer at the services exported to it, and reveals
+ * no denial, header value, JWT claim or other peer. The importer remembers which shares have ended, so the exporter need not name them.
  */
 import * as z from 'zod'
 import { visible } from '../../lib/text/escaped-text.ts'
@@ -10,9 +11,9 @@ import { expiryOf, grantsAccess, hasExpired, pathText } from './shares.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
 
 export const termsLimits = {
-  /** The size of one peer's terms as JSON, which the importer stores in the record of the peering. */
+  /** Maximum size of one peer's terms as JSON, which the importer stores in the record of the peering. */
   bytes: 256 * 1024,
-  /** Ended shares that the importer remembers, and for how long. */
+  /** How many ended shares the importer remembers, and (below) for how long. */
   ended: 500,
   endedMs: 30 * 86_400_000,
 } as const
@@ -31,7 +32,7 @@ const Requests = z.object({
 export const Grant = z.object({
   service: name,
   protocol: z.enum(['tcp', 'http', 'http2', 'grpc']).catch('tcp'),
-  /** `*` for the importer's services without a grant of their own. */
+  /** The calling service. `*` stands for the importer's services that have no grant of their own. */
   caller: name,
   /** Absent if all requests are allowed. */
   requests: z.array(Requests).optional(),
@@ -40,13 +41,13 @@ export const Grant = z.object({
 })
 export type Grant = z.infer<typeof Grant>
 
-/** As a peer sends them. */
+/** Terms as the exporting peer sends them. */
 export const Terms = z.object({
   grants: z.array(Grant),
   /** The times at which shares with this peer have expired, without their names. They distinguish an expiry from a withdrawal, whatever the importer's clock says. */
   expiries: z.array(time),
   peerLimits: PeerLimit.omit({ peer: true }).optional(),
-  /** Some grants did not fit, so a missing one has not ended. */
+  /** True if some grants exceeded the size limit and were left out, so a missing grant does not mean that its share has ended. */
   isPartial: z.boolean().optional(),
 })
 export type Terms = z.infer<typeof Terms>
@@ -57,13 +58,13 @@ export interface EndedShare extends Pick<Grant, 'service' | 'protocol' | 'caller
   at: string
 }
 
-/** As the importer stores them. */
+/** Terms as the importer stores them. */
 export type KnownTerms = Omit<Terms, 'expiries'> & { ended: EndedShare[] }
 
 export interface ExportedName {
   name: string
   protocol: string
-  /** The services whose intentions authorize its calls. The first that allows a caller has its terms. */
+  /** The services whose intentions authorize calls to this name. The first one that allows a caller supplies that caller's terms. */
   authorizedBy: readonly string[]
 }
 
@@ -74,7 +75,7 @@ export function termsFor(
   limit: PeerLimit | undefined,
 ): Terms {
   const entries = new Map(intentions.map(each => [nameKey(each.name), each]))
-  // By descending precedence.
+  // The peer's intention sources for a service, by descending precedence.
   const sourcesAt = (service: string) =>
     [nameKey(service), '*'].flatMap(key => {
       const entry = entries.get(key)
@@ -85,7 +86,7 @@ export function termsFor(
     for (const sources of authorizedBy.map(sourcesAt)) {
       for (const caller of sources.map(each => each.source.name)) {
         const { source, needsJwt } = sources.find(each => each.source.name === caller || each.source.name === '*')!
-        // A caller that only a wildcard allows may be named because another rule denies it.
+        // Skip a caller that only a wildcard allows: its name may come from a rule that denies it, which the peer must not learn.
         if (source.name === caller && grantsAccess(source) && !grants.has(caller))
           grants.set(caller, { service, protocol: Grant.shape.protocol.parse(protocol), caller, ...allowedBy(source, needsJwt) })
       }
@@ -117,7 +118,10 @@ function utc(text: string | undefined): string | undefined {
   return Number.isNaN(ms) ? undefined : new Date(ms).toISOString().replace('.000Z', 'Z')
 }
 
-/** Adds the shares that `before` had and `next` lacks. A caller whose own grant gives way to `*` has lost nothing, unless it has expired. */
+/**
+ * Merges new terms into the stored ones, and records the shares that `before` had and `next` lacks as ended. A caller whose own grant is
+ * replaced by `*` has lost nothing, unless the grant expired.
+ */
 export function rememberTerms(before: KnownTerms | undefined, { expiries, ...next }: Terms, nowMs: number): KnownTerms {
   const keyOf = ({ service, caller }: Pick<Grant, 'service' | 'caller'>) => JSON.stringify([nameKey(service), caller])
   const granted = new Set(next.grants.map(keyOf))
@@ -134,7 +138,7 @@ export function rememberTerms(before: KnownTerms | undefined, { expiries, ...nex
   return { ...next, ended: ended.slice(-termsLimits.ended) }
 }
 
-/** The grant or the ended share that applies to a caller. Its own comes before that of `*`. */
+/** The grant or the ended share that applies to a caller. An entry for the caller's own name takes precedence over `*`. */
 export function shareOf(terms: KnownTerms | undefined, service: string, caller: string): Grant | EndedShare | undefined {
   const all = [...(terms?.grants ?? []), ...(terms?.ended ?? [])].filter(each => isSameName(each.service, service))
   return all.find(each => each.caller === caller) ?? all.find(each => each.caller === '*')
@@ -145,7 +149,7 @@ export function endedShareOf(terms: KnownTerms | undefined, service: string, cal
   return found && 'how' in found ? found : undefined
 }
 
-/** Has no text of the peer but a validated time, so it may go into a header or a log line. */
+/** Describes how a share ended. The only text from the peer is a validated time, so the result is safe in a header or a log line. */
 export function endText({ how, at }: Pick<EndedShare, 'how' | 'at'>, peer: string): string {
   return how === 'expired' ? `the share expired at ${at}` : `${peer} withdrew the share at ${at}`
 }
@@ -154,7 +158,7 @@ export function endAdvice({ how }: Pick<EndedShare, 'how'>, peer: string): strin
   return `ask the operator of ${peer} to ${how === 'expired' ? 'renew it' : 'share it again'}`
 }
 
-/** Undefined without terms, and for a share that has ended. */
+/** Describes a caller's terms. Returns undefined if they are unknown, or if the share has ended. */
 export function termsText(terms: KnownTerms | undefined, service: string, caller: string): string | undefined {
   const share = shareOf(terms, service, caller)
   if (share === undefined) return terms && !terms.isPartial ? `its terms list no share of ${service} for ${caller}` : undefined

@@ -13,8 +13,10 @@ export const freshnessStates = ['FRESH', 'STALE', 'FROZEN'] as const
 export type FreshnessState = (typeof freshnessStates)[number]
 
 /**
- * `digest`: the peer's digest of everything it exports matched. `resync`: the first set of the service on a stream, where everything is
- * sent, or one that was requested again. `received`: sent as a change.
+ * How the data was confirmed:
+ * - `digest`: the peer's digest of everything that it exports matched.
+ * - `resync`: the peer sent the service's instances at the start of a stream, where it sends everything, or again on request.
+ * - `received`: the peer sent the instances as a change.
  */
 export const evidences = ['digest', 'resync', 'received'] as const
 export type Evidence = (typeof evidences)[number]
@@ -22,9 +24,9 @@ export type Evidence = (typeof evidences)[number]
 export const freshnessLimits = {
   /** Interval of digests. */
   digestMs: 15_000,
-  /** Two intervals plus time to compute and send, so that one digest may be lost. */
+  /** Data is FRESH for two digest intervals plus time to compute and send, so that one digest may be lost. */
   freshMs: 35_000,
-  /** Four intervals. */
+  /** Data is FROZEN after four digest intervals without a confirmation. */
   frozenMs: 60_000,
   /** Heartbeats are sent every 15 s. After three missing ones, the stream counts as dead. */
   silentMs: 45_000,
@@ -32,7 +34,7 @@ export const freshnessLimits = {
 
 export const Freshness = z.object({
   state: z.enum(freshnessStates),
-  /** null: not known since this process started. */
+  /** Age of the data; null if it was not confirmed since this process started. */
   ageMs: z.number().nullable(),
   evidence: z.enum(evidences).nullable(),
 })

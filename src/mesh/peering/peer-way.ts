@@ -1,23 +1,29 @@
-/** The two ways of calls between peers, and the setting that forbids one of them. */
+/**
+ * Calls reach a peer either directly or over reverse sessions, which a gateway behind NAT opens to receive calls. This file also has the
+ * setting that forbids reverse sessions.
+ */
 
-/** How calls reach a cluster: at the addresses of its gateways, or over the sessions that those have dialled to the callers' gateways. */
+/**
+ * How calls reach a cluster: at its gateways' addresses (`direct`), or over sessions that its gateways opened to the callers' gateways
+ * (`reverse`).
+ */
 export const peerWays = ['direct', 'reverse'] as const
 export type PeerWay = (typeof peerWays)[number]
 
-/** Most gateways of a peer that are dialled or probed. */
+/** Maximum number of a peer's gateways that are dialled or probed. */
 export const maxReverseGateways = 16
 
-/** What the cluster that made the token tells the other one. */
+/** Gateway information that the cluster which generated the peering token sends to the dialing cluster. */
 export interface GatewayOffer {
-  /** `host:port` of each of its gateways. */
+  /** `host:port` of each of the sender's gateways. */
   gateways: string[]
-  /** Of its calls to the other one. */
+  /** How the sender's calls reach the dialing cluster. */
   way: PeerWay
 }
 
 export const reverseKey = 'isthmus_reverse_sessions'
 
-/** Unless `Config` of proxy-defaults turns them off for the cluster. */
+/** True unless `Config` of proxy-defaults turns reverse sessions off for the cluster. */
 export function allowsReverse(defaults: { config?: Record<string, unknown> | undefined } | undefined): boolean {
   const value = defaults?.config?.[reverseKey]
   return value !== false && value !== 'false'

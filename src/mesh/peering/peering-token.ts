@@ -9,7 +9,7 @@ import type { Locality } from '../catalog/node.ts'
 export interface PeeringToken {
   /** Roots of the acceptor. Empty means plaintext, which a dialer must allow explicitly. */
   ca: string[]
-  /** If not empty, only these are dialled. */
+  /** If not empty, these addresses are dialled instead of `serverAddresses`. */
   manualServerAddresses: string[]
   serverAddresses: string[]
   serverName: string
@@ -66,7 +66,7 @@ export function decodeToken(text: string): TokenResult {
   return problem === undefined ? { ok: true, token: read } : refuse(problem)
 }
 
-/** True if this is the beginning of a token. The errors of `decodeToken`, which are Consul's, do not tell that. */
+/** True if the text is a truncated token. The errors of `decodeToken` match Consul's, and do not reveal that. */
 export function isCutShort(text: string): boolean {
   const sent = text.replace(/[\r\n]/g, '')
   const bytes = decodeBase64(sent.slice(0, sent.length - (sent.length % 4)))
@@ -169,7 +169,7 @@ function emptyToken(): PeeringToken {
   }
 }
 
-/** Keys in lower case. Of two spellings the last one counts, as in Go. */
+/** Converts keys to lower case. If two keys differ only in case, the last one wins, as in Go. */
 function fold(input: Record<string, unknown>): Fields {
   const out: Fields = Object.create(null) as Fields
   for (const [key, value] of Object.entries(input)) out[key.toLowerCase()] = value

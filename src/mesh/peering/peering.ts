@@ -55,7 +55,7 @@ export const Peering = z.object({
     lastReceive: null,
     lastSend: null,
   }),
-  /** Only in isthmus, and only if one of them is `reverse`: the ways of calls to the peer and from it. */
+  /** Only in isthmus: whether calls to and from the peer go directly or over reverse sessions. Absent if both are direct. */
   ways: z.object({ outgoing: z.enum(peerWays), incoming: z.enum(peerWays) }).optional(),
   /** Only in isthmus, and only when a single peering is read: what is missing or refused, and what to do. */
   warnings: z.array(z.string()).optional(),
@@ -77,19 +77,25 @@ export interface PeeringServers {
 
 /** The stored form, with data for gateways that no API shows. */
 export type StoredPeering = Peering & {
-  /** Set for a guest. `isConverting`: a peering token was generated, and the first trust bundle of its peer ends the guest. */
+  /**
+   * Set for a guest. `isConverting` means that a peering token was generated; the peer's first trust bundle then turns the guest into a
+   * peer.
+   */
   guest?: (Guest & { isConverting?: boolean }) | undefined
-  /** Dialers only. If not empty, only these are dialled. */
+  /** Dialers only. If not empty, these addresses are dialled instead of `peerServerAddresses`. */
   manualServerAddresses?: string[]
   /** Dialers only: addresses that the peer no longer lists, kept until a listed one has answered. */
   formerServerAddresses?: string[]
   /** Dialers only: the servers of a token that is being redeemed. The rest of the record may still describe the previous token. */
   exchanging?: PeeringServers
-  /** Dialers only, and only of an isthmus. */
+  /** Dialers only: the gateways that the peer offers for reverse sessions. Only an isthmus peer sends them. */
   offer?: GatewayOffer
-  /** Only of an isthmus that sends them. */
+  /** The peer's report of which local callers may call its services, and with which limits. Only an isthmus peer sends it. */
   terms?: KnownTerms | undefined
-  /** Acceptors only: the way of calls to the peer, the gateway that has found it, and whether it was ever `reverse`. */
+  /**
+   * Acceptors only: whether calls reach the peer directly or over reverse sessions, which gateway detected that, and whether it was ever
+   * `reverse`.
+   */
   found?: { way: PeerWay; gateway: string; wasReverse?: boolean }
 }
 
@@ -102,7 +108,7 @@ export function dialledServers({
   return { serverName: peerServerName, addresses: manualServerAddresses.length > 0 ? manualServerAddresses : peerServerAddresses }
 }
 
-/** What a peer says about its CA. The first bundle fixes `trustDomain`. */
+/** A peer's CA roots, as the peer reports them. The first bundle fixes `trustDomain`. */
 export const TrustBundle = z.object({
   peer: z.string(),
   trustDomain: z.string(),
@@ -111,13 +117,13 @@ export const TrustBundle = z.object({
 })
 export type TrustBundle = z.infer<typeof TrustBundle>
 
-/** One side has deleted it: it has no stream, exports nothing, and its imported data is removed. */
+/** True if either side has deleted the peering. It then has no stream and exports nothing, and its imported data is removed. */
 export function hasEnded({ state }: { state: string }): boolean {
   return state === 'TERMINATED' || state === 'DELETING'
 }
 
 export interface PeerClock {
   peer: string
-  /** How far its clock is ahead. Absent if its certificate was refused for its dates. */
+  /** How far the peer's clock is ahead. Absent if the peer's certificate was refused because of its validity dates. */
   skewMs?: number
 }

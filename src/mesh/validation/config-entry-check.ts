@@ -279,7 +279,7 @@ function checkIntentions(entry: ServiceIntentions): string | undefined {
   return undefined
 }
 
-/** The problem as text after `Sources[i]`. */
+/** Returns the problem of an intention source, as text to append to `Sources[i]`. */
 function checkSource(source: ServiceIntentions['sources'][number], toAll: boolean): string | undefined {
   const { name, peer, action = '', permissions = [] } = source
   if (name === '') return '.Name is required'

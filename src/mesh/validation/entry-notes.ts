@@ -1,4 +1,7 @@
-/** Settings of config entries that are stored but have no effect, each with what happens instead. Writing one returns this as a warning. */
+/**
+ * Produces the warnings (notes) for writing a config entry: each names a setting that is stored but has no effect, and says what happens
+ * instead.
+ */
 import { auditMeta, auditNote } from '../authorization/intention-sources.ts'
 import { defaultPartition } from '../names/partition-name.ts'
 import { isHttpLike } from '../config/protocol.ts'
@@ -19,7 +22,7 @@ import { formatNotes } from '../records/log-format.ts'
 import { isTracingKey, tracingNotes } from '../config/tracing-settings.ts'
 import { headerNotes } from './header-notes.ts'
 
-/** The notes of an entry are sent in one header. */
+/** Limited, because all warnings for an entry are sent in one HTTP header. */
 const maxNameNotes = 5
 const maxKeyNotes = 20
 
@@ -32,7 +35,7 @@ export function entryNotes(entry: ConfigEntry, { mayHaveEnvoys = true } = {}): s
   ]
 }
 
-/** Where a restriction ends, although its writer may expect more. */
+/** Warns where a restriction covers less than the entry's author may expect. */
 function* boundaryNotes(entry: ConfigEntry): Iterable<string> {
   if (entry.kind === 'mesh' && entry.transparentProxy.meshDestinationsOnly)
     yield "MeshDestinationsOnly does not restrict UDP, such as QUIC, or connections to the host's own addresses: use a firewall for those"
@@ -67,7 +70,7 @@ function notesByKind(entry: ConfigEntry): string[] {
   return [...notesOfRows(notes), ...shortTimeoutNotes(entry), ...(entry.kind === 'proxy-defaults' ? recordingNotes(entry) : [])]
 }
 
-/** For an ingress gateway of another partition than `default` that uses the cluster's CA. */
+/** Warns if an ingress gateway outside the default partition serves TLS with a certificate from the cluster's CA. */
 export function sharedCaNotes(entry: ConfigEntry, partition: string): string[] {
   if (entry.kind !== 'ingress-gateway' || partition === defaultPartition) return []
   if (!entry.tls.enabled && !entry.listeners?.some(({ tls }) => tls?.enabled)) return []
@@ -76,7 +79,7 @@ export function sharedCaNotes(entry: ConfigEntry, partition: string): string[] {
   ]
 }
 
-/** For a resolver that leads to a datacenter other than `own`. */
+/** Warns if a resolver leads to a datacenter other than `own`. */
 export function datacenterNotes(entry: ConfigEntry, own: string): string[] {
   if (entry.kind !== 'service-resolver') return []
   const ofFailover = Object.values(entry.failover ?? {}).flatMap(({ datacenters = [], targets = [] }) => [
@@ -88,7 +91,10 @@ export function datacenterNotes(entry: ConfigEntry, own: string): string[] {
   return other === undefined ? [] : [`no call goes to the datacenter ${JSON.stringify(other)}: ${instead}`]
 }
 
-/** Commands and pages write a peer's service as `web@east` or `peer:east/web`. In an entry, that is the name of a local service. */
+/**
+ * Warns of intention names that do not match as intended. Commands and UI pages write a peer's service as `web@east` or `peer:east/web`,
+ * but in an entry that is the name of a local service.
+ */
 function intentionNameNotes({ name, sources }: Extract<ConfigEntry, { kind: 'service-intentions' }>): string[] {
   const ofPeer = /@|^peer:/
   const local = (text: string) => `${JSON.stringify(text)} is treated as the name of a service of this cluster`
@@ -118,7 +124,7 @@ export function notesOfRows(rows: readonly Row[]): string[] {
   return rows.flatMap(([name, value, instead]) => (isSet(value) ? [`${name} changes nothing here: ${instead}`] : []))
 }
 
-/** What entries with defaults and registrations of proxies have in common. */
+/** Rows for the settings that proxy-defaults, service-defaults and proxy registrations have in common. */
 export function sharedRows({ envoyExtensions }: { envoyExtensions?: unknown }): Row[] {
   return [['EnvoyExtensions', envoyExtensions, notForEnvoys]]
 }

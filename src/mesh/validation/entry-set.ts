@@ -17,7 +17,7 @@ export class EntrySet implements ChainEntries {
   readonly #entries: ReadonlyMap<string, ConfigEntry>
   readonly #byKind = new Map<ConfigEntryKind, ConfigEntry[]>()
 
-  /** Without `partition`, it is the one whose exports are among the entries, or `default`. */
+  /** `partition` defaults to the name of the exported-services entry among `entries`, or else to `default`. */
   constructor(entries: Iterable<ConfigEntry>, partition?: string) {
     this.#entries = new Map(Array.from(entries, entry => [keyOf(entry.kind, configEntryName(entry)), entry]))
     this.partition = partition ?? this.exports?.name ?? defaultPartition
@@ -31,7 +31,10 @@ export class EntrySet implements ChainEntries {
     return partition === undefined ? this : new EntrySet(this.#entries.values(), partition)
   }
 
-  /** Deletes first, then writes. As in the store, a new entry is the youngest: of routes that match alike, the oldest counts. */
+  /**
+   * Returns a copy with `remove` deleted and then `write` written. As in the store, a new entry gets the highest `createIndex`, which
+   * matters because the oldest of equally matching routes wins.
+   */
   changed(write: readonly ConfigEntry[], remove: readonly EntryName[]): EntrySet {
     const gone = new Set(remove.map(({ kind, name }) => keyOf(kind, name)))
     const kept = new Map([...this.#entries].filter(([key]) => !gone.has(key)))
@@ -68,7 +71,7 @@ function keyOf(kind: ConfigEntryKind, name: string): string {
   return `${kind}/${nameKey(name)}`
 }
 
-/** Parses and checks an entry and returns its stored form, or the problem. Without `own`, it is in the partition that it names. */
+/** Parses and checks an entry and returns its stored form, or the problem. `own` defaults to the partition that the entry names. */
 export function readEntry(
   input: unknown,
   own = partitionOfEntry(input),

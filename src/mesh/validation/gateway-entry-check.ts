@@ -75,7 +75,7 @@ function* ingressProblems({ listeners, tls, defaults }: IngressGateway): Iterabl
       if (protocol === 'tcp' && hosts?.length) yield `Associating hosts to a service is not supported for the tcp protocol ${at}`
       if (name === '') yield `Service name cannot be blank ${at}`
       if (name === '*' && hosts?.length) yield `Associating hosts to a wildcard service is not supported ${at}`
-      // Without Hosts, namesakes in two partitions would have the same host.
+      // Without Hosts, services of the same name in two partitions would get the same host.
       const key = hosts?.length ? dialledName({ name, partition }) : name
       if (names.has(key)) yield `Service ${name} cannot be added multiple times ${at}`
       names.add(key)

@@ -1,4 +1,4 @@
-/** The header changes of an entry that proxies would ignore, so that its writer learns of them. */
+/** Warns of header modifications in a config entry that proxies would ignore. */
 import { isObject } from '../../lib/shape.ts'
 import { compileHeaderEdit, compileRequestEdit } from '../match/header-edit.ts'
 import { hostHeaderMeta, isHostHeader } from '../match/host-rewrite.ts'

@@ -1,4 +1,7 @@
-/** Finds the calls that are still allowed after a revocation, or allowed again after a restore. Each comes with the command that ends it. */
+/**
+ * Finds the calls that are still allowed after a revocation, or allowed again after a restore. Each finding comes with the command that
+ * revokes the access.
+ */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { auditMeta } from '../authorization/intention-sources.ts'
@@ -14,16 +17,16 @@ export interface OpenAccess {
 
 export interface AccessRules {
   intentions: readonly ServiceIntentions[]
-  /** For local callers that no intention matches. */
+  /** Whether local callers that no intention matches are allowed. */
   allowsByDefault: boolean
-  /** See `Observed.namespaces`. */
+  /** The Kubernetes namespace of each service in the mode `observe`, by lower-case service name. */
   observed?: ReadonlyMap<string, string>
   /** Whether an export lets that peer or partition reach the service, which may be `*`. */
   isExported(service: string, to: Origin): boolean
   nowMs: number
 }
 
-/** Neither is set for this partition. */
+/** Where a caller is. Neither field is set for a caller in this partition. */
 export type Origin = Pick<IntentionSource, 'peer' | 'partition'>
 type Caller = Origin & { name: string }
 
@@ -44,7 +47,7 @@ export function rulesOf(entries: readonly (ServiceIntentions | undefined)[]): Ru
   return entries.flatMap(entry => entry?.sources.map(source => ({ service: entry.name, source })) ?? [])
 }
 
-/** The rules of `after` that are new or have other terms. With the sides exchanged: those that are gone or were changed. */
+/** The rules of `after` that are new or have other terms. Swap the arguments to get the rules that were removed or changed. */
 export function changedRules(before: readonly Rule[], after: readonly Rule[]): Rule[] {
   const former = new Map(before.map(each => [ruleKey(each), each.source]))
   return after.filter(each => !isSameJson(former.get(ruleKey(each)), each.source))
@@ -56,13 +59,13 @@ export function revokedRules(before: readonly Rule[], after: readonly Rule[]): R
   return [...before.filter(each => !present.has(ruleKey(each))), ...changedRules(before, after).filter(each => !grantsAccess(each.source))]
 }
 
-/** What lets this caller reach this service now. Both may be `*`. */
+/** Lists everything that currently lets the caller reach the service. Both names may be `*`. */
 export function accessOf(caller: Caller, service: string, rules: AccessRules): OpenAccess[] {
   const entries = rules.intentions.filter(each => overlaps(each.name, service))
   const matching = rulesOf(entries).filter(({ source }) => originKey(source) === originKey(caller) && overlaps(source.name, caller.name))
   const covers = (rule: Rule, name: string, called: string) =>
     (rule.source.name === '*' || isSameName(rule.source.name, name)) && (rule.service === '*' || isSameName(rule.service, called))
-  // The called service counts before the caller.
+  // An exact destination outranks an exact source.
   const precedence = (rule: Rule) => 2 * Number(rule.service !== '*') + Number(rule.source.name !== '*')
   const denials = matching.filter(each => !grantsAccess(each.source))
   const open = matching.flatMap(rule => {
@@ -87,7 +90,7 @@ function observing(service: string, { observed = new Map() }: AccessRules): Open
   }))
 }
 
-/** The shares that a peer keeps: each at the `changed` services, and the others in one item. */
+/** Lists the access that a peer still has: in detail for the `changed` services, and as one summary for all others. */
 export function accessOfPeer(peer: string, changed: readonly string[], rules: AccessRules): OpenAccess[] {
   const anyCaller = { name: '*', peer }
   const isShared = ({ service, source }: Rule) => source.peer === peer && isInForce(source, rules) && rules.isExported(service, source)
@@ -98,7 +101,7 @@ export function accessOfPeer(peer: string, changed: readonly string[], rules: Ac
   return [...[...new Set(changed)].flatMap(service => accessOf(anyCaller, service, rules)), ...(others.length > 0 ? [summary] : [])]
 }
 
-/** The grants of a peer or partition at a service that is not exported to it. An export would bring them back. */
+/** Lists the intentions that allow a peer or partition to call a service that is not exported to it. A new export would reactivate them. */
 export function dormantAccess(origin: Origin, service: string, rules: AccessRules): OpenAccess[] {
   const dormant = rulesOf(rules.intentions).filter(
     each =>

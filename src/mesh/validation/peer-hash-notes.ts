@@ -1,9 +1,9 @@
-/** Warns of hash policies that callers of a peer do not get: a gateway that passes TLS on sees connections, not requests. */
+/** Warns of hash policies that do not apply to a peer's callers: a gateway that passes TLS through sees connections, not requests. */
 import { consumersIn } from '../routing/exported.ts'
 import { isSameName } from '../names/service-name.ts'
 import type { ConfigEntry } from '../config/config-entry.ts'
 
-/** Notes for writing a resolver or the exports. `stored` returns the entries that there are. */
+/** Returns the warnings for writing a resolver or the exported-services entry. `stored` returns the existing config entries. */
 export function peerHashNotes(entry: ConfigEntry, stored: () => readonly ConfigEntry[]): string[] {
   if (entry.kind !== 'service-resolver' && entry.kind !== 'exported-services') return []
   const all = [entry, ...stored().filter(each => each.kind !== entry.kind)]

@@ -1,6 +1,6 @@
 /**
- * Members of a registration that have no effect, each with the reason. The agent stores them all the same, as
- * Consul does. Registering such a service returns the notes as a warning.
+ * Finds the fields of a service registration that have no effect, each with the reason. The agent stores them anyway, as Consul does, and
+ * returns these notes as a warning.
  */
 import type { ZodType } from 'zod'
 import { decode } from '../../lib/shape.ts'
@@ -65,7 +65,7 @@ export const proxySettings: Readonly<Record<string, Judge>> = {
   ...metricsKeys,
 }
 
-/** `datacenter`: that of the cluster. Without it, upstreams in other datacenters are not noted. */
+/** `datacenter` is the cluster's own. Without it, upstreams in other datacenters cause no warning. */
 export function registrationNotes(definition: ServiceDefinition, datacenter?: string): string[] {
   const { kind = '', proxy, connect } = definition
   const sidecar = connect?.sidecarService

@@ -1,7 +1,8 @@
 /**
- * `ExpiresAt`, `Limits` and `PeerLimits` restrict callers, and Consul's clients drop them when they read an entry and write it back. So a write that
- * omits one keeps it, and only an empty value removes it. Clients older than Consul 1.17 also drop `RateLimits`, which a newer one removes by omitting it:
- * that is kept only from an entry that was read, as its `ModifyIndex` shows.
+ * Keeps a config write from removing restrictions by accident. Consul's clients drop `ExpiresAt`, `Limits` and `PeerLimits` when they read
+ * an entry and write it back. So a write that omits one of these fields keeps the stored value, and only an empty value removes it.
+ * Clients older than Consul 1.17 also drop `RateLimits`, but newer clients omit it to remove it. So `RateLimits` is kept only if the
+ * written entry has a `ModifyIndex`, which shows that it was read first.
  */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { EntrySet } from './entry-set.ts'
@@ -13,10 +14,10 @@ import type { IntentionSource } from '../config/intention-entry.ts'
 import { quotaText } from '../config/quotas.ts'
 import { grantsAccess, hasExpired, pathText, withDenial, withStoredTerms } from '../sharing/shares.ts'
 
-/** The notes of an entry are sent in one header. */
+/** Limited, because all warnings for an entry are sent in one HTTP header. */
 const maxNotes = 5
 
-/** What a write of `entry` over `stored` means. Both are normalized. */
+/** Returns `entry` plus the restrictions of `stored` that it omits. Both entries must be normalized. */
 export function keepRestrictions(stored: ConfigEntry | undefined, entry: ConfigEntry): ConfigEntry {
   if (entry.kind === 'mesh') {
     const peerLimits = entry.peerLimits ?? (stored?.kind === 'mesh' ? stored.peerLimits : undefined)
@@ -39,7 +40,7 @@ export function keepRestrictions(stored: ConfigEntry | undefined, entry: ConfigE
 function keptSource(before: IntentionSource | undefined, source: IntentionSource): IntentionSource {
   const given = source.limits ?? before?.limits
   const limits = quotaText(given) ? given : undefined
-  // Neither a copy from before the expiry, nor a denial and then an allow, may renew the share.
+  // An expired source must not be renewed by writing back a copy from before the expiry, nor by writing a denial and then an allow.
   if (source.expiresAt === undefined && before && hasExpired(before))
     return { ...(grantsAccess(source) || hasExpired(source) ? before : withDenial(before)), limits }
   return { ...withStoredTerms(source, before), expiresAt: (source.expiresAt ?? before?.expiresAt) || undefined, limits }
@@ -50,7 +51,10 @@ export function omittedRestrictions(stored: ConfigEntry | undefined, entry: Conf
   return missing(keepRestrictions(stored, entry), entry)
 }
 
-/** `entry` is undefined for a deletion. A write that `isComplete` keeps nothing that it omits. */
+/**
+ * Returns warnings about the restrictions that a write keeps or removes. `entry` is undefined for a deletion. With `isComplete`, the write
+ * keeps nothing that it omits.
+ */
 export function restrictionNotes(stored: ConfigEntry | undefined, entry: ConfigEntry | undefined, { isComplete = false } = {}): string[] {
   const omitted = entry && !isComplete ? omittedRestrictions(stored, entry) : []
   const hasDatedDenial = sourcesOf(entry).some(each => each.expiresAt && each.action === 'deny')
@@ -61,7 +65,10 @@ export function restrictionNotes(stored: ConfigEntry | undefined, entry: ConfigE
   ]
 }
 
-/** An expiry removes the export, and a write of intentions, which needs other permissions, does not restore it. `next` is as it will be stored. */
+/**
+ * Warns if a write renews an expired source whose export is gone. An expiry removes the export, and writing intentions, which needs other
+ * permissions, does not restore it. `next` is the entry as it will be stored.
+ */
 export function renewalNotes(stored: ConfigEntry | undefined, next: ConfigEntry, exports: () => ExportedServices | undefined): string[] {
   if (next.kind !== 'service-intentions' || next.name === '*') return []
   const expired = new Set(sourcesOf(stored).filter(hasExpired).map(callerOf))
@@ -76,7 +83,7 @@ export function renewalNotes(stored: ConfigEntry | undefined, next: ConfigEntry,
     })
 }
 
-/** What a change does to limits and expiries, which no tested call shows. */
+/** Describes how a change affects limits and expiries, which testing individual calls would not reveal. */
 export function* restrictionWarnings(before: EntrySet, after: EntrySet): Iterable<string> {
   for (const stored of [...before.all('service-intentions'), ...before.all('service-defaults'), ...before.all('mesh')]) {
     const name = configEntryName(stored)
@@ -87,7 +94,10 @@ export function* restrictionWarnings(before: EntrySet, after: EntrySet): Iterabl
   }
 }
 
-/** The limits and expiries of a stored entry that its next version removes or alters, including those that Consul has. */
+/**
+ * Describes the limits and expiries of a stored entry that its next version removes or alters, including Consul's own limits in
+ * service-defaults.
+ */
 function* restrictionChanges(stored: ConfigEntry, next: ConfigEntry | undefined): Iterable<string> {
   const valuesOf = (entry: ConfigEntry | undefined) =>
     new Map([...restrictionsOf(entry), ...serviceLimitsOf(entry)].map(({ what, value }) => [what, value]))
@@ -98,7 +108,7 @@ function* restrictionChanges(stored: ConfigEntry, next: ConfigEntry | undefined)
   }
 }
 
-/** Adds the callers that `next` allows by a new source of their own, with the terms of the wildcard that they leave. */
+/** Adds to `stored` the callers that get their own source in `next`, with the terms of the wildcard source that applied to them before. */
 function withInherited(stored: ConfigEntry, next: ConfigEntry | undefined): ConfigEntry {
   if (stored.kind !== 'service-intentions') return stored
   const known = new Map(stored.sources.map(each => [callerOf(each), each]))
@@ -131,7 +141,7 @@ function* restrictionsOf(entry: ConfigEntry | undefined): Iterable<{ what: strin
   }
 }
 
-/** As in Consul, a new entry that omits these removes them. */
+/** Lists the limits of a service-defaults entry. As in Consul, a new entry that omits these limits removes them. */
 function* serviceLimitsOf(entry: ConfigEntry | undefined): Iterable<{ what: string; value: string }> {
   if (entry?.kind !== 'service-defaults') return
   const limits = entry.rateLimits?.instanceLevel
@@ -144,7 +154,7 @@ function sourcesOf(entry: ConfigEntry | undefined): readonly IntentionSource[] {
   return entry?.kind === 'service-intentions' ? entry.sources : []
 }
 
-/** A local source may have the name `web@east`. */
+/** Identifies a source. The key is JSON, because a local source may itself be named `web@east`. */
 function keyOf({ name, peer = '', partition = '' }: IntentionSource): string {
   return JSON.stringify([nameKey(name), peer, partition])
 }

@@ -52,7 +52,7 @@ function isSubset({ subsets }: ServiceResolver, name: string): boolean {
   return subsets !== undefined && Object.hasOwn(subsets, name)
 }
 
-/** A subset of the entry's own service that is not defined. */
+/** Returns a problem if the target names a subset of the entry's own service that the entry does not define. */
 function foreignSubset(entry: ServiceResolver, { service = '', serviceSubset = '' }: FailoverTarget): string | undefined {
   const own = service === '' || service === entry.name
   if (serviceSubset === '' || !own || isSubset(entry, serviceSubset)) return undefined
@@ -102,7 +102,7 @@ function failoverProblem(entry: ServiceResolver, own: string): string | undefine
   return undefined
 }
 
-/** The problem as text after `Bad Failover["..."]`. */
+/** Returns the problem of one failover, as text to append to `Bad Failover["..."]`. */
 function oneFailoverProblem(entry: ServiceResolver, failover: ResolverFailover, own: string): string | undefined {
   const { service, serviceSubset, datacenters = [], targets = [], policy, samenessGroup } = failover
   if (policy?.mode || policy?.regions?.length) return ': Setting failover policies requires Consul Enterprise'
@@ -225,7 +225,7 @@ function matchProblem(http: RouteMatch): string | undefined {
   return methodsProblem(http.methods ?? [])
 }
 
-/** Envoy's names. */
+/** The conditions allowed in `RetryOn`, under Envoy's names. */
 export const retryConditions: ReadonlySet<string> = new Set([
   '5xx',
   'gateway-error',
@@ -247,7 +247,7 @@ function destinationProblem(destination: RouteDestination, rewritable: boolean, 
   if (tenancy !== undefined) return `Destination: ${tenancy}`
   if (peer && serviceSubset) return 'Destination: Peer cannot be set with ServiceSubset'
   if (prefixRewrite !== '' && !rewritable) return 'cannot make use of PrefixRewrite without configuring either PathExact or PathPrefix'
-  // It becomes part of the request line, so characters that would end the path or the line are refused.
+  // The rewritten prefix becomes part of the request line, so characters that would end the path or the line are refused.
   if (!/^[!-~]*$/.test(byteString(prefixRewrite)) || /[?#]/.test(prefixRewrite)) {
     return `PrefixRewrite is not a path: ${JSON.stringify(prefixRewrite)}`
   }

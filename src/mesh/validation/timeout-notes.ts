@@ -1,4 +1,7 @@
-/** Warns of timeouts that do not do what their writer expects: a number that counts nanoseconds, and one of a resolver that routes replace. */
+/**
+ * Warns of timeouts that do not do what their author expects: a bare number, which counts nanoseconds, and a resolver's timeout that a
+ * router or splitter overrides.
+ */
 import { isSameName } from '../names/service-name.ts'
 import type { ConfigEntry } from '../config/config-entry.ts'
 import type { Route } from '../config/routing-entry.ts'
@@ -29,14 +32,14 @@ export function timeoutsOf(entry: ConfigEntry): Timeouts[] {
   return (entry.rules ?? []).flatMap(rule => [rule, ...rule.services].flatMap(({ filters }) => filters.timeoutFilter ?? []))
 }
 
-/** Notes for writing a resolver, a router or a splitter. `stored` returns the entries that there are. */
+/** Returns the warnings for writing a resolver, a router or a splitter. `stored` returns the existing config entries. */
 export function resolverTimeoutNotes(entry: ConfigEntry, stored: () => readonly ConfigEntry[]): string[] {
   if (entry.kind !== 'service-resolver' && entry.kind !== 'service-router' && entry.kind !== 'service-splitter') return []
   const all = [entry, ...stored().filter(each => each.kind !== entry.kind && 'name' in each && isSameName(each.name, entry.name))]
   const router = all.find(each => each.kind === 'service-router')
   const cause = router ?? all.find(each => each.kind === 'service-splitter')
   if (cause === undefined || !all.some(each => each.kind === 'service-resolver' && each.requestTimeoutMs)) return []
-  // The writer of such a router has followed the advice.
+  // A router with a timeout on a catch-all route already follows the advice below.
   if (entry.kind !== 'service-resolver' && router?.routes?.some(limitsAllCalls)) return []
   return [
     `RequestTimeout of the service-resolver ${entry.name} changes nothing for its callers, because it has a ${cause.kind}: ` +

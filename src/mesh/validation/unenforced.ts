@@ -1,6 +1,6 @@
 /**
- * Settings that restrict access and that no proxy would enforce. Writing one is refused. One that an earlier release has stored still loads, and is
- * reported as a problem.
+ * Finds settings that restrict access but that no proxy would enforce. Writing such a setting is refused. If an earlier release has stored
+ * one, it still loads, and is reported as a problem.
  */
 import { matchOf } from '../edge/api-gateway.ts'
 import { isParent, listenersOf, servicesOf } from '../edge/binding.ts'
@@ -15,7 +15,7 @@ import type { TerminatingGateway } from '../config/terminating-entry.ts'
 import { unenforcedExtension } from '../catalog/unenforced-extension.ts'
 import type { Unenforced } from '../config/entry-problems.ts'
 
-/** The first such setting of an entry, without regard to other entries. */
+/** Returns the first unenforced setting of an entry, without regard to other entries. */
 export function unenforcedSetting(entry: ConfigEntry): Unenforced | undefined {
   if (entry.kind === 'service-defaults' || entry.kind === 'proxy-defaults') return unenforcedExtension(entry.envoyExtensions)
   if (entry.kind === 'http-route') return ofRoute(entry)
@@ -26,7 +26,10 @@ export function unenforcedSetting(entry: ConfigEntry): Unenforced | undefined {
   return undefined
 }
 
-/** A route that requires a JWT and misses one of its parents: other routes get its requests there. Without any gateway nothing is served. */
+/**
+ * Reports a route that requires a JWT but does not attach to one of its parent gateways, where other routes would get its requests. If no
+ * gateway exists, nothing is served and nothing is reported.
+ */
 export function unboundGuard(route: HttpRoute, gateways: readonly ApiGateway[]): Unenforced | undefined {
   if (gateways.length === 0 || providersOfEntry(route).length === 0) return undefined
   if (!route.parents?.length) return { text: 'it requires a JWT, but has no Parents', advice: 'name its api-gateway, or delete the route' }

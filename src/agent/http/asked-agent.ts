@@ -1,10 +1,10 @@
-/** What depends on the host whose agent a client asked. An agent that is no server relays such requests. */
+/** Helpers for results that depend on which agent the client sent its request to. Client agents relay such requests to a server. */
 import { askedNodeHeader } from './other-servers.ts'
 import type { Call } from './route.ts'
 
 type Asked = Pick<Call, 'origin' | 'agent' | 'header'>
 
-/** The node of that host. */
+/** Returns the node of the agent that the client sent its request to. */
 export function askedNode({ origin, agent, header }: Asked): string {
   const told = origin.kind === 'server' ? header(askedNodeHeader.toLowerCase()) : undefined
   if (told !== undefined) return decodeURIComponent(told)
@@ -16,7 +16,7 @@ export function nearNode(call: Asked, near: string): string {
   return near === '_agent' || near === '_ip' ? askedNode(call) : near
 }
 
-/** Applies `near`. Distances are not measured, so only what is on the node itself comes first. */
+/** Sorts by `?near=`. Network distances are not measured, so this only moves the items on that node to the front. */
 export function nearFirst<T>(call: Call, all: readonly T[], nodeOf: (each: T) => string): readonly T[] {
   const near = call.query.get('near')
   if (near === '') return all

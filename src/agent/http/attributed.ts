@@ -1,4 +1,7 @@
-/** Runs a handler so that the audit log knows its operation and its caller, and its response says what access its changes leave open. Every route that writes is covered, unless it is listed here. */
+/**
+ * Runs a handler so that the audit log records its operation and caller, and adds the access report to the response. This applies to every
+ * route that writes, except those in `unaudited`.
+ */
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { accessHeaders } from '../../wire/access-report.ts'
 import type { Resolved } from '../acl/resolver.ts'
@@ -7,7 +10,7 @@ import { operationOf } from '../audit/operations.ts'
 import { reportAccess } from './access/report.ts'
 import type { Call, Route } from './route.ts'
 
-/** Frequent writes that change nothing that is audited. These are whole paths, so that a new route is covered. */
+/** Routes of frequent writes that change no audited data. They are full paths, not prefixes, so that a new route is audited by default. */
 const unaudited = new Set(
   [
     'kv/*',
@@ -28,7 +31,7 @@ const unaudited = new Set(
 export function handleAttributed(route: Route, call: Call, from: () => string): ReturnType<Route['handler']> {
   if (route.method === 'GET' || unaudited.has(route.path)) return route.handler(call)
   const request = `${route.method} ${route.path}`
-  // A login has a credential of its own, which its handler names.
+  // A login uses its own credential instead of a token, and its handler records that credential.
   const token = route.scope === 'login' ? undefined : tokenOf(call)
   const isServiceOwner = token?.authorizer.allows('mesh', 'write') === false
   return actingAs({ operation: operationOf(request), token, isServiceOwner, from: from(), request, changes: [] }, async () => {
@@ -38,14 +41,14 @@ export function handleAttributed(route: Route, call: Call, from: () => string): 
   })
 }
 
-/** A valid token is named while ACLs are off, too: switching them on needs one. */
+/** Resolves the token for the audit log. A valid token is recorded even while ACLs are off, because enabling them requires one. */
 function tokenOf(call: Call): Resolved | undefined {
   const { resolver } = call.agent
   try {
     const resolved = resolver.resolve(call.token)
     return resolved instanceof Error || (resolver.mode === 'off' && resolved.accessorId === anonymousAccessorId) ? undefined : resolved
   } catch {
-    // Routes that need no token accept a request with two.
+    // Routes that need no token accept a request with two different tokens.
     return undefined
   }
 }

@@ -8,7 +8,7 @@ import { badRequest } from './errors.ts'
 import type { Call } from './route.ts'
 
 export interface WaitParams {
-  /** 0: do not wait. */
+  /** The client's `?index=`; 0 means that the read does not block. */
   index: number
   waitMs: number
 }
@@ -30,8 +30,8 @@ export interface BlockOptions {
   /** Adds up to 1/16 of the wait time at random, as Consul does except for its streaming backend. Default: true. */
   jitter?: boolean
   /**
-   * What the result consists of. For an empty result, the index is that of the latest change to anything of this kind, as in Consul.
-   * With a smaller one, a client that polls several missing keys in turn would wait for each of them.
+   * The kind of records in the result. An empty result gets the index of the latest change to any record of this kind, as in Consul. With a
+   * smaller index, a client that polls several missing keys in turn would block on each of them.
    */
   kind?: 'kv' | 'config'
   /** Keep waiting if the result is unchanged. For reads whose topics cover more than the result. */
@@ -90,7 +90,7 @@ function withTokenTopics<T>({ caller, agent }: Call, reading: Reading<T>): Readi
   return { ...reading, index: Math.max(reading.index, agent.tables.indexOf(topics)), topics: [...reading.topics, ...topics] }
 }
 
-/** `?hash=&wait=` of GET /v1/agent/service/:id. */
+/** Parses `?hash=` and `?wait=` for GET /v1/agent/service/:id. */
 export function hashParams({ query, waits }: Pick<Call, 'query' | 'waits'>): { hash: string; waitMs: number } {
   const wait = query.get('wait')
   const ms = wait === '' ? 0 : parseDuration(wait)

@@ -1,6 +1,6 @@
 /**
- * The caller of a request as seen by the access control lists: what its token may do now. The caller remembers the permissions that it was
- * granted and checks them again whenever its policies have changed, so that streams and long polls end when the permission does.
+ * The caller of a request as the ACL system sees it: the current permissions of its token. A `Caller` remembers the permissions that it was
+ * granted and checks them again whenever its policies change, so that streams and long polls end when a permission is revoked.
  */
 import {
   anonymousAccessorId,
@@ -18,7 +18,7 @@ import type { Asking } from '../acl/denials.ts'
 import { unrestricted, type Resolved, type Resolver } from '../acl/resolver.ts'
 import { maxNamed, type Viewer } from '../catalog/visible-tables.ts'
 
-/** Stands for a token that does not exist, in the mode `report`. */
+/** Stands in for a token that does not exist, in the ACL mode `report`, which records denials without enforcing them. */
 const unknownToken = { authorizer: denyAllAuthorizer, accessorId: '', topics: [aclModeTopic] }
 
 export class Caller implements Viewer {
@@ -31,32 +31,35 @@ export class Caller implements Viewer {
   /** Why the token is not known; set only in the mode `report`. */
   #unknown: MeshError | undefined
   #hidden = false
-  /** Missing permissions that were recorded. Created late, because thousands of waiting requests have none. */
+  /** Missing permissions already recorded for this request. Allocated lazily, because thousands of waiting requests have none. */
   #noted: Set<string> | undefined
-  /** Replaces the authorizer while a refused question is asked again to find out which permissions are missing. */
+  /** Replaces the authorizer while `overlook` repeats a denied check to find out which permissions are missing. */
   #tracer: Authorizer | undefined
 
-  /** `secretOf` is called only when the token matters: it throws for a request with two tokens, which routes that need nothing accept. Without `asking`, missing permissions are not recorded. */
+  /**
+   * `secretOf` is called only when the token is needed, because it throws for a request with two tokens, which routes without permissions
+   * accept. Without `asking`, missing permissions are not recorded.
+   */
   constructor(resolver: Resolver, secretOf: () => string, asking: Omit<Asking, 'accessorId'> | undefined) {
     this.#resolver = resolver
     this.#secretOf = secretOf
     this.#asking = asking
   }
 
-  /** Has the resolver learn what the token may do, where it does not know all tokens. */
+  /** Fetches the token's permissions, on an agent whose resolver does not hold all tokens. */
   async learn(): Promise<void> {
     if (!this.#resolver.learn) return
     let secret: string
     try {
       secret = this.#secretOf()
     } catch {
-      // A request with two different tokens is refused when it is judged.
+      // A request with two different tokens is refused later, when it is authorized.
       return
     }
     await this.#resolver.learn(secret)
   }
 
-  /** What the rules of the token allow, in the mode `report` too. Throws for an unknown token in the mode `enforce`. */
+  /** The authorizer for the token's own rules, even in the ACL mode `report`. Throws for an unknown token in the mode `enforce`. */
   get authorizer(): Authorizer {
     return this.#tracer ?? this.#now().authorizer
   }
@@ -67,12 +70,12 @@ export class Caller implements Viewer {
     return this.#mode === 'off' ? '' : accessorId
   }
 
-  /** The topics of the store that its permissions depend on; empty for a request that needed none. */
+  /** The store topics that the token's permissions depend on; empty if the request needed no permission. */
   get topics(): readonly string[] {
     return this.#resolved?.topics ?? []
   }
 
-  /** Whether the client learns that results were left out of the answer. The anonymous token does not: it would reveal that they exist. */
+  /** Whether the response should say that ACLs filtered its results. Never for the anonymous token, which must not learn that they exist. */
   get isToldOfHidden(): boolean {
     return this.#hidden && this.#now().accessorId !== anonymousAccessorId
   }
@@ -81,7 +84,7 @@ export class Caller implements Viewer {
     return this.#now() !== undefined && this.#mode === 'report'
   }
 
-  /** Records the permissions for lack of which the question was answered with no. */
+  /** Repeats a denied authorization check, and records the permissions that it lacked. */
   overlook(question: (authorizer: Authorizer) => unknown): void {
     const { authorizer } = this.#now()
     const missing = missingPermissions(authorizer, tracer => {
@@ -115,7 +118,7 @@ export class Caller implements Viewer {
     return this.authorizer.allows(resource, access, name)
   }
 
-  /** The visible elements of a list that does not come from the tables. */
+  /** Filters a list by `sees`, for data that does not come from the ACL-filtered tables. In the mode `report`, nothing is removed. */
   only<T>(all: readonly T[], sees: (each: T) => boolean): T[] {
     const visible = all.filter(sees)
     if (visible.length === all.length) return visible
@@ -131,7 +134,7 @@ export class Caller implements Viewer {
     this.#judge(this.#granted)
   }
 
-  /** Records once more what a stream lacks in the mode `report`, so that it is among the recent denials while it lasts. */
+  /** In the mode `report`, records a stream's missing permissions again, so that they stay among the recent denials while it is open. */
   noteAgain(): void {
     if (this.#mode !== 'report') return
     this.#noted?.clear()
@@ -144,7 +147,7 @@ export class Caller implements Viewer {
     if (refusal) throw refusal
   }
 
-  /** The error for the first missing permission that counts; undefined if the request may go on. */
+  /** Returns the error for the first missing permission that the ACL mode enforces; undefined if the request may proceed. */
   refusal(permissions: readonly Permission[]): MeshError | undefined {
     const { authorizer, accessorId } = this.#now()
     if (authorizer === managementAuthorizer) return undefined
@@ -155,7 +158,7 @@ export class Caller implements Viewer {
     return counts && (this.#unknown ?? refusalOf(accessorId, counts))
   }
 
-  /** Each permission once for a request, though it is asked for before and after the body. */
+  /** Records each missing permission once per request, although permissions are checked both before and after the body is read. */
   #note(missing: readonly Permission[], isDenied: boolean): void {
     if (missing.length === 0 || !this.#asking) return
     const noted = (this.#noted ??= new Set())
@@ -168,7 +171,7 @@ export class Caller implements Viewer {
 
   #now(): Resolved {
     if (this.#resolved !== undefined) return this.#resolved
-    // The record of denials begins anew with each mode.
+    // The log of denials is reset when the ACL mode changes.
     if (this.#mode !== this.#resolver.mode) this.#noted = undefined
     this.#mode = this.#resolver.mode
     this.#unknown = undefined

@@ -1,4 +1,7 @@
-/** Runs the handler of a matched route: chooses the partition, authorizes the caller, reads the body, and forwards to the leader what only it may answer. */
+/**
+ * Runs the handler of a matched route: chooses the partition, authorizes the caller, reads the body, and forwards leader-only requests to
+ * the leader.
+ */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { MeshError } from '../../lib/errors.ts'
 import { type Origin, originText } from '../../lib/net/origin.ts'
@@ -34,7 +37,7 @@ import { guardedReply } from './while-allowed.ts'
 
 export interface DispatchConfig {
   useCache?: boolean
-  /** Reads of catalog and health may be as stale unless they say otherwise; 0 for not at all. */
+  /** Default maximum staleness of catalog and health reads (`discovery_max_stale`); 0 allows none. */
   discoveryMaxStaleMs?: number
   translateWanAddrs?: boolean
 }
@@ -61,9 +64,9 @@ export class Dispatcher {
   readonly #config: DispatchConfig
   readonly #limits: ChangeableLimits
   readonly #waits: Call['waits']
-  /** Undefined where no other server writes. */
+  /** Set only if other servers write to the same store. */
   readonly #freshness: Freshness | undefined
-  /** The requests that handlers work on. */
+  /** Abort handles of the in-flight requests. */
   readonly #running = new Set<Ending>()
   #isClosing = false
 
@@ -78,7 +81,7 @@ export class Dispatcher {
   async handle(route: Route, request: IncomingMessage, response: ServerResponse, query: Query, routed: Routed): Promise<Reply> {
     refuseNamespace(query, request.headers)
     const { resolver, tables, servers } = this.#agent
-    // It is passed on only once.
+    // A request is forwarded only once, so a server that is not the leader refuses a forwarded one.
     if (route.atLeader && routed.origin.kind === 'server' && !servers.isLeading) return notLeading()
     const refusal = resolver.deniesByDefault ? undefined : refusalOfOrigin(route, routed.origin, request.headers)
     if (refusal !== undefined) {
@@ -87,11 +90,11 @@ export class Dispatcher {
       throw new MeshError('permission-denied', refusal)
     }
     let options: ReadOptions | undefined
-    // Not at once: what is wrong with them is said only to those who may read.
+    // Parsed lazily, so that only authorized callers see errors about the read options.
     const read = () =>
       (options ??= route.agentLocal ? agentLocalRead : readOptions(query, request.headers, this.#readDefaults(routed.path)))
     if (this.#freshness) await this.#freshness.before(route, read())
-    // The present default token: a request that waits is judged again when the permissions of the former one end.
+    // Read the default token at each use: a blocked request is authorized again when the previous default token loses its permissions.
     const token = () => tokenOf(query, request.headersDistinct) || (isRelayed(routed.origin) ? '' : this.#agent.defaultToken())
     if (resolver.learn && (route.needs.kind !== 'nothing' || route.scope === 'token')) await new Caller(resolver, token, undefined).learn()
     const asking = {
@@ -102,7 +105,7 @@ export class Dispatcher {
       origin: routed.origin,
       from: () => clientOf(request, routed.origin),
     }
-    // Another server may have just created it.
+    // Another server may have just created the partition.
     if (asking.named !== '' && this.#agent.partitions && !this.#agent.partitions.get(asking.named)) await tables.catchUp()?.catch(() => {})
     const received = { request, response, query, routed, read }
     const body = hasJsonBody(route) && mayMove(this.#agent, asking) ? await readBody(request, route, this.#limits) : undefined
@@ -116,7 +119,7 @@ export class Dispatcher {
     const { request, response, query, routed, read } = received
     const { agent, partition } = choosePartition(this.#agent, asking)
     const from = routed.params['proxy'] ?? clientOf(request, routed.origin)
-    // Another server has judged these, and recorded what was missing.
+    // The forwarding server has already checked these permissions and recorded the missing ones.
     const isRecorded = routed.origin.kind === 'server' && route.needs.kind === 'permissions'
     const caller = new Caller(agent.resolver, token, isRecorded ? undefined : { from, request: `${route.method} ${route.path}` })
     const ending = new Ending()
@@ -151,10 +154,10 @@ export class Dispatcher {
       const named = body === undefined && hasJsonBody(route) ? namedInBody(route, call.body, asking.named, partition) : undefined
       if (named !== undefined && named !== partition) return await this.#answer({ ...asking, named }, received, call.body)
       if (call.body.length > 0) demandNeeds(route, call, caller)
-      // Wrong options are refused, whether the handler reads them or not.
+      // Refuse invalid read options even if the handler does not use them.
       read()
       if (route.atLeader && routed.origin.kind !== 'server' && agent.others) {
-        // The leader does not know which node has asked.
+        // Name the partition explicitly: the leader does not know which node the request came from.
         if (partition !== defaultPartition && !request.headers['x-consul-partition'])
           request.rawHeaders.push('X-Consul-Partition', partition)
         const answer = await agent.others.answerOfLeader({
@@ -182,12 +185,12 @@ export class Dispatcher {
     return (origin.kind === 'node' ? origin : this.#config).translateWanAddrs === true
   }
 
-  /** Returns the error to report for one that `handle` threw. */
+  /** Maps an error thrown by `handle` to the error that the client should see. */
   explained(error: unknown): unknown {
     return this.#freshness?.explained(error) ?? error
   }
 
-  /** Blocking queries are answered at once with the current state. */
+  /** Ends all blocking queries, which respond at once with the current state. */
   close(): void {
     this.#isClosing = true
     for (const ending of this.#running) ending.abort()
@@ -200,18 +203,21 @@ export class Dispatcher {
   }
 }
 
-/** The parts of a partition, with tables of what the caller may read. The agent's own are inherited, which is faster than a copy. */
+/**
+ * Returns the agent parts of a partition, with tables filtered to what the caller may read. The agent's own parts are inherited through a
+ * prototype, which is faster than a copy.
+ */
 function agentFor(parts: AgentParts, partition: string, caller: Caller): Call['agent'] {
   const { tables, config } = parts
-  // A prototype for each other partition would give each its own class, which slows every handler.
+  // Other partitions are copied: a prototype for each would create a V8 hidden class for each, which slows every handler.
   const agent = (config.partition === defaultPartition || !parts.partitions ? Object.create(parts) : { ...parts }) as { tables: ReadTables }
   agent.tables = partition === config.partition ? new VisibleTables(tables, caller) : new ExportedTables(tables, partition, caller)
   return agent as Call['agent']
 }
 
-/** For logs and reports. */
+/** Describes the client for logs and reports. */
 function clientOf(request: IncomingMessage, origin: Origin): string {
-  // Most clients of other hosts have the address 127.0.0.1 there.
+  // Name the node for a relayed request, because most such clients connect to their own agent from 127.0.0.1.
   if (origin.kind === 'node') return `node ${origin.node || origin.id}`
   const told = origin.kind === 'server' ? headerOf(request, fromHeader.toLowerCase()) : undefined
   return told === undefined ? originText(origin) : decodeURIComponent(told)

@@ -1,13 +1,16 @@
 /**
- * Recognizes `snapshot save` of releases before `?without-key` by its headers. It tells its user that the archive is sealed, so it has to be.
- * Relays change the headers, so the first one passes on what it saw.
+ * Recognizes the `snapshot save` command of releases before `?without-key` by its request headers. That command tells its user that the
+ * archive is sealed, so the server must seal it. Relaying changes the headers, so the first relaying agent adds its verdict as a header.
  */
 import type { IncomingMessage } from 'node:http'
 import type { Origin } from '../../lib/net/origin.ts'
 
 const marker = 'X-Isthmus-Earlier-Command'
 const direct = /^connection (?:x-consul-token )?(?:authorization )?Host$/
-/** After a relay of an earlier release, which sets no marker. A client that sends the same headers also gets a sealed archive. */
+/**
+ * The command's headers after an agent of an earlier release has relayed them without a marker. Any other client that sends the same
+ * headers also gets a sealed archive.
+ */
 const relayed = /^(?:x-consul-token )?(?:authorization )?Host(?: X-(?:Consul|Isthmus)-[\w-]+)* Connection$/
 
 export function isEarlierCommand(rawHeaders: readonly string[], { kind }: Origin): boolean {

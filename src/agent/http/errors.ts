@@ -18,7 +18,7 @@ export const statuses: Readonly<Record<ErrorCode, number>> = {
 export interface ErrorReply {
   status: number
   body: string
-  /** False for an unexpected error: the caller logs its details, and the client gets a general message. */
+  /** False for an unexpected error: the caller must log its details, and the client gets a generic message. */
   expected: boolean
 }
 

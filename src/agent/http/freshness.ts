@@ -1,6 +1,7 @@
 /**
- * Reads from a store that several servers share. Unless the client takes older data, a read sees every write that any server acknowledged before it. While this
- * server is cut off from the store, such reads fail, and those that wait for a change end.
+ * Keeps reads consistent when several servers share a store. Unless the client accepts stale data, a read sees every write that any server
+ * acknowledged before it. While this server is cut off from the store, such reads fail, and so do blocking queries that are already
+ * waiting.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { isPause } from '../../lib/time/process-pause.ts'
@@ -13,13 +14,13 @@ import type { ReadOptions } from './request.ts'
 import type { Route } from './route.ts'
 
 const beatMs = 1000
-/** The store is asked every second, if nothing else asks it. */
+/** Lag up to this value is normal, because an idle server polls the store only once a second. */
 const usualLagMs = 2000
 
 export class Freshness {
   readonly #tables: Pick<Tables, 'catchUp' | 'lagMs'>
   readonly #servers: Servers
-  /** Ends what waits for the store, or for a change in it. */
+  /** Callbacks that fail the requests which wait for the store or for a change in it. */
   readonly #waiting = new Set<(error: MeshError) => void>()
   readonly #timer: NodeJS.Timeout
   /** When this process was last seen to run, and when it began to run again after a pause; in monotonic ms. */
@@ -39,7 +40,10 @@ export class Freshness {
     clearInterval(this.#timer)
   }
 
-  /** Call it before the request is judged: its token may be new. Throws `noLeader` while the store does not answer. */
+  /**
+   * Waits until this server has caught up with the store. Call it before authorizing the request, whose token may be new. Throws `noLeader`
+   * while the store does not answer.
+   */
   async before(route: Route, read: ReadOptions): Promise<void> {
     if (!this.#needsAll(route, read)) return
     if (this.#isCutOff) throw this.#cutOff()
@@ -51,14 +55,14 @@ export class Freshness {
     })
   }
 
-  /** Aborts `wait` with `noLeader` as soon as this server is cut off, if the request needs all data. */
+  /** Aborts `wait` with `noLeader` as soon as this server is cut off from the store, if the request needs up-to-date data. */
   watch(route: Route, read: ReadOptions, wait: { abort(reason: unknown): void }): { close(): void } {
     const end = (error: MeshError) => wait.abort(error)
     if (route.method === 'GET' && this.#needsAll(route, read)) this.#waiting.add(end)
     return { close: () => void this.#waiting.delete(end) }
   }
 
-  /** Says how old the data may be. */
+  /** Adds the headers that tell the client how stale the data may be. */
   dated(reply: Reply, { maxAgeMs, cached }: ReadOptions): Reply {
     if (maxAgeMs === 0 || reply.headers['X-Consul-Lastcontact'] === undefined) return reply
     const lagMs = Math.round(this.#tables.lagMs)
@@ -68,7 +72,7 @@ export class Freshness {
     return { ...reply, headers }
   }
 
-  /** An error of the store, as clients of several servers know it: they repeat a request after status 500, and not after 503. */
+  /** Turns a store outage into Consul's "No cluster leader" error, because clients retry after status 500 but not after 503. */
   explained(error: unknown): unknown {
     const isAway = error instanceof MeshError && error.code === 'unavailable' && this.#tables.lagMs > usualLagMs
     return isAway ? noLeader(error) : error
@@ -78,7 +82,10 @@ export class Freshness {
     return noLeader(this.#servers.storeProblem ?? `the store has not answered this server for ${Math.round(this.#tables.lagMs / 1000)} s`)
   }
 
-  /** After a pause of this process, such as the sleep of its host, the store has its time anew: nobody had asked it. */
+  /**
+   * Whether the store has been silent for `cutOffMs`. The timeout restarts after a pause of this process, such as a suspended host, because
+   * nothing queried the store meanwhile.
+   */
   get #isCutOff(): boolean {
     const nowMs = performance.now()
     if (isPause(nowMs - this.#ranAtMs - beatMs)) this.#wokeAtMs = nowMs

@@ -16,9 +16,9 @@ export interface Refusal {
 export interface GuardSettings {
   /** Names, besides addresses and localhost, that are accepted in Host; lower case. */
   allowedHosts: ReadonlySet<string>
-  /** Over TLS every name is accepted: the browser has checked it against the certificate. */
+  /** Whether the request came over TLS. Then every Host is accepted, because the browser has checked it against the certificate. */
   isEncrypted: boolean
-  /** The request is for a file of the web UI, which holds no data: links on other sites may lead there. */
+  /** Whether the request is for a static file of the web UI. Such files hold no data, so other sites may link to them. */
   isUiFile?: boolean
 }
 
@@ -29,8 +29,8 @@ export function guard(
   origin: Origin,
   settings: GuardSettings,
 ): Refusal | undefined {
-  // Browsers cannot connect to unix sockets, and clients of these send any Host.
-  // The agent of a node, or another server, has guarded what it relays.
+  // Browsers cannot connect to unix sockets, whose clients send arbitrary Host headers.
+  // A relayed request was already checked by the client agent or server that relayed it.
   if (origin.kind === 'unix' || isRelayed(origin)) return undefined
   if (authority !== undefined) {
     const host = hostOf(authority)
@@ -73,7 +73,7 @@ function isOwnName(host: string, settings: GuardSettings): boolean {
   return settings.isEncrypted || isIP(host) !== 0 || host === 'localhost' || isAmong(host, settings.allowedHosts)
 }
 
-/** `*.example.com` stands for all names below it. */
+/** Whether `names` contains the host. `*.example.com` matches all names below example.com. */
 function isAmong(host: string, names: ReadonlySet<string>): boolean {
   if (names.has(host)) return true
   for (let dot = host.indexOf('.'); dot !== -1; dot = host.indexOf('.', dot + 1)) if (names.has(`*${host.slice(dot)}`)) return true
@@ -92,7 +92,7 @@ export function isLocal(origin: Origin, headers: IncomingMessage['headers']): bo
   return (origin.kind === 'unix' || origin.kind === 'loopback') && !isForwarded(headers)
 }
 
-/** Whether another agent of the cluster has taken the request from its client. */
+/** Whether another agent of the cluster has relayed the request for its client. */
 export function isRelayed(origin: Origin): boolean {
   return origin.kind === 'node' || origin.kind === 'server'
 }
@@ -107,13 +107,13 @@ export function refusalOfOrigin(
   return localOnly ?? (isForwarded(headers) ? directOnly : undefined) ?? (origin.kind === 'node' ? notRelayed : undefined)
 }
 
-/** Counts the open connections of each client address. Those over unix sockets are not counted. */
+/** Counts the open connections of each client address. Connections over unix sockets are not counted. */
 export class ConnectionCounter {
   readonly #limit: number
   readonly #forProxies: () => number
   readonly #open = new Map<string, number>()
 
-  /** `forProxies`: what loopback clients may open beyond the limit. */
+  /** `forProxies` returns how many connections loopback clients may open beyond the limit. */
   constructor(limit: number, forProxies = () => 0) {
     this.#forProxies = forProxies
     this.#limit = limit

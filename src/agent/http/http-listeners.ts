@@ -35,7 +35,7 @@ export class HttpListeners {
   readonly #secureSockets = new OpenSockets()
   readonly #counter: ConnectionCounter
   readonly #origins = new WeakMap<Duplex, Origin>()
-  /** Parses the requests of `accept`; listens nowhere. */
+  /** An HTTP server without a listener, which parses the connections passed to `accept`. */
   readonly #accepting: Server
   #isClosing = false
 
@@ -131,7 +131,7 @@ export class HttpListeners {
 
 /** Responds to requests that node's parser rejects, then closes the connection. */
 function refuseMalformed(error: NodeJS.ErrnoException, socket: Socket): void {
-  // The answer is sent already if the client takes too long for the rest of a request that was refused.
+  // The response was already sent if the client times out while sending the rest of a refused request.
   const isAnswered = (socket as { _httpMessage?: ServerResponse })._httpMessage?.headersSent === true
   if (!socket.writable || error.code === 'ECONNRESET' || isAnswered) return void socket.destroy()
   const status =

@@ -19,7 +19,7 @@ export interface ListenerSecurity {
 export interface HttpsOptions {
   http: ServerOptions
   security: ListenerSecurity
-  /** Time until the first byte arrives, and from then on until the handshake ends. */
+  /** Timeout for the first byte, and then again for the rest of the handshake. */
   handshakeTimeoutMs: number
   /** Returns false if the client has too many connections, those in a handshake included. */
   admit: (server: Server, socket: Socket) => boolean
@@ -36,7 +36,7 @@ interface Refusal {
 
 const refusals = new WeakMap<Socket, Refusal>()
 
-/** The response to each request on this connection. Undefined if requests are served. */
+/** Returns the error response for every request on a refused connection; undefined if the connection is accepted. */
 export function refusalOf(socket: Socket): Refusal | undefined {
   return refusals.get(socket)
 }
@@ -53,7 +53,7 @@ export function createHttpsServer({ http, security, handshakeTimeoutMs, admit }:
       ...security.context(),
       handshakeTimeout: handshakeTimeoutMs,
       requestCert: security.verifiesClients,
-      // Node would close the connection without a response.
+      // With true, Node would close the connection without a response.
       rejectUnauthorized: false,
     },
     (request, response) => {
@@ -66,7 +66,7 @@ export function createHttpsServer({ http, security, handshakeTimeoutMs, admit }:
   security.onChange(() => {
     server.setSecureContext(security.context())
     trustIntermediates(server)
-    // node:tls reads this at each connection. If it did not, clients would be refused, because `verifiesClients` still applies to them.
+    // node:tls reads `requestCert` for each connection. If it stopped doing so, this would fail closed: `verifiesClients` is still checked.
     Object.assign(server, { requestCert: security.verifiesClients })
   })
   server.prependListener('secureConnection', socket => {

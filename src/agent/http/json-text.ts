@@ -28,7 +28,7 @@ export class LazyList<T = unknown> {
 const digitsMark = `${randomUUID()}:`
 const marked = new RegExp(`"${digitsMark}(\\d+)"`, 'g')
 const indent = '    '
-/** Takes a few milliseconds to encode. */
+/** Length of one chunk of a response, which takes a few milliseconds to encode. */
 const chunkLength = 128 * 1024
 
 /** A uint64 for JSON, from its decimal digits. JavaScript numbers are exact only up to 2^53, and Node 20 lacks JSON.rawJSON. */
@@ -37,7 +37,7 @@ export function uint64(digits: string): unknown {
   return Number.isSafeInteger(value) ? value : { toJSON: () => digitsMark + digits }
 }
 
-/** Returns the last chunk, and yields those before it. */
+/** Encodes a value in chunks. The last chunk is the generator's return value, and all earlier ones are yielded. */
 export function* jsonChunks(value: unknown, pretty: boolean): Generator<Buffer, Buffer> {
   const bytesOf = (text: string) => Buffer.from(text.includes(digitsMark) ? text.replace(marked, '$1') : text)
   const newline = pretty ? '\n' : ''

@@ -2,19 +2,19 @@
 import { availableParallelism } from 'node:os'
 import type { LocalAgent } from '../local/local-agent.ts'
 export const httpLimits = {
-  /** One value of the key-value store (`limits.kv_max_value_size`). */
+  /** Maximum size of one KV value (`limits.kv_max_value_size`). */
   kvValueBytes: 512 * 1024,
-  /** One transaction (`limits.txn_max_req_len`), and its operations. */
+  /** Maximum size of one transaction (`limits.txn_max_req_len`), and its maximum number of operations. */
   txnBytes: 512 * 1024,
   txnOps: 128,
-  /** Any other request body. */
+  /** Maximum size of any other request body. */
   bodyBytes: 1024 * 1024,
-  /** Request line and headers together. */
+  /** Maximum size of the request line and headers together. */
   headerBytes: 64 * 1024,
   headerCount: 200,
   pathBytes: 8 * 1024,
   queryParams: 256,
-  /** Nesting of a JSON body. */
+  /** Maximum nesting depth of a JSON body. */
   jsonDepth: 64,
   /** A connection is closed if the headers, or the whole request, are not complete after this time. */
   headersTimeoutMs: 10_000,
@@ -24,11 +24,11 @@ export const httpLimits = {
   answerTimeoutMs: 30_000,
   /** Open connections of one client address (`limits.http_max_conns_per_client`); unix sockets are not counted. */
   connectionsPerClient: 200,
-  /** A snapshot stream is closed when this much is unread. The proxy reconnects and gets a full snapshot. */
+  /** A proxy's snapshot stream is closed when this many bytes are unread. The proxy reconnects and gets a full snapshot. */
   streamBufferBytes: 16 * 1024 * 1024,
   /** Responses of at least this size are compressed if the client accepts gzip. */
   gzipBytes: 1400,
-  /** Blocking queries. */
+  /** Default and maximum wait time of blocking queries. */
   defaultWaitMs: 5 * 60_000,
   maxWaitMs: 10 * 60_000,
 } as const
@@ -38,7 +38,10 @@ export type ChangeableLimits = {
   [K in 'kvValueBytes' | 'txnBytes' | 'connectionsPerClient' | 'headersTimeoutMs' | 'requestTimeoutMs' | 'answerTimeoutMs']: number
 }
 
-/** The sidecars of a host share one client address. Each has a stream and a request for each worker, and twice that during a hot restart. */
+/**
+ * Returns the extra connections allowed for a host's sidecars, which share one client address. Each sidecar has a stream and a request for
+ * each worker, and twice that during a hot restart.
+ */
 export function proxyConnections(agent: Pick<LocalAgent, 'services'>): number {
   return [...agent.services().values()].filter(each => each.kind === 'connect-proxy').length * 4 * Math.max(4, availableParallelism())
 }

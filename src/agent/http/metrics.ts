@@ -2,10 +2,10 @@
 import { Counter, Histogram, latencyBuckets, type Registry } from '../../lib/metrics.ts'
 import type { Route } from './route.ts'
 
-/** `ms` is undefined for a blocking query. */
+/** Records one response in the metrics. `ms` is undefined for a blocking query. */
 export type CountAnswer = (route: Route, status: number, ms: number | undefined) => void
 
-/** Several servers may serve one agent. */
+/** Registers the metrics once per registry, because one agent may run several HTTP servers. */
 const known = new WeakMap<Registry, CountAnswer>()
 
 export function apiMetrics(registry: Registry): CountAnswer {

@@ -1,6 +1,6 @@
 /**
- * The permissions that a route needs. Those that follow from the path and the query are checked before the body is read, and again after it,
- * because the records they are about may have changed meanwhile.
+ * The permissions that a route needs. Permissions that follow from the path and the query are checked before the body is read, and again
+ * afterwards, because the records that they refer to may have changed meanwhile.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { Access, Resource } from '../../mesh/acl/authorizer.ts'
@@ -13,13 +13,13 @@ export type Asked = Pick<Call, 'agent' | 'unfiltered' | 'query' | 'rest' | 'para
 
 export type Needs =
   | { kind: 'permissions'; of: (asked: Asked, caller: Caller) => readonly Permission[] }
-  /** No permission: the answer holds only what the token may see, because it is made from the filtered tables of the call. */
+  /** No permission is checked: the response is built from ACL-filtered tables, so it holds only what the token may read. */
   | { kind: 'filtered' }
-  /** Depends on the body: the handler checks the permissions itself. */
+  /** The permissions depend on the body, so the handler must check them itself. */
   | { kind: 'handler'; what: string }
   | { kind: 'nothing'; why: string }
 
-/** The name that a permission is about; undefined if the request names nothing that exists, for which the handler refuses it. */
+/** Returns the resource name for a permission. Undefined if the request names nothing that exists; the handler must then refuse it. */
 type NameOf = (asked: Asked) => string | undefined
 
 export const filtered: Needs = { kind: 'filtered' }
@@ -35,7 +35,7 @@ export function permission(resource: Resource, access: Access, nameOf?: NameOf):
   })
 }
 
-/** The rest of the path. */
+/** Takes the resource name from the part of the path that `*` matched. */
 export const named: NameOf = asked => asked.rest || undefined
 export const ownNode: NameOf = asked => asked.agent.config.nodeName
 

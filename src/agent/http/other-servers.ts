@@ -1,44 +1,52 @@
-/** What the HTTP API needs of the other servers of the cluster. */
+/** The interface through which the HTTP API reaches the other servers of the cluster. */
 import type { IncomingMessage } from 'node:http'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { text, type Reply } from './reply.ts'
 
-/** A request that depends on what only the leading server has in memory. It is passed on once, after this server has judged it. */
+/** A request that needs the leader's in-memory state. It is forwarded to the leader once, after this server has authorized it. */
 export interface PassedOn {
   request: IncomingMessage
-  /** It was read before the request was judged. */
+  /** The request body, which has already been read from `request`. */
   body: Buffer
   /** The node whose agent the client asked. */
   askedNode: string
-  /** Where the client is, for logs and reports. */
+  /** The client's address or node, for logs and reports. */
   from: string
   /** Aborted when the client is gone. */
   signal: AbortSignal
 }
 
-/** A schema. */
+/** A schema that parses a server's response. */
 export interface Readable<T> {
   parse(value: unknown): T
 }
 
 export interface OtherServers {
-  /** The answer of the leading server; undefined if this server leads. Throws `noLeader` if there is none for some seconds. */
+  /**
+   * Forwards a request and returns the leader's response; undefined if this server is the leader. Throws `noLeader` if the cluster has no
+   * leader for several seconds.
+   */
   answerOfLeader(passed: PassedOn): Promise<Reply | undefined>
-  /** Why this server has not reached the leading one for some seconds, and what to do; undefined if it does, or if there is none. Call it at least each second. */
+  /**
+   * Explains why this server has not reached the leader for several seconds, and what to do. Undefined if the leader is reachable or there
+   * is none. Call it at least once a second.
+   */
   leaderProblem(): string | undefined
-  /** Makes a call of `serverApi` to each of them. Has no answer of those that do not give one within a second. By id. */
+  /** Calls a `serverApi` path on every other server, and returns the responses by server ID. Servers that take over a second are omitted. */
   ask<T>(path: string, answer: Readable<T>, body?: object): Promise<Map<string, T>>
 }
 
-/** Begins with Consul's text, which clients look for. */
+/** The error for a cluster without a leader. It begins with Consul's text, which clients match. */
 export function noLeader(cause?: unknown): MeshError {
   return new MeshError('invalid', `No cluster leader${cause === undefined ? '' : `: ${messageOf(cause)}`}`, { cause })
 }
 
-/** Tell the leader which node's agent was asked, and by whom. They count only from another server. */
+/**
+ * Headers that tell the leader which agent received a forwarded request, and from which client. They are trusted only from another server.
+ */
 export const askedNodeHeader = 'X-Isthmus-Asked-Node'
 export const fromHeader = 'X-Isthmus-From'
 
-/** In the answer of a server that leads no longer, which has done nothing: the request can be repeated. */
+/** Marks the response of a server that is no longer the leader. That server has done nothing, so the request can be retried. */
 export const notLeadingHeader = 'X-Isthmus-Not-Leading'
 export const notLeading = (): Reply => text(noLeader().message, 500, { [notLeadingHeader]: 'true' })

@@ -7,7 +7,7 @@ interface Parameter {
 }
 
 const text: JsonSchema = { type: 'string' }
-/** Set by its presence; the value does not matter. */
+/** A parameter that is true if present, whatever its value. */
 const flag: JsonSchema = { type: 'string', enum: ['', 'true'] }
 const index: JsonSchema = { type: 'integer', minimum: 0 }
 const bool: JsonSchema = { type: 'boolean' }

@@ -1,6 +1,7 @@
 /**
- * Chooses the admin partition that serves a request: the one that it names, else that of its token, else that of the agent that relayed it. While ACLs
- * are enforced, a token without rights in a partition is refused before anything is read of it, so that it cannot tell whether the partition exists.
+ * Chooses the admin partition that serves a request: the partition that the request names, else the token's, else the relaying agent's.
+ * While ACLs are enforced, a token without rights in a partition is refused before any of the partition's data is read, so that the caller
+ * cannot tell whether the partition exists.
  */
 import type { IncomingHttpHeaders } from 'node:http'
 import { MeshError } from '../../lib/errors.ts'
@@ -22,9 +23,9 @@ import { partitionOfEntry } from '../../mesh/config/entry-partition.ts'
 
 export interface Asking {
   route: Route
-  /** What `*` in the path matched. */
+  /** The part of the path that `*` matched. */
   rest: string
-  /** Empty if the request names none. */
+  /** The partition that the request names; empty if it names none. */
   named: string
   token: () => string
   origin: Origin
@@ -33,13 +34,13 @@ export interface Asking {
 }
 
 export interface Choice {
-  /** The parts that serve the request and judge its token. */
+  /** The agent parts that serve the request and authorize its token. */
   agent: AgentParts
-  /** The partition whose records are in the answer. It differs from that of `agent` if they are read as its exports. */
+  /** The partition whose records the response holds. It differs from the partition of `agent` when exported services are read. */
   partition: string
 }
 
-/** Empty if the query and the headers name none. An intention is in the partition of its destination. */
+/** Returns the partition that the query or the headers name, or an empty string. An intention is in the partition of its destination. */
 export function namedInUrl(route: Route, query: Query, headers: IncomingHttpHeaders): string {
   return (isOfIntentions(route) && destinationPartitionOf(query, undefined)) || askedPartition(query, headers)
 }
@@ -48,13 +49,16 @@ export function hasJsonBody({ body }: Route): boolean {
   return typeof body === 'object'
 }
 
-/** Undefined if it names none. A body that cannot be parsed is left to the handler. `chosen` is the partition without it. */
+/**
+ * Returns the partition that the body names, if any. A body that cannot be parsed is left to the handler. `chosen` is the partition that
+ * applies if the body names none.
+ */
 export function namedInBody(route: Route, body: Buffer, inUrl: string, chosen: string): string | undefined {
-  // A name may be written with escapes.
+  // Parse only a body that may have a Partition key, which JSON can also spell with \u escapes.
   const parsed = /partition|\\u00[4-7]/i.test(body.toString('latin1')) ? parseJson(body) : undefined
   if (!parsed?.ok) return undefined
   const { value } = parsed
-  // The partition of a query's service is where it looks, not where it is stored.
+  // In a prepared query, the service's partition says where to search, not where the query is stored.
   const own = route.path.startsWith('/v1/query') ? { partition: partitionOfEntry(value) } : value
   const named = isOfIntentions(route) ? destinationPartitionOf(new Query(), value) : partitionIn(own, inUrl || chosen)
   if (named !== undefined && inUrl !== '' && named !== inUrl) throw twoPartitions(inUrl, named)
@@ -65,7 +69,7 @@ function isOfIntentions({ path }: Route): boolean {
   return path.startsWith('/v1/connect/intentions')
 }
 
-/** `cluster` are the parts of the agent itself. */
+/** Chooses the partition for a request, or throws if the token may not use it. `cluster` holds the agent's own parts. */
 export function choosePartition(cluster: AgentParts, asking: Asking): Choice {
   const { route, named, origin, rest } = asking
   const own = { agent: cluster, partition: cluster.config.partition }
@@ -92,7 +96,7 @@ export function choosePartition(cluster: AgentParts, asking: Asking): Choice {
   const partition = route.scope === 'token' ? home : named || (home === defaultPartition ? ofNode : home)
   const agent = partitions.get(partition)
   if (isEnforced && route.scope !== 'login') {
-    // The default partition refuses it with the usual text.
+    // The default partition refuses an unknown token with the usual error.
     if (!token) return own
     const mayEnter = partition === home || token.reaches?.(partition) === true || (partition === ofNode && home === defaultPartition)
     const readsExports = route.scope === 'exports' && partition !== home && !(mayEnter && (!agent || mayRead(agent, asking.token(), rest)))
@@ -119,7 +123,10 @@ export function mayEnter({ agent: { resolver }, token }: Pick<Call, 'agent' | 't
   return (resolved.partition ?? defaultPartition) === partition || resolved.reaches?.(partition) === true
 }
 
-/** Only a token of the default partition can have rights in the partition that a body names and none in its own. */
+/**
+ * Whether the body must be read before authorization, because it may name the partition. Only a token of the default partition can have
+ * rights in the partition that a body names and none in its own.
+ */
 export function mayMove(cluster: AgentParts, { named, token }: Asking): boolean {
   return named === '' && cluster.partitions?.isEmpty === false && resolvedToken(cluster, token)?.reaches !== undefined
 }
@@ -131,7 +138,7 @@ function resolvedToken({ resolver }: AgentParts, token: () => string): Resolved 
     const resolved = resolver.resolve(token())
     return resolved instanceof MeshError ? undefined : resolved
   } catch {
-    // A request with two different tokens is refused when it is judged.
+    // A request with two different tokens is refused later, when it is authorized.
     return undefined
   }
 }
@@ -141,7 +148,7 @@ function mayRead({ resolver }: AgentParts, token: string, service: string): bool
   return !(resolved instanceof MeshError) && resolved.authorizer.allows('service', 'read', service)
 }
 
-/** The route is about the services and checks that this agent runs. */
+/** Whether the route is about the services and checks registered at this agent. */
 function isOfOwnNode({ path }: Route): boolean {
   return /^\/v1\/agent\/(?:service|check|health|maintenance)/.test(path) || path === hostSidecarsPath
 }

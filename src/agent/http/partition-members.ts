@@ -1,9 +1,9 @@
-/** The member `Partition` of records in requests and answers. Stored records do not have it. */
+/** Reads and writes the `Partition` field of records in requests and responses. Stored records do not have that field. */
 import { isObject } from '../../lib/shape.ts'
 import { badRequest } from './errors.ts'
 import { EncodedJson, LazyList } from './json-text.ts'
 
-/** Members that hold further records of the same partition. Others, such as upstreams and metadata, are left alone. */
+/** JSON fields that hold nested records of the same partition. Other fields, such as upstreams and metadata, are not searched. */
 const holders: ReadonlySet<string> = new Set(['service', 'check', 'checks', 'node', 'kv', 'connect', 'sidecarservice', 'sidecar_service'])
 
 /** Calls back for each `Partition` member of the records in a request. */
@@ -18,8 +18,8 @@ function eachMember(value: unknown, visit: (record: Record<string, unknown>, key
 }
 
 /**
- * The partition that the records of a request name; undefined for none. The operations of a transaction must all be in one; `chosen` is that of
- * those that name none.
+ * Returns the partition that the records of a request name, if any. All operations of a transaction must be in one partition; an operation
+ * that names none is in `chosen`.
  */
 export function partitionIn(body: unknown, chosen: string): string | undefined {
   const named = (value: unknown): string[] => {
@@ -47,10 +47,13 @@ export function removePartitions(body: unknown, onlyOutermost: boolean): void {
   eachMember(body, (record, key) => (onlyOutermost && record !== body) || delete record[key])
 }
 
-/** Members of answers that hold records. `Services` may be a map of them. */
+/** Response fields that hold nested records. `Services` may be a map of records. */
 const shown = ['Node', 'Service', 'Check', 'Checks', 'Services', 'KV', 'Results', 'Nodes', 'Query'] as const
 
-/** A copy of an answer in which each record, known by its `CreateIndex`, names its partition. Intentions name two under other names. */
+/**
+ * Copies a response and adds `Partition` to each record, which is recognized by its `CreateIndex`. Intentions are skipped: they name their
+ * two partitions in other fields.
+ */
 export function withPartition(value: unknown, partition: string): unknown {
   if (value instanceof EncodedJson) return value
   if (value instanceof LazyList) return new LazyList(value.items, item => withPartition(value.encode(item), partition), value.keyOf)

@@ -43,11 +43,11 @@ export interface AgentFacts {
   version: string
   nodeMeta: Record<string, string>
   advertiseAddr: string
-  /** Where other hosts reach the HTTPS API, if it is enabled; a loopback address if they cannot. */
+  /** The address at which other hosts reach the HTTPS API, if it is enabled; a loopback address if they cannot reach it. */
   httpsAddress?: string | undefined
   /** Ports in use; undefined if that server is disabled. */
   ports: { http?: number; dns?: number; grpc?: number; grpcTls?: number }
-  /** False on a host that joined a cluster. */
+  /** False on a client agent. */
   isServer: boolean
   connectEnabled: boolean
   peeringEnabled: boolean
@@ -60,8 +60,8 @@ export interface AgentFacts {
 /** Actions on the whole agent that clients can request. */
 export interface Lifecycle {
   /**
-   * Reads the configuration again; resolves once its services and checks are registered. Returns those that the catalog did not take, such as
-   * `service "web"`, with the reason, and notes on changes that a reload does not apply.
+   * Reads the configuration again, and resolves once its services and checks are registered. `refused` maps each registration that the
+   * catalog rejected, such as `service "web"`, to the reason. `notes` lists changes that a reload does not apply.
    */
   reload(): Promise<{ refused: Readonly<Record<string, string>>; notes: readonly string[] }>
   /** Shuts the agent down gracefully, after the response is sent. */
@@ -119,21 +119,21 @@ export interface ServerParts extends AgentParts {
 
 export interface PartitionList {
   readonly records: PartitionRecords
-  /** There is only the default one. */
+  /** True if only the default partition exists. */
   readonly isEmpty: boolean
-  /** With all that it has, whoever asks. Undefined if it does not exist. */
+  /** Returns the parts of a partition, not filtered by ACLs. Undefined if the partition does not exist. */
   get(name: string): AgentParts | undefined
-  /** All but the default one. */
+  /** Returns all partitions except the default one. */
   all(): Iterable<{ parts: PartitionParts }>
 }
 
-/** The parts of another partition than the default one. Routes of the whole cluster never get them. */
+/** The parts of a non-default partition. Cluster-wide routes never get them. */
 export type PartitionParts = Omit<
   AgentParts,
   'backup' | 'autopilot' | 'localAgent' | 'metrics' | 'logs' | 'lifecycle' | 'centralConfig' | 'acl'
 > & { acl: PartitionAccess }
 
-/** What the routes need that an agent without the cluster's data answers itself. */
+/** The parts needed by the routes that a client agent serves itself, without relaying to a server. */
 export type LocalParts = Pick<
   AgentParts,
   | 'config'

@@ -1,4 +1,7 @@
-/** Where a registration comes from, and whether its token has authority over the node. Without it, a registration may speak only for its own host. */
+/**
+ * Determines where a registration comes from, and whether its token has `node:write`. Without that permission, only the registrant's own
+ * address counts as verified.
+ */
 import type { IncomingMessage } from 'node:http'
 import type { Origin } from '../../lib/net/origin.ts'
 import { isOwnAddress, isSameAddress } from '../../lib/net/own-addresses.ts'
@@ -8,7 +11,7 @@ import type { Call } from './route.ts'
 
 export interface Registrant {
   hasNodeWrite: boolean
-  /** The request comes from the host of this agent. */
+  /** True if the request comes from this agent's host. */
   isLocal: boolean
   /** The address at which other hosts reach the registrant. Empty if a proxy or another agent hides it. */
   address: string

@@ -14,14 +14,14 @@ type Headers = Record<string, string>
 
 export type Reply =
   | { kind: 'json'; status: number; headers: Headers; value: unknown }
-  /** `gzipBytes` replaces the limit of that name. */
+  /** `gzipBytes` overrides `httpLimits.gzipBytes`, the minimum size for compression. */
   | { kind: 'bytes'; status: number; headers: Headers; body: Buffer | string; gzipBytes?: number }
   /** A response of unlimited length: `start` is called once the headers are sent, and writes the body. */
   | { kind: 'stream'; status: number; headers: Headers; start: (response: ServerResponse) => void }
   /** The answer of another server, passed on as it arrives. */
   | { kind: 'passed-on'; status: number; headers: Headers; body: Readable }
 
-/** A name as all replies write it, so that each name is in an answer once. */
+/** Returns a header name in the capitalization that all replies use, so that no response has the same header twice. */
 export function canonicalHeader(name: string): string {
   return name.toLowerCase().replaceAll(/(^|-)[a-z]/g, letter => letter.toUpperCase())
 }
@@ -54,7 +54,7 @@ export function text(body: string, status: number, headers: Headers = {}): Reply
 }
 
 export interface MetaOptions {
-  /** Reported only by some endpoints. */
+  /** The consistency mode to report in a header, which only some endpoints do. */
   consistency?: 'leader' | 'stale' | 'consistent'
   backend?: 'blocking-query' | 'streaming'
   /** Adds the headers of a cache hit, for endpoints that Consul's agent cache serves. */
@@ -86,7 +86,7 @@ export const failedMeta: Headers = {
 
 export interface SendOptions {
   request: IncomingMessage
-  /** Headers of all registered routes; empty for other replies. */
+  /** Headers common to all routes of Consul's API; empty for other replies. */
   common: Headers
   pretty: boolean
   compress: boolean

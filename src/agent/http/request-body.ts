@@ -27,7 +27,7 @@ export function readBody(request: IncomingMessage, route: Route, limits: Changea
     })
     request.once('end', () => resolve(Buffer.concat(chunks)))
     request.once('error', reject)
-    // After every request, too: an error for each costs a measurable part of a write.
+    // `close` also fires after complete requests. Creating an error for each would measurably slow writes.
     request.once('close', () => void (request.complete || reject(new MeshError('bad-request', 'the request body ended early'))))
   })
 }

@@ -1,6 +1,6 @@
 /**
- * What a handler gets of a request. Written for speed, because one is made for every request: its parts are fields of one class, and what only some
- * requests need is made when it is first asked for.
+ * The request object that a handler receives. One is created for every request, so it is written for speed: a single class, which computes
+ * rarely used values on first access.
  */
 import type { IncomingMessage } from 'node:http'
 import type { Origin } from '../../lib/net/origin.ts'
@@ -9,7 +9,10 @@ import type { Caller } from './caller.ts'
 import type { Query, ReadOptions } from './request.ts'
 import type { Call, Method } from './route.ts'
 
-/** The end of a request that may still be under way: its client has gone, the server closes, or the reason is thrown. */
+/**
+ * A lazily created AbortController for one request. It is aborted when the client disconnects, when the server closes, or with an error as
+ * `reason`, which the dispatcher then throws.
+ */
 export class Ending {
   #controller: AbortController | undefined
   #isOver = false
@@ -23,7 +26,7 @@ export class Ending {
     return this.#controller.signal
   }
 
-  /** Only the first reason counts. */
+  /** Aborts the request. Later calls are ignored. */
   abort(reason?: unknown): void {
     if (this.#isOver) return
     this.#isOver = true

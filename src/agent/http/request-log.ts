@@ -3,7 +3,7 @@
 const maxLength = 2048
 /** Consul's legacy ACL endpoints have a token in their path. */
 const tokenInPath = /^(\/v1\/acl\/(?:info|clone|destroy|update)\/).+/i
-/** The web UI asks `why` with the whole question in one parameter. */
+/** Matches a request header inside a parameter value: the web UI sends its whole `why` query in one parameter. */
 const headerInView = /header%3D/i
 
 export function urlForLog(target: string): string {
@@ -26,7 +26,10 @@ function parameterForLog(pair: string): string {
   return isPublic(name) && !headerInView.test(pair) ? pair : `${name}=<hidden>`
 }
 
-/** True if the parameter's value may be logged. A name that cannot be decoded might be that of a token. Questions to `why` may have headers with secrets. */
+/**
+ * True if the parameter's value may be logged. A name that cannot be decoded might be `token`, and the `header` parameter of `why` may hold
+ * secrets.
+ */
 function isPublic(name: string): boolean {
   try {
     return !/token|secret|^header$/i.test(decodeURIComponent(name))

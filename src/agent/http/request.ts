@@ -67,7 +67,7 @@ function unescape(text: string): string | undefined {
 
 /**
  * The token of a request, from `?token=`, `X-Consul-Token` or `Authorization`, in this order; empty values are skipped. Two different
- * tokens in the same place are refused, so that a proxy in front cannot read another one than this agent.
+ * tokens in the same place are refused, so that a reverse proxy and this agent cannot read different tokens.
  */
 export function tokenOf(query: Query, headers: IncomingMessage['headersDistinct']): string {
   const bearers = (headers['authorization'] ?? []).flatMap(value => /^bearer +(.+)$/i.exec(value)?.[1]?.trim() || [])
@@ -98,7 +98,7 @@ export function askedPartition(query: Query, headers: IncomingMessage['headers']
   return (query.get('partition') || String(headers['x-consul-partition'] ?? '')).toLowerCase()
 }
 
-/** Refuses other datacenters with Consul's text. If it is a peer's, the message says how to read the services of that peer. */
+/** Refuses other datacenters with Consul's text. If the datacenter is a peer's, the message says how to read the services of that peer. */
 export function checkDatacenter(asked: string, own: string, tables: ReadTables): void {
   if (asked === '' || asked.toLowerCase() === own) return
   const peer = tables.peerings().value.find(each => each.remote.datacenter === asked || each.name === asked)
@@ -120,7 +120,7 @@ export function askedDatacenter(query: Query): string {
 export interface ReadOptions {
   consistency: 'leader' | 'stale' | 'consistent'
   cached: boolean
-  /** The oldest data that the client takes; 0 if it has to contain every completed write. */
+  /** Maximum staleness that the client accepts; 0 if the read must see every completed write. */
   maxAgeMs: number
 }
 
@@ -132,7 +132,10 @@ export interface ReadDefaults {
   useCache: boolean
 }
 
-/** The consistency mode. All modes read the same tables; `Freshness` has others wait until these contain every completed write. */
+/**
+ * Parses the consistency mode. All modes read the same tables; `Freshness` makes non-stale reads wait until the tables hold every completed
+ * write.
+ */
 export function readOptions(query: Query, headers: IncomingMessage['headers'], byDefault: Partial<ReadDefaults> = {}): ReadOptions {
   const consistent = query.has('consistent')
   const cached = query.has('cached')
@@ -155,12 +158,12 @@ export function readOptions(query: Query, headers: IncomingMessage['headers'], b
   return {
     consistency: consistent ? 'consistent' : stale ? 'stale' : 'leader',
     cached: isCached,
-    // Consul takes 0 for no maximum, too.
+    // As in Consul, a `max_stale` of 0 means no limit.
     maxAgeMs: stale ? maxStaleMs || Number.POSITIVE_INFINITY : isCached ? maxCachedMs : 0,
   }
 }
 
-/** Infinity without `max-age`. */
+/** Returns the `max-age` of a Cache-Control header in ms, or Infinity if it has none. */
 function maxAgeOf(cacheControl: string): number {
   let maxMs = Number.POSITIVE_INFINITY
   for (const directive of cacheControl.toLowerCase().split(',')) {
@@ -199,7 +202,7 @@ export function parseBool(text: string): boolean | undefined {
 export interface BodyTexts {
   /** Text before the cause of an error. */
   prefix: string
-  /** The catalog endpoints explain an unknown `Namespace` key. */
+  /** Adds a hint to the error for an unknown `Namespace` key, as the catalog endpoints do. */
   namespaceHint?: true
 }
 
@@ -212,7 +215,7 @@ export function decodeBody<S extends z.ZodType>(body: Buffer, schema: S, texts: 
     throw badRequest(`${texts.prefix}: json: cannot unmarshal ${goType(parsed.value)} into ${list ? 'a list' : 'an object'}`)
   }
   let decoded = decode(schema, parsed.value, { ignores: asksNothing })
-  // The server has chosen the partition by them.
+  // The dispatcher has already chosen the partition from the Partition fields, so remove them and decode again.
   if (!decoded.ok && decoded.issues.some(({ unknownKey }) => unknownKey?.toLowerCase() === 'partition')) {
     removePartitions(
       parsed.value,

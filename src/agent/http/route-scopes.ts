@@ -1,10 +1,10 @@
 /**
- * Which routes admin partitions serve. A route that is not named here is about the whole cluster, and closed to the tokens of other partitions than the
- * default one: so a new route cannot give a team's operator a hold on the servers.
+ * Lists the routes that admin partitions serve. Any other route is cluster-wide, and refuses tokens of non-default partitions. A new route
+ * therefore cannot accidentally give a partition's operator control of the servers.
  */
 import type { Route } from './route.ts'
 
-/** By the beginning of the path after `/v1/`. The first match counts. */
+/** Scopes by the path prefix after `/v1/`. The first match applies. */
 const scopes: readonly (readonly [RegExp, Route['scope']])[] = [
   [/^(?:catalog\/datacenters|coordinate\/datacenters|internal\/ui\/metrics-proxy|internal\/isthmus\/sidecars)/, undefined],
   [/^(?:catalog|health)\/(?:service|connect)\//, 'exports'],

@@ -21,14 +21,14 @@ export interface Call {
   /** The admin partition of the records that the request is about. */
   readonly partition: string
   readonly method: Method
-  /** Percent-decoded. */
+  /** The request path, percent-decoded. */
   readonly path: string
   readonly query: Query
   /** The value of a request header, by its lower-case name. */
   header(name: string): string | undefined
-  /** Names and values as they were sent. */
+  /** Header names and values as the client sent them. */
   readonly rawHeaders: readonly string[]
-  /** What `*` in the path matched, percent-decoded; may contain slashes. */
+  /** The part of the path that `*` matched, percent-decoded; may contain slashes. */
   readonly rest: string
   readonly params: Readonly<Record<string, string | undefined>>
   /** The token's secret; empty without one. */
@@ -44,61 +44,68 @@ export interface Call {
   /** Aborted when the client disconnects or the server closes. */
   readonly signal: AbortSignal
   readonly origin: Origin
-  /** The setting of the agent that the client asked. */
+  /** `translate_wan_addrs` of the agent that the client sent its request to. */
   readonly translateWanAddrs: boolean
 }
 
 export interface Route {
   method: Method
-  /** Literal, with `:name` for one segment and a final `*` for the rest. */
+  /** The path pattern: literal text, with `:name` for one segment and a final `*` for the rest. */
   path: string
   /** What the endpoint does, in one line, for the documentation. */
   what: string
   /**
-   * Absent: the route is about the whole cluster. Otherwise an admin partition serves it (partition-choice.ts). `exports`: tokens of other partitions
-   * read what is exported to them. `token`: always that of the token. `login`: for callers without a token. `own`: the default partition, for any token.
+   * Selects the admin partition that serves the route. If absent, the route is cluster-wide.
+   * - `partition`: the partition that the request names, else the token's, else the relaying agent's.
+   * - `exports`: like `partition`, and tokens of other partitions may read what is exported to them.
+   * - `token`: always the token's partition.
+   * - `login`: like `partition`, for callers without a token.
+   * - `own`: the default partition, for any token.
    */
   scope?: 'partition' | 'exports' | 'token' | 'login' | 'own'
-  /** With the scope `login`: the refusal of a wrong credential, which a missing partition gets, too. Default: that of an auth method. */
+  /**
+   * For the scope `login`: the error for a wrong credential, which is also returned for a missing partition. Default: the error of a failed
+   * auth method login.
+   */
   unknownCredential?: () => Error
   /** The permissions that the token needs. */
   needs: Needs
-  /** What works without a token, for users of an agent that cannot ask a server what theirs may do. */
+  /** Advice on what works without a token. It is added to the error when a client agent cannot reach a server to resolve the token. */
   withoutServer?: string
   handler: (call: Call) => Reply | Promise<Reply>
   /** The query parameters that the handler reads, besides those common to all endpoints. */
   takes?: readonly ParameterName[]
   /** Schema of the JSON body. `bytes`: any content. `upload`: read by the handler, without a size limit. Undefined: the body is ignored. */
   body?: z.ZodType | 'bytes' | 'upload'
-  /** Waits for a change without `?index=` or `?hash=`. Like blocking queries, it is left out of the histogram of durations. */
+  /** Set if the route blocks without `?index=` or `?hash=`. Like blocking queries, it is left out of the latency histogram. */
   isLongPoll?: true
   /** Called when the token of a request is unknown or lacks what `needs` names. */
   onRefused?: (asked: Asked) => void
-  /** Concerns only this agent: `?dc=` and the consistency modes are ignored. */
+  /** Set if the route concerns only this agent: `?dc=` and the consistency modes are ignored. */
   agentLocal?: true
-  /** An agent without the cluster's data relays it to its server, although it is `agentLocal`. */
+  /** Set if a client agent relays the request to its server, although the route is `agentLocal`. */
   relayed?: true
-  /** Depends on what only the leading server has in memory: the others pass the request on to it. */
+  /** Set if the route needs the leader's in-memory state. Other servers forward the request to the leader. */
   atLeader?: true
   /**
-   * Where several servers share a store, the request is answered without waiting for what the others wrote last: it is about this server, or `commit` catches up
-   * where it matters.
+   * Set if the request need not wait for the latest writes of other servers that share the store: either it concerns only this server, or
+   * `commit` catches up where necessary.
    */
   mayLag?: true
   /** Maximum size of the body, or the name of the limit that applies; default: `bodyBytes`. */
   bodyLimit?: number | 'kvValueBytes' | 'txnBytes'
   /**
-   * Refuses requests from other machines or through a proxy, with this message, before their body is read. Not if ACLs deny by default: then
-   * `needs` decides alone.
+   * Refuses requests from other machines or through a proxy with this message, before their body is read. Ignored if ACLs deny by default;
+   * then only `needs` applies.
    */
   localOnly?: string
-  /** The same for requests through a proxy, but other machines are served where the agent listens for them. */
+  /** Like `localOnly`, but refuses only requests through a proxy. Direct requests from other machines are served. */
   directOnly?: string
-  /** The same for requests that the agent of another host relays: one who has taken over a node must not get hold of the cluster. */
+  /** Like `localOnly`, but refuses only requests that a client agent relays, so that a compromised node cannot take over the cluster. */
   notRelayed?: string
   /** For a route with the data of other endpoints: whether these prefixes of `block_endpoints` forbid the request. */
   isBlocked?: (prefixes: readonly string[], query: Query) => boolean
-  /** Not part of Consul's API: its responses lack the headers about ACLs. */
+  /** Set if the route is not part of Consul's API. Its responses omit the ACL headers. */
   unregistered?: true
   /** The prepared-query endpoints omit OPTIONS from the Allow header of a 405, and answer OPTIONS with JSON. */
   ownOptions?: true

@@ -39,9 +39,9 @@ function familyOf(path: string): string {
 }
 
 export class Router {
-  /** family -> path -> method -> route. */
+  /** Routes by the second path segment, then by path, then by method. */
   readonly #families = new Map<string, Map<string, Map<Method, Route>>>()
-  /** Built at the first request to a family, because find-my-way compiles several functions for each path. */
+  /** Route trees by the second path segment. Each is built on first use, because find-my-way compiles several functions for each path. */
   readonly #trees = new Map<string, Tree>()
 
   constructor(routes: readonly Route[]) {

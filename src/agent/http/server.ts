@@ -54,13 +54,16 @@ export interface HttpServerOptions {
   maxQueryTimeMs?: number
   /** File with a management token. Clients on this machine that are refused without a token are told about it. */
   managementTokenFile?: string | undefined
-  /** Only for an agent without the cluster's data: takes the requests that it cannot answer itself. */
+  /** Set only on a client agent: relays the requests that the agent cannot answer itself to a server. */
   relay?: RelayRequest
-  /** Why clients on other hosts are refused now; undefined if they are not. Asked for each request without a client certificate. */
+  /**
+   * Returns the reason why clients on other hosts are currently refused, if they are. Called for each such request without a client
+   * certificate.
+   */
   closedToOthers?: () => string | undefined
 }
 
-/** Has a server answer the request. Returns `stream` for an answer without end, which does not keep this agent from closing. */
+/** Relays a request to a server. Returns `stream` for an endless response, which this agent does not wait for when it closes. */
 export type RelayRequest = (request: IncomingMessage, response: ServerResponse, origin: Origin) => 'stream' | void
 
 export interface HttpServer {
@@ -97,9 +100,9 @@ export async function startHttpServer(options: HttpServerOptions): Promise<HttpS
   }
 }
 
-/** Consul's answer, because programs look for that text. */
+/** Consul's exact text, because programs match it. */
 const uiDisabled = 'Consul Agent: UI disabled. To enable, set ui_config.enabled=true in the agent configuration and restart.'
-/** Time that running requests get for their response when the server closes. */
+/** Grace period for in-flight requests when the server closes. */
 const closingMs = 2000
 
 class ApiServer {

@@ -8,7 +8,10 @@ export function allowSlowUpload(request: IncomingMessage, response: ServerRespon
   uploads.set(request.socket, response)
 }
 
-/** For the `clientError` of a server. True if it is the timeout of an upload that has not been refused; an idle timeout then replaces it. */
+/**
+ * Call this on a server's `clientError`. Returns true if the error is the request timeout of an upload that has not been refused; an idle
+ * timeout then applies instead.
+ */
 export function continuesUpload(error: NodeJS.ErrnoException, connection: Duplex, idleMs: number): boolean {
   const response = uploads.get(connection)
   if (error.code !== 'ERR_HTTP_REQUEST_TIMEOUT' || !response || response.headersSent || response.req.complete) return false

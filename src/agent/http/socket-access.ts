@@ -11,7 +11,7 @@ const lookUpMs = 10_000
 
 /** `listen` must bind before it returns. A failure to apply `access` is logged, so that an upgrade does not stop an agent. */
 export async function listenWithAccess(path: string, access: SocketAccess, listen: () => Promise<void>, logger: Logger): Promise<void> {
-  // A client that connected before the chmod would keep its connection.
+  // Create the socket as private: a client that connected before the chmod would keep its connection.
   const umask = process.umask(0o077)
   const listening = listen()
   process.umask(umask)
@@ -29,6 +29,6 @@ export async function listenWithAccess(path: string, access: SocketAccess, liste
 
 async function setOwner(path: string, { user = '', group = '' }: SocketAccess): Promise<void> {
   if (/^\d*$/.test(user + group)) return chown(path, Number(user || -1), Number(group || -1))
-  // Node cannot look up names.
+  // Node cannot look up user and group names, so the chown program does it.
   await promisify(execFile)('chown', ['--', group ? `${user}:${group}` : user, path], { timeout: lookUpMs })
 }

@@ -20,7 +20,7 @@ function onRevoked({ caller, unfiltered }: Pick<Call, 'caller' | 'unfiltered'>, 
   return subscription
 }
 
-/** Judges the caller now, for a stream that cannot wait until it is told of a revocation. */
+/** Reauthorizes the caller now, for a stream that cannot wait to be notified of a revocation. */
 export function isStillAllowed({ caller }: Pick<Call, 'caller'>): boolean {
   try {
     caller.renew()
@@ -47,7 +47,7 @@ export async function whileAllowed<T>(call: Call, wait: (signal: AbortSignal) =>
   }
 }
 
-/** Adds the header that says that results were left out; a stream is cut when its caller loses a permission. */
+/** Adds the header that says that ACLs filtered the results. For a stream, closes the response when its caller loses a permission. */
 export function guardedReply(reply: Reply, call: Call): Reply {
   if (reply.kind === 'stream') {
     return {

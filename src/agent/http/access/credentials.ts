@@ -1,4 +1,7 @@
-/** What stays open when a token, a join token or a node is removed: certificates cannot be revoked, and what a join token has issued outlives it. */
+/**
+ * Reports the access that remains after a token, a join token or a node is removed: certificates cannot be revoked, and the tokens and
+ * nodes that a join token has admitted outlive it.
+ */
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { compileRules } from '../../../mesh/acl/compile-rules.ts'
 import type { AclToken, Grants } from '../../../mesh/acl/records.ts'
@@ -22,13 +25,13 @@ export function identitiesOf({ serviceIdentities = [], templatedPolicies = [] }:
   return [...serviceIdentities.map(each => each.serviceName), ...templated]
 }
 
-/** The agentless nodes, lost ones included, each with the accessor of its token. */
+/** Lists the nodes of agentless proxies, lost ones included, each with the accessor ID of its token. */
 export async function agentlessNodes({ unfiltered, agent }: Call): Promise<{ node: string; accessorId: string }[]> {
   const present = unfiltered.nodes().value.map(({ node }) => ({ node, accessorId: accessorOfNode(unfiltered.checkOf(node, livenessId)) }))
   return [...present.filter(each => each.accessorId !== ''), ...(await agent.lostProxies.list())]
 }
 
-/** `holder` begins a sentence. */
+/** Reports the access that certificates of `services` keep until they expire. `holder` is the subject of the report's sentence. */
 export async function certificateAccess(
   { agent }: Call,
   holder: string,
@@ -51,7 +54,7 @@ export async function certificateAccess(
   })
 }
 
-/** `after` is undefined for a deleted token. */
+/** Reports the access that remains after tokens are changed or deleted. `after` is undefined for a deleted token. */
 export async function tokenAccess(
   call: Call,
   tokens: readonly { before: AclToken; after: AclToken | undefined }[],
@@ -85,7 +88,7 @@ export async function tokenAccess(
   return open
 }
 
-/** By its policies and roles. */
+/** Whether the token's policies or roles let it request certificates beyond its own service identities. */
 function mayGetOtherCertificates(call: Call, token: AclToken): boolean {
   const { policies } = aclOf(call)
   const roles = (token.roles ?? []).flatMap(({ id }) => policies.role(id).value ?? [])
@@ -100,7 +103,7 @@ function mayGetOtherCertificates(call: Call, token: AclToken): boolean {
   return roles.some(each => identitiesOf(each).length > 0) || texts.some(mayWrite)
 }
 
-/** A client agent without a server keeps the permissions that it knows. */
+/** Lists the disconnected client agents, which keep using the token permissions that they have cached. */
 export function unreachedAgents({ agent, caller }: Call): Unconfirmed[] {
   const failed = agent.roster.list().filter(each => each.state === 'failed' && !each.isServer)
   return failed.map(({ name }) => ({

@@ -1,4 +1,4 @@
-/** Waits until the proxies that a change concerns have confirmed it, on all servers, and names those that may still run without it. */
+/** Waits until the proxies affected by a change have confirmed it, on all servers, and lists the proxies that may still run the old rules. */
 import { setTimeout as delay } from 'node:timers/promises'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
@@ -19,9 +19,9 @@ export type EnforcingParts = Pick<AgentParts, 'tables' | 'traffic' | 'others' | 
 export type Concerned = Omit<ConcernedProxies, 'revision'>
 
 export interface Unconfirmed extends OpenAccess {
-  /** `maybe`: it is down, or is connected and of a release that does not confirm. */
+  /** The kind of proxy that lacks the change. `maybe` means that the proxy is down, or runs a release that sends no confirmations. */
   lacking: 'sidecar' | 'gateway' | 'maybe'
-  /** Names the proxy, as `Text` begins. */
+  /** The proxy's description, with which `Text` begins. */
   subject?: string
 }
 
@@ -52,7 +52,7 @@ const reasons: Record<Reason, (node: string, id: string) => [text: string, advic
   ],
 }
 
-/** Also returns the names of the servers that did not answer. */
+/** Collects the snapshot streams of the affected proxies from all servers. `silent` names the servers that did not answer. */
 export async function proxyStreams(
   { tables, traffic, others, servers }: EnforcingParts,
   concerned: ConcernedProxies,
@@ -71,7 +71,10 @@ export async function proxyStreams(
   }
 }
 
-/** After an outage, a dead connection stays open for minutes. Its process has confirmed on a new one, or has been deregistered or replaced since. */
+/**
+ * Drops the streams of dead connections, which stay open for minutes after an outage. A stream is stale if its process has confirmed on a
+ * new connection, or if its proxy has since been deregistered or replaced.
+ */
 function withoutStale(streams: readonly ProxyStream[], tables: EnforcingParts['tables']): ProxyStream[] {
   const processOf = ({ node, proxyId, process }: ProxyStream) => `${proxyKey(node, proxyId)} ${process}`
   // A client agent has one id for all the processes behind it.
@@ -83,7 +86,10 @@ function withoutStale(streams: readonly ProxyStream[], tables: EnforcingParts['t
   )
 }
 
-/** `by` decides which proxies may be named. The proxies of nodes that `isIgnored` are not awaited. */
+/**
+ * Waits for the affected proxies to confirm the current revision. The result names only proxies that `by` may read. Proxies on nodes for
+ * which `isIgnored` returns true are not awaited.
+ */
 export async function confirmChange(
   parts: EnforcingParts,
   given: Concerned,
@@ -94,7 +100,7 @@ export async function confirmChange(
   const { tables, traffic } = parts
   const instances = () => [
     ...(given.services.includes('*') ? registeredProxies(tables) : given.services.flatMap(name => tables.connectInstances(name).value)),
-    // Edge gateways call peers, too.
+    // Ingress and API gateways call peers, too.
     ...(given.ofImports ? given.services.flatMap(name => tables.instances(name).value) : []),
     ...tables.gateways().value,
   ]
@@ -132,7 +138,7 @@ export async function confirmChange(
     // Nothing updates the checks of a node that is cut off.
     if (applies(proxy)) note(proxy, isProxyNode(node) || isCutOff(node.node) ? 'cutOff' : isDown({ service, checks }) ? 'down' : 'absent')
   }
-  // An evicted proxy may retry forever.
+  // Skip proxies whose node is gone: an evicted proxy may retry forever.
   for (const proxy of heard.refused) if (tables.node(proxy.node).value || found.has(keyOf(proxy))) note(proxy, 'refused')
   for (const state of ['confirmed', 'unable'] as const) for (const stream of heard.streams) if (stream.state === state) note(stream, state)
   for (const stream of heard.streams)
@@ -147,7 +153,7 @@ export async function confirmChange(
   return { confirmed: found.size - unconfirmed.length, unconfirmed: [...ofServers, ...unconfirmed], envoys, streams: heard.streams }
 }
 
-/** Only a check of the proxy itself shows that it is down. Those of its node or its app say nothing about it. */
+/** Whether a check of the proxy itself is critical. Checks of its node or its app do not show that the proxy is down. */
 function isDown({ service, checks }: Pick<CheckServiceNode, 'service' | 'checks'>): boolean {
   const isMaintenance = (id: string) => id === nodeMaintenanceId || id.startsWith(serviceMaintenancePrefix)
   const own = checks.filter(each => each.serviceId === service.id && each.type !== 'alias' && !isMaintenance(each.checkId))
@@ -169,7 +175,7 @@ function described(
       Advice: 'To see it, run isthmus check with a token that reads services and nodes.',
       lacking,
     }
-  // It may be registered with the agent of another host.
+  // Show the proxy's address if it differs from the node's: the proxy may be registered with the agent of another host.
   const address = registered?.address && registered.address !== tables.node(node).value?.address ? ` (at ${registered.address})` : ''
   const subject = `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node}${address}`
   return { Text: `${subject} ${text}.`, Advice: advice, lacking, subject }

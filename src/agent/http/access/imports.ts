@@ -18,7 +18,7 @@ export class ImportChange {
   readonly #before: readonly ImportedServices[]
   readonly #after: readonly ImportedServices[]
 
-  /** `stored` are all entries after the changes. */
+  /** `stored` must hold all `imported-services` entries as they are after the changes. */
   constructor(changes: readonly ChangedImports[], stored: readonly ImportedServices[]) {
     const names = new Set(changes.map(({ before, after }) => (before ?? after)!.name))
     this.#changes = changes
@@ -26,7 +26,7 @@ export class ImportChange {
     this.#before = [...stored.filter(each => !names.has(each.name)), ...changes.flatMap(each => each.before ?? [])]
   }
 
-  /** The services whose proxies must confirm. A new or deleted entry concerns all, and so does a host. */
+  /** The services whose proxies must confirm the change. Creating or deleting an entry, or changing its host names, affects all (`*`). */
   get callers(): string[] {
     return this.#changes.flatMap(({ before, after }) =>
       before && after && JSON.stringify(importedHosts([before])) === JSON.stringify(importedHosts([after]))
@@ -35,7 +35,10 @@ export class ImportChange {
     )
   }
 
-  /** Names the running proxies that have a target which the change refuses. Their targets include the names that they have called. */
+  /**
+   * Lists the running proxies with an upstream that the change now refuses. Services that a proxy has called by name count as its
+   * upstreams.
+   */
   refused(streams: readonly ProxyStream[], by: Authorizer): OpenAccess[] {
     const created = this.#changes.flatMap(({ before, after }) => (after && !before ? after.name : []))
     return [
@@ -78,7 +81,7 @@ export class ImportChange {
     )
   }
 
-  /** The remaining items that overlap a removed grant. */
+  /** Lists the remaining grants that overlap a removed grant, and so still allow some of its calls. */
   #stillAllowed(before: ImportedServices, after: ImportedServices): OpenAccess[] {
     const overlaps = (a: string, b: string) => coversService(a, b) || coversService(b, a)
     const lost = lostGrants(before, after)

@@ -1,4 +1,4 @@
-/** What stays open when a node is removed from the cluster: its proxies may still run, and its tokens stay valid. */
+/** Reports the access that remains after a node is removed from the cluster: its proxies may still run, and its tokens stay valid. */
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { OpenAccess } from '../../../mesh/validation/open-access.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
@@ -18,7 +18,7 @@ export async function servicesOn({ unfiltered, agent }: Call, node: string): Pro
   ]
 }
 
-/** Call it before `force-leave`, and its result afterwards. */
+/** Call this before `force-leave`, and call the returned function afterwards to get the access that remains. */
 export async function accessAfterLeave(call: Call, nameOrId: string): Promise<() => Promise<OpenAccess[]>> {
   const { agent, unfiltered } = call
   const member = () => agent.roster.list().find(each => isSameName(each.name, nameOrId) || each.id === nameOrId.toLowerCase())

@@ -1,6 +1,7 @@
 /**
- * Makes the access report of a request from the changes that it has committed. The audit writer collects these for every route (attributed.ts), so a
- * new way to change intentions, exports, peerings or tokens gets a report without any code of its own.
+ * Builds the access report of a request: which proxies have applied its changes, and which access stays open. The audit writer collects the
+ * committed changes for every route (attributed.ts), so a new endpoint that changes intentions, exports, peerings or tokens gets a report
+ * without any code of its own.
  */
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
@@ -33,12 +34,12 @@ import { confirmChange, type Concerned, type EnforcingParts, type Unconfirmed } 
 import { ImportChange } from './imports.ts'
 import { accessRules, exportsOf } from './rules.ts'
 
-/** In a body. */
+/** Maximum length of a report in a response body. */
 const maxLength = 32 * 1024
 
-/** What a handler knows beyond its audited changes. */
+/** Facts that a handler adds to the report, beyond its audited changes. */
 export interface Known {
-  /** Their remaining shares are listed. */
+  /** Peers whose remaining access the report must list. */
   peers?: readonly string[]
   concerned?: Concerned
 }
@@ -52,7 +53,7 @@ export function viewerOf({ caller }: Call): Authorizer {
   }
 }
 
-/** Covers the changes since its last call in this request. Undefined if they do not concern access. */
+/** Reports on the changes that this request has committed since the previous call. Returns undefined if they do not affect access. */
 export async function reportAccess(call: Call, known?: Known): Promise<AccessReport | undefined> {
   const changes =
     currentActor()
@@ -149,7 +150,7 @@ export function partsOf({ agent: { traffic, others, servers }, unfiltered: table
   return { tables, traffic, servers, ...(others && { others }) }
 }
 
-/** Without the export, the gateways refused these callers. */
+/** Warns of a renewed export: while it was absent the gateways refused the peer, but now a sidecar with outdated intentions may admit it. */
 function staleCallers({ service, to }: { service: string; to: { peer?: string | undefined } }): OpenAccess {
   return {
     Text: `a sidecar of ${service} that has not confirmed may admit callers of ${to.peer} whose access was revoked while it was cut off.`,

@@ -1,4 +1,4 @@
-/** The access that a restore brings back, in every partition, and the proxies that do not enforce the restored rules. */
+/** Reports the access that restoring a backup reopens, in every partition, and the proxies that do not enforce the restored rules. */
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
@@ -15,7 +15,7 @@ import { accessRules } from './rules.ts'
 type Parts = EnforcingParts & Pick<AgentParts, 'acl'>
 type Cluster = Parts & { partitions?: AgentParts['partitions'] | undefined }
 
-/** The intentions and exports are compared rule by rule. These kinds restrict access, too. */
+/** Kinds of config entries that can restrict access, besides intentions and exports, which are compared rule by rule. */
 const restricting = new Set([
   'mesh',
   'imported-services',
@@ -31,7 +31,7 @@ const restricting = new Set([
 const indexes = new Set(['createIndex', 'modifyIndex'])
 const maxNamed = 20
 
-/** Call it before the restore, and its result afterwards. That returns lines for people. */
+/** Call this before the restore, and call the returned function afterwards to get the report as human-readable lines. */
 export function watchRestore(call: Call): () => Promise<string[]> {
   return watch({ ...partsOf(call), acl: call.agent.acl, partitions: call.agent.partitions }, call.signal)
 }
@@ -77,7 +77,7 @@ function stateOf({ tables, acl }: { tables: Tables; acl: Parts['acl'] }) {
   }
 }
 
-/** Those that were changed or created after the backup. */
+/** Reports the entries that the restore reverted or deleted, because they were changed or created after the backup. */
 function revertedEntries(before: ReadonlyMap<string, object> | undefined, after: ReadonlyMap<string, object>): OpenAccess[] {
   const names = [...(before ?? [])].filter(([name, entry]) => !isSameJson(entry, after.get(name), indexes)).map(([name]) => name)
   if (names.length === 0) return []

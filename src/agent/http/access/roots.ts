@@ -15,21 +15,21 @@ import type { AgentParts, PartitionParts } from '../parts.ts'
 import { confirmChange, type Unconfirmed } from './enforcement.ts'
 import { reportOf } from './report.ts'
 
-/** A peer or a host. */
+/** A peer or a client agent's host that must learn the CA roots. */
 interface Party {
-  /** Such as `the peer east`. */
+  /** The party's name in a message, such as `the peer east`. */
   name: string
   isConnected: boolean
   hasRoots: boolean
   /** True if the party dials this cluster, and so must verify a server before it can learn new roots. */
   dialsUs: boolean
-  /** A staged root does not wait for an unused token, or for a host that was removed for its absence. */
+  /** Whether activating a staged root waits for this party. False for an unused peering token, and for a host removed for its absence. */
   isAwaited: boolean
-  /** How to bring it back once it is locked out. */
+  /** Advice on how to reconnect the party once it is locked out. */
   repair: string
 }
 
-/** Time for the connected ones to confirm. Hosts renew their certificates first. */
+/** How long to wait for connected parties to confirm the roots. Hosts renew their certificates before they confirm. */
 const patienceMs = 10_000
 
 function partitionsOf(cluster: AgentParts): (AgentParts | PartitionParts)[] {
@@ -84,7 +84,10 @@ async function confirmProxies(cluster: AgentParts, signal: AbortSignal): Promise
   return { confirmed: all.reduce((sum, each) => sum + each.confirmed, 0), unconfirmed: all.flatMap(each => each.unconfirmed) }
 }
 
-/** Who a staged root waits for. Proxies are asked only once the others have it. One that is down gets the roots when it starts. */
+/**
+ * Names the parties that must receive a staged root before it is activated. Proxies are checked only once all peers and hosts have the
+ * root. A proxy that is down is not awaited, because it gets the roots when it starts.
+ */
 export async function awaitedParties(cluster: AgentParts, signal: AbortSignal): Promise<string[]> {
   const parties = partiesOf(cluster).filter(each => each.isAwaited && !each.hasRoots)
   if (parties.length > 0) return parties.map(each => each.name)
@@ -92,12 +95,15 @@ export async function awaitedParties(cluster: AgentParts, signal: AbortSignal): 
   return unconfirmed.filter(each => each.lacking !== 'maybe').map(each => each.subject ?? each.Text)
 }
 
-/** Who would miss a change of the roots now. */
+/** Names the disconnected peers and hosts, and the guests, that would miss a change of the roots now. */
 export function absentParties(cluster: AgentParts): string[] {
   return [...partiesOf(cluster).filter(each => !each.isConnected), ...guestsOf(cluster)].map(each => each.name)
 }
 
-/** Call it after the roots have changed. With `isDrop`, whoever lacks the new roots still trusts a compromised one. */
+/**
+ * Reports who lacks the new roots; call it after they have changed. `isDrop` means that a compromised root was dropped, which those parties
+ * still trust.
+ */
 export async function reportRoots(cluster: AgentParts, isDrop: boolean, nowMs: number, signal: AbortSignal): Promise<AccessReport> {
   const lacking = () => partiesOf(cluster).filter(each => !each.hasRoots)
   const endMs = performance.now() + patienceMs

@@ -1,4 +1,4 @@
-/** Reads the rules of a partition for mesh/validation/open-access.ts. The result does not follow later changes. */
+/** Reads the intentions and exports of a partition as input for access reports. The result does not follow later changes. */
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { isLocal, type AccessRules, type Origin } from '../../../mesh/validation/open-access.ts'
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
@@ -8,7 +8,7 @@ import { observedServices } from '../../catalog/observed-services.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import type { AgentParts } from '../parts.ts'
 
-/** Has only the intentions that `by` may read. A service counts as exported if the routes of an exported one mention it. */
+/** The result has only the intentions that `by` may read. A service counts as exported if an exported service routes to it. */
 export function accessRules(tables: Tables, acl: Pick<AgentParts['acl'], 'defaultIntentionPolicy'>, by: Authorizer): AccessRules {
   const exports = tables.configEntry('exported-services', tables.partitionName).value
   return {

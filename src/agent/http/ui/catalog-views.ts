@@ -17,18 +17,18 @@ import { readRegistrations } from './registrations.ts'
 import type { ViewCall } from './view.ts'
 
 const maxFailing = 20
-/** The rows of fewer instances are computed in one turn. */
+/** From this number of instances on, the service rows are precomputed in time slices, so that they do not block the event loop. */
 const manyInstances = 2000
 
 type Instances = readonly CheckServiceNode[]
 const none: Instances = []
 const isSidecar = ({ service }: CheckServiceNode) => service.kind === 'connect-proxy'
 
-/** The tables give out the same list until one of its instances changes. */
+/** Cached rows by instance list. The tables return the same list object until one of its instances changes. */
 const knownRows = new WeakMap<Instances, { proxies: Instances; row: ServiceRow }>()
 const localRows = new WeakMap<ViewCall['identity'], { registrations: object; byName: Map<string, ServiceRow> }>()
 
-/** The value is undefined once the caches are filled. */
+/** The pending cache warm-up of each `Tables`. The value becomes undefined once the caches are filled. */
 const warming = new WeakMap<Tables, Promise<void> | undefined>()
 
 export function warmServiceRows(tables: Tables): Promise<void> | undefined {
@@ -43,7 +43,7 @@ export function warmServiceRows(tables: Tables): Promise<void> | undefined {
     })
     await nextSlice()
   }
-  // `serviceRows` would meet the same error, and report it.
+  // Ignore errors here: `serviceRows` will hit the same error and report it.
   const markWarm = () => void warming.set(tables, undefined)
   return warming.set(tables, fill().then(markWarm, markWarm)).get(tables)
 }
@@ -74,7 +74,10 @@ export function serviceRows(call: ViewCall, reads: ReadSet): ServiceRow[] {
   return [...rows, ...partitionRows(call, reads)]
 }
 
-/** The services with instances that other partitions export to this one. They need the permissions of a peer's services. */
+/**
+ * Rows for the services with instances that other partitions export to this one. They need the same permissions as services imported from a
+ * peer.
+ */
 function partitionRows({ unfiltered, caller }: ViewCall, reads: ReadSet): ServiceRow[] {
   if (!caller.overlooks && !mayReadImported(caller.authorizer)) return []
   const own = unfiltered.partitionName
@@ -113,7 +116,7 @@ function serviceRow(instances: Instances, proxies: Instances): ServiceRow {
   return row
 }
 
-/** Adds to each instance its sidecar, and the checks of that. */
+/** Adds to each instance its sidecar and the sidecar's checks. */
 function withSidecars(instances: Instances, proxies: Instances): (CheckServiceNode & { sidecar?: CheckServiceNode })[] {
   const served = ({ node, service: { proxy } }: CheckServiceNode) =>
     `${node.node}\0${proxy.destinationServiceId || proxy.destinationServiceName}`
@@ -193,7 +196,7 @@ export function healthView(call: ViewCall, reads: ReadSet): HealthView {
   const failing = perNode(call, reads, ({ checks }) => checks.filter(each => each.status !== 'passing')).flat()
   failing.sort((a, b) => Number(b.status === 'critical') - Number(a.status === 'critical'))
   return {
-    // As in the list of services, one counts only if an instance of it may be read, which needs its node.
+    // As in the service list, a service counts only if the token may read one of its instances, which also needs `node:read`.
     services:
       caller.authorizer.allowsAll('service', 'read') && caller.authorizer.allowsAll('node', 'read')
         ? services.size

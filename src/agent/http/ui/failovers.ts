@@ -1,4 +1,7 @@
-/** The failovers that proxies make for a name, by the health in the catalog. A proxy also leaves a target that it cannot reach, which is not known here. */
+/**
+ * Predicts from catalog health which failover targets proxies use for a service. A proxy also fails over from a target that it cannot
+ * reach, which the catalog does not show.
+ */
 import { allowsImported } from '../../../mesh/acl/authorizer.ts'
 import { targetName } from '../../../mesh/explain/why-route.ts'
 import type { ServiceName } from '../../../mesh/explain/why-report.ts'
@@ -9,7 +12,7 @@ import type { ReadSet } from '../../catalog/read-set.ts'
 import { subsetEndpoints } from '../../snapshots/endpoints.ts'
 import type { ViewCall } from './view.ts'
 
-/** The targets in use, by the names of the preferred ones. A target that the token may not read counts as healthy. */
+/** Maps the name of each failed primary target to the failover target in use. A target that the token may not read counts as healthy. */
 export function failoversOf(service: string, call: ViewCall, reads: ReadSet): Map<string, { name: string; to: ServiceName }> {
   const { agent, unfiltered, caller } = call
   const found = new Map<string, { name: string; to: ServiceName }>()

@@ -66,16 +66,16 @@ export class UiFiles {
     // The address is relative, because a reverse proxy may have put a prefix before the path.
     const first = `.${'/..'.repeat(path.split('/').length - 2)}${this.#path}`
     if (!packed) return type ? text('no such file of the web UI; reload the page', 404) : empty({ Location: first }, 302)
-    // Names of these types contain a hash of the content.
+    // Files of these types have a content hash in their names, so they can be cached forever.
     const headers = { ...securityHeaders, 'Cache-Control': type ? 'max-age=31536000, immutable' : 'no-cache' }
     const [body, encoding] = acceptsGzip(request) ? [packed, { 'Content-Encoding': 'gzip' }] : [gunzipSync(packed), {}]
     return bytes(body, type ?? 'text/plain; charset=utf-8', { ...headers, ...encoding })
   }
 }
 
-/** All at once, so that they belong together even if the package is replaced later. */
+/** Reads all files at once, so that they stay consistent even if the package is replaced later. */
 function readFiles(): Map<string, Buffer> | undefined {
-  // From a chunk of the bundled program, and from this file in the library.
+  // The first path applies in the bundled program, the second in the unbundled library.
   const folders = ['../ui/', '../../../../bin/ui/'].map(each => new URL(each, import.meta.url))
   const folder = folders.find(each => existsSync(new URL('index.html.gz', each)))
   try {

@@ -21,7 +21,7 @@ import { readRegistrations } from './registrations.ts'
 import type { ViewCall } from './view.ts'
 
 const entryKinds = ['api-gateway', 'ingress-gateway', 'terminating-gateway'] as const
-/** For each listener. */
+/** Maximum number of rules shown for each listener. */
 const maxRules = 200
 
 /** The gateways as one token sees them. */
@@ -29,7 +29,7 @@ export class VisibleGateways {
   readonly entries: EntrySet
   readonly #call: ViewCall
   readonly #reads: ReadSet
-  /** Protocols, and whether a certificate exists: conditions tell both to every reader of an entry. */
+  /** Service protocols and the existence of certificates, not filtered by ACLs: status conditions reveal both to every reader of an entry. */
   readonly #sources
 
   constructor(call: ViewCall, reads: ReadSet) {
@@ -39,7 +39,7 @@ export class VisibleGateways {
     this.#sources = sourcesIn(new EntrySet(reads.read(call.unfiltered.configEntries()), call.unfiltered.partitionName))
   }
 
-  /** A name may have entries of several kinds: that of its instances counts. */
+  /** Returns a gateway's kind. If entries of several kinds have this name, the kind of the registered instances wins. */
   kindOf(name: string): string | undefined {
     return this.#registrations().gateways.get(nameKey(name))?.kind ?? entryKinds.find(kind => this.entries.get(kind, name))
   }

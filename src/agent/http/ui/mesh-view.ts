@@ -1,6 +1,6 @@
 /**
- * The graph of the mesh, from registered upstreams, exports and measured calls. A peer or partition is two nodes, a caller and an upstream.
- * Of a large mesh it has the part that matters most, or the neighbourhood of a search, so its size does not depend on that of the mesh.
+ * The graph of the mesh, built from registered upstreams, exports and measured calls. A peer or partition appears as two nodes, a caller
+ * and an upstream. For a large mesh, the view holds only the highest-ranked nodes or the neighbourhood of a search, so its size is bounded.
  */
 import { compareText } from '../../../lib/collections/order.ts'
 import type { ServiceName } from '../../../mesh/explain/why-report.ts'
@@ -19,7 +19,7 @@ const problemWeights = { warning: 30, critical: 60 } as const
 const idle: CallRate = { calls: 0, errors: 0 }
 const local = (service: string): ServiceName => ({ service, peer: '' })
 
-/** Has only what the caller may read. */
+/** The full graph, limited to what the caller may read. */
 class MeshGraph {
   readonly nodes = new Map<string, Node>()
   readonly edges = new Map<string, MeshEdge>()
@@ -44,7 +44,7 @@ class MeshGraph {
   }
 
   link(source: ServiceName, destination: ServiceName, rate = idle): void {
-    // A peer does not appear for a service that is hidden.
+    // Do not add a peer whose only link is to a service that the caller may not read.
     if (destination.peer === '' && !destination.partition && !this.node(destination)) return
     const from = this.node(source, 'caller')
     const to = from && this.node(destination)
@@ -76,7 +76,10 @@ export async function meshView(call: ViewCall): Promise<MeshView> {
   return { nodes: nodes.sort((a, b) => compareText(a.id, b.id)), edges, services }
 }
 
-/** By the problems of a summary, which belong to one round and one authorizer. All searches share the graph. */
+/**
+ * Cached graphs, shared by all searches. The key is the `problems` list of a traffic summary, which is specific to one reporting round and
+ * one authorizer.
+ */
 const graphs = new WeakMap<object, { registered: object; graph: MeshGraph }>()
 
 async function readGraph(call: ViewCall): Promise<MeshGraph> {
@@ -94,7 +97,7 @@ async function readGraph(call: ViewCall): Promise<MeshGraph> {
     const self = local(each.service)
     Object.assign(graph.node(self) ?? {}, inboundRate(each))
     for (const upstream of each.upstreams) graph.link(self, upstream, callRate(upstream))
-    // The sidecar of a local caller has reported the same calls.
+    // Count only remote callers here: the sidecar of a local caller has reported the same calls.
     for (const from of each.callers ?? []) graph.link(from, self, from.peer || from.partition ? callRate(from) : idle)
   }
   for (const { peer } of peers) if (!graph.nodes.has(`peer ${peer} caller`)) graph.node({ service: '', peer })
@@ -107,7 +110,7 @@ async function readGraph(call: ViewCall): Promise<MeshGraph> {
   return graph
 }
 
-/** Coarse, so that the picture does not change with each report. */
+/** Ranks a call rate by order of magnitude, so that the graph does not change with each traffic report. */
 function magnitude({ calls, errors }: CallRate): number {
   return Math.ceil(Math.log10(1 + calls)) + (errors > 0 ? 10 : 0)
 }

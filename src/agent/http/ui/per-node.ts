@@ -1,4 +1,7 @@
-/** Lets a view of the whole catalog compute again only the nodes whose checks have changed. A change of a registration computes all again. */
+/**
+ * Caches a catalog-wide view per node, so that only nodes whose checks have changed are recomputed. Any change of a registration recomputes
+ * all nodes.
+ */
 import type { HealthCheck } from '../../../mesh/catalog/check.ts'
 import type { ReadSet } from '../../catalog/read-set.ts'
 import type { Reading } from '../../catalog/tables.ts'
@@ -7,15 +10,18 @@ import type { ViewCall } from './view.ts'
 
 export interface NodeFacts {
   node: string
-  /** Those that the caller may read. */
+  /** The node's checks that the caller may read. */
   checks: HealthCheck[]
-  /** Names; not filtered by permissions. */
+  /** Names of the node's services, not filtered by ACLs. */
   services: readonly string[]
 }
 
 const earlier = new WeakMap<ViewCall['identity'], { registrations: object; nodes: Map<string, Reading<unknown>> }>()
 
-/** The result of `make` for each node, including nodes that the caller may not read. A view may call it once. */
+/**
+ * Returns the result of `make` for each node, including nodes that the caller may not read. Each view may call this only once per read,
+ * because the cache is keyed by view.
+ */
 export function perNode<Result>({ agent, unfiltered, identity }: ViewCall, reads: ReadSet, make: (facts: NodeFacts) => Result): Result[] {
   const registrations = reads.read(readRegistrations(unfiltered))
   // One topic for the checks of all nodes.

@@ -7,7 +7,7 @@ import { readTogether } from '../../catalog/read-set.ts'
 import type { Reading, Tables } from '../../catalog/tables.ts'
 
 class Registrations {
-  /** By `nameKey`; without sidecars. */
+  /** Services other than sidecars, by `nameKey`. */
   readonly services = new Map<string, { name: string; isInMesh: boolean }>()
   /** The names of the services of each node; without sidecars. */
   readonly byNode = new Map<string, string[]>()
@@ -15,7 +15,7 @@ class Registrations {
   readonly servedBy = new Map<string, string>()
   /** Gateways of all kinds, by `nameKey`. */
   readonly gateways = new Map<string, { name: string; kind: string }>()
-  /** Each distinct pair. */
+  /** Each distinct pair of a service and one of its upstreams. */
   readonly upstreams = new Map<string, [caller: string, upstream: ServiceName]>()
   readonly #callers = new Map<string, Set<string>>()
 
@@ -51,14 +51,14 @@ class Registrations {
   }
 }
 
-/** `own`: the partition of the proxy. */
+/** Lists the service upstreams of a proxy. `own` is the proxy's partition. */
 export function upstreamsOf({ proxy }: NodeService, own: string): ServiceName[] {
   return (proxy.upstreams ?? [])
     .filter(leadsToService)
     .map(each => nameIn(own, each.destinationName, each.destinationPeer, each.destinationPartition))
 }
 
-/** Has a partition only if that is not `own`. */
+/** Builds a service name, which includes the partition only if that differs from `own`. */
 export function nameIn(own: string, service: string, peer = '', named?: string): ServiceName {
   const partition = peer === '' ? otherPartition(named, own) : undefined
   return { service, peer, ...(partition && { partition }) }

@@ -1,6 +1,6 @@
 /**
- * Computes each view once for all browsers with the same permissions, and again only after one of its topics has changed. The longer a view took,
- * the later it is computed again, so that a busy catalog and many open pages do not multiply.
+ * Computes each view once for all browsers with the same permissions, and again only after one of its topics has changed. Expensive views
+ * are recomputed less often, so that a busy catalog and many open pages do not multiply the load.
  */
 import { hash } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -9,14 +9,17 @@ import { RowsState, ValueState, type ViewState } from './view-state.ts'
 import type { View, ViewCall } from './view.ts'
 
 export const viewLimits = {
-  /** Interval of views that change without a write. */
+  /** Refresh interval of views that change without a write. */
   volatileMs: 2000,
   /** A view is dropped after its topics have been quiet for this time, or when it has been outdated and unread for this time. */
   keptMs: 60_000,
-  /** A view rests for this multiple of the time that it took, and as long as browsers pause, at most for `maxDelayMs`. */
+  /**
+   * A view is not recomputed for this multiple of its compute time, or for as long as browsers are told to pause if that is longer.
+   * `maxDelayMs` caps the delay.
+   */
   restFactor: 100,
   maxDelayMs: 2000,
-  /** The mean time between two answers, to all browsers together. */
+  /** Target interval between two responses, across all browsers. */
   answerEveryMs: 100,
   maxPauseMs: 5000,
   /** Beyond this number, views that no request waits for are dropped. */
@@ -26,7 +29,7 @@ export const viewLimits = {
 export interface SharedView {
   state: ViewState
   isCurrent: boolean
-  /** What an asynchronous view threw. */
+  /** The error of an asynchronous view that failed. */
   failure?: unknown
   /** Called when the view should be read again. */
   waiting: Set<() => void>
@@ -36,7 +39,7 @@ export class SharedViews {
   readonly #views = new Map<string, SharedView & { dropped: AbortController; expiry?: NodeJS.Timeout }>()
   #nextAnswerMs = 0
 
-  /** Throws what the view throws. */
+  /** Returns the cached view, and recomputes it if it is outdated. Errors of the view are rethrown. */
   read(key: string, view: View<unknown>, call: Omit<ViewCall, 'identity'>): SharedView {
     const holder = call.token === undefined ? '' : hash('sha256', call.token)
     const id = `${call.caller.authorizer.id} ${holder} ${call.agent.resolver.mode} ${key}`
@@ -54,7 +57,7 @@ export class SharedViews {
     const { value, topics } = readTogether(reads => view.read({ ...call, identity: state }, reads))
     const shared: NonNullable<typeof before> = { state, isCurrent: true, waiting: new Set(), dropped: new AbortController() }
     const wakeAll = () => shared.waiting.forEach(wake => wake())
-    // The other views of a request do not wait for one that asks other servers.
+    // An asynchronous view, which queries other servers, must not delay the other views of the request.
     const loading =
       value instanceof Promise
         ? value
@@ -70,7 +73,7 @@ export class SharedViews {
     const changed = unfiltered.waitFor(
       topics,
       unfiltered.revision,
-      // All volatile views are outdated at the same moments, so that one answer has them all.
+      // All volatile views expire at the same moments, so that one response updates them all.
       view.isVolatile ? viewLimits.volatileMs - (performance.now() % viewLimits.volatileMs) + 1 : viewLimits.keptMs,
       shared.dropped.signal,
     )
@@ -96,7 +99,7 @@ export class SharedViews {
     }
   }
 
-  /** Call it for each answer: how long that browser should wait before it asks again. */
+  /** Returns how long a browser should wait before its next request. Call it once for each response. */
   pauseMs(): number {
     const nowMs = performance.now()
     this.#nextAnswerMs = Math.min(Math.max(this.#nextAnswerMs, nowMs) + viewLimits.answerEveryMs, nowMs + viewLimits.maxPauseMs)
@@ -104,7 +107,10 @@ export class SharedViews {
   }
 }
 
-/** Measures work in ms. The clock alone would count other processes, and CPU time alone other threads. */
+/**
+ * Measures work in ms, as the smaller of elapsed and CPU time. Elapsed time alone would include other processes, and CPU time alone other
+ * threads.
+ */
 function stopwatch(): () => number {
   const [beganMs, usage] = [performance.now(), process.cpuUsage()]
   return () => Math.min(performance.now() - beganMs, process.cpuUsage(usage).user / 1000)

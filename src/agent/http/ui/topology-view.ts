@@ -1,4 +1,7 @@
-/** The callers and upstreams of a service, including those of peers and of other partitions. Each call is judged by the code of `whatif`. */
+/**
+ * The callers and upstreams of a service, including those of peers and of other partitions. The verdict for each call comes from the same
+ * code as `whatif`.
+ */
 import { compareText } from '../../../lib/collections/order.ts'
 import { servicesBehind } from '../../../mesh/explain/edge-gateways.ts'
 import { EntrySet } from '../../../mesh/validation/entry-set.ts'
@@ -19,7 +22,7 @@ type Caller = Pick<Neighbour, keyof ServiceName | 'gateway' | 'calls'>
 
 const isLocal = ({ peer, partition }: ServiceName) => peer === '' && partition === undefined
 
-/** On each side. */
+/** Maximum number of callers shown, and of upstreams. */
 const maxNeighbours = 100
 
 export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
@@ -84,7 +87,7 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
   }
 }
 
-/** Registered callers, those that an intention names, and `*` for a peer or partition that imports the service and has no such caller. */
+/** Lists registered callers, callers that an intention names, and `*` for each importing peer or partition that no intention names. */
 function callersOf(self: ServiceName, { agent: { tables }, unfiltered }: ViewCall, reads: ReadSet): ServiceName[] {
   const registered = reads
     .read(readRegistrations(unfiltered))

@@ -4,7 +4,7 @@ import type { Rates, ServiceTraffic } from '../../../mesh/records/traffic-summar
 import type { CallRate, RateRow, UsageView } from '../../../wire/ui-views.ts'
 import type { ViewCall } from './view.ts'
 
-/** Rows with a sparkline, and rows of callers: those of the services with problems, then of the busiest. */
+/** Maximum number of rows with a sparkline, and of caller rows. Services with problems come first, then the busiest. */
 const maxDetailed = 200
 
 export function readTraffic({ agent, caller }: ViewCall) {
@@ -15,7 +15,7 @@ export function callRate({ requests, errors, connections, failedConnections }: R
   return requests > 0 ? { calls: requests, errors } : { calls: Math.max(connections, failedConnections), errors: failedConnections }
 }
 
-/** Failed TCP connections are known only by caller. */
+/** Returns a service's inbound call rate. Failed TCP connections are recorded only per caller, so they are summed here. */
 export function inboundRate(service: ServiceTraffic): CallRate {
   return callRate({ ...service, failedConnections: service.callers?.reduce((sum, each) => sum + each.failedConnections, 0) ?? 0 })
 }
@@ -27,7 +27,7 @@ export async function rateRows(call: ViewCall): Promise<RateRow[]> {
     .map((each, i) => ({ id: each.service, ...inboundRate(each), history: i < maxDetailed ? each.history : undefined }))
 }
 
-/** Of the service `name`, or by the peer `peer`. */
+/** Lists the callers of the service `?name=`, or the calls made by the peer `?peer=`. */
 export async function usageView(call: ViewCall): Promise<UsageView> {
   const [name, peer] = [call.query.get('name').toLowerCase(), call.query.get('peer')]
   const { services, peers } = await readTraffic(call)

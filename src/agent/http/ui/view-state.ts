@@ -2,14 +2,14 @@
 import { createHash, randomUUID } from 'node:crypto'
 import type { Row } from '../../../wire/ui-views.ts'
 
-/** A reader that has missed more changes gets the whole list. */
+/** Number of changes kept for incremental updates. A reader that has missed more gets the whole list. */
 const keptChanges = 16
 
 export interface ViewState {
   /** Empty until the first value is set. */
   readonly version: string
   set(value: unknown): void
-  /** A `ViewUpdate` as JSON, for a reader that has another version. */
+  /** Returns a `ViewUpdate` as JSON, which brings a reader from `version` to the current version. */
   since(version: string): string
 }
 

@@ -6,16 +6,19 @@ import type { Call } from '../route.ts'
 
 /** `query` has the parameters of the view. */
 export type ViewCall = Pick<Call, 'agent' | 'unfiltered' | 'caller' | 'query'> & {
-  /** The same object each time that this view is read with these permissions: a key for what it remembers. */
+  /** A key for the view's own caches: the same object each time that this view is read with these permissions. */
   identity: object
-  /** The secret; only for a view with `readsToken`. */
+  /** The token's secret; set only for a view with `readsToken`. */
   token?: string
 }
 
 export interface View<Value> {
-  /** Checked for each request. Without it, the value must come from the filtered tables. */
+  /** The permissions to check for each request. A view without `needs` must read only the ACL-filtered tables. */
   needs?: (query: Query, agent: Call['agent']) => Permission[]
-  /** Callers with the same authorizer share the result, so it must depend on nothing else about the caller, unless `readsToken` is set. */
+  /**
+   * Computes the view. Callers with the same authorizer share the result, so it must depend on nothing else about the caller, unless
+   * `readsToken` is set.
+   */
   read: (call: ViewCall, reads: ReadSet) => Value | Promise<Value>
   /** Fills caches in slices if the first `read` would take long. Returns undefined when the view can be read. */
   warmUp?: (tables: Call['unfiltered']) => Promise<void> | undefined
@@ -25,6 +28,6 @@ export interface View<Value> {
   isVolatile?: true
   /** The value depends on the rights of the token in other partitions, so tokens do not share it. Needs `isVolatile`. */
   readsToken?: true
-  /** Forms read it before a check-and-set, so it is read again right after a change. */
+  /** Set if forms use the value for check-and-set. The view is then recomputed right after a change, without the usual delay. */
   isEdited?: true
 }

@@ -140,7 +140,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
     needs: readsAcl,
     read(call, reads) {
       const acl = enabledAcl(call)
-      // Tokens are shown with the present names of their policies.
+      // Depend on the policies too, because tokens are shown with the current names of their policies.
       reads.read(acl.policies.policies())
       return reads.read(acl.tokens.list()).map(each => encode(AclToken, { ...each, secretId: '' }) as TokenJson)
     },
@@ -162,7 +162,7 @@ function kindOf(query: Query): ConfigEntryKind {
   return kind
 }
 
-/** The entry `mesh` has no name in the API. */
+/** Encodes an entry and always includes `Name`, which the API omits for the `mesh` entry. */
 function entryJson(entry: ConfigEntry): Entry {
   return { Kind: entry.kind, Name: configEntryName(entry), ...(encodeConfigEntry(entry) as object) }
 }

@@ -20,7 +20,7 @@ import { partitionAcl, serverAcl } from './acl-access.ts'
 
 const ModeRequest = z.object({ mode: z.string() })
 
-/** The rules count here in every mode. While there is no management token, this machine's callers manage the cluster. */
+/** Requires an `acl` permission, whatever the ACL mode. Until a management token exists, any caller on this machine is allowed instead. */
 function demandManager(call: Call, access: 'read' | 'write'): void {
   const acl = partitionAcl(call)
   if (!acl.isBootstrapped) {
@@ -41,7 +41,7 @@ export function isFromHere(call: Pick<Call, 'origin' | 'header'>): boolean {
 
 async function readMode(call: Call): Promise<Reply> {
   const acl = serverAcl(call)
-  // Another server may have set it. One that is cut off says what it knows.
+  // Another server may have changed the mode. A server that is cut off from the store reports the last mode that it knows.
   await call.unfiltered.catchUp()?.catch(() => {})
   return json({
     Mode: acl.mode,
@@ -63,8 +63,8 @@ async function writeMode(call: Call): Promise<Reply> {
 }
 
 /**
- * Groups denials by token, with the missing rules. Clients without a token are grouped by address, because each needs a token of its own. What the token
- * or an intention allows by now is left out.
+ * Groups denials by token, with the missing rules. Clients without a token are grouped by address, because each needs a token of its own.
+ * Denials that the token or an intention has since come to allow are left out.
  */
 async function report(call: Call): Promise<Reply> {
   demandManager(call, 'read')
@@ -90,7 +90,7 @@ async function report(call: Call): Promise<Reply> {
     }
   })
   const intentions = call.unfiltered.configEntries('service-intentions').value
-  // With one that decides, the default does not matter.
+  // List only calls that depend on the default policy. If an intention decides a call, both defaults give the same result.
   const isOpen = ({ source, destination }: RecordedDenials['calls'][number]) =>
     isConnectionAllowed(intentions, source, destination, 'allow') !== isConnectionAllowed(intentions, source, destination, 'deny')
   const calls = recorded.calls.filter(isOpen).map(({ source, destination, lastMs }) => ({
@@ -101,7 +101,7 @@ async function report(call: Call): Promise<Reply> {
   return json({ Mode: acl.mode, DefaultPolicy: acl.resolver.defaultPolicy, Tokens: tokens, CallsWithoutIntention: calls })
 }
 
-/** The token has the permission by now, or was deleted. */
+/** Whether a denial is obsolete, because its token has since gained the permission or was deleted. */
 function isMended({ resolver, tokens }: PartitionAccess, { accessorId, permission }: Denied): boolean {
   if (accessorId !== anonymousAccessorId && isUuid(accessorId) && tokens.read(accessorId).value === undefined) return true
   const present = resolver.authorizerOf(accessorId)
@@ -119,7 +119,7 @@ function shown({ from, request, permission, count, firstMs, lastMs, certificateU
     Count: count,
     First: new Date(firstMs).toISOString(),
     Last: new Date(lastMs).toISOString(),
-    // Of a proxy: without a token that may write its service, its calls fail from then on.
+    // Set for a proxy: unless it gets a token with `service:write`, its calls fail when this certificate expires.
     ...(certificateUntilMs !== undefined && { CertificateUntil: new Date(certificateUntilMs).toISOString() }),
   }
 }

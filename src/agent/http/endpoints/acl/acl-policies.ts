@@ -1,4 +1,4 @@
-/** /v1/acl/policy and /v1/acl/role. */
+/** /v1/acl/policy and /v1/acl/role: reads and writes ACL policies and roles. */
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { AclPolicy, AclRole } from '../../../../mesh/acl/records.ts'
@@ -75,7 +75,7 @@ async function readRoleNamed(call: Call): Promise<Reply> {
   return json(encode(AclRole, value), headers)
 }
 
-/** A rule without effect may be a denial. */
+/** Returns the written policy, with a warning for rules that have no effect, because such a rule may be meant as a denial. */
 function written(policy: AclPolicy): Reply {
   const parsed = parseRules(policy.rules)
   return json(encode(AclPolicy, policy), noteHeader(parsed.ok ? parsed.ignored.slice(0, maxNotes).map(each => each.slice(0, 400)) : []))
@@ -97,7 +97,7 @@ async function updatePolicy(call: Call): Promise<Reply> {
   return written(await acl.policies.writePolicy({ ...request, id: call.rest }, uintParam(call.query, 'cas')))
 }
 
-/** Creates a role without an id in the path, updates it with one. */
+/** Updates the role whose ID is in the path, or creates a role if the path has no ID. */
 async function writeRole(call: Call): Promise<Reply> {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclRole, { prefix: 'Role decoding failed', namespaceHint: true })

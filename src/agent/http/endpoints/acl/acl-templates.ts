@@ -1,4 +1,4 @@
-/** /v1/acl/templated-policy, and the policies that templates and identities stand for. */
+/** /v1/acl/templated-policy, and the synthetic policies that templates, service identities and node identities expand to. */
 import { createHash } from 'node:crypto'
 import { encode } from '../../../../lib/shape.ts'
 import { nodeIdentityRules, serviceIdentityRules } from '../../../../mesh/acl/builtin-policies.ts'

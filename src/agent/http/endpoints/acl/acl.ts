@@ -1,4 +1,4 @@
-/** /v1/acl: bootstrap, the tokens of the agent itself, and permission checks for tools. While access control lists are off, all of it is refused. */
+/** /v1/acl: bootstrap, the agent's own tokens, and permission checks for tools. These requests are refused while ACLs are off. */
 import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
@@ -21,7 +21,7 @@ const AgentToken = z.object({ token: z.string().default('') })
 const Question = z.object({ resource: z.string().default(''), access: z.string().default(''), segment: z.string().optional() })
 const maxQuestions = 64
 
-/** Creates the first management token, for a client on this machine or one that brings the secret of the new token. */
+/** Creates the first management token. The client must be on this machine, or supply the secret of the new token. */
 async function bootstrap(call: Call): Promise<Reply> {
   // Once there is a management token, the reset file allows another bootstrap in every mode, even while ACLs are off.
   const acl = serverAcl(call)

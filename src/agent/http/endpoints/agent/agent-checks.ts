@@ -15,7 +15,7 @@ import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { filtered, handlerDemands, permissions } from '../../needs.ts'
 
-/** Indexes exist only in the catalog; the agent returns 0. */
+/** Lists this agent's checks. Their indexes are 0, because indexes exist only in the catalog. */
 export function agentChecks(call: Call): HealthCheck[] {
   return [...call.agent.localAgent.checks().values()].map(check => ({ ...check, createIndex: 0, modifyIndex: 0 }))
 }

@@ -16,7 +16,7 @@ interface ServiceHealth {
 }
 
 const codes: Record<string, number> = { passing: 200, warning: 429, critical: 503, maintenance: 503 }
-/** From best to worst: the status of a name is that of its worst instance. */
+/** Statuses from best to worst. A service name has the status of its worst instance. */
 const severity = ['passing', 'warning', 'critical', 'maintenance']
 
 /** Combines the service's own checks and those of the node. */

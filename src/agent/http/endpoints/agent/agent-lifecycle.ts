@@ -21,7 +21,7 @@ import { needsNothing, ownNode, permission } from '../../needs.ts'
 
 async function reload(call: Call): Promise<Reply> {
   const { refused, notes } = await call.agent.lifecycle.reload()
-  // Consul's answer has no body.
+  // As in Consul, a fully successful reload has no response body.
   return Object.keys(refused).length === 0 ? empty(noteHeader(notes)) : json({ NotRegistered: refused }, noteHeader(notes))
 }
 
@@ -57,14 +57,14 @@ async function forceLeave(call: Call): Promise<Reply> {
   if (call.rest === '') throw badRequest('Missing node name')
   const suffix = `.${datacenter}`
   const name = call.rest.endsWith(suffix) ? call.rest.slice(0, -suffix.length) : call.rest
-  // The WAN has only servers.
+  // `?wan` applies only to servers, because Consul's WAN pool has no client agents.
   if (call.query.has('wan') && call.agent.roster.isClient(name))
     throw new MeshError('invalid', `agent: No node found with name '${call.rest}' among the servers; leave out -wan`)
   const open = await accessAfterLeave(call, name)
   const isRemoved =
     (await call.agent.roster.forceLeave(name, call.query.has('prune'))) ||
     (await removeAgentless(call, name)) ||
-    // This server, or a former one. They are nodes of the default partition.
+    // The node may be this server or a former one. Servers are nodes of the default partition.
     (partition === defaultPartition && (name === nodeName || (await call.agent.localAgent.removeNode(name))))
   if (isRemoved) return empty(accessHeaders(reportOf(0, [], name === nodeName ? [] : await open())))
   const isExternal = call.agent.tables.node(name).value !== undefined

@@ -11,12 +11,12 @@ type Json = Record<string, unknown>
 
 type Place = Pick<AgentFacts, 'datacenter' | 'partition'>
 
-/** The member by which answers of an agent name its partition; nothing for the default one. */
+/** Returns the `Partition` field for an agent's responses, which is omitted for the default partition. */
 export function partitionMember({ partition }: Pick<Place, 'partition'>): { Partition?: string } {
   return partition === defaultPartition ? {} : { Partition: partition }
 }
 
-/** Without ContentHash, as in lists. */
+/** Encodes a service without ContentHash, as lists return it. */
 export function encodeAgentService(service: NodeService, place: Place): Json {
   const wire = encode(NodeService, service) as Json
   const proxied = !isTypical(service.kind)
@@ -42,7 +42,7 @@ export function encodeAgentService(service: NodeService, place: Place): Json {
   }
 }
 
-/** With ContentHash between its neighbours, as for a single service. */
+/** Encodes a service with ContentHash at its place in the field order, as the endpoint for a single service returns it. */
 export function encodeAgentServiceWithHash(service: NodeService, place: Place): { wire: Json; hash: string } {
   const { Proxy, Connect, PeerName, Partition, Datacenter, Locality, ...rest } = encodeAgentService(service, place)
   const hash = contentHash({ ...rest, Proxy, Connect, PeerName })
@@ -102,7 +102,7 @@ const struct =
       text(name),
     )
 
-/** A value in opaque configuration, where all numbers are floats. */
+/** Hashes a value of opaque configuration, in which all numbers are floats. */
 function opaque(value: unknown): bigint {
   if (typeof value === 'string') return text(value)
   if (typeof value === 'boolean') return bool(value)

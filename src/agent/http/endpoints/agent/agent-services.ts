@@ -32,7 +32,7 @@ async function services(call: Call): Promise<Reply> {
   )
 }
 
-/** With `?hash=`, waits until the ContentHash differs from it. */
+/** Returns one local service. With `?hash=`, blocks until the service's ContentHash differs from that value. */
 async function service(call: Call): Promise<Reply> {
   const { localAgent, config } = call.agent
   const tables = call.unfiltered
@@ -53,7 +53,7 @@ interface Registered {
   Proxy?: { Config?: object }
 }
 
-/** `consul connect envoy` makes its bootstrap from this answer, so a proxy gets the keys `envoy_*` of proxy-defaults. */
+/** Adds the `envoy_*` keys of proxy-defaults to a proxy's config, because `consul connect envoy` builds its bootstrap from this response. */
 async function withEnvoyKeys(service: Registered, call: Call): Promise<Registered> {
   const central = service.Kind ? Object.entries((await call.agent.centralConfig(call.token)) ?? {}) : []
   const keys = central.filter(([name]) => name.startsWith('envoy_'))

@@ -20,7 +20,8 @@ function self(call: Call): Reply {
   const { isServer } = config
   const ports = config.ports
   const checks = [...localAgent.checks().values()]
-  // `consul connect envoy` prefers the port with TLS, which at a server serves Envoys only under ACLs.
+  // `consul connect envoy` prefers the TLS port, but on a server that port serves Envoys only with ACLs. So a server hides it if it has a
+  // plaintext port.
   const grpc = { Plaintext: ports.grpc ?? -1, TLS: ports.grpc === undefined || !isServer ? (ports.grpcTls ?? -1) : -1 }
   const hasGrpc = ports.grpc !== undefined || ports.grpcTls !== undefined
   return json({
@@ -90,7 +91,7 @@ function serverStats(call: Call): object {
   }
 }
 
-/** An agent on another host knows its servers, and no other members. */
+/** The `Stats` of a client agent, which knows its servers but no other members. */
 function clientStats({ agent }: Call): object {
   const problem = agent.storeProblem?.()
   return {
@@ -99,7 +100,7 @@ function clientStats({ agent }: Call): object {
   }
 }
 
-/** Only settings that known clients read. Never add directories, keys or tokens. */
+/** Builds `DebugConfig` with only the settings that known clients read. Never add directories, keys or tokens. */
 function debugConfig(call: Call): unknown {
   const { config, acl } = call.agent
   const { ports, advertiseAddr } = config
@@ -116,7 +117,7 @@ function debugConfig(call: Call): unknown {
     Datacenter: config.datacenter,
     DefaultIntentionPolicy: acl.defaultIntentionPolicy,
     DevMode: config.dev,
-    // `consul debug` wants to know whether it may ask for profiles of Go.
+    // `consul debug` reads this to decide whether to request Go profiles.
     EnableDebug: false,
     DNSDomain: `${config.domain}.`,
     DNSPort: ports.dns ?? -1,

@@ -1,4 +1,4 @@
-/** Lists the sidecars that are registered with this agent (wire/host-sidecars.ts). It needs no server. */
+/** Lists the sidecars registered with this agent, for `sidecar --all`. A client agent answers this without a server. */
 import { createHash } from 'node:crypto'
 import { dedicatedKey, httpProxyPortKey, portOf } from '../../../../mesh/config/proxy-settings.ts'
 import { listenAddress, type NodeService } from '../../../../mesh/catalog/service.ts'
@@ -30,7 +30,7 @@ function entryOf(service: NodeService, address: string): HostSidecar {
     service: proxy.destinationServiceName ?? '',
     listen: listenAddress({ node: { address }, service }),
     httpProxyPort: portOf(proxy.config?.[httpProxyPortKey]),
-    // Nomad's Envoys are in network namespaces, so their ports look free.
+    // Nomad's sidecars count as dedicated: its Envoys run in network namespaces, so their ports would look free.
     isDedicated: proxy.config?.[dedicatedKey] === true || meta?.['external-source'] === 'nomad' || service.runsElsewhere === true,
   }
 }

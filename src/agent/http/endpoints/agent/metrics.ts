@@ -13,10 +13,10 @@ export async function metrics(call: Call): Promise<Reply> {
   return wantsText ? bytes(await registry.metrics(), registry.contentType) : json(await summary(registry))
 }
 
-/** As often as Consul sums its metrics up. */
+/** Interval of the metrics stream, the same as Consul's aggregation interval. */
 const everyMs = 10_000
 
-/** The summary at once, and again as long as the client reads. `consul debug` collects them. */
+/** Streams the metrics summary, first at once and then at each interval. `consul debug` collects this stream. */
 export function metricsStream(call: Call): Reply {
   return {
     kind: 'stream',

@@ -1,8 +1,8 @@
-/** Metrics of several servers, with the names of Consul that its users watch. A server that is alone has none of them. */
+/** Metrics of a multi-server cluster, under the Consul names that operators already monitor. A single server has none of them. */
 import { Gauge, type Registry } from '../../../../lib/metrics.ts'
 import { clusterHealth, type HealthParts } from '../operator/autopilot.ts'
 
-/** As the JSON of `/v1/agent/metrics` names them. */
+/** Maps Prometheus names to the names in the JSON of `/v1/agent/metrics`. */
 export const consulNames: Readonly<Record<string, string>> = {
   consul_autopilot_healthy: 'consul.autopilot.healthy',
   consul_autopilot_failure_tolerance: 'consul.autopilot.failure_tolerance',
@@ -13,11 +13,11 @@ export const consulNames: Readonly<Record<string, string>> = {
 export function serverMetrics(registry: Registry, parts: HealthParts, certificateSeconds?: () => number | undefined): Gauge[] {
   const { servers } = parts
   const registers = [registry]
-  // Both are collected at once, and asked for together.
+  // Both autopilot gauges are collected at the same time, so they share one health query.
   let asked: Promise<{ isHealthy: boolean; failureTolerance: number }> | undefined
   const ask = () => {
     asked ??= clusterHealth(parts)
-      // Without an answer of the store.
+      // Report the cluster as unhealthy if the store does not answer.
       .catch(() => ({ isHealthy: false, failureTolerance: 0 }))
       .finally(() => (asked = undefined))
     return asked

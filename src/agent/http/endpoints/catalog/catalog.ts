@@ -27,7 +27,7 @@ import { filtered, handlerDemands, named, needsNothing, permission } from '../..
 
 const stringMap = z.record(z.string(), z.string()).nullable().optional()
 
-/** Sent by a client library for Python with both calls, and ignored. */
+/** A Python client library sends this field when it registers and deregisters. It is ignored. */
 const writeRequest = z.unknown().optional()
 
 const Registration = z.object({
@@ -157,7 +157,7 @@ async function nodeReading(call: Call): Promise<Reading<OnNode>> {
   return { ...reading, value: { node: reading.value.node, services: await applyFilter(call.query, NodeService, reading.value.services) } }
 }
 
-/** Accepts the name of a node, or a prefix of its id with at least two characters that is unique. */
+/** Resolves a node name, or a unique prefix of a node ID with at least two characters. */
 function nodeNamed(tables: ReadTables, text: string): string {
   if (tables.node(text).value !== undefined || text.length < 2 || !/^[0-9a-f-]+$/i.test(text)) return text
   const matches = tables.nodes().value.filter(node => node.id.startsWith(text.toLowerCase()))
@@ -178,7 +178,7 @@ async function nodeServices(call: Call): Promise<Reply> {
   const services = reading.value?.services ?? []
   if (!reading.value) return json({ Node: null, Services: null }, readHeaders(call, reading))
   const { node } = reading.value
-  // As in Go, a node without services has null here, and one whose services are hidden an empty list.
+  // As in Consul, `Services` is null for a node without services, and an empty list if all its services are hidden.
   const isEmpty = services.length === 0 && !call.unfiltered.nodeServices(node.node).value?.services.length
   return json({ Node: encodeNode(node), Services: isEmpty ? null : new LazyList(services, encodeService) }, readHeaders(call, reading))
 }

@@ -57,7 +57,7 @@ function known(call: Call): Coordinate[] {
 
 function coordinateOf(call: Call, node: string): Coordinate | undefined {
   const { coordinates, config, servers } = call.agent
-  // A client agent has no servers.
+  // `servers` is undefined on a client agent.
   const isAgent = node === config.nodeName || (servers?.list().value ?? []).some(each => each.node === node)
   return coordinates.of(node) ?? (isAgent ? { node, segment: '', coord: origin } : undefined)
 }

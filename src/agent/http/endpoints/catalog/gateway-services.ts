@@ -1,6 +1,4 @@
-/**
- * The services of an ingress or terminating gateway, by its config entry. `*` stands for the other services that the gateway serves by it.
- */
+/** Lists the services of an ingress or terminating gateway from its config entry, with `*` expanded to the services that it matches. */
 import { compareText } from '../../../../lib/collections/order.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { isInWildcard } from '../../../catalog/ingress-gateways.ts'
@@ -27,7 +25,10 @@ export interface GatewayService {
   modifyIndex: number
 }
 
-/** Sorted by service name. Give it the unfiltered tables and filter the rows: what `*` stands for depends on sidecars, which have other names. */
+/**
+ * Lists a gateway's services, sorted by name. Pass the unfiltered tables and filter the rows by ACLs afterwards: the expansion of `*`
+ * depends on sidecars, which have names of their own.
+ */
 export function gatewayServices(tables: ReadTables, gateway: string, reads: ReadSet): GatewayService[] {
   const rows = [...ingressRows(tables, gateway, reads), ...terminatingRows(tables, gateway, reads)]
   const named = new Set(rows.filter(row => !(row.partition && row.hosts.length > 0)).map(row => `${row.port} ${nameKey(row.service)}`))

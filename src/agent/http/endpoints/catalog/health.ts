@@ -34,7 +34,7 @@ function isStreaming(call: Call): boolean {
   return (waitParams(call).index > 0 || call.read.cached) && !query.has('near') && !query.has('merge-central-config')
 }
 
-/** `setOf` gives the name under which instances of a peer are imported. */
+/** Builds a handler that lists instances. `setOf` returns the name under which a peer's instances of a service are imported. */
 function instanceList(
   read: (tables: ReadTables, name: string, peer: string) => Reading<CheckServiceNode[]>,
   setOf: (name: string) => string,
@@ -88,7 +88,10 @@ function checkList(
   }
 }
 
-/** The service to check permissions for; the name of a sidecar does not tell. Undefined with ?peer=, where results are filtered instead. */
+/**
+ * Returns the service whose `service:read` the request needs; filtering by the sidecars' own names would not check it. Undefined with
+ * `?peer=`, where results are filtered instead.
+ */
 function ownService({ query, rest }: Asked): string | undefined {
   return query.get('peer') === '' ? rest || undefined : undefined
 }

@@ -23,7 +23,10 @@ import { type Asked, filtered, handlerDemands, permission, permissions } from '.
 const hidden = '<hidden>'
 const decodeTexts = { prefix: 'Request decode failed' } as const
 
-/** While ACLs are off every caller has acl:write, and the token may count again later: it stays hidden then. */
+/**
+ * Encodes a query, hiding its token from callers without `acl:write`. While ACLs are off the token is always hidden, because every caller
+ * then has that permission and the token may matter again later.
+ */
 function encodeQuery({ agent, caller }: Call, query: PreparedQuery): unknown {
   const isShown = query.token === '' || (agent.resolver.mode !== 'off' && caller.may('acl', 'write'))
   return encode(PreparedQuery, isShown ? query : { ...query, token: hidden })
@@ -164,7 +167,7 @@ function authorizerOf({ agent }: Call, secretId: string): Authorizer {
   return resolved.authorizer
 }
 
-/** `partition`: that of an instance in another one. */
+/** Encodes an instance. `partition` is set if the instance is in another partition. */
 function encodeNode(instance: CheckServiceNode, partition: string | undefined): unknown {
   const wire = encodeInstance(instance) as { Node: unknown; Service: unknown; Checks: unknown[] }
   const placed = (record: unknown) => (partition ? { ...(record as object), Partition: partition } : record)

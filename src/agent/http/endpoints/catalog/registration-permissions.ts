@@ -37,13 +37,16 @@ export function localCheckWrite({ agent, rest }: Asked): Permission[] {
   return check === undefined ? [] : [writeCheck(check, agent.config.nodeName)]
 }
 
-/** For the service and its sidecar, for the services and checks that they replace, and for the services that they are proxies of. */
+/**
+ * The permissions to register a service: for the service and its sidecar, for the services and checks that they replace, and for the
+ * services that they proxy.
+ */
 export function registerServicePermissions(definition: ServiceDefinition, localAgent: LocalAgent, node: string): Permission[] {
   const name = definition.name ?? ''
   const id = definition.id || name
   const sidecar = definition.connect?.sidecarService
   const names = [name, localAgent.service(id)?.service, definition.proxy?.destinationServiceName]
-  // The instance of a server is in the catalog only.
+  // A server's `consul` service exists only in the catalog, so the lookup above does not find it.
   if (id === 'consul') names.push(id)
   const ownChecks = definedChecks(definition)
   const checkIds = ownChecks.map((_, i) => serviceCheckId(id, ownChecks, i))
@@ -62,14 +65,17 @@ export function registerServicePermissions(definition: ServiceDefinition, localA
   ]
 }
 
-/** For the present owner of a check id at this agent. The liveness check belongs to the node, and is in the catalog only. */
+/**
+ * The permission to replace the check that has this ID at this agent. The liveness check belongs to the node, and exists only in the
+ * catalog.
+ */
 function replaceCheckPermissions(checkId: string, localAgent: LocalAgent, node: string): Permission[] {
   if (checkId === livenessId) return [writeNode(node)]
   const replaced = localAgent.check(checkId)
   return replaced === undefined ? [] : [writeCheck(replaced, node)]
 }
 
-/** An alias check shows the health and the output of what it follows. */
+/** An alias check needs read permission for its target, because it reveals the target's health and output. */
 function aliasPermissions({ aliasService = '', aliasNode = '' }: CheckDefinition, localAgent: LocalAgent): Permission[] {
   const permissions: Permission[] = []
   if (aliasNode !== '') permissions.push({ resource: 'node', access: 'read', name: aliasNode })
@@ -88,7 +94,10 @@ export function registerCheckPermissions(definition: CheckDefinition, localAgent
   return [...own, ...replaced, ...aliasPermissions(definition, localAgent)]
 }
 
-/** For catalog records. A node that does not change needs no permission, so that service:write is enough to register a service on it. */
+/**
+ * The permissions for a catalog registration. An unchanged node needs no permission, so `service:write` is enough to register a service on
+ * it.
+ */
 export function registerPermissions(request: RegisterRequest, tables: Tables): Permission[] {
   const { node, service } = request
   const known = tables.node(node).value
@@ -102,7 +111,7 @@ export function registerPermissions(request: RegisterRequest, tables: Tables): P
   ]
 }
 
-/** For callers without node:write, which would allow everything on the node. */
+/** The permissions to deregister from the catalog, for callers without `node:write`, which would allow everything on the node. */
 export function deregisterPermissions(
   { node, serviceId = '', checkId = '' }: { node: string; serviceId?: string; checkId?: string },
   tables: Tables,
@@ -112,7 +121,10 @@ export function deregisterPermissions(
   return owner ? [writeService(owner)] : [writeNode(node)]
 }
 
-/** The proxies of an agent's host follow the catalog, and would connect to whatever is written there. Only its agent may configure them. */
+/**
+ * Like `servicePermissions`, but a proxy on a node with an agent also needs `node:write`. Such proxies follow the catalog and would connect
+ * to whatever is written there, so only their agent may configure them.
+ */
 export function catalogServicePermissions(node: string, service: Partial<NodeService>, tables: Tables): Permission[] {
   const isOfLiveNode = service.kind && tables.checkOf(node, livenessId)
   return [...servicePermissions(node, service, tables), ...(isOfLiveNode ? [writeNode(node)] : [])]
@@ -137,7 +149,7 @@ export function checkPermissions(
   const owner = serviceId === registeredId ? registered?.service : tables.serviceOf(node, serviceId)?.service
   // A check of an unknown service is refused later.
   const own = serviceId === '' ? [writeNode(node)] : owner === undefined ? [] : [writeService(owner)]
-  // The sidecar would open that port.
+  // An exposed port needs `node:write`, because the sidecar would open that port.
   if (check.exposedPort) own.push(writeNode(node))
   const replaced = tables.checkOf(node, check.checkId || check.name || '')
   return replaced === undefined || replaced.serviceId === serviceId ? own : [...own, writeCheck(replaced, node)]

@@ -7,7 +7,7 @@ import { registrantOf, withAddressMark } from '../../registrant.ts'
 import type { Call } from '../../route.ts'
 
 export const registrationQuota = {
-  /** Of all instances, with their nodes and checks, as JSON. */
+  /** Maximum JSON size of all instances of the service, with their nodes and checks. */
   bytes: 32 * 1024 * 1024,
   checksPerAgent: 2048,
   /** Half of the default range of sidecar ports. */
@@ -31,13 +31,19 @@ export function demandCheckRoom(call: Call, node: string, { serviceId = '' }: Pa
   demandCatalogRoom(call, node, call.unfiltered.serviceOf(node, serviceId) ?? {})
 }
 
-/** Returns what is stored of an instance that is written to the catalog directly. */
+/**
+ * Checks the quota for an instance that is written directly to the catalog, and returns the instance to store, marked if its address is
+ * unverified.
+ */
 export function admitted<S extends Partial<NodeService>>(call: Call, node: string, service: S, nodeAddress?: string): S {
   demandCatalogRoom(call, node, service)
   return withAddressMark(service, nodeAddress ?? call.unfiltered.node(node).value?.address ?? '', registrantOf(call, node))
 }
 
-/** Also applies the limits of this agent. `checkIds` are those that the request writes. */
+/**
+ * Throws if a registration at this agent exceeds the catalog quota or the per-agent limits. `checkIds` are the checks that the request
+ * writes.
+ */
 export function demandAgentRoom(call: Call, service: NodeService, checkIds: readonly string[]): void {
   const { localAgent, config } = call.agent
   if (registrantOf(call, config.nodeName).hasNodeWrite) return

@@ -1,6 +1,6 @@
 /**
- * Confines what another host registers at this agent without `node:write`. The agent and the proxies of its host can reach apps on loopback, and
- * must not do so on the registrant's behalf: they may connect only to the address that the request came from.
+ * Restricts what another host may register at this agent without `node:write`. The agent and the proxies of its host can reach apps on
+ * loopback, and must not do so on the registrant's behalf, so they may connect only to the address that the request came from.
  */
 import { isIP } from 'node:net'
 import { hostOfUrl, splitHostPort } from '../../../../lib/net/address.ts'
@@ -15,7 +15,10 @@ import { registrantOf, withAddressMark, type Registrant } from '../../registrant
 import type { Call } from '../../route.ts'
 import { writeNode } from './registration-permissions.ts'
 
-/** Returns what is stored of an instance and its checks. Throws `permission-denied` for one that would reach beyond the registrant. */
+/**
+ * Returns the instance and checks to store. Throws `permission-denied` if they would make this host connect to any address but the
+ * registrant's.
+ */
 export function confineInstance(call: Call, { service: given, checks }: Sidecar): Sidecar {
   const { nodeName, advertiseAddr } = call.agent.config
   const registrant = registrantOf(call, nodeName)
@@ -24,7 +27,7 @@ export function confineInstance(call: Call, { service: given, checks }: Sidecar)
   const isHere = service.kind === 'connect-proxy' && (service.address === '' || isOwnAddress(service.address))
   const problem = isHere && problemOfSidecar(service, registrant, call)
   if (problem) refuse(call, registrant, `its sidecar would run on the agent's host with ${problem}; set Address to where the sidecar runs`)
-  // The agent has chosen the port of such a sidecar.
+  // The TCP check of a sidecar on this host is safe, because the agent has chosen its port.
   const isOfListener = (check: CheckDefinition) =>
     isHere && check.tcp === dialAddress(service, advertiseAddr) && hasOnly(check, ['name', 'tcp', 'intervalMs'])
   return {
@@ -33,7 +36,10 @@ export function confineInstance(call: Call, { service: given, checks }: Sidecar)
   }
 }
 
-/** Host names and redirects are checked at each run (checks/confinement.ts). */
+/**
+ * Restricts a check to the registrant's address. IP addresses are verified here; host names and redirects are verified each time the check
+ * runs.
+ */
 export function confineCheck(call: Call, check: CheckDefinition): CheckDefinition {
   const registrant = registrantOf(call, call.agent.config.nodeName)
   if (registrant.hasNodeWrite || registrant.isLocal) return check
@@ -56,7 +62,9 @@ function hostsOf({ http, tcp, udp, grpc, h2ping }: CheckDefinition): string[] {
   return http && URL.canParse(http) ? [hostOfUrl(http), ...hosts] : hosts
 }
 
-/** Lists the fields that are harmless, so that a new one is refused by default. */
+/**
+ * Returns what makes a sidecar unsafe to run on this host, if anything. Fields are allowlisted, so that a new field is refused by default.
+ */
 function problemOfSidecar({ proxy, port = 0, socketPath }: NodeService, { address }: Registrant, { agent }: Call): string | undefined {
   const { localServiceAddress = '127.0.0.1', mode, ...rest } = proxy
   if (!isSameAddress(localServiceAddress, address)) return `the app at ${localServiceAddress}`
@@ -66,7 +74,7 @@ function problemOfSidecar({ proxy, port = 0, socketPath }: NodeService, { addres
   return isPlain ? undefined : 'upstreams, exposed paths or other settings'
 }
 
-/** Consul's clients send empty values for what is not set. */
+/** Whether all fields outside `allowed` are empty. Consul's clients send empty values for unset fields. */
 function hasOnly(members: object, allowed: readonly string[]): boolean {
   const isEmpty = (value: unknown): boolean => !value || (Array.isArray(value) ? value.length === 0 : isObject(value) && hasOnly(value, []))
   return Object.entries(members).every(([name, value]) => allowed.includes(name) || isEmpty(value))

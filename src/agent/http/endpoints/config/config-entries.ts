@@ -57,13 +57,16 @@ async function write(call: Call): Promise<Reply> {
   return json(isWritten, noteHeader(isWritten ? warnings : []))
 }
 
-/** Throws if there is a `setting`, and the token lacks `mesh:write`. */
+/** Requires `mesh:write` if the write changes a `setting` that affects other services. */
 function demandOperator({ caller }: Call, setting: string | undefined): void {
   const refusal = setting && caller.refusal([{ resource: 'mesh', access: 'write' }])
   if (refusal) throw new MeshError('permission-denied', `${refusal.message}, which a change of ${setting} needs: it affects other services`)
 }
 
-/** Throws for a path that would apply to none of the registered sidecars. */
+/**
+ * Whether the entry's new exposed paths must be limited to the app's own port, because the token lacks `mesh:write`. Throws if such a path
+ * would then apply to none of the registered sidecars.
+ */
 function isLimitedToOwnPort(call: Call, stored: ConfigEntry | undefined, next: ConfigEntry): boolean {
   const paths = unapprovedPaths(stored, next)
   if (paths.length === 0) return false
@@ -109,7 +112,9 @@ async function read(call: Call): Promise<Reply> {
   return { kind: 'bytes', status: 404, headers: { ...metaHeaders(reading), 'Content-Type': 'text/plain; charset=utf-8' }, body: message }
 }
 
-/** Anyone may read the mesh entry, but not learn the partners of the cluster from it. */
+/**
+ * Removes the peer limits for callers without `mesh:read`. Anyone may read the mesh entry, but must not learn the cluster's peers from it.
+ */
 function withoutPeerNames(entry: ConfigEntry, { caller }: Call): ConfigEntry {
   return entry.kind === 'mesh' && entry.peerLimits && !caller.may('mesh', 'read') ? { ...entry, peerLimits: undefined } : entry
 }

@@ -1,10 +1,13 @@
-/** Warns of a change of config entries that gives a service another protocol: its proxies then drain their open connections. */
+/** Warns when a config entry changes a service's protocol, because its proxies then drain their open connections. */
 import type { ConfigEntry, ProxyDefaults, ServiceDefaults } from '../../../../mesh/config/config-entry.ts'
 import { chainProtocol, protocolOf } from '../../../../mesh/config/protocol.ts'
 import type { Tables } from '../../../catalog/tables.ts'
 import { readRegistrations } from '../../ui/registrations.ts'
 
-/** Call it before the change. Without `entry`, the named one is deleted. For proxy-defaults it names no service: the token may not read them. */
+/**
+ * Returns the warnings; call it before the change. Omit `entry` for a deletion. A warning for proxy-defaults names no service, because the
+ * token may not be allowed to read them.
+ */
 export function protocolNotes(tables: Tables, { kind, name }: { kind: string; name: string }, entry?: ConfigEntry): string[] {
   const global = tables.configEntry('proxy-defaults', 'global').value
   const defaultsOf = (service: string) => tables.configEntry('service-defaults', service).value

@@ -1,4 +1,4 @@
-/** What a preview takes from the catalog for calls to peers and other partitions: the registered upstreams, exports, and mesh gateways. */
+/** Supplies `whatif` with catalog data for calls to peers and other partitions: the registered upstreams, exports and mesh gateways. */
 import type { EntryName, EntrySet } from '../../../../mesh/validation/entry-set.ts'
 import { remoteName, type CallEnds } from '../../../../mesh/explain/outcome.ts'
 import type { ServiceName } from '../../../../mesh/explain/why-report.ts'
@@ -26,7 +26,9 @@ export class RemoteCalls {
     this.#sets = [before, after]
   }
 
-  /** The upstreams of these services that may leave the partition, if the changed entries can set their mesh gateway mode or their imports. */
+  /**
+   * Lists the calls of `services` that may leave the partition, if the changed entries can affect their mesh gateway mode or their imports.
+   */
   affected(services: readonly string[], changed: readonly EntryName[]): CallEnds[] {
     const setsMode = (service: string) =>
       changed.some(
@@ -41,7 +43,10 @@ export class RemoteCalls {
     })
   }
 
-  /** See `OutcomeContext`. Of a partition that does not export the target, nothing else is read. */
+  /**
+   * Returns the reason why a call cannot reach a remote target, such as a missing export or mesh gateway. If a partition does not export
+   * the target, nothing else is read from that partition.
+   */
   readonly obstacle = (entries: EntrySet, call: CallEnds, { service, partition }: ServiceName): string | undefined => {
     const { unfiltered, caller } = this.#call
     if (call.source.peer !== '' || call.source.partition) return undefined
@@ -55,7 +60,7 @@ export class RemoteCalls {
     return foreign && mode && !hasHealthy(foreign.gateways().value) ? lacks(mode, `the partition ${partition}`) : undefined
   }
 
-  /** A failover that stops working changes no call yet. */
+  /** Warns of failovers that the change would break. They need a note because no call gets a different result yet. */
   failoverNotes(calls: readonly CallEnds[]): string[] {
     const [before, after] = this.#sets
     const notes = calls.flatMap(call =>
@@ -76,7 +81,7 @@ export class RemoteCalls {
     return instances.map(each => each.service).filter(({ kind }) => kind === 'connect-proxy')
   }
 
-  /** The modes of the caller's sidecars. */
+  /** Returns the mesh gateway modes that the calling service's sidecars use for this call. */
   #modesOf(entries: EntrySet, { source, destination }: CallEnds): Set<string> {
     const key = JSON.stringify([entries === this.#sets[0], source.service, shown(destination)])
     const known = this.#modes.get(key)

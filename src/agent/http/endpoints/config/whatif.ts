@@ -1,6 +1,6 @@
 /**
- * POST /v1/isthmus/whatif: previews a change of config entries without storing it. Unlike the command, it runs in the server, so it tests only calls
- * that the changed entries can affect, and fewer of them.
+ * POST /v1/isthmus/whatif: previews a change of config entries without storing it. Unlike `isthmus whatif`, this endpoint runs in the
+ * server, so it tests only calls that the changed entries can affect, and fewer of them.
  */
 import * as z from 'zod'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'

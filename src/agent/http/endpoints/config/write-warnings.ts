@@ -15,7 +15,7 @@ import { protocolNotes } from './protocol-notes.ts'
 
 interface Source {
   tables: Tables
-  /** The tables as the reader of the notes may see them. */
+  /** The tables filtered by the ACLs of the warnings' reader. */
   visible: Pick<Tables, 'configEntry' | 'configEntries' | 'connectInstances'>
   datacenter: string
   trustDomain: string
@@ -25,13 +25,19 @@ interface Write {
   entry: ConfigEntry
   /** The entry that the write replaces. Without it, no warning says that a restriction is kept or removed. */
   stored?: ConfigEntry | undefined
-  /** Other entries change together with this one, so its effect on the stored entries says nothing about the result. */
+  /**
+   * True if other entries change together with this one. Warnings that compare it with the stored entries would then mislead, and are
+   * skipped.
+   */
   isInBatch?: boolean
-  /** The writer lacks `mesh:write`, which confines the entry's exposed paths. */
+  /** True if the writer lacks `mesh:write`, which limits the entry's exposed paths to the app's own port. */
   exposesOwnPortOnly?: boolean
 }
 
-/** Call it before the write. For an entry that is stored already, it returns only the warnings that hold as long as the entry exists. */
+/**
+ * Returns all warnings for a write; call it before the write. For an entry that is already stored, it returns only the warnings that hold
+ * as long as the entry exists.
+ */
 export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly }: Write, source: Source): string[] {
   const { tables, visible, datacenter } = source
   const partition = tables.partitionName
@@ -57,7 +63,7 @@ export function ownNotes(entry: ConfigEntry, datacenter: string, partition: stri
   return [...entryNotes(entry), ...datacenterNotes(entry, datacenter), ...sharedCaNotes(entry, partition)]
 }
 
-/** Notes on how the entry works together with the others. */
+/** Warnings about how the entry interacts with other config entries. */
 function relatedNotes(entry: ConfigEntry, { tables, visible }: Source): string[] {
   const all = () => visible.configEntries().value
   return [

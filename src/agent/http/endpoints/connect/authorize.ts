@@ -1,7 +1,7 @@
 /**
  * POST /v1/agent/connect/authorize: tells whether the owner of a certificate may connect to a service. Intentions with HTTP permissions
  * cannot be evaluated without a request, so they do not allow the connection. Callers from a peer or another partition are denied unless an
- * intention that names it allows them.
+ * intention for that peer or partition allows them.
  */
 import * as z from 'zod'
 import { decidingFor, intentionsOf, isPlainAllow, withPartitions, type Intention } from '../../../../mesh/config/intention.ts'

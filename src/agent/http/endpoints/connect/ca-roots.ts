@@ -1,4 +1,4 @@
-/** /v1/isthmus/ca: rotates the CA's root, or drops compromised ones, and names who has not followed. */
+/** /v1/isthmus/ca: rotates the CA's root or drops compromised roots, and reports the peers, hosts and proxies that lack the new roots. */
 import type { AccessReport } from '../../../../wire/access-report.ts'
 import { DropRequest, dropRootsPath, RotateRequest, rotatePath, type RootChange } from '../../../../wire/ca-api.ts'
 import { absentParties, reportRoots } from '../../access/roots.ts'

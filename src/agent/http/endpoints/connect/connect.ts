@@ -51,7 +51,7 @@ async function roots(call: Call): Promise<Reply> {
   return json({ ActiveRootID: activeRootId, TrustDomain: trustDomain, Roots: all.map(encodeRoot) }, metaHeaders(reading, { cached }))
 }
 
-/** Returns the same certificate until it is due for renewal or the active root changes. Both increase its index. */
+/** Returns the same certificate until it is due for renewal or the active root changes. Either event increases the certificate's index. */
 async function leaf(call: Call): Promise<Reply> {
   requireConnect(call)
   if (call.rest === '') throw badRequest('Missing service name')

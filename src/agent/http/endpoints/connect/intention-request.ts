@@ -6,7 +6,7 @@ import { type IntentionSource, JwtRequirement, Permission } from '../../../../me
 import type { Query } from '../../request.ts'
 import { otherPartition } from '../../../../mesh/names/partition-name.ts'
 
-/** Members that Consul computes itself, or takes from the entry, are accepted and ignored. */
+/** The body of an intention write. Fields that Consul computes itself, or takes from the config entry, are accepted and ignored. */
 export const IntentionRequest = z.object({
   id: z.string().optional(),
   description: z.string().optional(),
@@ -50,7 +50,7 @@ export function sourceOf(request: IntentionRequest, name: string, partition: str
 export interface IntentionName {
   name: string
   peer: string
-  /** Set if it is another one than that of the request. */
+  /** Set only if the partition differs from the request's. */
   partition?: string | undefined
 }
 

@@ -40,7 +40,7 @@ export function mayRead(caller: Caller, { sourceName, sourcePeer, sourcePartitio
   )
 }
 
-/** For an intention that may not exist. Only callers who could read it learn whether it does. */
+/** Requires permission to read an intention that may not exist, so that only callers who could read it learn whether it exists. */
 function demandRead(call: Call, intention: Intention): void {
   if (!mayRead(call.caller, intention)) call.caller.demand('intention', 'read', intention.destinationName)
 }
@@ -65,7 +65,10 @@ function hasPartition(name: string): boolean {
   return name.split('/').length === 3
 }
 
-/** A destination with a partition moves the request there. A source without one stays in the partition that was asked for. */
+/**
+ * Returns the partition of a source that names none. A destination with a partition moves the request to that partition, but the source
+ * stays in the partition that the client asked for.
+ */
 function partitionOfCaller(call: Call): string | undefined {
   const { query } = call
   const { partitionName } = call.unfiltered
@@ -75,7 +78,7 @@ function partitionOfCaller(call: Call): string | undefined {
   throw badRequest('the destination names its partition, and the source does not; write the source as PARTITION/default/NAME')
 }
 
-/** An intention is stored in the partition of its destination. */
+/** Refuses a destination outside the request's partition, because an intention is stored in the partition of its destination. */
 function refuseOtherDestination({ unfiltered: { partitionName } }: Call, given: string | undefined): void {
   const other = otherPartition(given, partitionName)
   if (other === undefined) return
@@ -147,7 +150,10 @@ async function exactPut(call: Call): Promise<Reply> {
   )
 }
 
-/** Consul's CLI sends `web@east` as the name of a local service. Such a denial would leave the peer's caller allowed. */
+/**
+ * Refuses a source such as `web@east` if `east` is a peer. Consul's CLI sends it as the name of a local service, so a denial would leave
+ * the peer's caller allowed.
+ */
 function refusePeerSpelling({ unfiltered }: Call, source: string, destination: string): void {
   const peer = source.split('@')[1]
   if (peer === undefined || !unfiltered.peering(peer.toLowerCase()).value) return
@@ -239,7 +245,7 @@ function required(value: string | undefined, field: string): string {
   return value
 }
 
-/** The community edition has only the default namespace. */
+/** Refuses namespaces other than `default`, as Consul's community edition does. */
 function refuseNamespaces(request: IntentionRequest): void {
   for (const [field, value] of [
     ['SourceNS', request.sourceNs],
@@ -269,7 +275,7 @@ function destinationOfId(asked: Asked): string | undefined {
 }
 
 function matched({ query, unfiltered }: Asked): Permission[] {
-  // For a source in another partition, the answer is filtered by its destinations.
+  // A source in another partition needs no permission here: the response is filtered by destination instead.
   const isOwn = (text: string) => parseIntentionName('name', text, unfiltered.partitionName).partition === undefined
   const names = query.all('name').filter(text => !hasPartition(text) || query.get('by') !== 'source' || isOwn(text))
   return names.map(text => ({ resource: 'intention', access: 'read', name: text.split('/').at(-1)! }))

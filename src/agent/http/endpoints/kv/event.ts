@@ -20,7 +20,7 @@ import { filtered, named, permission } from '../../needs.ts'
 interface UserEvent {
   ID: string
   Name: string
-  /** In base64. */
+  /** The payload in base64. */
   Payload: string | null
   NodeFilter: string
   ServiceFilter: string
@@ -41,7 +41,7 @@ export class UserEvents {
   readonly #fired = new ChangeSignal(systemClock)
   #lTime = firstLTime
 
-  /** `revision` is that of the catalog: nodes and services that are created after it do not get the event. */
+  /** Stores an event. `revision` is the catalog's current revision: nodes and services created after it do not get the event. */
   fire(event: Omit<UserEvent, 'LTime'>, revision = Infinity): void {
     this.#events.push({ event: { ...event, LTime: this.#lTime }, revision })
     this.#lTime += 1
@@ -91,7 +91,10 @@ async function fire(call: Call): Promise<Reply> {
   return json({ ...event, LTime: 0 })
 }
 
-/** As in Consul, an event is for the agents whose node and services its filters match, if these existed when it was fired. */
+/**
+ * Whether an event is for the agent that the client asked. As in Consul, the filters must match its node and services, and those must have
+ * existed when the event was fired.
+ */
 function isFor({ NodeFilter, ServiceFilter, TagFilter }: UserEvent, revision: number, call: Call): boolean {
   const isLater = (record: { createIndex?: number } | undefined) => (record?.createIndex ?? 0) > revision
   const node = askedNode(call)

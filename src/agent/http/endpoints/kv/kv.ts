@@ -29,7 +29,7 @@ async function get(call: Call): Promise<Reply> {
   return call.query.has('raw') ? raw(reading.value, reading) : json([encodeKvRecord(reading.value)], metaHeaders(reading))
 }
 
-/** The headers prevent browsers from running a stored value as a page. */
+/** Returns a value as raw bytes, with headers that prevent browsers from running it as a page. */
 function raw(record: KvRecord, reading: Reading<unknown>): Reply {
   const headers = { ...metaHeaders(reading), 'X-Content-Type-Options': 'nosniff', 'Content-Security-Policy': 'sandbox' }
   return bytes(Buffer.from(record.value ?? '', 'base64'), 'text/plain', headers)

@@ -12,10 +12,10 @@ import { catalogServicePermissions, checkPermissions, deregisterPermissions, wri
 
 /** Reads whose results are filtered by permissions. */
 const filteredVerbs = new Set(['get', 'get-or-empty', 'get-tree'])
-/** Reads that tell something about one key, and so need permission for it. */
+/** Reads that reveal something about one key, and so need permission for it. */
 const comparingVerbs = new Set(['check-index', 'check-session'])
 
-/** `earlier` has the preceding operations: one of them may register the service of a check. */
+/** The permissions for one operation. `earlier` holds the preceding operations, because one of them may register the service of a check. */
 export function writePermissions(operation: Operation, earlier: readonly Operation[], tables: Tables): Permission[] {
   if (filteredVerbs.has(operation.verb)) return []
   switch (operation.kind) {

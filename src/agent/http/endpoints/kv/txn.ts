@@ -21,7 +21,7 @@ const KvOp = z.object({
   verb: z.string().default(''),
   key: z.string().default(''),
   value: z.string().nullable().default(null),
-  // `int()` would end at 2^53.
+  // Flags are a uint64, and `int()` would refuse values above 2^53.
   flags: z.number().nonnegative().meta({ type: 'integer' }).default(0),
   index: z.number().int().nonnegative().default(0),
   session: z.string().default(''),
@@ -58,7 +58,7 @@ async function txn(call: Call): Promise<Reply> {
   }
   const flags = exactFlags(ops, call.body)
   const operations = ops.flatMap((op, at) => operationOf(op, flags[at]!))
-  // The permissions for others depend on what is registered.
+  // Catch up first: the permissions for node, service and check operations depend on what is registered.
   if (operations.some(each => each.kind !== 'kv')) await call.unfiltered.catchUp()
   const result = await run(call, operations)
   const body = result.ok
@@ -126,7 +126,7 @@ function exactFlags(ops: readonly TxnOp[], body: Buffer): string[] {
   })
 }
 
-/** Go's decoder ignores the case of names. */
+/** Looks up a JSON field case-insensitively, as Go's decoder does. */
 function memberOf(object: unknown, name: string): unknown {
   return Object.entries(object ?? {}).findLast(([key]) => key.toLowerCase() === name)?.[1]
 }

@@ -1,4 +1,4 @@
-/** GET /v1/isthmus/audit: the audit log (wire/audit.ts). */
+/** GET /v1/isthmus/audit: reads the audit log. */
 import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../../../mesh/acl/permission.ts'
 import { auditPath, type AuditRecord } from '../../../../wire/audit.ts'
@@ -10,7 +10,7 @@ import type { Call, Route } from '../../route.ts'
 
 export const auditKinds = subjects.map(({ kind }) => kind).sort()
 
-/** Every record names a token. */
+/** Reading the audit log also needs `acl:read`, because every record names a token. */
 export const readsAudit = (): Permission[] => [
   { resource: 'operator', access: 'read' },
   { resource: 'acl', access: 'read', always: true },

@@ -25,7 +25,7 @@ async function write(call: Call): Promise<Reply> {
 
 interface ClusterHealth {
   isHealthy: boolean
-  /** So many servers, or members of their store, can fail next without an outage. */
+  /** How many more servers, or members of their store, can fail without an outage. */
   failureTolerance: number
   servers: { server: ServerRecord; isAlive: boolean; isHealthy: boolean; isLeader: boolean; lastContact: string; lastIndex: number }[]
   storeMembers: StoreMember[] | undefined
@@ -33,7 +33,7 @@ interface ClusterHealth {
 
 export type HealthParts = Pick<AgentParts, 'servers' | 'others' | 'roster'> & { tables: Pick<Tables, 'revision'> }
 
-/** What each of them says of itself, by id. */
+/** Returns the state that each server reports of itself, by server ID. */
 export async function serverStates({ servers, others, tables }: HealthParts): Promise<Map<string, ServerState>> {
   const states = (await others?.ask(serverApi.state, ServerState)) ?? new Map<string, ServerState>()
   return states.set(servers.own.id, {
@@ -43,7 +43,10 @@ export async function serverStates({ servers, others, tables }: HealthParts): Pr
   })
 }
 
-/** The cluster works while one server and most members of the store do. A server that was lost is part of it until it is back, or left for good. */
+/**
+ * Computes the autopilot health. The cluster works while one server and a majority of the store's members work. A lost server counts as
+ * unhealthy until it returns or has left permanently.
+ */
 export async function clusterHealth(agent: HealthParts): Promise<ClusterHealth> {
   const { servers, roster } = agent
   const { leader } = servers
@@ -54,10 +57,10 @@ export async function clusterHealth(agent: HealthParts): Promise<ClusterHealth> 
     return {
       server,
       isAlive: true,
-      // One that this server cannot ask is not reached by requests for the leader either.
+      // A server that does not answer is unhealthy, because requests forwarded to it as leader would fail, too.
       isHealthy: state !== undefined && state.lagMs < cutOffMs && state.reachesLeader,
       isLeader,
-      // The leader has no contact to itself.
+      // LastContact is the time since contact with the leader, so it is 0 for the leader itself.
       lastContact: isLeader || !state ? '0s' : `${Math.round(state.lagMs)}ms`,
       lastIndex: state?.revision ?? 0,
     }
@@ -74,7 +77,7 @@ export async function clusterHealth(agent: HealthParts): Promise<ClusterHealth> 
       lastIndex: 0,
     }))
   const list = [...living, ...lost]
-  // Without a leader, or with a full etcd, nothing is written.
+  // The cluster accepts no writes without a leader, or with a full etcd.
   const takesWrites = leader !== undefined && storeMembers?.some(each => each.problem !== undefined) !== true
   const healthy = list.filter(each => each.isHealthy).length
   const healthyMembers = storeMembers?.filter(each => each.isHealthy).length ?? 0
@@ -132,7 +135,7 @@ async function state(call: Call): Promise<Reply> {
     Servers: Object.fromEntries(list.map(each => [each.ID, each])),
     Leader: servers.find(each => each.isLeader)?.server.id ?? '',
     Voters: list.map(each => each.ID),
-    // Not part of Consul's answer.
+    // `StoreMembers` is an addition to Consul's response.
     ...(storeMembers && {
       StoreMembers: storeMembers.map(({ name, address, isHealthy, problem, stray }) => ({
         Name: name,

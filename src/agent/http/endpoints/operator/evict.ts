@@ -66,13 +66,13 @@ async function evict(call: Call): Promise<Reply> {
   const members = [...agent.roster.list(), ...agent.roster.absent()].filter(each => nodes.includes(each.name))
   const by = viewerOf(call)
   const isEvicted = (node: string) => nodes.some(each => isSameName(each, node))
-  // The evicted proxies themselves are refused, as intended.
+  // The evicted proxies are not awaited: their tokens are refused, as intended.
   const concerned = { services: nodes.length > 0 ? ['*'] : [], meshGateways: nodes.length > 0 }
   const confirm = () => confirmChange(partsOf(call), concerned, by, call.signal, isEvicted)
-  // Credentials first, or the workload would register again.
+  // Revoke the credentials first, or the workload would register again.
   if (joinToken) await agent.nodes.joinTokens.revoke(joinToken)
   for (const { accessorId } of tokens) await aclOf(call).tokens.delete(accessorId)
-  // Callers drain the connections to a removed instance, unless they have seen it as lost.
+  // Mark the nodes as lost before removing them: callers would otherwise only drain their connections to the removed instances.
   const lost = { ...livenessCheck(false), name: proxyLivenessName, output: 'The node is being evicted' }
   const present = nodes.filter(node => tables.node(node).value)
   if (present.length > 0) await agent.catalog.change({ register: present.map(node => ({ node, skipNodeUpdate: true, check: lost })) })
@@ -82,7 +82,7 @@ async function evict(call: Call): Promise<Reply> {
     await agent.catalog.deregister({ node })
     await agent.lostProxies.forget(node)
   }
-  // The report below replaces the general one.
+  // Discard the collected changes, so that the report below replaces the generic access report.
   currentActor()?.changes?.splice(0)
 
   const isDeleted = (accessorId: string) => tokens.some(each => each.accessorId === accessorId)
@@ -107,7 +107,7 @@ async function evict(call: Call): Promise<Reply> {
     [...marked.unconfirmed, ...removed.unconfirmed, ...unreachedAgents(call)],
     [...open, ...(removed.envoys.length > 0 ? [envoyConnections] : [])],
   )
-  // A peer sends new requests over the connections that a gateway keeps.
+  // The workload may still get requests: a peer sends new ones over the connections that an Envoy gateway keeps open.
   const isReached = stranded.length > 0 || (registered.length > 0 && removed.envoys.some(each => each.kind === 'mesh-gateway'))
   const IsEnforced = report.IsEnforced && !isReached && !ways.some(each => each.isCertain)
   return json({ Removed, Access: { ...report, IsEnforced } } satisfies Removal)
@@ -142,7 +142,10 @@ async function evictionOf(call: Call, name: string, agentless: readonly Use[], u
   )
 }
 
-/** Only tokens that have nothing but identities: one with policies may be an operator's. Throws if another node uses one of them. */
+/**
+ * Lists the tokens to delete with these nodes. Only tokens with nothing but identities qualify, because one with policies may be an
+ * operator's. Throws if another node uses one of them.
+ */
 function tokensOfNodes(call: Call, nodes: readonly string[], uses: readonly Use[]): AclToken[] {
   const names = new Set(nodes.map(nameKey))
   const used = new Set(uses.filter(each => names.has(nameKey(each.node))).map(each => each.accessorId))
@@ -170,7 +173,10 @@ function tokensOfNodes(call: Call, nodes: readonly string[], uses: readonly Use[
   return found
 }
 
-/** A workload that has enrolled more than once keeps its earlier tokens, and nothing ties them to its node. */
+/**
+ * Reports unused enrolment tokens of the same services. A workload that has enrolled more than once keeps its earlier tokens, and nothing
+ * ties them to its node.
+ */
 function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly Use[]): OpenAccess[] {
   const services = new Set(deleted.flatMap(identitiesOf))
   const used = new Set(uses.map(each => each.accessorId))
@@ -184,7 +190,7 @@ function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly
     })
 }
 
-/** The credentials that stay with an evicted node. `isCertain`: it has them. */
+/** Reports the credentials with which an evicted node could return. `isCertain` is true if the node is known to have the credential. */
 async function waysBack(
   call: Call,
   kept: readonly Use[],

@@ -1,4 +1,7 @@
-/** Federation states, with which Consul connects datacenters. Here there is only the agent's own; peerings are separate. */
+/**
+ * /v1/internal/federation-state(s): Consul's WAN federation of datacenters. Only the agent's own datacenter is listed; peerings are
+ * separate.
+ */
 import { blockingRead } from '../../blocking.ts'
 import { json, metaHeaders, type Reply, text } from '../../reply.ts'
 import type { Call, Route } from '../../route.ts'
@@ -13,7 +16,7 @@ function stateOf(call: Call): unknown {
   return { Datacenter: datacenter, UpdatedAt: startedAt, PrimaryModifyIndex: index, CreateIndex: index, ModifyIndex: index }
 }
 
-/** A blocking query waits for its full time. */
+/** Returns the headers of a read. The states never change, so a blocking query waits for its full time. */
 async function headers(call: Call): Promise<Record<string, string>> {
   return metaHeaders(await blockingRead(call, () => ({ value: undefined, index, topics: [] })))
 }

@@ -20,7 +20,7 @@ const CreateRequest = z.object({
   services: z.array(z.string()).max(64).optional(),
 })
 
-/** The join token of a workload is exchanged for an ACL token. */
+/** Creating a workload's join token needs `acl:write`, because the workload exchanges it for an ACL token. */
 const writeAcl = { resource: 'acl', access: 'write', always: true } as const
 
 async function create(call: Call): Promise<Reply> {
@@ -73,7 +73,10 @@ function shown({ id, node, services, uses, used, createdAt, expiresAt, hasExpire
   }
 }
 
-/** Otherwise one who has taken over a node could let more agents join, and keep them when that node is removed. */
+/**
+ * Join tokens are managed only on a server. Otherwise an attacker on one node could let more agents join, and keep them after that node is
+ * removed.
+ */
 const localOnly = 'Permission denied: unless ACLs deny by default, join tokens are managed on a server; run this command there'
 
 export const joinTokenRoutes: Route[] = [

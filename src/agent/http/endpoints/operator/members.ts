@@ -1,4 +1,4 @@
-/** GET /v1/agent/members: the servers, and the nodes whose agents joined the cluster, as Consul's gossip would tell them. */
+/** GET /v1/agent/members: lists the servers and client agents in the format of Consul's gossip members. */
 import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
@@ -29,7 +29,7 @@ type Member = z.infer<typeof Member>
 
 const protocol = { protocolMin: 1, protocolMax: 5, protocolCur: 2, delegateMin: 2, delegateMax: 5, delegateCur: 4 }
 const versions = { vsn: '2', vsn_max: '3', vsn_min: '2' }
-/** As numbered by Serf. */
+/** Serf's numbers for the states of a member. */
 const memberStatus = { alive: 1, left: 3, failed: 4 }
 
 interface JoinedMember {
@@ -39,7 +39,7 @@ interface JoinedMember {
   state: keyof typeof memberStatus
 }
 
-/** The name of a server among those of all datacenters. */
+/** A server's name in the form of Consul's WAN pool: `node.datacenter`. */
 const wanName = (call: Call, name: string) => `${name}.${call.agent.config.datacenter}`
 
 export function ownMember(call: Call, wan = false): Member {
@@ -49,7 +49,7 @@ export function ownMember(call: Call, wan = false): Member {
   return serverMember(call, { id, name, address, state: 'alive' }, { port: serverPort(call), grpc, grpcTls, wan })
 }
 
-/** Another server that shares the store. One that has ended listens nowhere. */
+/** The member record of another server that shares the store. A server that has stopped gets port 0. */
 function otherServer(call: Call, member: JoinedMember, wan = false): Member {
   const record = call.agent.servers.list().value.find(({ id }) => id === member.id)
   const grpcTls = record?.grpcTlsPort || undefined
@@ -82,7 +82,7 @@ function serverMember(
       role: 'consul',
       segment: '',
       ...versions,
-      // Consul's only server of a cluster leaves it out there.
+      // A single Consul server omits this tag in the WAN list.
       ...(!(wan && agent.servers.isAlone) && { wan_join_port: String(port) }),
     },
     status: memberStatus[state],
@@ -95,7 +95,7 @@ export function clientMember({ agent }: Call): Member {
   return joinedMember({ id, name, address, state: 'alive' }, agent.config)
 }
 
-/** A node whose agent joined the cluster. It listens on no port for others. */
+/** The member record of a client agent. Its port is 0, because other agents do not connect to it. */
 function joinedMember({ id, name, address, state }: JoinedMember, { datacenter, partition }: AgentFacts): Member {
   return {
     name,

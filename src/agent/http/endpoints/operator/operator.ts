@@ -1,4 +1,7 @@
-/** /v1/operator: the servers and their use. There is no Raft: its endpoints tell about the servers that share a store, or about the only one. */
+/**
+ * /v1/operator: the servers and usage counts. isthmus has no Raft, so the Raft endpoints describe the servers that share a store, or the
+ * single server.
+ */
 import { multiError, MeshError } from '../../../../lib/errors.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { isTypical } from '../../../../mesh/catalog/service.ts'
@@ -48,7 +51,7 @@ function removePeer(call: Call): Reply {
   throw new MeshError('invalid', `${what} ${JSON.stringify(value)} was not found in the Raft configuration`)
 }
 
-/** Answers once the other server leads, or after `transferMs`. */
+/** Transfers leadership. Responds once the other server is the leader, or after `transferMs`. */
 async function transferLeader(call: Call): Promise<Reply> {
   const { servers } = call.agent
   const id = call.query.get('id')

@@ -13,7 +13,7 @@ import { empty, json, metaHeaders, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 
-/** Clients send back what they have read. There is no gossip to disable. */
+/** Also accepts fields that clients send back from a read. `DisableGossip` is ignored, because there is no gossip. */
 const Request = Partition.extend({ deletedAt: z.string().nullable().optional(), disableGossip: z.boolean().optional() })
 const decoding = { prefix: 'Partition decoding failed' } as const
 
@@ -25,7 +25,7 @@ function seesAll({ caller }: Call): boolean {
   return caller.overlooks || caller.may('operator', 'read')
 }
 
-/** For a caller who sees only some, the index does not show changes of others. */
+/** Lists the partitions that the caller may see. The index does not reveal changes of the hidden ones. */
 function visible(call: Call): Reading<Partition[]> {
   const reading = recordsOf(call).list()
   if (seesAll(call)) return reading

@@ -1,6 +1,6 @@
 /**
- * /v1/snapshot: saves all data of this cluster to one archive and restores it. With a management token both are complete. Without one,
- * secrets stay sealed, and replacing the CA needs a proof of having the cluster key. No response contains that key.
+ * /v1/snapshot: saves all data of this cluster to one archive and restores it. With a management token, saving and restoring include the
+ * secrets. Without one, secrets stay sealed, and replacing the CA needs a proof of having the cluster key. No response contains that key.
  */
 import { pipeline } from 'node:stream'
 import { watchRestore } from '../../access/restore.ts'
@@ -14,7 +14,10 @@ const localOnly =
   'Permission denied: a snapshot contains all data of the cluster; without ACLs it is saved and restored over loopback or a unix socket only, without a proxy in between'
 const shared = 'a snapshot covers only one cluster'
 
-/** Unless ACLs are enforced, the routes admit other local callers, too. */
+/**
+ * Whether the caller has a management token. Handlers must check, because the routes also admit other local callers unless ACLs are
+ * enforced.
+ */
 function isManagement({ agent, caller }: Call): boolean {
   return agent.resolver.mode !== 'off' && caller.may('acl', 'write')
 }
@@ -55,7 +58,10 @@ function key(call: Call): Reply {
   return json({ File: file, ID: id })
 }
 
-/** Any caller may ask for it: only a user who can write the file of the key can replace the key. */
+/**
+ * Loads a new cluster key from its file, and re-encrypts the secrets. No proof is needed, because only a user who can write that file can
+ * replace the key.
+ */
 async function sealAgain(call: Call): Promise<Reply> {
   refusePeer(call, shared)
   const { backup } = call.agent

@@ -14,13 +14,13 @@ type Asked = Pick<Call, 'agent'>
  */
 export function serverPort({ agent }: Asked): number {
   const { servers } = agent
-  // A client agent has no servers.
+  // `servers` is undefined on a client agent.
   if (servers && !servers.isAlone) return portOf(servers.own)
   const { grpcTls, grpc } = agent.config.ports
   return grpcTls ?? grpc ?? 0
 }
 
-/** Of several servers. Their port for each other is always open. */
+/** The port of a server in a multi-server cluster. It falls back to `nodePort`, on which servers always listen for each other. */
 export function portOf({ grpcTlsPort, nodePort }: ServerRecord): number {
   return grpcTlsPort || nodePort
 }
@@ -34,7 +34,7 @@ export function addressOf(call: Asked, server: ServerRecord): string {
   return call.agent.servers.isAlone ? serverAddress(call) : hostPort(server.address, portOf(server))
 }
 
-/** Empty while there is none, or this server is cut off from the others, as in Consul. */
+/** The leader's address. As in Consul, it is empty while there is no leader or this server is cut off. */
 export function leaderAddress(call: Asked): string {
   const { leader, lagMs } = call.agent.servers
   return leader && lagMs < cutOffMs ? addressOf(call, leader) : ''

@@ -1,4 +1,7 @@
-/** GET /v1/isthmus/imports: joins the imported-services entries with the services and the terms that the peers have sent. */
+/**
+ * GET /v1/isthmus/imports: joins the imported-services entries with the services that peers export, and with the terms of access that peers
+ * have sent for them.
+ */
 import { compareText } from '../../../../lib/collections/order.ts'
 import type { ImportedServices } from '../../../../mesh/config/imported-services.ts'
 import { quotaText } from '../../../../mesh/config/quotas.ts'
@@ -33,7 +36,7 @@ function rowsOfPeer(peer: string, entries: readonly ImportedServices[], tables: 
     const listed = entry?.services.flatMap(({ name, callers }) => (coversService(name, service) ? callers : [])) ?? []
     const item = entry?.name === peer ? entry.services.find(each => nameKey(each.name) === service) : undefined
     const named = [...(own?.grants ?? []), ...(own?.ended ?? [])].map(each => each.caller)
-    // If the peer names its callers, an import for all adds none.
+    // If the peer names the allowed callers, a wildcard import adds no row of its own.
     const callers = new Set([...named, ...listed.filter(each => each !== '*' || named.length === 0)])
     const isKnown = peer !== '*' && (terms ? !terms.isPartial : tables.trustBundle(peer).value !== undefined && !exported.has(service))
     const consentOf = (caller: string): ImportRow['Consent'] => {
@@ -55,7 +58,10 @@ function rowsOfPeer(peer: string, entries: readonly ImportedServices[], tables: 
   })
 }
 
-/** `isKnown`: a caller without a grant has no share. */
+/**
+ * Returns the columns that describe a caller's share. `isKnown` means that the peer's data is complete, so a caller without a grant has no
+ * share.
+ */
 function termsOfRow(
   terms: KnownTerms | undefined,
   service: string,

@@ -24,7 +24,8 @@ async function offboard(call: Call): Promise<Reply> {
   const mesh = tables.configEntry('mesh', 'mesh').value
   const peerLimits = mesh?.peerLimits?.filter(each => each.peer !== peer)
   const hasLimits = peerLimits?.length !== mesh?.peerLimits?.length
-  // The entry and its hosts stay: without them, every service could call the next peering of that name, and the hosts would be resolved by DNS.
+  // Keep the entry and its hosts: without them, every service could call the next peering of that name, and the hosts would be resolved by
+  // DNS.
   const imports = tables.configEntry('imported-services', peer).value
   const hasCallers = imports?.services.some(each => each.callers.length > 0)
   const services = imports?.services.flatMap(({ name, hosts }) => (hosts ? { name, callers: [], hosts } : [])) ?? []
@@ -45,7 +46,7 @@ async function offboard(call: Call): Promise<Reply> {
   if (Removed.length === 0)
     throw new MeshError('not-found', `there is no peering, export or intention for ${peer}; "isthmus peering list" shows the names`)
   if (request.dryRun) return json({ Removed } satisfies Removal)
-  // The peering first: its deletion alone ends all access.
+  // Delete the peering first, because that alone revokes all access.
   if (peering) await agent.peerings.delete(peer)
   await agent.configEntries.changeShares(compute)
   if (mesh && hasLimits && !(await agent.configEntries.write({ ...mesh, peerLimits }, mesh.modifyIndex, { isComplete: true })))

@@ -43,7 +43,7 @@ async function token(call: Call): Promise<Reply> {
   return json({ PeeringToken: peeringToken }, noteHeader(notes))
 }
 
-/** A token for a peering that has a peer renews it, for any cluster that has the token. */
+/** Warns if the peering is already in use: a new token renews it, and any cluster that has the token can replace the peer. */
 function inUseNotes(peering: Peering | undefined): string[] {
   if (peering?.state !== 'ACTIVE' && peering?.state !== 'FAILING') return []
   return [

@@ -182,7 +182,7 @@ async function remove(call: Call): Promise<Reply> {
     const services = distinct(given.length > 0 ? given : ofNamed)
     return unshare(entries, new Map(services.map(each => [each, callers.length > 0 ? callers : distinct(peersOf(each)).map(wholePeer)])))
   }
-  // A mistyped peer gets no suspension.
+  // Suspend Kubernetes resources only for known peers, so that a mistyped name leaves no suspension behind.
   const isKnown = (peer: string) =>
     call.unfiltered.peering(peer).value ?? rowsOf(call.unfiltered, call.partition).some(each => each.Peer === peer)
   const suspended = call.agent.configEntries.beforeChange ? distinct(request.peers).map(nameKey).filter(isKnown) : []
@@ -202,7 +202,7 @@ async function remove(call: Call): Promise<Reply> {
   const unaware = suspensions.length > 0 ? call.agent.configEntries.unawareServers : []
   if (unaware.length > 0)
     result.Warnings.push(`the servers ${unaware.join(', ')} ignore this suspension while they lead: update them, or delete the resources`)
-  // Also without a change: the operator may have mistyped a name, or repeat a revocation that was not confirmed.
+  // Report access even if nothing changed: the operator may have mistyped a name, or be repeating a revocation that was not confirmed.
   if (!request.dryRun) {
     const services = request.services.length > 0 ? request.services : ['*']
     const concerned = result.Diff.length === 0 && { concerned: { services, meshGateways: true } }
@@ -223,7 +223,7 @@ async function change(
 ): Promise<ShareResult> {
   const changes = await call.agent.configEntries.changeShares(entries => permitted(call, compute(entries)), isDryRun, suspends)
   const Diff = diffOf(changes)
-  // `top` reports an Envoy that comes later.
+  // Warn only of Envoys that may exist now. `isthmus top` reports an Envoy that connects later.
   const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
   return {
     Diff,

@@ -1,4 +1,7 @@
-/** A proxy confirms that it has applied a change (traffic/confirmations.ts). The ask is a secret of its stream, so a deregistered proxy can answer, too. */
+/**
+ * Receives a proxy's confirmation that it has applied a change. The `:ask` parameter is a secret sent on the proxy's snapshot stream, so
+ * even a deregistered proxy can confirm.
+ */
 import { serverApi } from '../../../../wire/server-link.ts'
 import { permissions } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'

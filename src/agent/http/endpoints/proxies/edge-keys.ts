@@ -1,4 +1,4 @@
-/** Gives an edge gateway the private key of an inline-certificate that one of its listeners has. */
+/** Gives an ingress or API gateway the private key of an inline-certificate that one of its listeners uses. */
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { proxyNode } from '../../../../wire/internal-api.ts'

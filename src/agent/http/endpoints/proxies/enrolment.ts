@@ -12,10 +12,10 @@ import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { aclOf } from '../acl/acl-access.ts'
 
-/** The workload chooses and stores its secret before it asks, so that it can ask again after a lost response. */
+/** The workload chooses and stores its token secret before it enrols, so that it can retry after a lost response. */
 const EnrolRequest = z.object({ joinSecret: z.string().max(256), secretId: z.uuid() })
 
-/** Another error would show that the partition exists. */
+/** Decodes the body. An invalid body gets the error of an unknown token, because any other error would reveal that the partition exists. */
 function requestOf(body: Buffer): z.infer<typeof EnrolRequest> {
   try {
     return decodeBody(body, EnrolRequest, { prefix: '' })
@@ -30,7 +30,7 @@ async function enrol(call: Call): Promise<Reply> {
   const { tokens } = aclOf(call)
   const description = enrolledDescription(joinSecret.split('.')[0]!)
   const enrolled = () => [tokens.bySecret(secretId)].find(each => each?.description === description)
-  // Each conflict is a use by another workload, so the loop ends with the last one.
+  // A conflict means that another workload has used the join token, so the loop ends at the latest when no uses are left.
   for (;;) {
     const found = enrolled() ? undefined : await agent.nodes.joinTokens.find(joinSecret, undefined)
     await unfiltered.current()

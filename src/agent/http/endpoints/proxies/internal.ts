@@ -1,7 +1,7 @@
 /**
- * The API between a proxy and an agent (wire/internal-api): the snapshot stream, signing of the leaf certificate, and the report that the proxy
- * listens. Proxies on every node of the catalog are served, and the token decides, however the request arrived. Without access control lists that
- * deny by default, requests through another proxy are refused.
+ * The API between a proxy and an agent (wire/internal-api): the snapshot stream, signing of the leaf certificate, and the proxy's report
+ * that it is listening. Proxies on every node of the catalog are served; the token authorizes a request, however it arrived. Unless ACLs
+ * deny by default, requests through an HTTP proxy are refused.
  */
 import type { ServerResponse } from 'node:http'
 import type { Socket } from 'node:net'
@@ -67,7 +67,7 @@ export const directOnly = 'Permission denied: a proxy must connect to its agent 
 interface AskedProxy {
   proxyId: string
   node: string
-  /** It belongs to this agent, which runs its checks. */
+  /** True if the proxy is registered with this agent, which then runs its checks. */
   isOwn: boolean
 }
 
@@ -88,7 +88,7 @@ function unknownProxy(call: Call): MeshError {
   )
 }
 
-/** The service whose permissions a proxy needs: the one that a sidecar belongs to; a gateway's own. */
+/** The service whose permissions a proxy needs: a sidecar's destination service, or a gateway's own name. */
 export function serviceOfProxy(asked: Asked): string | undefined {
   const { proxyId, node } = proxyOf(asked)
   const proxy = asked.unfiltered.serviceOf(node, proxyId)
@@ -113,7 +113,7 @@ function demandOfProxy(call: Call, permissions: readonly Permission[]): void {
   call.caller.demandAll(permissions.filter(each => !registrar || !isGranted(registrar.authorizer, each)))
 }
 
-/** A proxy whose token is refused can report nothing, so the server notes it for the traffic summary. */
+/** Records a refused token for the traffic summary, because the refused proxy cannot report anything itself. */
 function noteRefused(asked: Asked): void {
   const { proxyId, node } = proxyOf(asked)
   const askedAs = proxyKey(asked.query.get(proxyNode) || node, proxyId)
@@ -122,7 +122,10 @@ function noteRefused(asked: Asked): void {
 
 const catchUpMs = 2000
 
-/** After a restore on a new server, the store itself may be behind the proxy. It is then current, and the snapshot is sent. */
+/**
+ * Waits until this server has the revision that the proxy already holds, so that the proxy never gets older rules. After a restore on a new
+ * server, the store itself may be behind the proxy; catching up then succeeds, and the snapshot is sent.
+ */
 async function reachHeldRevision(call: Call): Promise<void> {
   const { unfiltered } = call
   const caughtUp = Number(call.header(heldRevisionHeader)) > unfiltered.revision && unfiltered.catchUp()
@@ -151,7 +154,8 @@ async function snapshot(call: Call): Promise<Reply> {
       const expose = isOwn ? localAgent.followExposure(proxyId) : undefined
       let hasChecks = false
       let confirming: ReturnType<Confirmations['follow']> | undefined
-      // The change that revokes the token may wake the snapshot first. The proxy would then keep the empty plan of a token that sees nothing.
+      // Reauthorize before sending: the change that revokes the token may wake the snapshot stream first. The proxy would then keep the
+      // empty plan of a token that may read nothing.
       const send = (lines: SnapshotLine[]) => {
         if (view() !== judged && !isStillAllowed(call)) return void response.destroy()
         judged = view()
@@ -161,10 +165,10 @@ async function snapshot(call: Call): Promise<Reply> {
       }
       const names = parseNames(call.header(namesHeader))
       const stream = snapshots.stream(proxyId, send, { view, node, held: call.header(heldSnapshotHeader), names, isLocalProxy })
-      // Deregistered since the check above: the proxy asks again and gets the error.
+      // The proxy was deregistered since the check above. It reconnects and then gets the error.
       if (!stream) return void response.end()
       const { socket } = response
-      // Any service may ask for a client-only snapshot on any node, so its stream says nothing about that node.
+      // Any service may request a client-only snapshot for any node, so such a stream does not show that the node is alive.
       const streaming = isOwn || clientOnlyService(proxyId) ? undefined : proxyNodes.streaming(node)
       traffic.refusals.forget(proxyKey(node, proxyId))
       const [isOutdated, isEnvoy] = [call.header(exposesChecksHeader) === undefined, names.includes(resourceNames.allCallable)]
@@ -184,7 +188,7 @@ async function snapshot(call: Call): Promise<Reply> {
       const proxy = registered ? proxyNames(node, registered) : service && { proxyId, node, service, kind: 'sidecar' as const }
       if (proxy) confirming = traffic.confirmations.follow({ ...proxy, ...facts }, flush, () => stream.refusedImports())
       const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
-      // When a proxy is killed, this connection is the first to close: its health checks run at once.
+      // When a proxy is killed, this connection is the first to close, so run its health checks at once.
       const onClose = () => {
         stream.close()
         following.close()
@@ -213,14 +217,15 @@ function isOnHostOfAgent(call: Call): boolean {
   return call.origin.kind === 'node' ? call.header(remoteProxyHeader) === undefined : isFromThisHost(call.origin, headersOf(call))
 }
 
-/** False if this server ended the connection: it stops, or the token was revoked. */
+/** Whether the proxy closed the connection. False if this server closed it, because the server is stopping or the token was revoked. */
 function isClosedByClient(socket: Socket | null): boolean {
   return socket !== null && (socket.readableEnded || socket.errored !== null)
 }
 
 /**
- * Called again for each change. A token that no longer exists sees nothing until the stream is closed for that reason. Returns the same object while
- * nothing has changed, so that the resources of the proxy are not built again.
+ * Returns a function that gives the token's current permissions; the stream calls it for each change. A deleted token may read nothing
+ * until its stream is closed. The function returns the same object while nothing has changed, so that the proxy's resources are not
+ * rebuilt.
  */
 function viewOf(call: Call): () => TokenView {
   const { token, caller } = call
@@ -238,7 +243,7 @@ function viewOf(call: Call): () => TokenView {
       authorizer: isUnknown ? denyAllAuthorizer : registrar ? eitherOf(resolved.authorizer, registrar.authorizer) : resolved.authorizer,
       topics: isUnknown ? caller.topics : [...resolved.topics, ...(registrar?.topics ?? [])],
       overlooks,
-      // An unknown token has been reported as such.
+      // An unknown token is already recorded as such, so its missing permissions are recorded only in the mode `report`.
       ...((overlooks || !isUnknown) && { onHidden: missing => caller.onHidden(missing) }),
     }
     known = { resolved, registrar, mode, view }
@@ -258,7 +263,7 @@ function writeLines(response: ServerResponse, lines: SnapshotLine[], asks: Asks 
   response.write(lines.map(line => snapshotText(asks && line.kind === 'sync' ? { ...line, asks } : line)).join(''))
 }
 
-/** Throws unless the proxy is a terminating gateway that links the service, and its token may write that. */
+/** Throws unless the proxy is a terminating gateway that links the service, and its token has `service:write` for that service. */
 function linkedService(call: Call, name: string): string {
   const { proxyId, node } = proxyOf(call)
   if (!call.agent.snapshots.knows(proxyId, node)) throw unknownProxy(call)
@@ -304,8 +309,8 @@ function signed(leaf: Omit<SignResponse, 'spiffeId'> & { uri: string }): Reply {
 }
 
 /**
- * The proxy reports that it listens: its health checks and those of its app run now, if this agent runs them. Responds when the callers of the service have the result, so
- * that their first call after it arrives, or after `maxServingMs`.
+ * Handles a proxy's report that it is listening. If this agent runs the health checks of the proxy and its app, they run now. Responds once
+ * the service's callers have the result, so that the next call succeeds, or after `maxServingMs`.
  */
 async function serving(call: Call): Promise<Reply> {
   const { proxyId, node, isOwn } = proxyOf(call)
@@ -325,14 +330,17 @@ async function serving(call: Call): Promise<Reply> {
   return json({})
 }
 
-/** Undefined for callers of peers and of other partitions, which are denied by default in every mode. */
+/**
+ * Returns the local service that a SPIFFE ID names. Undefined for callers from peers and other partitions, which are denied by default in
+ * every ACL mode.
+ */
 export function localCaller({ agent, unfiltered }: Call, uri: string): string | undefined {
   const id = parseSpiffeId(uri)
   const isLocal = id?.kind === 'service' && id.trustDomain === agent.ca.trustDomain && id.partition === unfiltered.partitionName
   return isLocal ? id.service : undefined
 }
 
-/** `isthmus acl report` and `isthmus intention suggest` show the caller and the proxy's service. */
+/** Records a call that no intention matches, so that `isthmus acl report` and `isthmus intention suggest` can show it. */
 async function defaultCall(call: Call): Promise<Reply> {
   const { caller: uri, service } = decodeBody(call.body, DefaultCall, { prefix: 'Request decode failed' })
   const caller = localCaller(call, uri)
@@ -342,16 +350,17 @@ async function defaultCall(call: Call): Promise<Reply> {
   const { acl, observations } = call.agent
   const isDenied = acl.defaultIntentionPolicy === 'deny'
   if (acl.mode === 'report' || (acl.mode === 'enforce' && isDenied)) acl.denials.noteCall(caller, destination, isDenied)
-  // The sidecar of a pod reports its calls with their outcome, which depends on its namespace.
+  // Skip pods: their sidecars report each call with its outcome, which depends on the Kubernetes namespace.
   if (!call.unfiltered.checkOf(proxyOf(call).node, podCheck.checkId)) {
     const seen = { caller, hasIntention: false, isRefused: isDenied, lastMs: observations.nowMs() }
-    // After an error, the proxy would report each further call, and so flood a server whose store fails. It repeats the report in 30 s anyway.
+    // Ignore a failed write: after an error response, the proxy would report each further call and flood a server whose store is failing.
+    // It repeats the report in 30 s anyway.
     await observations.note(destination, [{ kind: 'call', ...seen }]).catch(() => {})
   }
   return json({})
 }
 
-/** Not read by `decodeBody`, which would refuse the members that a later proxy adds. */
+/** Parses a proxy's report. `decodeBody` is not used, because it would refuse fields that newer proxies add. */
 export function reportOf<T>(call: Call, schema: ZodType<T>): T {
   if (serviceOfProxy(call) === undefined) throw unknownProxy(call)
   const parsed = parseJson(call.body)
@@ -389,7 +398,10 @@ async function foundWay(call: Call): Promise<Reply> {
 
 const maxServingMs = 2000
 
-/** The proxy is healthy, or only its app keeps it from being so: a check of the app failed, or waits for the app's own report. */
+/**
+ * True if the proxy is healthy, or if only its app keeps it unhealthy: a check of the app has failed, or is a TTL check that awaits the
+ * app's update.
+ */
 function isSettled(own: readonly HealthCheck[], app: readonly HealthCheck[]): boolean {
   const isCritical = ({ status }: HealthCheck) => status === 'critical'
   return !own.some(isCritical) || app.some(each => isCritical(each) && (each.output !== '' || each.type === 'ttl'))

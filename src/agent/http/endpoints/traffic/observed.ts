@@ -1,4 +1,4 @@
-/** The callers that sidecars have seen (agent/observed), and the intentions that would allow them. */
+/** Endpoints for the callers that sidecars have observed, and for the intentions that would allow them. */
 import { encode } from '../../../../lib/shape.ts'
 import { ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { entryWithSource, type IntentionsEntry } from '../../../../mesh/explain/entry-with-source.ts'

@@ -11,7 +11,8 @@ import type { Call } from '../../route.ts'
 
 export function scrapeTargets({ agent, unfiltered }: Call): Reply {
   const defaults = unfiltered.configEntry('proxy-defaults', 'global').value?.config
-  // Of proxies with the same address only one listens, and it must not be counted twice. It names its service itself.
+  // Deduplicate by address: of proxies that share one, only one listens, and it must not be scraped twice. Its metrics carry their own
+  // service label.
   const targets = new Map<string, object>()
   for (const instance of registeredProxies(agent.tables)) {
     const { node, address } = instance.node

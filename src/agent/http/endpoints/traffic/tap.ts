@@ -1,6 +1,6 @@
 /**
- * GET /v1/isthmus/tap: a stream of the requests that the proxies of one service handle (mesh/records/tap.ts). Paths tell more than the catalog does,
- * so it needs the permission with which a token could run such a proxy itself.
+ * GET /v1/isthmus/tap: a stream of the requests that the proxies of one service handle (mesh/records/tap.ts). Request paths reveal more
+ * than the catalog does, so a tap needs `service:write`, with which the token could run such a proxy itself.
  */
 import type { ServerResponse } from 'node:http'
 import { MeshError } from '../../../../lib/errors.ts'
@@ -17,10 +17,10 @@ import { permissions, type Asked } from '../../needs.ts'
 import type { Reply } from '../../reply.ts'
 import type { Call, Route } from '../../route.ts'
 
-/** Requests are skipped for a reader that is behind by more. */
+/** Requests are skipped while more than this many bytes are buffered for a slow reader. */
 const behindBytes = 256 * 1024
 
-/** Undefined stands for all. */
+/** Parses the source or destination parameter. Undefined means any service. */
 function nameOf({ query, unfiltered }: Asked, parameter: 'source' | 'destination'): ServiceName | undefined {
   const text = query.get(parameter)
   if (text === '' || text === '*') return undefined
@@ -31,7 +31,7 @@ function nameOf({ query, unfiltered }: Asked, parameter: 'source' | 'destination
 
 const isLocal = (name: ServiceName | undefined): name is ServiceName & { peer: '' } => name?.peer === '' && !name.partition
 
-/** The caller's proxies report if it is a service of this partition, else those of the destination. */
+/** Chooses the proxies that report: the source's if it is a service of this partition, else the destination's. */
 function tapped(asked: Asked): Pick<Tap, 'door' | 'caller' | 'destination'> & { service: string } {
   const [source, destination] = [nameOf(asked, 'source'), nameOf(asked, 'destination')]
   if (isLocal(source)) {
@@ -59,7 +59,7 @@ function tap(call: Call): Reply {
       'not-found',
       `No sidecar or gateway of ${visible(JSON.stringify(service))} is registered: check the name with "isthmus catalog services"`,
     )
-  // Names that differ in case are one service in the mesh, but not in the rules of a token.
+  // Check each spelling: names that differ in case are one service in the mesh, but not in ACL rules.
   const names = new Set(proxies.map(each => each.service.proxy.destinationServiceName || each.service.service))
   call.caller.demandAll([...names].map(name => ({ resource: 'service', access: 'write', name })))
   agent.traffic.taps.demandRoom(service)
@@ -98,10 +98,10 @@ export const tapRoutes: Route[] = [
   {
     method: 'GET',
     path: '/v1/isthmus/tap',
-    // All proxies report to the same server.
+    // Taps are served by the leader, so that all proxies report to the server that has the reader.
     atLeader: true,
     needs: permissions((asked, caller) => {
-      // An unknown token is refused before the names are.
+      // Refuse an unknown token before the names are validated.
       caller.demandAll([])
       return [{ resource: 'service', access: 'write', name: tapped(asked).service }]
     }),

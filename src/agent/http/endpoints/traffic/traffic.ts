@@ -1,4 +1,4 @@
-/** GET /v1/isthmus/traffic: the traffic of the last seconds and the present problems (mesh/records/traffic-summary.ts). It does not block: clients ask again. */
+/** GET /v1/isthmus/traffic: the traffic of the last seconds and the current problems. It is not a blocking query, so clients must poll. */
 import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
 import { badRequest } from '../../errors.ts'
 import { filtered, permissions } from '../../needs.ts'
@@ -20,7 +20,7 @@ export const trafficRoutes: Route[] = [
   {
     method: 'GET',
     path: '/v1/isthmus/traffic',
-    // It knows the state of the peerings.
+    // Only the leader knows the state of the peerings.
     atLeader: true,
     mayLag: true,
     needs: filtered,
@@ -31,7 +31,7 @@ export const trafficRoutes: Route[] = [
   {
     method: 'GET',
     path: '/v1/isthmus/scrape-targets',
-    // Prometheus takes an empty list for success, and reports only a refusal.
+    // Refuse a token that may read nothing: Prometheus would treat an empty list as success, and reports only errors.
     needs: permissions(() => [
       { resource: 'service', access: 'read', of: 'any' },
       { resource: 'node', access: 'read', of: 'any' },

@@ -33,11 +33,11 @@ function why(call: Call): Reply {
   return json(encode(WhyReport, whyReport(call)))
 }
 
-/** Without `token`, nothing is shown of other partitions but their exports. */
+/** Builds the explanation of a call. Without `token`, it shows nothing of other partitions except their exports. */
 export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfiltered'> & { token?: string }): WhyReport {
   const { agent, caller, query, token } = call
   const source = relativeTo(nameOf(call, 'source'), call.unfiltered.partitionName)
-  // The report has the routes of such a gateway.
+  // The report for an API gateway includes its routes, which need `mesh:read`.
   if (source.peer === '' && !source.partition && agent.tables.configEntry('api-gateway', source.service).value)
     caller.demand('mesh', 'read')
   const asked = query.get('url') === '' ? callQuestion(call, source) : urlQuestion(call, source)
@@ -48,7 +48,7 @@ export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfil
   )
 }
 
-/** A caller that an import names, and that is not registered, runs under `isthmus run --as`. */
+/** Whether an import names the caller although it is not registered. Such a caller is assumed to run under `isthmus run --as`. */
 function isUnregisteredImporter({ source, destination }: Question, tables: Tables): boolean {
   if (source.peer !== '' || source.partition || tables.instances(source.service).value.length > 0) return false
   return (
@@ -70,7 +70,7 @@ type UrlCall = Pick<Call, 'agent' | 'query' | 'unfiltered'>
 function urlQuestion(call: UrlCall, source: ServiceName): Question {
   if (['destination', 'peer', 'path'].some(name => call.query.get(name) !== ''))
     throw badRequest('With a URL, the rules of the gateway choose the service: drop destination, peer and path')
-  // Any scheme, such as postgres, may have a mesh name.
+  // A URL of any scheme, such as postgres, may have a mesh name as its host.
   const named = parseUrl(call.query.get('url').replace(/^[a-z+]+:\/\/(?:[^/]*@)?/i, 'http://'))
   const hosts = importedHosts(call.unfiltered.configEntries('imported-services').value)
   const imported = named && parseImportedHost(named.origin.host, { importedHosts: hosts })
@@ -95,7 +95,10 @@ function urlQuestion(call: UrlCall, source: ServiceName): Question {
   return { source, destination: { service: '', peer: '' }, request: requestOf(call, url.target), origin: url.origin }
 }
 
-/** Undefined outside Kubernetes, and for a source that is a gateway or in another cluster or partition. */
+/**
+ * Resolves a host and port as the source's pod would. Undefined outside Kubernetes, and for a source that is a gateway or in another
+ * cluster or partition.
+ */
 function locate({ agent, query, unfiltered }: UrlCall, source: ServiceName, { host, port }: Origin): Located | undefined {
   const isGateway = (['api-gateway', 'ingress-gateway'] as const).some(kind => unfiltered.configEntry(kind, source.service).value)
   if (!agent.snapshots.locate || source.peer !== '' || source.partition || isGateway) return undefined
@@ -170,7 +173,10 @@ function requestOf({ query }: Pick<Call, 'query'>, path = query.get('path')): Ro
   return requestFacts(method, target, headers)
 }
 
-/** The report contains instances, intentions and peers whose names are not known in advance, so it needs permission to read all. */
+/**
+ * The permissions for `why`. Its report contains instances, intentions and peers whose names are not known in advance, so the token must be
+ * able to read all of them.
+ */
 export function everythingRead(): Permission[] {
   return [
     { resource: 'service', access: 'read', of: 'all' },
@@ -183,7 +189,7 @@ export const whyRoutes: Route[] = [
   {
     method: 'GET',
     path: '/v1/isthmus/why',
-    // It knows how fresh the data of peers is.
+    // Only the leader knows how fresh the data imported from peers is.
     atLeader: true,
     needs: permissions(everythingRead),
     what: 'explains a call step by step: source to destination, named as for `isthmus why`, or gateway to url',

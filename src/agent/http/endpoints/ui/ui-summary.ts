@@ -27,7 +27,7 @@ export interface Summary {
   connectedWithProxy: boolean
   connectedWithGateway: boolean
   addresses: string[]
-  /** By node and check id, so that a check of a node counts once. */
+  /** Check statuses by node and check ID, so that a node's check counts once. */
   checks: Map<string, string>
 }
 

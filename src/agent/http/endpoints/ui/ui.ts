@@ -84,7 +84,7 @@ async function exportedServices(call: Call): Promise<Reply> {
       ),
     ),
   )
-  // An operator of the mesh decides on exports, and may see all of them.
+  // A token with `mesh:write` controls the exports, so it may see all of them.
   const isOperator = call.caller.may('mesh', 'write')
   const readable = call.caller.only(reading.value, name => isOperator || call.caller.may('service', 'read', name))
   return json(
@@ -117,7 +117,7 @@ async function serviceTopology(call: Call): Promise<Reply> {
   return json({ ...reading.value, FilteredByACLs: call.caller.isToldOfHidden }, metaHeaders(reading))
 }
 
-/** A service whose nodes are all hidden would look as if nothing served it. */
+/** Whether the caller may read a service and one of its nodes. A service whose nodes are all hidden would look as if it had no instances. */
 function maySeeSummary({ caller, unfiltered }: Call, service: string): boolean {
   const nodes = unfiltered.instances(service).value.map(each => each.node.node)
   return caller.may('service', 'read', service) && (nodes.length === 0 || nodes.some(each => caller.may('node', 'read', each)))
@@ -154,7 +154,7 @@ async function gatewayIntentions(call: Call): Promise<Reply> {
   )
 }
 
-/** Consul's UI reads metrics through this. The UI of isthmus has the figures of the proxies instead. */
+/** Refuses the metrics proxy of Consul's UI. The isthmus UI uses the traffic reports of the proxies instead. */
 function metricsProxy(): never {
   throw new MeshError('not-found', 'UI is not enabled')
 }

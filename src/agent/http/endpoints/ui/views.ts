@@ -1,4 +1,7 @@
-/** The one blocking query of a browser: it names all views that its tabs show, and is answered when one of them has another version. */
+/**
+ * The single blocking query of the web UI. A browser names all views that its tabs show, and gets a response when one of them has a new
+ * version.
+ */
 import { MeshError } from '../../../../lib/errors.ts'
 import { blockedViews, maxViews, parseAsked, viewsPath, type ViewName } from '../../../../wire/ui-views.ts'
 import type { Tables } from '../../../catalog/tables.ts'
@@ -13,7 +16,9 @@ import { versionOf } from '../../ui/view-state.ts'
 import type { View } from '../../ui/view.ts'
 import { views } from '../../ui/views.ts'
 
-/** Whole lists are compressed. For the many small answers, that would take a quarter of their CPU time. */
+/**
+ * Minimum response size for compression. It covers whole lists; compressing the many small updates would take a quarter of their CPU time.
+ */
 const gzipBytes = 16 * 1024
 
 /** Each partition has its own tables, so views are never shared between partitions. */
@@ -50,7 +55,7 @@ async function watch(call: Call): Promise<Reply> {
   }
 }
 
-/** A view that is refused or fails does not keep the others from being answered. */
+/** Reads one view. A refusal or failure becomes the view's result, so that the other views are still returned. */
 function read(asked: ReturnType<typeof parseAsked>, call: Call, shared: SharedViews): Found {
   const { agent, unfiltered, caller } = call
   try {
@@ -74,7 +79,7 @@ function failed(error: unknown): Found['state'] {
   return { version, since: () => JSON.stringify({ version, error: { status, text } }) }
 }
 
-/** Also ends when the permissions of the token change. */
+/** Resolves when a view is outdated, the token's permissions change, the request is aborted, or the timeout expires. */
 function untilOutdated(found: readonly Found[], { unfiltered, caller, signal }: Call, timeoutMs: number): Promise<void> {
   return new Promise(resolve => {
     const end = () => {
@@ -95,7 +100,7 @@ export const viewRoutes: Route[] = [
   {
     method: 'GET',
     path: viewsPath,
-    // It knows how fresh the data of peers is.
+    // Only the leader knows how fresh the data imported from peers is.
     atLeader: true,
     needs: handlerDemands('for each view, what the endpoint with the same data needs'),
     takes: ['view', 'wait'],

@@ -41,19 +41,22 @@ import { GuestTerminators, type GuestTerminatorsOptions } from './guests/guest-t
 import { wrappedStream } from '../../lib/node-internals/handles.ts'
 
 export interface GatewayLimits {
-  /** Time for a complete ClientHello, and for a PROXY protocol header before it. */
+  /** Timeout for reading a complete ClientHello, and for a PROXY protocol header before it. */
   peekMs: number
   connectMs: number
-  /** Most endpoints dialed for one connection. */
+  /** Maximum number of endpoints dialed for one connection. */
   attempts: number
   tunnelIdleMs: number
-  /** Most connections at a time. */
+  /** Maximum number of concurrent connections. */
   maxConnections: number
-  /** A tunnel to a server that has left the plan is closed once it was idle for this time. */
+  /** A tunnel to a server that is no longer in the plan is closed once it has been idle for this time. */
   drainQuietMs: number
-  /** At the latest after this time. So is a TCP tunnel whose export may have been removed. */
+  /** Hard deadline for draining a tunnel to a removed server, or a TCP tunnel whose export may have been removed. */
   drainLimitMs: number
-  /** Any other tunnel whose endpoint has left the plan is closed after this time. Not before: one that awaits a response looks idle. */
+  /**
+   * Deadline for draining any other tunnel to a removed endpoint. Such a tunnel is not closed when idle, because it also looks idle while
+   * it awaits a response.
+   */
   requestsLimitMs: number
 }
 export const gatewayLimits: GatewayLimits = {
@@ -67,7 +70,10 @@ export const gatewayLimits: GatewayLimits = {
   requestsLimitMs: retireLimits.requestsMs,
 }
 
-/** How long a connection waits for the certificate that a gateway asks for with its first router or splitter. */
+/**
+ * How long a connection waits for the gateway's leaf certificate. The gateway requests one when its first service-router or
+ * service-splitter makes it terminate TLS.
+ */
 const certificateWaitMs = 1000
 
 const refusalReasons: Partial<Record<RefusalReason, Reason>> = {
@@ -76,12 +82,12 @@ const refusalReasons: Partial<Record<RefusalReason, Reason>> = {
   'no-session': 'gateway-unreachable',
 }
 
-/** Names for callers from other clusters (`wan`) or from the local one (`lan`). */
+/** Selects a route table: the server names for callers from other clusters (`wan`) or from the local cluster (`lan`). */
 type Table = 'wan' | 'lan'
 
 /** A connection at a listener, or a stream of a reverse session. */
 type Client = Socket | MuxStream
-/** The route of a server name for one client, in the present plan. */
+/** Looks up a server name in the current plan, among the routes that one client may use. */
 type LookUp = (sni: string) => GatewayRoute | undefined
 
 /** A connection that is forwarded unchanged. */
@@ -89,7 +95,7 @@ interface ForwardedConnection extends TunnelFacts {
   lookUp: LookUp
   sni: string
   tunnel: Tunnel
-  /** A delayed drain is scheduled. */
+  /** True once a delayed drain is scheduled. */
   isEnding: boolean
 }
 
@@ -111,12 +117,15 @@ export class Gateway {
   readonly #limits: GatewayLimits
   readonly #probes = new WeakSet<Client>()
   readonly #clients: ConnectionSet<Client>
-  /** Count a connection whose TLS ends here for its peer. By remote address, because a TLS socket does not expose the raw one. */
+  /**
+   * Callbacks that count a terminated connection against its peer's quota once the caller is authenticated. They are keyed by remote
+   * address, because a TLS socket does not expose its raw socket.
+   */
   readonly #verifiers = new Map<string, () => boolean>()
   /** Open streams of reverse sessions, by peer. */
   readonly #streams = new Map<string, number>()
   readonly #forwarded = new Set<ForwardedConnection>()
-  /** Continue the connections that wait for the certificate. */
+  /** Callbacks that resume the connections which wait for the gateway's certificate. */
   readonly #waiting = new Set<() => void>()
   readonly #dialer: RouteDialer
   readonly #reverse: ReverseSessions
@@ -176,7 +185,7 @@ export class Gateway {
     return this.#terminator.ready
   }
 
-  /** Drains the callers whose TLS ends here. The gateway cannot send a GOAWAY on other connections. */
+  /** Drains the connections whose TLS this gateway terminates. The gateway cannot send a GOAWAY on passthrough connections. */
   drain(how = { hasStopped: false }): void {
     this.#hasStoppedAccepting ||= how.hasStopped
     this.#terminator.drain()
@@ -251,7 +260,7 @@ export class Gateway {
     return listener
   }
 
-  /** Why the gateway does without a WAN address that it cannot bind; undefined if it needs it. */
+  /** Explains why a WAN address that cannot be bound is only advertised. Returns undefined if the gateway must keep trying to bind it. */
   #whyOnlyAdvertised(code: string, ip: string | undefined): string | undefined {
     const { listen, wan } = this.#plan!.self
     if (code === 'EADDRNOTAVAIL' || code === 'EAFNOSUPPORT') return 'does not belong to this machine'
@@ -266,10 +275,10 @@ export class Gateway {
     return table === 'wan' ? plan.wan : plan.lan
   }
 
-  /** 1. Accepts a connection. Only the address that it dialed is known. */
+  /** Step 1: accepts a connection. So far the gateway knows only which address the client dialed. */
   #accept(socket: Socket, table: Table): void {
     socket.on('error', () => {})
-    // The probes of a sidecar end at this gateway, so only the gateway can find that the host on its other side is gone.
+    // A sidecar's TCP keep-alive probes end at this gateway, so only the gateway can detect that the host on its other side is gone.
     keepAlive(socket)
     this.#accepted.count += 1
     if (!this.#admit(socket)) return
@@ -288,7 +297,7 @@ export class Gateway {
     if (this.#admit(socket)) this.#dispatch(socket, table, Buffer.from(hello, 'base64'), sni)
   }
 
-  /** The same for a stream of a reverse session. Its peer is known, so it gets only the names that are exported to that peer. */
+  /** Accepts a stream of a reverse session. The peer is already authenticated, so the stream may use only the names exported to that peer. */
   #acceptStream(stream: MuxStream, peer: string): void {
     const { remoteAddress, remotePort } = stream.session.socket as Socket
     const open = this.#streams.get(peer) ?? 0
@@ -304,7 +313,7 @@ export class Gateway {
     this.#readName(stream, (hello, sni) => void this.#forward(stream, lookUp, hello, sni))
   }
 
-  /** False if the connection was refused. */
+  /** Applies the connection limit, evicting an unverified connection if possible. Returns false if `client` was refused. */
   #admit(client: Client): boolean {
     if (this.#clients.size >= this.#limits.maxConnections) {
       const oldest = this.#quotas.unverified.nextToEvict() ?? client
@@ -323,7 +332,7 @@ export class Gateway {
     this.#quotas.forget(client)
   }
 
-  /** 2. Reads the server name. */
+  /** Step 2: reads the server name from the ClientHello. */
   #readName(client: Client, found: (hello: Buffer, sni: string) => void): void {
     readHello(client, this.#limits.peekMs, {
       refuse: (reason, received) => {
@@ -334,12 +343,15 @@ export class Gateway {
     })
   }
 
-  /** A reverse session ends in one process, so workers pass the sessions, and the connections that need one, to the first worker. */
+  /**
+   * Whether the connection must be passed to the first worker. A reverse session lives in one process, so that worker gets all sessions and
+   * all connections that need one.
+   */
   #needsFirstWorker(table: Table, sni: string): boolean {
     const { firstWorker } = this.#options
     if (firstWorker === undefined || this.#hasStoppedAccepting) return false
     if (this.#reverse.serves(sni)) return !firstWorker.isThisProcess
-    // The first worker passes to itself while it has no session, because the supervisor holds connections until a hot restart is complete.
+    // Without a session, even the first worker passes the connection on: the supervisor holds it until a hot restart is complete.
     return this.#lacksSession(table, sni)
   }
 
@@ -348,7 +360,10 @@ export class Gateway {
     return route?.scope === 'imported' && this.#reverse.carries(route.peer) && !this.#reverse.hasSession(route.peer)
   }
 
-  /** After a hot restart, the successor has the reverse sessions. It listens at the address that the client has dialed. */
+  /**
+   * Relays a connection to the new process of a hot restart, which has the reverse sessions and listens at the address that the client
+   * dialed.
+   */
   async #relayToSuccessor(socket: Socket, hello: Buffer, sni: string): Promise<void> {
     const dialed = await dialPlain({ address: socket.localAddress ?? '', port: socket.localPort ?? 0 }, this.#limits.connectMs)
     if (!dialed.ok) return this.#refuse(socket, 'no-session', sni)
@@ -362,11 +377,11 @@ export class Gateway {
     if (guest !== undefined) return this.#acceptGuest(socket, guest, hello, sni)
     if (!this.#reverse.serves(sni)) return void this.#forward(socket, name => this.#table(table).get(name), hello, sni)
     socket.unshift(hello)
-    // A session is no call that a drain has to wait for; the calls on it count by themselves.
+    // A drain must not wait for the session itself, so it is untracked. Each call on the session is tracked separately.
     this.#reverse.accept(socket, () => this.#forget(socket))
   }
 
-  /** 3. Looks up the route, dials an endpoint or opens a stream towards it, and opens a tunnel. */
+  /** Step 3: looks up the route, dials an endpoint or opens a reverse stream, and starts a tunnel. */
   async #forward(client: Client, lookUp: LookUp, hello: Buffer, sni: string): Promise<void> {
     if (hello.includes(probeProtocol)) this.#probes.add(client)
     const route = lookUp(sni)
@@ -387,7 +402,7 @@ export class Gateway {
       return this.#forward(client, lookUp, hello, sni)
     }
     opened?.write(hello)
-    // The peer or partition of an exported service is its caller.
+    // For an exported service, the route's peer or partition names the caller, so it is not part of the upstream's name.
     const upstream = now.scope === 'exported' ? now.service : names.of(now)
     this.#options.recorder.connection('gateway', upstream, client, { serverName: sni }).recordAtClose().endpoint = endpoint
     const onClose = () => this.#forwarded.delete(connection)
@@ -423,7 +438,10 @@ export class Gateway {
     this.#waiting.add(resume)
   }
 
-  /** A guest has the limits of a peer. Its connection counts for it only once its certificate is accepted. */
+  /**
+   * Accepts a connection of a guest (a partner that calls with client certificates). A guest has the quotas of a peer, and the connection
+   * counts against them only once its certificate is accepted.
+   */
   #acceptGuest(client: Socket, guest: string, hello: Buffer, sni: string): void {
     const party = { scope: 'exported', peer: guest } as const
     if (!this.#quotas.admit(party, client, false)) return this.#refuse(client, 'limit', sni)
@@ -433,7 +451,7 @@ export class Gateway {
     else this.#awaitCertificate(client, accept)
   }
 
-  /** Returns the stream over which TLS ends here, with the ClientHello put back. */
+  /** Returns the stream on which to terminate TLS, with the ClientHello pushed back onto it. */
   #streamForTls(client: Client, party: Party, hello: Buffer): Socket {
     // A stream of a reverse session is verified already.
     if (!(client instanceof MuxStream)) {
@@ -447,7 +465,7 @@ export class Gateway {
     return stream as Socket
   }
 
-  /** TLS would read the socket directly. */
+  /** Applies the peer's bandwidth limit through a socket pair. Without the pair, TLS would read the socket directly and bypass the limit. */
   #paced(client: Client, party: Party): Duplex {
     const [near, far] = socketPair()
     openTunnel(client, near, { idleMs: Infinity, pace: this.#quotas.paceOf(party, client) })

@@ -42,7 +42,7 @@ export class PeerTerminators {
     }
   }
 
-  /** Takes over a connection whose ClientHello was put back. */
+  /** Terminates TLS on a connection. The caller must have pushed the ClientHello back onto the socket. */
   accept(peer: string, socket: Socket): void {
     let terminator = this.#byPeer.get(peer)
     if (terminator === undefined) {

@@ -23,7 +23,7 @@ interface Connected {
   endpoint: Endpoint
 }
 
-/** How many instances may turn a connection away, and how long each is watched for that. */
+/** How many instances may close a connection before the handshake, and how long the dialer waits for each to do so. */
 const refusals = { max: 8, waitMs: 1000 } as const
 
 export class RouteDialer {
@@ -31,7 +31,7 @@ export class RouteDialer {
   readonly #limits: { attempts: number; connectMs: number }
   readonly #log: EndpointLog
   readonly #outlier = new Outlier()
-  /** Of the gateways of other clusters. */
+  /** Round-trip times to the gateways of other clusters. */
   readonly #distances = new Distances()
   /** Addresses of endpoints that were healthy in the last plan. */
   #healthy: ReadonlySet<string> = new Set()
@@ -73,7 +73,9 @@ export class RouteDialer {
     }
   }
 
-  /** Of the gateways of another cluster the nearest are preferred, and their dials are raced. */
+  /**
+   * Dials an endpoint that is not in `tried`. For an imported service, the nearest remote gateways are preferred and their dials are raced.
+   */
   #dialAny(route: GatewayRoute, client: Client, tried: Set<string>): Promise<Connected | undefined> {
     const { connectMs } = this.#limits
     const attempts = tried.size + this.#limits.attempts
@@ -87,7 +89,7 @@ export class RouteDialer {
         tried.add(addressOf(endpoint))
         return this.#connect(route, endpoint, client)
       },
-      // The connection may stay for minutes, so a gateway of unknown distance has to win against the others.
+      // The connection may last for minutes, so a gateway with an unknown round-trip time gets only a minimal head start.
       headStartMs: endpoint =>
         distances && (distances.rttOf(endpoint) === undefined ? distanceLimits.marginMs : headStartMs(distances.rttOf(endpoint), 1)),
       overtaken: endpoint => distances?.overtaken(endpoint),
@@ -114,7 +116,7 @@ export class RouteDialer {
     return undefined
   }
 
-  /** All services of a peer are behind the same gateways, so they share a line. */
+  /** Logs a failed dial. All services of a peer are behind the same gateways, so their failures are logged under the peer's name. */
   #logFailure(route: GatewayRoute, { address, port }: Endpoint, { reason, cause: detail = reason }: DialFailure): void {
     const endpoint = hostPort(address, port)
     const upstream = isRemote(route) ? ownerName(route) : route.service
@@ -180,7 +182,7 @@ function isRemote({ scope }: GatewayRoute): boolean {
   return scope === 'imported' || scope === 'peer-server'
 }
 
-/** False for another partition. */
+/** Whether the route leads to another cluster. Another partition of this cluster does not count. */
 function leavesCluster({ scope, peer }: GatewayRoute): boolean {
   return scope === 'peer-server' || (scope === 'imported' && peer !== '')
 }

@@ -1,7 +1,7 @@
 /**
- * Terminates TLS at a mesh gateway for exported HTTP services that need routing at requests. A caller is authenticated with the roots of
- * the one peer that the server name is for. Its requests go to a sidecar of the service, with X-Forwarded-Client-Cert naming the caller.
- * The sidecar authorizes it, so nothing is authorized here.
+ * Terminates TLS at a mesh gateway for exported HTTP services that need L7 routing. A caller is authenticated with the roots of the one
+ * peer that the server name is for. Its requests go to a sidecar of the service, with X-Forwarded-Client-Cert naming the caller. That
+ * sidecar authorizes the caller; the gateway does not.
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
@@ -31,7 +31,7 @@ import { Upstreams, type RoutedPlan } from '../outbound/upstreams.ts'
 import { xfccElement } from '../identity/xfcc.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 
-/** An exported service whose requests end here. */
+/** An exported service whose TLS this gateway terminates. */
 interface ExportedService {
   name: string
   protocol: string
@@ -44,22 +44,22 @@ interface GatewayCaller extends Caller {
   service: ExportedService
 }
 
-/** A server name whose TLS ended here, and is now passed through. */
+/** A server name that has changed from TLS termination to passthrough. */
 interface FormerRoute {
   upstream: string
-  /** The last plan in which it ended here. */
+  /** The last plan in which the gateway terminated TLS for the name. */
   plan: RoutedPlan
   timer: NodeJS.Timeout
 }
 
-/** Time for a drained caller's requests that were already on their way. */
+/** How long a former route is kept for the in-flight requests of drained callers. */
 const formerRouteMs = 2000
 
 export interface TerminatorOptions extends EarliestTime {
   metrics: ProxyMetrics
   recorder: Recorder
   logger: Logger
-  /** Called for an authenticated caller. False closes its connection. */
+  /** Called for each authenticated caller. Returning false closes the connection. */
   admit?: (socket: TLSSocket) => boolean
 }
 
@@ -69,10 +69,10 @@ export class Terminator {
   readonly #tlsServer: TlsServer<GatewayCaller>
   readonly #upstreams: Upstreams
   readonly #services = new Map<string, ExportedService>()
-  /** By server name. */
+  /** Routes that have changed to passthrough, by server name. */
   readonly #former = new Map<string, FormerRoute>()
   readonly #failures: FailureLog
-  /** Names with open connections that have left the plan while their export stayed. */
+  /** Routes, by server name, that still have open connections and are no longer in the plan, although their service is still exported. */
   #orphans = new Map<string, GatewayRoute>()
   #plan: GatewayPlan | undefined
   #identity: ProxyIdentity | undefined
@@ -99,8 +99,8 @@ export class Terminator {
   }
 
   /**
-   * Applies a new plan or certificate, and closes or drains the connections that no longer fit. `passedNow` are the routes of this peer that ended TLS in the
-   * previous plan, and pass it through in this one.
+   * Applies a new plan or certificate, and closes or drains the connections that no longer match it. `passedNow` lists the routes of this
+   * peer that change from TLS termination to passthrough with this plan.
    */
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined, passedNow: readonly GatewayRoute[] = []): void {
     this.#keepFormerRoutes(plan, passedNow)
@@ -118,7 +118,7 @@ export class Terminator {
     releaseOld?.()
   }
 
-  /** Takes over a connection whose ClientHello was put back. */
+  /** Terminates TLS on a connection. The caller must have pushed the ClientHello back onto the socket. */
   accept(socket: Socket): void {
     this.#tlsServer.accept(socket)
   }
@@ -138,7 +138,10 @@ export class Terminator {
     for (const servername of this.#former.keys()) this.#forgetRoute(servername)
   }
 
-  /** Called before `next` is applied. A name that is exported no longer keeps nothing. */
+  /**
+   * Keeps the routes that change to passthrough for `formerRouteMs`, and drops those that are no longer exported. Call it before `next` is
+   * applied.
+   */
   #keepFormerRoutes(next: GatewayPlan, passedNow: readonly GatewayRoute[]): void {
     for (const servername of this.#former.keys()) if (!isPassedThrough(servername, next)) this.#forgetRoute(servername)
     for (const { sni, upstream } of passedNow) {
@@ -147,7 +150,7 @@ export class Terminator {
     }
   }
 
-  /** Called before `next` is applied. */
+  /** Recomputes `#orphans`. Call it before `next` is applied. */
   #keepOrphans(next: GatewayPlan): void {
     const orphans = new Map<string, GatewayRoute>()
     for (const { socket } of this.#tlsServer.callers) {
@@ -161,7 +164,7 @@ export class Terminator {
 
   #endFormerRoute(servername: string): void {
     this.#forgetRoute(servername)
-    // Their next request would find no route.
+    // Close the connections with this name, because their next request would find no route.
     for (const { socket, served } of this.#tlsServer.callers)
       if (normalizedServerName(socket.servername) === servername) served.closeWhenIdle?.()
     this.update(this.#plan!, this.#identity)
@@ -233,7 +236,7 @@ export class Terminator {
     })
   }
 
-  /** Closes or drains an open connection if the new plan says so. */
+  /** Closes, drains or reauthorizes an open connection, as the new plan requires. */
   #review(caller: GatewayCaller): void {
     const { socket, service, served } = caller
     // The service is no longer exported, or the peer's roots have changed.
@@ -249,7 +252,7 @@ export function isPassedThrough(servername: string, { wan }: GatewayPlan): boole
   return wan.has(servername) && wan.get(servername)!.upstream === undefined
 }
 
-/** Adds the chains and upstreams of former routes, where the plan has none of these names. */
+/** Adds the chains and upstreams of former routes to the plan, unless it has entries with the same names. */
 function withFormerRoutes(plan: RoutedPlan, former: readonly FormerRoute[]): RoutedPlan {
   if (former.length === 0) return plan
   const [upstreams, chains] = [new Map(plan.upstreams), new Map(plan.chains)]

@@ -1,7 +1,7 @@
 /**
- * The sessions that the gateways of one peer have dialled to this one. Opens a stream for each connection to a service of that peer. Connections are
- * spread over the peer's nearest gateways; on each, those of one service share a session, and services get different ones where there are enough. A session
- * that a thin link has filled is avoided.
+ * The reverse sessions that the gateways of one peer have dialled to this gateway. Each connection to a service of that peer becomes a
+ * stream on one of them. Connections are spread over the peer's nearest gateways. On each gateway, the connections of one service share a
+ * session, and different services use different sessions if there are enough. Sessions that are congested by a slow link are avoided.
  */
 import type { TLSSocket } from 'node:tls'
 import { isClearlyLonger } from '../../../mesh/balance/distances.ts'
@@ -24,7 +24,7 @@ export class AcceptedSessions {
   readonly #outageToleranceMs: () => number | undefined
   readonly #sessions = new Set<Accepted>()
   readonly #waiting = new Set<() => void>()
-  /** When this gateway last had a reason to expect new sessions: its start, or the announced end of one. */
+  /** When this gateway started or last received a GOAWAY. New sessions are expected shortly after either event. */
   #plannedMs = performance.now()
 
   constructor(timers: TimerWheel, outageToleranceMs: () => number | undefined) {
@@ -41,7 +41,10 @@ export class AcceptedSessions {
     return Math.max(0, ...this.#usable().map(({ session }) => session.link.rttMs))
   }
 
-  /** Undefined if the peer has too many. `onClose` gets the fault of the peer, or an empty text. */
+  /**
+   * Adds a session, or returns undefined if the peer has too many. `onClose` receives the peer's fault, or an empty string if there was
+   * none.
+   */
   add(socket: TLSSocket, name: SessionName, onClose: (fault: string) => void): MuxSession | undefined {
     for (const { gateway, number, session } of this.#sessions) if (gateway === name.gateway && number === name.replaces) session.destroy()
     if (this.#sessions.size >= reverseLimits.sessionsPerPeer) return undefined
@@ -76,7 +79,7 @@ export class AcceptedSessions {
     const usable = this.#usable()
     const rank = gatewayRanks(usable)
     const lag = ({ session: { link, size } }: Accepted) => (size === 0 ? 0 : Math.floor((link.lagMs - link.rttMs) / reverseLimits.lagMs))
-    // Between two bursts, a session with a transfer shows no lag.
+    // Lag alone is not enough: a session with a bulk transfer shows no lag between two bursts.
     const isLinkFull = all.some(({ session }) => session.link.isCongested)
     const filled = ({ session: { link, size } }: Accepted) => (isLinkFull && size > 0 ? Number(link.isBusy) + Number(link.isCongested) : 0)
     const best = usable.toSorted(

@@ -1,6 +1,6 @@
 /**
- * The sessions that this gateway keeps open to one address of a peer's gateways. The peer opens streams on them, and this side never does. A session
- * is replaced before a certificate of its handshake expires; the old one ends with its last stream.
+ * The reverse sessions that this gateway keeps open to one gateway address of a peer. Only the peer opens streams on them. A session is
+ * replaced before either certificate of its handshake expires, and the old session closes after its last stream.
  */
 import { randomBytes } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
@@ -18,11 +18,11 @@ export interface DialledOptions {
   at: { address: string; port: number }
   timers: TimerWheel
   failures: FailureLog
-  /** Of the present plan. */
+  /** Returns the certificate, roots and TLS contexts of the current plan. */
   tls: () => PeerTls
   outageToleranceMs: () => number | undefined
   onStream: (stream: MuxStream) => void
-  /** Called once, when it is retired and its last session has ended. */
+  /** Called once, when this set of sessions is closed, or is retired and its last session has ended. */
   onEnd: () => void
 }
 
@@ -30,28 +30,28 @@ interface Dialled {
   session: MuxSession
   number: number
   openedMs: number
-  /** Wall clock. */
+  /** Wall-clock time at which the session is replaced. */
   renewAtMs: number
   validUntilMs: number
 }
 
-/** Names this process to its peers. */
+/** Random ID that identifies this process to its peers. */
 const gateway = randomBytes(8).toString('hex')
 let lastNumber = 0
-/** A session that ends sooner was refused: with TLS 1.3, a client learns that only after its handshake. */
+/** A session that closes within this time counts as refused: with TLS 1.3, a client learns of a refusal only after its handshake. */
 const refusedWithinMs = 1000
 
 export class DialledSessions implements Watched {
   readonly #options: DialledOptions
   readonly #sessions = new Set<Dialled>()
-  /** Numbers of sessions that the peer may still take for open. */
+  /** Numbers of lost sessions that the peer may still believe to be open. */
   #lost: number[] = []
   #wanted = 0
-  /** When the sessions are asked to end, once none is wanted. */
+  /** When the remaining sessions get a GOAWAY; set by `retire`. */
   #retireAtMs = Infinity
   #dialling = 0
   #dialledMs = -Infinity
-  /** Since when attempts fail. */
+  /** When the current run of failed dials began. */
   #troubleSinceMs: number | undefined
   #isRefused = false
   #isClosed = false
@@ -66,21 +66,21 @@ export class DialledSessions implements Watched {
     return [...this.#sessions].filter(({ session }) => isUsable(session)).length
   }
 
-  /** `gateways`: how many the peer has behind this address. */
+  /** Sets how many gateways the peer has behind this address, and dials the sessions that are missing for them. */
   want(gateways: number): void {
     this.#wanted = gateways * reverseLimits.sessionsPerGateway
     this.#retireAtMs = Infinity
     this.#fill()
   }
 
-  /** Dials no more, and asks the peer after `afterMs` to open no more streams. */
+  /** Stops dialling, and after `afterMs` asks the peer to open no more streams. */
   retire(afterMs: number): void {
     this.#wanted = 0
     this.#retireAtMs = Math.min(this.#retireAtMs, performance.now() + afterMs)
     this.check(performance.now())
   }
 
-  /** Closes the sessions whose other end the present roots of the peer do not prove. */
+  /** Closes the sessions whose remote certificate no longer verifies against the peer's current roots. */
   reauthenticate(): void {
     const { roots } = this.#options.tls()
     for (const { session } of this.#sessions) if (gatewayOf(session.socket as TLSSocket, roots) === undefined) session.destroy()
@@ -109,11 +109,11 @@ export class DialledSessions implements Watched {
       if (good.some(({ openedMs }) => nowMs - openedMs > refusedWithinMs)) this.#troubleSinceMs = undefined
       return
     }
-    // The last attempts have had their time.
+    // Dial again once the redial interval has passed, even if earlier attempts are still pending.
     if (nowMs - this.#dialledMs >= this.#redialMs(nowMs)) this.#dial(this.#lost[0] ?? 0)
   }
 
-  /** Oldest first. */
+  /** The usable sessions that are not yet due for renewal, oldest first. */
   #good(): Dialled[] {
     return [...this.#sessions].filter(({ session, renewAtMs }) => isUsable(session) && Date.now() < renewAtMs)
   }
@@ -125,7 +125,7 @@ export class DialledSessions implements Watched {
     return troubleMs < eagerMs ? redialMs : slowRedialMs
   }
 
-  /** Dials all that are missing at once. */
+  /** Dials all missing sessions at once. */
   #fill(): void {
     const missing = this.#wanted - this.#good().length
     for (let i = this.#dialling; i < missing && !this.#isClosed; i++) this.#dial(this.#lost[i] ?? 0)
@@ -159,12 +159,12 @@ export class DialledSessions implements Watched {
       onClose: () => this.#closed(dialled),
     })
     session.link.ping()
-    // Each side has renewed its certificate by 90 % of its life.
+    // Replace the session late, but before it expires. Each side has renewed its certificate by 90 % of the certificate's lifetime.
     const renewAtMs = Date.now() + Math.max(refusedWithinMs, (validUntilMs - Date.now()) * 0.8)
     const dialled: Dialled = { session, number, openedMs: performance.now(), renewAtMs, validUntilMs }
     this.#sessions.add(dialled)
     if (this.#isRefused) return
-    // Attempts that still wait were begun while nothing answered.
+    // Replace the other lost sessions now: dials that are still pending began while the peer was unreachable.
     for (const replaces of this.#lost.splice(0, Math.max(0, this.#wanted - this.#good().length))) this.#dial(replaces)
   }
 
@@ -175,7 +175,7 @@ export class DialledSessions implements Watched {
     if (performance.now() - openedMs < refusedWithinMs) return this.#trouble(session.fault || 'it closes the session at once', true)
     this.#lost = [...this.#lost, number].slice(-reverseLimits.sessionsPerPeer)
     if (session.fault !== '' && session.fault !== 'silent') return this.#trouble(`it violates the protocol: ${session.fault}`, true)
-    // What has broken this session has probably broken the others.
+    // The failure that broke this session has probably broken the others, so ping them.
     for (const other of this.#sessions) other.session.link.ping()
     this.#isRefused = false
     this.#fill()

@@ -1,6 +1,6 @@
 /**
- * The TLS handshake between gateways of two clusters. ALPN says what a connection is for. The server name says which session it is, and is believed
- * only among the sessions of the peer that the certificate proves.
+ * The TLS handshake between gateways of two clusters. ALPN distinguishes a reverse session from a probe. The server name identifies the
+ * session; it is unauthenticated, so it is compared only with other sessions of the peer that the certificate proves.
  */
 import { hash } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
@@ -12,20 +12,23 @@ import type { ClientContexts, ProxyIdentity } from '../../identity/tls.ts'
 import { dialTls, type Dialed } from '../../upstream/dial.ts'
 
 export const sessionProtocol = 'isthmus-reverse/1'
-/** The connection ends after its handshake. */
+/** ALPN protocol of a reachability probe, whose connection closes right after the handshake. */
 export const probeProtocol = 'isthmus-probe/1'
 
 export interface SessionName {
-  /** Of the dialling process. In the server name, it follows the `clusterTag`, except for earlier releases. */
+  /** ID of the dialling process. In the server name it follows the `clusterTag`, which earlier releases do not send. */
   gateway: string
   number: number
-  /** The number of a session of that process that is lost, so that no further connection is sent over it; 0 for none. */
+  /** Number of a lost session of the same process, which the acceptor must stop using; 0 for none. */
   replaces: number
 }
 
 export const clusterTagLength = 12
 
-/** Tells the acceptor whose roots the handshake needs, and proves nothing. Earlier releases read it as a part of the gateway's ID. */
+/**
+ * A hash of the dialler's trust domain, from which the acceptor selects the roots for the handshake. The tag authenticates nothing. Earlier
+ * releases read it as part of the gateway's ID.
+ */
 export function clusterTag(trustDomain: string): string {
   return hash('sha256', trustDomain).slice(0, clusterTagLength)
 }
@@ -59,7 +62,7 @@ export function dialGateway(
   call: { name: SessionName; protocol: string; timeoutMs: number },
 ): Promise<Dialed<TLSSocket>> {
   const { trustDomain, realm, pems } = roots
-  // Its datacenter, which is part of the id, is not known here.
+  // Match by prefix: the SPIFFE ID ends with the peer's datacenter, which is not known here.
   const spiffeIds = { has: (uri: string) => uri.startsWith(`spiffe://${realm}/gateway/mesh/`) }
   const name = { ...call.name, gateway: clusterTag(trustDomainOf(identity.uri) ?? '') + call.name.gateway }
   const target = { sni: reverseServerName(name, trustDomain), trustDomain, spiffeIds, roots: readBundle(pems), leavesCluster: true }

@@ -2,44 +2,53 @@
 import type { MuxLimits } from '../../mux/limits.ts'
 
 export const reverseLimits = {
-  /** Sessions that a gateway dials to each gateway of the peer. Services are spread over them, so that TCP shares the link between services. */
+  /**
+   * Sessions that a gateway dials to each gateway of the peer. Services are spread over the sessions, so that TCP divides the bandwidth
+   * between services.
+   */
   sessionsPerGateway: 4,
-  /** Most sessions that a gateway accepts from one peer. */
+  /** Maximum number of sessions that a gateway accepts from one peer. */
   sessionsPerPeer: 256,
-  /** Most connections of one peer on all its sessions at a gateway, and of one of its services. */
+  /** Maximum number of streams on all sessions of one peer at a gateway: in total, and for one service. */
   streamsPerPeer: 4096,
   streamsPerService: 2048,
-  /** Time for a connection with its handshake. */
+  /** Timeout for connecting, including the TLS handshake. */
   connectMs: 5000,
-  /** While a gateway of the peer does not answer, a new attempt begins so often: the system would repeat a lost one too late. */
+  /** Interval between dials while a gateway of the peer does not answer. The kernel would retransmit a lost SYN too late. */
   redialMs: 250,
-  /** After so long without an answer, and after refusals, attempts become as rare as `slowRedialMs`. */
+  /** After this time without an answer, and after repeated refusals, the interval between dials grows to `slowRedialMs`. */
   eagerMs: 600_000,
   slowRedialMs: 10_000,
   /** A session whose ping is overdue for this time gets no new connections, and another one is dialled. */
   silentMs: 1250,
-  /** A session on which frames wait for longer gets new connections only if all others are slower: a handshake has to pass it several times. */
+  /**
+   * A session whose frames queue for longer than this gets new connections only if all others are slower, because a TLS handshake pays that
+   * delay several times.
+   */
   lagMs: 500,
-  /** Sessions to a gateway that the peer no longer lists stay for this time: its callers leave first. */
+  /** Sessions to a gateway that the peer no longer lists stay open for this time, so that the callers of that gateway can leave first. */
   retireMs: 15_000,
-  /** A connection waits so long for a session, within `plannedMs` after a start or an announced end. Otherwise it is refused at once. */
+  /**
+   * A connection waits up to `awaitMs` for a session, but only within `plannedMs` after the gateway started or received a GOAWAY. At other
+   * times, a connection without a session is refused at once.
+   */
   awaitMs: 2000,
   plannedMs: 10_000,
-  /** How often the direct way is tried, and for how long in addition to `probeRtts` round trips. */
+  /** Interval of the probes that dial the peer directly. A probe times out after `probeMs` plus `probeRtts` round trips. */
   probeEveryMs: 10_000,
   probeMs: 2000,
   probeRtts: 4,
-  /** Failures in a row after which a direct way that was open counts as closed. */
+  /** Consecutive failed probes after which a directly reachable peer counts as unreachable. */
   probeFailures: 2,
-  /** Interval of the checks above. */
+  /** Interval of the timer that checks the timeouts above. */
   tickMs: 250,
 }
 
 const shared = { maxStreams: 2048, unusedMs: Infinity } as const
 
 /**
- * Only the dialling side can learn that its public address has changed, by a reset for something that it sends: so it pings often. Its pings of an
- * idle session keep the entry in a NAT table.
+ * The dialling side pings often, because only it can detect that its public address has changed: a packet that it sends is answered with a
+ * reset. Its pings on an idle session also keep the NAT mapping alive.
  */
 export const dialledSession: Partial<MuxLimits> = { ...shared, pingAfterMs: 250, unusedPingAfterMs: 5000 }
 export const acceptedSession: Partial<MuxLimits> = { ...shared, pingAfterMs: 250, unusedPingAfterMs: 7500 }

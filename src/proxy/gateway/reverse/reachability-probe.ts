@@ -1,13 +1,14 @@
 /**
- * Finds out which way the calls to one peer have to take, and tells the agent, which sends the sidecars that way. The direct way is open if a gateway
- * of the peer proves its identity at one of its own addresses. Without a session, a closed direct way changes nothing: the peer may be down.
+ * Probes whether one peer can be dialled directly or needs reverse sessions, and reports the result to the agent, which routes the sidecars
+ * accordingly. The peer is directly reachable if one of its gateways authenticates at one of the peer's addresses. Failed probes count only
+ * while a reverse session exists, because otherwise the peer may simply be down.
  */
 import type { PeerWay } from '../../../mesh/peering/peer-way.ts'
 import { dialGateway, probeProtocol, type PeerTls } from './handshake.ts'
 import { reverseLimits } from './limits.ts'
 
 export interface ReachabilityProbeOptions {
-  /** Of the present plan. */
+  /** Returns the current inputs of a probe. `told` is the result that the agent has sent in the plan. */
   facts: () => { tls: PeerTls; addresses: readonly { address: string; port: number }[]; told: PeerWay; rttMs: number }
   hasSession: () => boolean
   report: (way: PeerWay) => void
@@ -27,12 +28,15 @@ export class ReachabilityProbe {
     this.#options = options
   }
 
-  /** What this gateway has found, or else what another one has. */
+  /** The result of this gateway's own probes or, until there is one, the result that another gateway has reported. */
   get way(): PeerWay {
     return this.#found ?? this.#options.facts().told
   }
 
-  /** Begins to probe, if there is a reason to. A peer that dials no sessions, such as a Consul, is never probed. */
+  /**
+   * Starts probing if the peer has a session or is currently reached over reverse sessions. A peer that dials no sessions, such as a Consul
+   * cluster, is never probed.
+   */
   start(): void {
     if (this.#timer !== undefined || this.#isProbing || this.#isClosed) return
     if (this.#options.hasSession() || this.way === 'reverse') void this.#probe()

@@ -1,7 +1,8 @@
 /**
- * Lets a cluster export services although its peer cannot dial it. Its gateways dial sessions to those of the peer, and the peer's calls come back over
- * them, each as a stream with its TLS untouched. A gateway dials for the peerings that its cluster has established, and accepts for those whose token
- * it made. Both ends must prove a gateway of the trust domain and partition that the peering has pinned.
+ * Reverse sessions let a cluster export services although its peer cannot dial it. The cluster's gateways dial sessions to the peer's
+ * gateways, and each call of the peer comes back as a stream on a session, with its TLS untouched. A gateway dials for the peerings that
+ * its cluster established, and accepts for the peerings whose token its cluster generated. Both ends must authenticate as a mesh gateway of
+ * the trust domain and partition that the peering has pinned.
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
@@ -31,7 +32,7 @@ export interface ReverseOptions {
   metrics: ProxyMetrics
   recorder: Recorder
   logger: Logger
-  /** False in every worker but the first: they pass it the sessions of peers, and the connections that need one. */
+  /** False in every worker but the first. The other workers pass incoming sessions, and the connections that need one, to the first. */
   acceptsSessions: boolean
   /** A peer has opened a stream on a session that this gateway dialled. */
   onStream: (stream: MuxStream, peer: string) => void
@@ -40,9 +41,9 @@ export interface ReverseOptions {
 
 interface Peer {
   plan: ReversePlan
-  /** See `clusterTag`. */
+  /** Hash of the peer's trust domain, with which the server names of its sessions begin (`clusterTag`). */
   tag: string
-  /** By address. */
+  /** Sessions that this gateway dials, by the address of the peer's gateway. */
   dialled: Map<string, DialledSessions>
   accepted: { sessions: AcceptedSessions; finder: ReachabilityProbe } | undefined
 }
@@ -57,11 +58,13 @@ export class ReverseSessions {
   readonly #contexts = new ClientContexts()
   readonly #failures: FailureLog
   readonly #tlsServer: TlsServer<PeerGateway>
-  /** By name. */
   readonly #peers = new Map<string, Peer>()
-  /** By remote address and port. A TLS socket does not expose the raw one below it. */
+  /**
+   * The `onSession` callbacks of pending handshakes. They are keyed by remote address and port, because a TLS socket does not expose its
+   * raw socket.
+   */
   readonly #handshakes = new Map<string, () => void>()
-  /** A handshake gets the roots of the peers with its tag, or of all peers if it has no known tag. */
+  /** Selects the roots for a handshake: the roots of the peers whose tag begins the server name, or of all peers if the tag is unknown. */
   readonly #trust: HandshakeTrust = {
     groupOf: received => {
       const hello = peekServerName(received)
@@ -96,7 +99,10 @@ export class ReverseSessions {
     })
   }
 
-  /** For each peer: the sessions that can carry new connections, and for one that dials them, the way of the calls to it. */
+  /**
+   * Status for the admin server: each peer's number of usable sessions and, if the peer dials them, whether calls to it go directly or in
+   * reverse.
+   */
   get view(): { peer: string; sessions: number; way?: PeerWay }[] {
     return [...this.#peers].map(([peer, each]) => ({
       peer,
@@ -114,7 +120,7 @@ export class ReverseSessions {
       const next = plan.reverse.get(name)
       if (next?.role !== peer.plan.role || next.roots.realm !== peer.plan.roots.realm) this.#remove(name, peer)
     }
-    // Also without a certificate, so that the first calls wait for a session instead of dialling the closed direct way.
+    // Add peers even before the certificate arrives, so that the first calls wait for a session instead of dialling an unreachable gateway.
     for (const [name, next] of plan.reverse) if (!this.#peers.has(name)) this.#add(name, next)
     if (identity === undefined) return
     this.#tlsServer.setIdentity(identity, this.#trust, plan.self.incomingTls)
@@ -131,12 +137,12 @@ export class ReverseSessions {
     }
   }
 
-  /** Whether a connection with this server name is one for `accept`. */
+  /** Whether this server name belongs to a reverse session or a probe. Pass such a connection to `accept`. */
   serves(sni: string): boolean {
     return this.#peers.size > 0 && parseReverseServerName(sni, this.#trustDomain) !== undefined
   }
 
-  /** Takes over a connection whose ClientHello was put back. `onSession` is called if it becomes a session. */
+  /** Runs the handshake on a connection whose ClientHello was pushed back. `onSession` is called if the connection becomes a session. */
   accept(socket: Socket, onSession: () => void): void {
     const key = remoteOf(socket)
     this.#handshakes.set(key, onSession)
@@ -153,14 +159,14 @@ export class ReverseSessions {
     return Boolean(this.#peers.get(peer)?.accepted?.sessions.usable)
   }
 
-  /** A stream for a connection to a service of the peer. Undefined if its gateways are to be dialled. */
+  /** Opens a stream for a connection to a service of the peer. Returns undefined if the peer's gateways must be dialled directly. */
   open(peer: string, service: string): Promise<MuxStream | NoStream> | undefined {
     return this.carries(peer) ? this.#peers.get(peer)!.accepted!.sessions.open(service) : undefined
   }
 
   /**
-   * Asks peers to open no more streams here. Their own sessions are needed as long as this gateway accepts callers: they are asked to dial them
-   * anew once it no longer does.
+   * Asks peers to open no more streams on the sessions that this gateway dialled. Sessions that peers dialled are needed while this gateway
+   * accepts callers, so the peers are asked to replace those only after it has stopped (`hasStopped`).
    */
   drain({ hasStopped }: { hasStopped: boolean }): void {
     this.#isDraining = true

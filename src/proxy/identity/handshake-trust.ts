@@ -1,6 +1,7 @@
 /**
- * Selects the roots that the handshake of a caller accepts. OpenSSL sends the name of each root to the caller, who parses them all, so a handshake gets
- * only the roots of those whom its ClientHello can come from. The selection grants nothing: `authenticate` checks the chain against the roots of one realm.
+ * Selects the CA roots that an inbound TLS handshake accepts. OpenSSL sends the name of each root to the caller, who parses them all, so a
+ * handshake gets only the roots of the callers that could have sent its ClientHello. The selection grants nothing: `authenticate` still
+ * checks the chain against the roots of one trust domain and partition.
  */
 import type { RootsPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
 import { isInternalSni, peerOfSni } from '../../mesh/names/sni.ts'
@@ -10,7 +11,10 @@ import { readBundle } from './peer-identity.ts'
 import { muxProtocol, tcpMuxProtocol } from './tls.ts'
 
 export interface HandshakeTrust {
-  /** Names the callers that may have sent these first bytes. It must return few names, because each gets a TLS context. Without it, there is one group. */
+  /**
+   * Maps the first bytes of a connection to a group of callers. It must return few distinct groups, because each gets a TLS context.
+   * Without this method, all callers form one group.
+   */
   groupOf?(received: Buffer): string
   rootPemsOf(group: string): readonly string[]
 }
@@ -18,7 +22,10 @@ export interface HandshakeTrust {
 /** Groups of callers that share a TLS context. Each peer also has a group, with the peer's name. */
 const groups = { local: '', all: '*' } as const
 const ownProtocols = [muxProtocol, tcpMuxProtocol, isthmusHttp2]
-/** TLS allows 64 KiB for the names of accepted roots, which is about 1,200 roots. With more, every handshake would fail, so a peer must then use its external name. */
+/**
+ * TLS allows 64 KiB for the names of accepted roots, which is about 1,200 roots. With more, every handshake would fail, so a peer must then
+ * send its external server name to get its roots.
+ */
 const maxNamesLength = 63 * 1024
 
 export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrust {
@@ -49,14 +56,14 @@ export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrus
   }
 }
 
-/** The bytes that the names take in a handshake, estimated from their text. */
+/** Estimates how many bytes the subject names of these roots take in a handshake. */
 function namesLength(bundles: readonly RootsPlan[]): number {
   // Node returns undefined for an empty subject.
   const subjects = bundles.flatMap(({ pems }) => readBundle(pems)).map(({ subject }) => subject || '')
   return subjects.reduce((sum, subject) => sum + Buffer.byteLength(subject) + 12 * subject.split('\n').length, 0)
 }
 
-/** True if a caller whom `before` has authenticated may no longer be trusted. Further realms revoke nothing. */
+/** True if a caller that was authenticated under `before` may no longer be trusted. Adding a trust domain or partition revokes nothing. */
 export function mayRevokeTrust(before: SidecarPlan, now: SidecarPlan): boolean {
   for (const [realm, roots] of before.inboundRoots) if (now.inboundRoots.get(realm) !== roots) return true
   return false

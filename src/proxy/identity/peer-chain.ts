@@ -1,7 +1,8 @@
 /**
- * Reads the certificates of a TLS connection. Node's `getPeerX509Certificate` never frees the issuers that were sent with the leaf, 4 KiB each, so it is
- * called only if neither the roots nor the intermediates that this leaf, or another one of its issuer, presented earlier vouch for it. `getPeerCertificate(true)` is no substitute: it
- * follows only one path, and continues it in the local trust store.
+ * Reads the certificate chain of a TLS connection, working around a memory leak: Node's `getPeerX509Certificate` never frees the issuers
+ * that were sent with the leaf, 4 KiB each. It is therefore called only if the leaf verifies neither against the roots alone nor with
+ * cached intermediates, which this leaf or another leaf of the same issuer presented earlier. `getPeerCertificate(true)` is no substitute:
+ * it follows only one path, and continues that path in the local trust store.
  */
 import type { X509Certificate } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
@@ -9,19 +10,25 @@ import { LRUCache } from 'lru-cache'
 import { peerLeaf } from '../../lib/tls/peer-leaf.ts'
 import { authenticate, readBundle, type RootsOf } from './peer-identity.ts'
 
-/** Most certificates that are read of a chain, leaf included. A longer chain counts as none. */
+/** Maximum length of a chain, leaf included. A longer chain is treated as empty. */
 const maxChain = 8
 
 const chains = new WeakMap<TLSSocket, { chain: X509Certificate[]; isPresented: boolean }>()
-/** By the fingerprint of a leaf, trusted or not. They are verified again at each use. */
+/** Cached intermediates by the fingerprint of their leaf, trusted or not. They are verified again at each use. */
 const knownIssuers = new LRUCache<string, readonly X509Certificate[]>({ max: 4096 })
-/** By the issuer's name, from the last trusted leaf. With a company's CA, every new leaf would otherwise leak. */
+/**
+ * Cached intermediates of the last trusted leaf, by the name of its issuer. Without this cache, every new leaf of a company's own CA would
+ * leak memory.
+ */
 const issuersByName = new LRUCache<string, readonly X509Certificate[]>({ max: 4096 })
-/** Leaves that were rejected with the issuers that they had presented before. They expire, because a peer may repair its chain and keep its leaf. */
+/**
+ * When to read the chain of a rejected leaf again, by fingerprint. A leaf is listed after it has presented the same untrusted chain twice.
+ * Entries expire, because a peer may repair its chain and keep its leaf.
+ */
 const rejectedUntilMs = new LRUCache<string, number>({ max: 4096 })
 const rereadMs = 60_000
 
-/** May be called again with other roots. */
+/** Authenticates the other end of a connection, with cached intermediates if possible. It may be called again with other roots. */
 export function authenticatePeer(socket: TLSSocket, rootsOf: RootsOf): ReturnType<typeof authenticate> {
   const chain = knownChain(socket)
   const known = authenticate(chain, rootsOf, Date.now())
@@ -41,7 +48,7 @@ export function authenticatePeer(socket: TLSSocket, rootsOf: RootsOf): ReturnTyp
   return result
 }
 
-/** What has been read of the chain so far, leaf first. It outlives the connection. Empty if the peer sent no certificate. */
+/** Returns the chain as read or cached so far, leaf first, even after the connection has closed. Empty if the peer sent no certificate. */
 export function knownChain(socket: TLSSocket): X509Certificate[] {
   const known = chains.get(socket)
   if (known) return known.chain
@@ -51,9 +58,9 @@ export function knownChain(socket: TLSSocket): X509Certificate[] {
   return chain
 }
 
-/** The chain as the peer sent it. This is the call that leaks. */
+/** Returns the chain as the peer sent it. This function calls `getPeerX509Certificate`, which leaks memory. */
 export function presentedChain(socket: TLSSocket): X509Certificate[] {
-  // Node returns it only once for a connection.
+  // Node returns the chain only once for a connection.
   const known = chains.get(socket)
   if (known?.isPresented) return known.chain
   const chain: X509Certificate[] = []

@@ -17,11 +17,11 @@ export interface PeerIdentity {
   identity: Identity | undefined
   /** Leaf first. Issuers may be left out if a root has signed the leaf (peer-chain.ts). */
   chain: readonly X509Certificate[]
-  /** Wall clock at which the first certificate of the verified path expires. The identity is void from then on. */
+  /** Wall-clock time at which the first certificate of the verified path expires, and with it this identity. */
   validUntilMs: number
 }
 
-/** Most signature checks for one chain. */
+/** Maximum number of signature checks for one chain. */
 const maxChecks = 64
 
 /** Parsed CA certificates by PEM block. Every plan contains the same roots again. */
@@ -75,7 +75,7 @@ export function spiffeUriOf(leaf: X509Certificate): string | undefined {
   return uris.length === 1 && !ambiguous.test(uris[0]!) ? uris[0]!.slice(4) : undefined
 }
 
-/** Roots of a realm (mesh/names/spiffe.ts). Undefined if callers from it may not connect. */
+/** Returns the roots of a realm, which is a trust domain and partition. Returns undefined if callers from that realm may not connect. */
 export type RootsOf = (realm: string, trustDomain: string) => readonly X509Certificate[] | undefined
 
 /** Returns the identity that a certificate chain proves, or the reason why it proves none. */
@@ -105,7 +105,10 @@ export function isTrustedChain(chain: readonly X509Certificate[], roots: readonl
   return expiryOf(chain, roots, nowMs) !== undefined
 }
 
-/** The issuer that last verified a certificate's signature. Every handshake and every new plan would repeat that check. */
+/**
+ * The issuer that last verified each certificate's signature. Without this cache, every handshake and every new plan would repeat the
+ * check.
+ */
 const signers = new WeakMap<X509Certificate, X509Certificate>()
 
 /** When the first certificate of the trusted path expires. Undefined if there is no trusted path. */
@@ -161,9 +164,9 @@ export function dateFault(chain: readonly X509Certificate[], roots: readonly X50
 }
 
 export interface DateFault {
-  /** Not valid yet, rather than expired. */
+  /** True if the certificate is not valid yet, false if it has expired. */
   early: boolean
-  /** Follows the name of the server in a message, and contains the date. */
+  /** A phrase with the date, to follow the server's name in an error message. */
   text: string
 }
 

@@ -6,7 +6,7 @@
 
 /** A ClientHello with post-quantum key shares and an ECH extension is under 3 KiB; Envoy's own limit is 16 KiB. */
 export const maxHelloBytes = 16_384
-/** Most records that a ClientHello may be split into. */
+/** Maximum number of TLS records that a ClientHello may be split into. */
 const maxFragments = 64
 
 export type Peek =
@@ -21,7 +21,7 @@ const malformed: Peek = { state: 'refused', reason: 'malformed' }
 const tooLong: Peek = { state: 'refused', reason: 'too-long' }
 const noServerName: Peek = { state: 'refused', reason: 'no-server-name' }
 
-/** Expects all bytes received so far. */
+/** Parses the server name. `bytes` must hold everything received so far, not only the latest chunk. */
 export function peekServerName(bytes: Buffer): Peek {
   const hello = handshakeMessage(bytes)
   return Buffer.isBuffer(hello) ? serverName(hello) : hello
@@ -88,7 +88,9 @@ function serverName(hello: Buffer): Peek {
   return name ? hostName(name) : noServerName
 }
 
-/** Exactly one host_name entry (RFC 6066 3: no more than one of a type), in characters that a name of a service can have. */
+/**
+ * Parses the server_name extension. It must have exactly one host_name entry (RFC 6066 3), with only characters that a service name allows.
+ */
 function hostName(extension: Buffer): Peek {
   const outer = new Reader(extension)
   const list = outer.vector(2)

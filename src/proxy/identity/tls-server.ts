@@ -1,7 +1,7 @@
 /**
- * Accepts mTLS connections for a sidecar or a gateway: handshake, authentication of the caller, and closing connections whose identity
- * has become void. Only authenticated callers are served, unless the owner authenticates them itself, as for guests.
- * A drain also applies to callers that connect after it began.
+ * Accepts mTLS connections for a sidecar or a gateway: runs the handshake, authenticates the caller, and closes connections whose
+ * certificates have expired. Only authenticated callers are served, unless the owner supplies `authenticateAndServe`, as the gateway does
+ * for guests. A drain also applies to callers that connect after it began.
  */
 import type { Socket } from 'node:net'
 import { createServer, type SecureContextOptions, type Server, type TLSSocket } from 'node:tls'
@@ -33,7 +33,7 @@ export interface Accepted {
   socket: TLSSocket
   tlsPeer: Pick<PeerIdentity, 'validUntilMs'>
   served: ServedConnection
-  /** The wall clock at which it is drained. */
+  /** Wall-clock time at which the connection is drained. */
   retireAtMs?: number
 }
 
@@ -43,7 +43,10 @@ export interface Caller extends Accepted {
 }
 
 export interface EarliestTime {
-  /** See `Control.earliestMs`. Without it, only the clock of this host counts. */
+  /**
+   * Returns a lower bound for the current time, so that certificates expire even if the host clock was set back. Without it, only the host
+   * clock is used.
+   */
   earliestMs?: (() => number) | undefined
 }
 
@@ -72,18 +75,18 @@ interface CommonOptions<C> extends EarliestTime {
   cpuBudget?: CpuBudget | undefined
   /** Selects the protocol from the client's ALPN offer. `servername` is in lower case, or empty. */
   alpn(offered: readonly string[], servername: string): string | undefined
-  /** The new caller is drained at once. */
+  /** Returns true if a newly accepted caller must be drained at once. */
   isDraining(caller: C): boolean
-  /** Fails the handshake, which the client may safely repeat elsewhere. `servername` is in lower case. */
+  /** Returning true fails the handshake, which the client may safely retry elsewhere. `servername` is in lower case. */
   refusesName?(servername: string): boolean
   /**
-   * The ClientHello was read before `accept`. Otherwise, a connection that closes without a byte is a health check and is not counted as
-   * refused.
+   * True if the owner reads the ClientHello before it calls `accept`. If false, a connection that closes without sending a byte is treated
+   * as a health check, and is not counted as refused.
    */
   helloWasRead: boolean
   /** Called after each successful handshake. */
   handshakeDone?(socket: TLSSocket): void
-  /** An internal error. Only the connection that caused it is closed. */
+  /** Reports an internal error. Only the connection that caused it is closed. */
   internalError(error: unknown): void
 }
 
@@ -101,7 +104,7 @@ const untrusted = { ok: false, reason: 'untrusted' } as const
 
 export class TlsServer<C extends Accepted> {
   readonly #options: TlsServerOptions<C>
-  /** By group of callers. An entry of an earlier `revision` is used only if its `key` is still the same. */
+  /** Cached TLS servers by group of callers. An entry of an earlier `revision` is reused only if its `key` is still the same. */
   readonly #servers = new RecentMap<{ server: Server; key: string; revision: number }>(maxContexts)
   readonly #callers = new Set<C>()
   readonly #expiry: Watched = { check: () => this.#closeExpired() }
@@ -208,7 +211,7 @@ export class TlsServer<C extends Accepted> {
     })
     server.on('tlsClientError', (error, socket) => {
       const { code } = error as NodeJS.ErrnoException
-      // `bytesRead` cannot tell: it counts only decrypted bytes.
+      // `bytesRead` does not show whether the client sent anything, because it counts only decrypted bytes.
       const hasSpoken = options.helloWasRead || code?.startsWith('ERR_SSL_') || Boolean(socket.authorizationError)
       if (!this.#closed && hasSpoken) this.#countRefused('tls', socket, code)
       options.logger.debug({ door: options.direction, error: error.message }, 'TLS handshake failed')
@@ -248,8 +251,8 @@ export class TlsServer<C extends Accepted> {
   }
 
   /**
-   * Closes connections whose certificates have expired. Requests check the expiry themselves, so this matters for connections without
-   * any.
+   * Closes connections whose certificates have expired. Each request also checks the expiry, so this matters for connections that send no
+   * requests.
    */
   #closeExpired(): void {
     if (this.#callers.size === 0) return sharedTimers.delete(this.#expiry)
@@ -280,14 +283,14 @@ function peek(raw: Socket): Buffer {
   return received
 }
 
-/** Identifies a connection before and after its handshake. */
+/** Returns the remote address and port, which identify a connection both before and after its handshake. */
 export function remoteOf(socket: Socket): string {
   return `${socket.remoteAddress}:${socket.remotePort}`
 }
 
 /**
- * The server name in lower case. Empty if there is none: `false` here, because a second ClientHello of the same handshake may leave out
- * the name.
+ * Returns the server name in lower case, or an empty string. Node may pass `false`, because a second ClientHello of the same handshake may
+ * omit the name.
  */
 export function normalizedServerName(servername: unknown): string {
   return typeof servername === 'string' ? servername.toLowerCase() : ''

@@ -38,7 +38,7 @@ export function contextOptions(identity: PresentedCertificate, rootPems: readonl
   return {
     cert: identity.certPem,
     key: identity.keyPem,
-    // One certificate each. From a PEM text with several, Node stops reading at the first bad one.
+    // Pass each root separately: in a PEM text with several certificates, Node stops reading at the first bad one.
     ...trustOnly(readBundle(rootPems).map(root => root.toString())),
     minVersion: limits.minVersion,
     maxVersion: limits.maxVersion,
@@ -59,7 +59,10 @@ export class ClientContexts {
   readonly #contexts = new LRUCache<string, SecureContext>({ max: 256 })
   #limits: TlsLimits | undefined
 
-  /** Applies to the contexts that `get` returns from now on. Their keys stay the same, so that open connections are not replaced. */
+  /**
+   * Sets the TLS versions and ciphers of the contexts that `get` returns from now on. Context keys stay the same, so that open connections
+   * are not replaced.
+   */
   setLimits(limits: TlsLimits | undefined): void {
     if (!isDeepStrictEqual(limits, this.#limits)) this.#contexts.clear()
     this.#limits = limits
@@ -78,9 +81,12 @@ export class ClientContexts {
 
 /** ALPN protocol for many streams over one connection (proxy/mux), spoken between isthmus proxies. */
 export const muxProtocol = 'isthmus-mux/1'
-/** The same framing with a TCP connection in each stream. */
+/** ALPN protocol with the framing of `muxProtocol`, where each stream carries one TCP connection. */
 export const tcpMuxProtocol = 'isthmus-tcp-mux/1'
-/** What a caller offers to a tcp service. An isthmus proxy that knows neither selects the first one, which means a single connection. */
+/**
+ * The ALPN protocols that a caller offers to a TCP service. An isthmus proxy that knows neither selects the first, which means no
+ * multiplexing.
+ */
 export const tcpProtocols = ['isthmus-tcp/1', tcpMuxProtocol]
 
 /**

@@ -1,12 +1,15 @@
 /**
- * Writes and joins X-Forwarded-Client-Cert as Envoy does: elements are separated by `,` and fields by `;`, with `By=` first and `URI=`
- * last and unquoted. The header is accepted only from a mesh gateway of the own partition. mesh/authorization/authorize.ts parses it.
+ * Writes and joins X-Forwarded-Client-Cert as Envoy does: elements are separated by `,` and fields by `;`, with `By=` first and `URI=` last
+ * and unquoted. The header is accepted only from a mesh gateway of the same partition. mesh/authorization/authorize.ts parses it.
  */
 import type { X509Certificate } from 'node:crypto'
 import type { PeerIdentity } from './peer-identity.ts'
 
 export const xfccHeader = 'x-forwarded-client-cert'
-/** Names the caller to `mesh.caller` in an app that gets no X-Forwarded-Client-Cert: one element with only `By=` and `URI=`. */
+/**
+ * Header from which `mesh.caller` reads the caller in an app that gets no X-Forwarded-Client-Cert. It has one element, with only `By=` and
+ * `URI=`.
+ */
 export const callerHeader = 'x-isthmus-caller'
 
 /**

@@ -1,5 +1,5 @@
 /**
- * The public face: what a program that embeds isthmus may use, with every type that its signatures name. Everything else may change
+ * The public API: the functions for a program that embeds isthmus, and every type that their signatures name. Everything else may change
  * without notice.
  */
 import { createLogger, type Logger } from './lib/log.ts'
@@ -25,12 +25,12 @@ export type { ProxyOptions, RunningProxy } from './proxy/proxy-base.ts'
 export type { RunningSidecar, SidecarOptions } from './proxy/sidecar.ts'
 export type { SocketSource } from './proxy/sockets/listening-sockets.ts'
 
-/** Without `logger`, it logs to standard error. */
+/** Starts a sidecar in this process. Without `logger`, the sidecar logs to standard error. */
 export function startSidecar(options: Omit<sidecars.SidecarOptions, 'logger'> & { logger?: Logger }): Promise<sidecars.RunningSidecar> {
   return sidecars.startSidecar({ ...options, logger: options.logger ?? createLogger() })
 }
 
-/** Without `logger`, it logs to standard error. */
+/** Starts a mesh gateway in this process. Without `logger`, the gateway logs to standard error. */
 export function startGateway(
   options: Omit<gateways.GatewayProxyOptions, 'logger'> & { logger?: Logger },
 ): Promise<gateways.RunningGateway> {

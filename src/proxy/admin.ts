@@ -1,6 +1,7 @@
 /**
- * Admin HTTP server of a proxy: readiness, metrics, the compiled plan and the certificates, on loopback only and without private keys. It changes nothing,
- * but for reports of TTL checks. Requests with a host name other than `localhost` are refused, so that no web page can reach it by DNS rebinding.
+ * Admin HTTP server of a proxy: readiness, metrics, the compiled plan and the certificates, on loopback only and without private keys. The
+ * server is read-only, except for updates of TTL checks. Requests with a host name other than `localhost` are refused, so that no web page
+ * can reach the server by DNS rebinding.
  */
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import { isIP, type AddressInfo } from 'node:net'
@@ -11,17 +12,20 @@ import { isLoopbackHost } from '../lib/net/address.ts'
 import { takeReport, type TakeReport } from './check-reports.ts'
 import { adminSocket, type ListeningSockets } from './sockets/listening-sockets.ts'
 
-/** Data of the admin server, from one process or from several workers. `id` selects a sidecar of a shared process, by its own id or its service's. */
+/**
+ * Supplies the admin server's data, from one process or from several workers. In a process that runs several sidecars, `id` selects one by
+ * its proxy ID or its service ID.
+ */
 export interface AdminSource {
-  /** One entry for each process. */
+  /** Returns the metrics, with one entry for each process. */
   metrics: (id?: string) => Promise<MetricsJson[]>
   /** All of `metrics` as text, if the source can render that more cheaply. */
   metricsText?: () => AsyncIterable<string>
-  /** What is missing until the proxy is ready; empty when it is. */
+  /** Lists the reasons why the proxy is not ready; empty if it is ready. */
   notReady: (id?: string) => string[] | Promise<string[]>
   plan: (id?: string) => unknown
   certs: (id?: string) => unknown
-  /** Where this process runs the checks of the service, the app reports its TTL checks here. */
+  /** Receives the app's TTL check updates. Set only if this process runs the service's health checks. */
   report?: TakeReport | undefined
 }
 

@@ -1,4 +1,4 @@
-/** Takes reports of an app about its TTL checks at the admin address of its proxy, at the paths and in the forms of an agent. */
+/** Accepts an app's TTL check updates on the admin address of its proxy, with the same paths and bodies as the agent API. */
 import type { IncomingMessage } from 'node:http'
 import { MeshError } from '../lib/errors.ts'
 import { readLimited } from '../lib/net/read-limited.ts'
@@ -10,7 +10,7 @@ const verbs: Readonly<Record<string, CheckStatus>> = { pass: 'passing', warn: 'w
 const statuses = Object.values(verbs)
 const maxBytes = 64 * 1024
 
-/** Returns the status and body of the answer; undefined if the request is no report. */
+/** Handles a TTL check update and returns the response. Returns undefined for any other request. */
 export async function takeReport(request: IncomingMessage, take: TakeReport): Promise<{ status: number; body: string } | undefined> {
   const url = new URL(request.url ?? '', 'http://localhost')
   const match = /^\/v1\/agent\/check\/(pass|warn|fail|update)\/(.+)$/.exec(url.pathname)

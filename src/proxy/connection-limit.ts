@@ -1,4 +1,7 @@
-/** Bounds the connections of one sidecar in a shared process, and with them its descriptors and buffers. Callers and the app are counted apart. */
+/**
+ * Limits the connections of one sidecar in a process that runs several, and thereby its descriptors and buffers. Inbound and outbound
+ * connections are counted separately.
+ */
 import type { Logger } from '../lib/log.ts'
 import { CpuBudget } from './io/cpu-budget.ts'
 import type { Self } from '../mesh/snapshot/snapshot.ts'
@@ -24,7 +27,10 @@ export function connectionLimit(limit: number, metrics: ProxyMetrics, logger: Lo
   }
 }
 
-/** A multiplexed session is one socket, but each of its calls takes a connection to the app. MaxInboundConnections counts those. */
+/**
+ * Caps MaxInboundConnections at `limit`. Counting sockets is not enough: a multiplexed session is one socket, but each of its calls uses a
+ * connection to the app.
+ */
 export function withInboundLimit(self: Self, limit: number): Self {
   return { ...self, maxInboundConnections: Math.min(self.maxInboundConnections || limit, limit) }
 }

@@ -1,6 +1,6 @@
 /**
- * An ingress or API gateway: takes clients from outside the mesh at the ports of its listeners, and calls services like a sidecar, under its own name.
- * The port of its registration only answers health checks, unless a listener has it.
+ * An ingress or API gateway: accepts clients from outside the mesh on its listeners, and calls services like a sidecar, under its own
+ * identity. The port in the gateway's registration only answers health checks, unless a listener uses that port.
  */
 import type { Socket } from 'node:net'
 import type { edgeKinds, EdgeListener } from '../mesh/snapshot/edge-listener.ts'
@@ -27,7 +27,7 @@ import { RebindingListener } from './sockets/rebinding-listener.ts'
 import { outsideLimits } from './outbound/any-http.ts'
 
 export const edgeLimits = {
-  /** Unless MaxInboundConnections says otherwise. */
+  /** Default limit of client connections; MaxInboundConnections overrides it. */
   connections: 32_768,
   handshakeMs: 10_000,
 } as const
@@ -58,7 +58,7 @@ class EdgeGateway extends ProxyBase {
       new Listener({ at, purpose: 'health', logger: this.logger, sockets: this.sockets, onConnection: socket => this.#serveCheck(socket) }),
   )
   #plan: SidecarPlan | undefined
-  /** The first attempt to bind each port and to load each certificate of the first plan is over. */
+  /** True once the gateway has tried to bind each port and to load each certificate of its first plan. */
   #applied = false
   #isEnding = false
   /** Closed ports whose connections are draining. */
@@ -161,13 +161,16 @@ class EdgeGateway extends ProxyBase {
     this.checkReady()
   }
 
-  /** A successor takes no connections from its predecessor before it has all keys: that one may still have a pair that is gone. */
+  /**
+   * The certificates and JWT keys that the new process of a hot restart still lacks. It accepts no connections until it has them all,
+   * because the old process may still hold a key pair whose source is gone.
+   */
   get #awaited(): string[] {
     if (!this.sockets.isSuccessor || this.#applied) return []
     return [...this.#owner.certificates.missing.map(name => `the certificate ${name}`), ...this.#keys.missing]
   }
 
-  /** Why a balancer should send no clients here; empty if it may. */
+  /** The reason why a load balancer should send no clients to this gateway; empty if the gateway is healthy. */
   get #trouble(): string {
     if (this.#isDraining) return 'draining'
     if (this.#ports.size === 0) return 'no listener'

@@ -1,6 +1,6 @@
 /**
- * A mesh gateway: connects control, the TLS router and the admin server. It has a certificate only if it terminates TLS for some service, for
- * guests, or for reverse sessions.
+ * A mesh gateway: wires together the control-plane client, the SNI router and the admin server. The gateway has a certificate only if it
+ * terminates TLS for some service, for guests, or for reverse sessions.
  */
 import { X509Certificate } from 'node:crypto'
 import type { GatewayPlan } from '../mesh/plan/plan.ts'
@@ -90,7 +90,8 @@ class MeshGateway extends ProxyBase implements RunningGateway {
 
   protected missing(): string[] {
     if (!this.#gateway.listening) return ['an address is not bound']
-    // A missing file must not keep the gateway from serving peers, unless it replaces a process that may still serve guests.
+    // A missing guest certificate must not keep the gateway from serving peers, except in a hot restart: the old process may still serve
+    // guests.
     const isAwaited = !this.#hasTriedCertificate || this.sockets.isSuccessor
     if (isAwaited && this.#certificates.missing.length > 0) return [`cannot load ${this.#certificates.missing.join()} for guests`]
     return this.#gateway.hasCertificate ? [] : ['no leaf certificate from the agent yet']

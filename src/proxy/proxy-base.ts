@@ -1,7 +1,8 @@
 /**
- * Common parts of a sidecar and a mesh gateway: control, the admin server, readiness and shutdown. A proxy that stops without a successor drains: it
- * asks clients to leave and accepts new connections until they have. A proxy that is replaced hands over: it stops accepting at once,
- * because its successor accepts on the same sockets. In both cases open connections may end by themselves until the time is up.
+ * Common parts of sidecars and gateways: the control-plane client, the admin server, readiness and shutdown. A proxy that stops without a
+ * successor drains: it asks clients to leave and accepts new connections until they have. In a hot restart, the old proxy hands over: it
+ * stops accepting at once, because its successor accepts on the same sockets. In both cases, open connections may finish until the time
+ * limit.
  */
 import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
@@ -32,16 +33,17 @@ export interface ProxyOptions {
   /** Id of the registered proxy service, for example `web-sidecar-proxy`. */
   proxyId: string
   agent: AgentAddress
-  /** Must be a loopback address. Port 0 selects a free port. No admin server if absent. */
+  /** Address of the admin server, which must be loopback. Port 0 selects a free port. If absent, no admin server runs. */
   admin?: { host: string; port: number } | undefined
   /**
-   * Stores the last snapshot and the certificate with its key (mode 0600 in a 0700 directory), to start without the agent. If absent, nothing is
-   * stored, except on hosts whose agent is not a server: there the certificate is kept in the cache of this user. An empty text forbids that, too.
+   * Directory (mode 0700) that caches the last snapshot and the certificate with its key (mode 0600), so that the proxy can start without
+   * the agent. If absent, nothing is stored, except on hosts whose agent is not a server: there the certificate goes to the user's cache
+   * directory. An empty string disables that, too.
    */
   cacheDir?: string | undefined
   /** Called after each attempt that fails because the agent does not know the proxy. */
   onUnknown?: (() => void) | undefined
-  /** Takes reports of the app about its TTL checks, at the admin address. */
+  /** Receives the TTL check updates that the app sends to the admin address. */
   report?: TakeReport | undefined
   /** Listening sockets from a predecessor, systemd or a supervisor. */
   sockets?: SocketSource | undefined
@@ -58,7 +60,7 @@ export interface RunningProxy {
   /** Resolves when the proxy is ready, however long that takes, and keeps the process alive until then. Rejects if it is closed before. */
   serving(): Promise<void>
   readonly admin?: { port: number } | undefined
-  /** Undefined for the default partition, and until the plan is known. */
+  /** The proxy's admin partition. Undefined for the default partition, and until the first plan arrives. */
   readonly partition?: string | undefined
   /** Data for an admin server. */
   readonly status: AdminSource
@@ -66,14 +68,17 @@ export interface RunningProxy {
   descriptors(): Map<string, number>
   /** Drains the proxy: asks clients to leave, stops accepting, and resolves when no connection is open or after `limitMs`. */
   drain(limitMs?: number): Promise<void>
-  /** Stops accepting because a successor does, asks clients to leave, and resolves when no connection is open or after `limitMs`. */
+  /**
+   * Ends this proxy's part in a hot restart: stops accepting, asks clients to leave, and resolves when no connection is open or after
+   * `limitMs`.
+   */
   handOver(limitMs?: number): Promise<void>
   close(): Promise<void>
 }
 
-/** What a proxy process runs: one proxy, or all sidecars of a host. */
+/** The interface of a proxy process, which runs either one proxy or all sidecars of a host. */
 export interface ProcessProxy extends Omit<RunningProxy, 'ready'> {
-  /** True while a successor starts. It would not inherit the sockets of a sidecar that is added meanwhile. */
+  /** Set to true while the new process of a hot restart starts, because it would not inherit the sockets of a sidecar added meanwhile. */
   setRestarting?(isRestarting: boolean): void
 }
 
@@ -118,7 +123,7 @@ export abstract class ProxyBase implements RunningProxy {
   readonly #readiness = new Readiness()
   #adminServer: AdminServer | undefined
   #serving = false
-  /** The proxy has reported to the agent that it serves, or the report failed. */
+  /** True once the proxy has reported its readiness to the agent, or that report has failed. */
   #announced = false
   #draining = false
   #handedOver = false
@@ -155,10 +160,10 @@ export abstract class ProxyBase implements RunningProxy {
 
   /** Applies a plan. Resolves after the first attempt to bind each new port. */
   protected abstract apply(plan: Plan, identity: ProxyIdentity | undefined): Promise<void>
-  /** What is missing until the proxy is ready, besides a plan. */
+  /** Lists the reasons why the proxy is not ready, other than a missing plan. */
   protected abstract missing(): string[]
   protected abstract view(): unknown
-  /** Drains what the registry of connections cannot, such as the callers of a TLS server. */
+  /** Drains the connections that the connection registry cannot drain, such as the callers of a TLS server. */
   protected abstract startDrain(): void
   protected abstract closeServers(): void
 
@@ -180,12 +185,12 @@ export abstract class ProxyBase implements RunningProxy {
     return this.control.plan?.self
   }
 
-  /** The proxy will not become ready until an operator acts. */
+  /** True if the proxy will not become ready until an operator acts. */
   get isBlocked(): boolean {
     return Boolean(this.control.permanentError ?? this.sockets.failures[0] ?? this.#planError)
   }
 
-  /** The agent refuses the token or the registration, and there is no cached plan. */
+  /** True if the agent refuses the token or the registration, and there is no cached plan. */
   get isRefused(): boolean {
     return ['permission-denied', 'not-found'].includes(this.control.permanentError?.error.code ?? '')
   }
@@ -237,7 +242,7 @@ export abstract class ProxyBase implements RunningProxy {
     return this.stopAccepting(() => this.sockets.stop(), limitMs)
   }
 
-  /** Calls `stop` when clients have left or had time to, then waits for the connections that are still open. */
+  /** Calls `stop` once clients have left or the accept period is over, then waits for the connections that are still open. */
   protected async stopAccepting(stop: () => void, limitMs: number, doors?: readonly Door[]): Promise<void> {
     const beganMs = performance.now()
     this.#draining = true
@@ -257,7 +262,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.logger.warn({ open }, text)
   }
 
-  /** Like `drain`, for the connections of some doors. The others go on, and no port is closed. */
+  /** Like `drain`, but only for the listener directions in `doors`, such as inbound. Other connections continue, and no port is closed. */
   protected async drainOnly(doors: readonly Door[], limitMs: number): Promise<void> {
     this.#draining = true
     this.connections.drain(doors)
@@ -289,7 +294,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.#tapClient.close()
   }
 
-  /** Called whenever something that was missing may have arrived. */
+  /** Marks the proxy ready if nothing is missing. Subclasses must call it whenever a condition of readiness may have been met. */
   protected checkReady(): void {
     if (this.#serving || this.#missingParts().length > 0) return
     this.#serving = true
@@ -335,7 +340,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.#adminServer = await startAdminServer(this.#admin, this.status, this.sockets)
   }
 
-  /** Empty if the proxy is ready, as for `ready()`. */
+  /** Lists the reasons why the proxy is not ready, by the same conditions as `ready()`. */
   #notReady(): string[] {
     if (this.#draining) return ['draining']
     // The successor is ready and about to take over this address.

@@ -1,6 +1,6 @@
 /**
- * A sidecar: connects control, the inbound mTLS listener, the listeners of upstreams, exposed paths and the admin server. A new plan,
- * certificate or key set makes a new binding, which replaces the current one as a whole.
+ * A sidecar: wires together the control-plane client, the inbound mTLS listener, the upstream listeners, exposed paths and the admin
+ * server. The plan, the certificate and the JWT keys form a binding, which is replaced as a whole when any of them changes.
  */
 import { CpuBudget } from './io/cpu-budget.ts'
 import type { Socket } from 'node:net'
@@ -45,13 +45,13 @@ export interface RunningSidecar extends RunningProxy {
   port(name: string): number | undefined
   /** Asks callers to leave, and resolves when none is connected or after `limitMs`. The app can still make calls. */
   drainInbound(limitMs?: number): Promise<void>
-  /** The number of open connections of callers with mTLS. */
+  /** Returns the number of open inbound mTLS connections. */
   callers(): number
-  /** The port of the app. In a pod, it may follow a Service. */
+  /** The port of the app. In a pod, it may change with a Kubernetes Service. */
   appPort(): number | undefined
   /** Like `drainInbound`, and closes the public port. */
   endInbound(limitMs: number): Promise<void>
-  /** Resolves when no connection is open, or after `limitMs`: for the last bytes of an app that has ended. */
+  /** Resolves when no connection is open, or after `limitMs`. Use it to deliver the last bytes of an app that has exited. */
   idle(limitMs: number): Promise<void>
 }
 
@@ -61,13 +61,13 @@ export async function startSidecar(options: SidecarOptions): Promise<RunningSide
   return sidecar
 }
 
-/** What differs for a sidecar that runs inside its app. */
+/** Hooks for a sidecar that runs inside its app's process. */
 export interface AppLink {
   dialApp: DialApp
   countOutbound: (via: Via) => void
 }
 
-/** The connections whose requests go to the app. */
+/** The listener directions whose requests go to the app. */
 const doorsToApp = ['inbound', 'expose'] as const
 
 export class Sidecar extends ProxyBase implements RunningSidecar {
@@ -77,7 +77,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   readonly #isClientOnly: boolean
   readonly #observer: CallerObserver | undefined
   #capture: Capture | undefined
-  /** Set once the plan has been transparent. */
+  /** Resolves when the transparent proxy code is loaded. Set by the first plan in transparent mode. */
   #captureLoaded: Promise<void> | undefined
   readonly #inbound: Inbound
   readonly #outbound: Outbound
@@ -85,9 +85,9 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   readonly #expose: Expose
   readonly #keys: ProviderKeys
   #binding: SidecarBinding | undefined
-  /** The public port stays closed until the keys of the first plan were tried. */
+  /** True while the public port stays closed because the JWT keys of the first plan are still being fetched. */
   #awaitsKeys = false
-  /** The first attempt to bind each port of the first plan is over. */
+  /** True once the sidecar has tried to bind each port of its first plan. */
   #applied = false
   readonly #publicListener = new RebindingListener(at => {
     const onConnection = (socket: Socket) => void (this.#capture?.takesPlaintext(socket) || this.#inbound.accept(socket))
@@ -100,7 +100,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     super('sidecar', { ...options, kind: 'sidecar' })
     const { metrics, recorder, logger, sockets, connections } = this
     const limits = options.limits ? { limits: options.limits } : {}
-    // One for each kind of connection, so that a session's pings do not wait behind thousands of clients.
+    // Each kind of connection gets its own CPU budget, so that a session's pings do not wait behind thousands of clients.
     const newBudget = () => options.shared && new CpuBudget()
     this.#inbound = new Inbound({
       binding: () => this.#binding,
@@ -152,9 +152,9 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     }
     this.#keys = new ProviderKeys({ logger, onChange })
     const { appPool } = this.#inbound
-    // An app in this process needs no port.
+    // An in-process app needs no upstream ports, so only other sidecars report unbound ones.
     if (!link) metrics.gauges.unbound = () => this.#outbound.unbound
-    // Nor is it captured: its calls by name are made in memory.
+    // An in-process app needs no transparent capture either: its calls by name are made in memory.
     else this.#captureLoaded = Promise.resolve()
     const { pool } = metrics.gauges
     const sum = (count: (upstream: Upstream) => number) => this.#outbound.upstreams.reduce((total, upstream) => total + count(upstream), 0)
@@ -167,7 +167,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     return name === 'public' ? this.#publicListener.current?.port : (this.#nameListeners.port(name) ?? this.#outbound.port(name))
   }
 
-  /** Replaces the ports for calls by name. Open connections stay. */
+  /** Replaces the listeners on which the app calls services by name. Open connections stay open. */
   setHttpProxy(httpProxy: NameListenerOptions['httpProxy']): void {
     this.#nameListeners.close()
     this.#nameListeners = new NameListeners({ httpProxy }, this.#byName)
@@ -196,8 +196,8 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   }
 
   /**
-   * Like `drainInbound`, and closes the public port, so that callers who were not told of the end try other instances. In a pod it stays open for plaintext
-   * and for calls to the pod's address, which have no other instance to try.
+   * Like `drainInbound`, and closes the public port, so that callers who have not learned of the shutdown try other instances. In a pod,
+   * the port stays open for plaintext and for calls to the pod's address, which have no other instance to try.
    */
   endInbound(limitMs: number): Promise<void> {
     this.#awaitsKeys = false
@@ -271,7 +271,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     if (!this.closed) await this.#capture?.update(this.#binding!.plan)
   }
 
-  /** Also authorizes open tunnels and streams again. */
+  /** Installs a new binding, which also reauthorizes open tunnels and streams. */
   #bind(plan: SidecarPlan, identity: ProxyIdentity): SidecarBinding {
     const binding = bindSidecar(plan, identity, this.#keys.loaded)
     this.#binding = binding
@@ -280,14 +280,20 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     return binding
   }
 
-  /** Without this wait, each restart would refuse valid tokens until the keys have arrived. Calls of the app do not wait. */
+  /**
+   * Delays the public port until each JWT key source has been tried. Otherwise each restart would refuse valid tokens until the keys
+   * arrive. Outbound calls of the app do not wait.
+   */
   #listenAfterKeys(): void {
     const attempts = this.#keys.firstAttempts()
     this.#awaitsKeys = attempts !== undefined
     void attempts?.then(() => this.#listenWithKeys())
   }
 
-  /** A successor waits until it has all keys: its predecessor may still have those of a source that is away. */
+  /**
+   * Opens the delayed public port. In a hot restart, the new process waits for all JWT keys, because the old process may still have the
+   * keys of a source that is now unreachable.
+   */
   async #listenWithKeys(): Promise<void> {
     if (!this.#awaitsKeys || (this.sockets.isSuccessor && this.#keys.missing.length > 0)) return
     this.#awaitsKeys = false

@@ -1,6 +1,7 @@
 /**
- * A terminating gateway: one mTLS port for all services that its entry links. The server name of a connection selects the service, which serves
- * it as a sidecar would (terminating/linked-service.ts). A service that is no longer linked loses its connections at once.
+ * A terminating gateway: one mTLS port for all services that its config entry links. The server name of a connection selects a
+ * `LinkedService`, which serves the connection as a sidecar would. The connections of a service that is no longer linked are closed at
+ * once.
  */
 import type { Socket } from 'node:net'
 import type { SidecarPlan } from '../mesh/plan/plan.ts'
@@ -16,11 +17,11 @@ import { LinkedService, type LinkedServiceOptions } from './terminating/linked-s
 import type { Upstream } from './upstream/upstream.ts'
 
 export interface TerminatingGatewayOptions extends ProxyOptions {
-  /** The only DNS servers that are asked for the addresses of services, as `IP:PORT`. Default: those of the system. */
+  /** The only DNS servers used to resolve the addresses of services, as `IP:PORT`. Default: the system's DNS servers. */
   dnsServers?: readonly string[] | undefined
 }
 
-/** Connections that have not reached their service yet. One more closes the oldest. */
+/** Maximum number of connections not yet passed to their service. A further connection closes the oldest. */
 const maxWaiting = 1024
 
 export async function startTerminatingGateway(options: TerminatingGatewayOptions): Promise<RunningProxy> {
@@ -34,7 +35,10 @@ class TerminatingGateway extends ProxyBase {
   readonly #services = new Map<string, LinkedService>()
   #byServerName = new Map<string, LinkedService>()
   readonly #sockets = this.connections.group<Socket>('inbound')
-  /** Oldest first, with the server name once it is read. Callers may learn of a link before its certificate is here. */
+  /**
+   * Connections not yet passed to their service, oldest first, with the server name once it is read. They may have to wait, because callers
+   * can learn of a linked service before the gateway has its certificate.
+   */
   readonly #waiting = new Map<Socket, { serverName?: string; timer: NodeJS.Timeout }>()
   readonly #listener = new RebindingListener(at => {
     const { logger, sockets } = this
@@ -42,16 +46,16 @@ class TerminatingGateway extends ProxyBase {
     listener.whenListening(() => this.checkReady())
     return listener
   })
-  /** A service that is linked later does not revoke readiness. */
+  /** True once the gateway has been ready. A service that is linked later does not revoke readiness. */
   #hasServed = false
 
   constructor(options: TerminatingGatewayOptions) {
     super('gateway', { ...options, kind: 'terminating-gateway' })
     const { proxyId, cacheDir, dnsServers = [] } = options
     const { metrics, recorder, logger } = this
-    // Deferred, so that it sees a plan as a whole.
+    // Deferred, so that `#progress` never sees a partly applied plan.
     const onProgress = () => queueMicrotask(() => this.#progress())
-    // One connection for all services: a request at once for each would exceed the agent's limit for this host.
+    // All services share one connection: a concurrent request for each would exceed the agent's connection limit for this host.
     const agent = new InternalClient(options.agent, { keepAlive: true })
     this.#serviceOptions = {
       proxyId,
@@ -95,7 +99,10 @@ class TerminatingGateway extends ProxyBase {
     return []
   }
 
-  /** A successor also waits for DNS and for the keys of tokens: its predecessor still has the last ones. */
+  /**
+   * Lists what each linked service still needs before the gateway is first ready. In a hot restart, the new process also waits for DNS
+   * answers and JWT keys, because the old process still has the last ones.
+   */
   #lacking(): string[] {
     if (this.#hasServed) return []
     return [...this.#services].flatMap(([service, { missing, notFetched }]) => {
@@ -128,7 +135,7 @@ class TerminatingGateway extends ProxyBase {
     return this.#listen(plan)
   }
 
-  /** A successor takes no connections from its predecessor before it can serve them. */
+  /** Binds the port. In a hot restart, the new process accepts no connections until it can serve all linked services. */
   #listen({ self: { listen } }: SidecarPlan): Promise<void> {
     if (this.sockets.isSuccessor && this.#listener.current === undefined && this.#lacking().length > 0) return Promise.resolve()
     return this.#listener.moveTo(listen)
@@ -153,7 +160,7 @@ class TerminatingGateway extends ProxyBase {
     })
   }
 
-  /** Passes a connection to its service, unless that cannot serve it yet. */
+  /** Passes a connection to its service. If that service is not ready, the connection keeps waiting. */
   #pass(socket: Socket, serverName: string): void {
     const service = this.#byServerName.get(serverName)
     if (service === undefined) return this.#refuse(socket, 'unknown-server-name')

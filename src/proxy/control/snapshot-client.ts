@@ -86,6 +86,7 @@ export class SnapshotClient {
   readonly clusterClock = new ClusterClock(systemClock)
   readonly #options: SnapshotClientOptions
   readonly #backoff: Backoff
+  #wasDown = false
   readonly #wait = new AgentWait(() => this.retryNow())
   readonly #process = randomUUID().slice(0, 13)
   readonly #abort = new AbortController()
@@ -248,6 +249,9 @@ export class SnapshotClient {
   #lost(problem: string, isDown: boolean): void {
     clearTimeout(this.#silence)
     if (this.#closed) return
+    // The backoff has grown during the outage. An agent that answers again may refuse the proxy only until it has registered anew.
+    if (this.#wasDown && !isDown) this.#backoff.reset()
+    this.#wasDown = isDown
     if (!isDown) this.#wait.end()
     const waitMs = Math.round(Math.min(this.#backoff.nextMs(), isDown ? this.#wait.nextMs(this.#options.agent.at) : Infinity))
     if (this.connected || this.problem !== problem) {

@@ -2,16 +2,14 @@
  * A mesh gateway: wires together the control-plane client, the SNI router and the admin server. The gateway has a certificate only if it
  * terminates TLS for some service, for guests, or for reverse sessions.
  */
-import { X509Certificate } from 'node:crypto'
 import type { GatewayPlan } from '../mesh/plan/plan.ts'
 import type { Self } from '../mesh/snapshot/snapshot.ts'
-import { reportLimits, type GuestsReport } from '../wire/traffic-report.ts'
 import { Gateway, type GatewayLimits } from './gateway/gateway.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import type { ProxyIdentity } from './identity/tls.ts'
 import { gatewayView } from './admin-views.ts'
 import { InternalClient } from '../api-client/internal-client.ts'
-import { Certificates } from './control/certificates.ts'
+import { GuestCertificate } from './gateway/guests/guest-certificate.ts'
 
 export interface GatewayProxyOptions extends ProxyOptions {
   limits?: Partial<GatewayLimits>
@@ -36,9 +34,7 @@ export async function startGateway(options: GatewayProxyOptions): Promise<Runnin
 
 class MeshGateway extends ProxyBase implements RunningGateway {
   readonly #gateway: Gateway
-  /** Holds the certificate that is presented to guests. */
-  readonly #certificates: Certificates
-  #guests: Self['guests']
+  readonly #guestCertificate: GuestCertificate
   #hasTriedCertificate = false
 
   constructor(options: GatewayProxyOptions) {
@@ -47,10 +43,10 @@ class MeshGateway extends ProxyBase implements RunningGateway {
     const { metrics, recorder, logger, sockets } = this
     const reportWay = this.control.reportWay.bind(this.control)
     const onChange = () => this.checkReady()
-    this.#certificates = new Certificates({ agent: new InternalClient(options.agent), proxyId: options.proxyId, logger, onChange })
-    metrics.guests.certificate = () => this.#certificateReport()
+    this.#guestCertificate = new GuestCertificate({ agent: new InternalClient(options.agent), proxyId: options.proxyId, logger, onChange })
+    metrics.guests.certificate = () => this.#guestCertificate.report()
     this.#gateway = new Gateway({
-      guestCertificate: () => this.#guests && this.#certificates.pair(this.#guests.certificate),
+      guestCertificate: () => this.#guestCertificate.current(),
       metrics,
       recorder,
       logger,
@@ -69,20 +65,6 @@ class MeshGateway extends ProxyBase implements RunningGateway {
     return this.#gateway.port(table)
   }
 
-  #certificateReport(): GuestsReport['certificate'] {
-    const { domain, certificate } = this.#guests ?? {}
-    if (certificate === undefined || certificate.source === 'mesh') return undefined
-    const [pair, failure] = [this.#certificates.pair(certificate), this.#certificates.problem(certificate)]
-    const leaf = pair && new X509Certificate(pair.certPem)
-    const isUsable = leaf?.subjectAltName?.toLowerCase().split(', ').includes(`dns:*.${domain}`) === true
-    const problem = failure
-      ? `cannot be loaded${pair ? ' again' : ''}: ${failure}`
-      : leaf && !isUsable
-        ? `does not cover *.${domain}`
-        : undefined
-    return { notAfterMs: leaf && Date.parse(leaf.validTo), problem: problem?.slice(0, reportLimits.nameLength), isUsable }
-  }
-
   protected view(): unknown {
     const { reverse } = this.#gateway
     return { ...gatewayView(this.control), ...(reverse.length > 0 && { reverse }) }
@@ -93,7 +75,8 @@ class MeshGateway extends ProxyBase implements RunningGateway {
     // A missing guest certificate must not keep the gateway from serving peers, except in a hot restart: the old process may still serve
     // guests.
     const isAwaited = !this.#hasTriedCertificate || this.sockets.isSuccessor
-    if (isAwaited && this.#certificates.missing.length > 0) return [`cannot load ${this.#certificates.missing.join()} for guests`]
+    const { missing } = this.#guestCertificate
+    if (isAwaited && missing !== undefined) return [`cannot load ${missing} for guests`]
     return this.#gateway.hasCertificate ? [] : ['no leaf certificate from the agent yet']
   }
 
@@ -111,12 +94,11 @@ class MeshGateway extends ProxyBase implements RunningGateway {
 
   protected closeServers(): void {
     this.#gateway.close()
-    this.#certificates.close()
+    this.#guestCertificate.close()
   }
 
   protected async apply(plan: GatewayPlan, identity: ProxyIdentity | undefined): Promise<void> {
-    this.#guests = plan.self.guests
-    const loading = this.#certificates.update(this.#guests ? [this.#guests.certificate] : [], identity)
+    const loading = this.#guestCertificate.update(plan.self.guests, identity)
     await Promise.all([this.#gateway.update(plan, () => this.checkReady(), identity), loading])
     this.#hasTriedCertificate = true
     this.checkReady()

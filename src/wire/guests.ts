@@ -9,7 +9,8 @@ export interface GuestCertificate {
   /** SHA-256, as `openssl x509 -fingerprint -sha256` prints it. */
   Fingerprint: string
   Subject: string
-  /** RFC 3339. */
+  /** Both in RFC 3339. */
+  NotBefore: string
   NotAfter: string
 }
 
@@ -55,4 +56,5 @@ export interface ConvertResult {
   Shares: string[]
   /** Absent after a dry run. */
   PeeringToken?: string
+  Warnings?: string[]
 }

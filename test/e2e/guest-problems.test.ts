@@ -73,12 +73,15 @@ await t.test('a change of the root names the guests and the date', async t => {
 })
 
 await t.test("the gateway's certificate file is reported", async t => {
-  const other = issue('gateway', { names: ['*.other.example'], notAfterMs: Date.now() + 5.5 * dayMs })
+  const other = issue('gateway', { names: ['*.other.example'] })
+  const expiring = issue('gateway', { names: [`*.${domain}`], notAfterMs: Date.now() + 5.5 * dayMs })
   const [certFile, keyFile] = [file(''), file(other.key)]
-  await must(`guest configure --cert-file ${certFile} --key-file ${keyFile}`)
-  t.equal((await problem(/presents to the guest acme cannot be loaded: /)).Severity, 'critical')
+  await cli(`guest configure --cert-file ${certFile} --key-file ${keyFile}`)
+  t.equal((await problem(/presents to the guest acme cannot be loaded: /)).Severity, 'warning', 'the previous certificate is still usable')
   writeFileSync(certFile, other.cert)
-  t.equal((await problem(/does not cover \*\.partners/)).Severity, 'critical')
+  t.equal((await problem(/does not cover \*\.partners/)).Severity, 'warning')
+  writeFileSync(certFile, expiring.cert)
+  writeFileSync(keyFile, expiring.key)
   t.equal((await problem(/presents to the guest acme expires in 5d/)).Severity, 'warning')
 })
 

@@ -118,6 +118,7 @@ await t.test("a guest's certificate opens neither a sidecar nor the name of a pe
 
 await t.test('a tcp service is not shared with a guest, and a guest is no peer', async t => {
   t.match((await cli('share db --with billing@acme')).stderr, /cannot share db with the guest acme: it is a tcp service/, 'tcp')
+  t.match((await cli('share apx --with billing@acme')).stderr, /Check its name/, 'a mistyped service')
   t.match((await cli('peering generate-token --name acme')).stderr, /acme is a guest; .*isthmus guest convert acme/, 'a token for its name')
   await must('peering generate-token --name east')
   t.match((await cli(`guest create east ${pin('billing', billing)}`)).stderr, /east is the name of a peer/, "a guest with a peer's name")
@@ -218,6 +219,9 @@ await t.test('a connection is drained before its certificate expires, and cut wh
   t.equal(await within('the stream ends', stream.ended), 'cut', 'the open stream is cut')
   t.match(await call('api--brief', expiring), { status: 403, body: /the certificate of job has expired/ }, 'a new call learns why')
   t.match(await why('job@brief'), { Code: 'certificate-expired' }, 'why names the certificate')
+  const early = await must(`guest update brief ${pin('early', issue('early', { notBeforeMs: Date.now() + dayMs }))}`)
+  t.match(early.stderr, /is refused until/, 'a pin that is not valid yet gets a warning')
+  t.match(await why('early@brief'), { Code: 'certificate-not-yet-valid' }, 'and why knows it')
   const stale = issue('old', { notBeforeMs: Date.now() - 2 * dayMs, notAfterMs: Date.now() - dayMs })
   t.match((await cli(`guest update brief ${pin('old', stale)}`)).stderr, /expired at/, 'an expired pin is not added')
   await must(`guest update brief ${pin('job', issue('next'))}`)
@@ -265,7 +269,10 @@ await t.test('gateways present a certificate from files, and follow its renewal'
   const [leaf, renewed] = [first, second].map(issuer => issue('wildcard', { issuer, names: [`*.${domain}`] })) as [Issued, Issued]
   const path = file(leaf.cert + leaf.key)
   const stream = await hold('api--acme', billing)
-  await must(`guest configure --cert-file ${path} --key-file ${path}`)
+  const mistyped = await cli(`guest configure --cert-file ${path}x --key-file ${path}`)
+  t.match(mistyped, { code: 1, stderr: /cannot be loaded.*previous one stays in use/ }, 'a mistyped path fails the command')
+  t.equal(await status('api--acme', billing), 200, 'and locks no guest out')
+  await cli(`guest configure --cert-file ${path} --key-file ${path}`)
   await until('the file is presented', async () => (await status('api--acme', billing, { ca: first.cert })) === 200)
   writeFileSync(path, renewed.cert + renewed.key)
   await until('the renewed file is presented', async () => (await status('api--acme', billing, { ca: second.cert })) === 200)

@@ -3,7 +3,6 @@
  * because any local user can send an archive, and every certificate depends on the CA. Peerings that lose their CA or their secrets need
  * new tokens.
  */
-import { isSameJson } from '../../lib/collections/same-json.ts'
 import { filterInSlices } from '../../lib/time/slices.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
 import { type AclMode, aclModes } from '../../mesh/acl/settings.ts'
@@ -17,6 +16,7 @@ import type { CaRoot } from '../catalog/records.ts'
 import type { Saved } from './saved-state.ts'
 import { managementPolicyId } from '../../mesh/acl/builtin-policies.ts'
 import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
+import { guestNotes, type RestoredPeering } from './guest-notes.ts'
 
 export interface RestoreRequest {
   /** The archive's records, decrypted as far as possible. */
@@ -135,7 +135,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     )
   }
   if (sameCluster)
-    notes.push(...reopenedPeeringNotes(request), ...restoredGuestNotes(request), ...(keepsAcl ? [] : revertedAclNotes(request)))
+    notes.push(...reopenedPeeringNotes(request), ...guestNotes(restoredPeerings(request)), ...(keepsAcl ? [] : revertedAclNotes(request)))
   if (takesCa) notes.push(...takeoverNotes(request))
   const lost = await servicesOfOtherServers(request, whole.saved)
   if (lost.length > 0) {
@@ -206,13 +206,13 @@ function revertedAclNotes({ saved, present }: RestoreRequest): string[] {
 /** Parses a peering record. Returns undefined for any other record, and for a peering that has ended. */
 function openPeering(
   record: { key: string; value: Uint8Array } | undefined,
-): { id: string; shown: string; secretsKey: string; guest: StoredPeering['guest'] } | undefined {
+): { id: string; name: string; shown: string; secretsKey: string; guest: StoredPeering['guest'] } | undefined {
   if (record === undefined || !keyInPartition(record.key).startsWith(keys.peering(''))) return undefined
   const { state, id, name, guest } = parse(record.value) as StoredPeering
   if (state === 'DELETING' || state === 'TERMINATED') return undefined
   const partition = placeOf(record.key)?.partition
-  if (partition === undefined) return { id, guest, shown: name, secretsKey: keys.peeringSecrets(id) }
-  return { id, guest, shown: `${name} (partition ${partition})`, secretsKey: storedKey(partition, keys.peeringSecrets(id)) }
+  if (partition === undefined) return { id, name, guest, shown: name, secretsKey: keys.peeringSecrets(id) }
+  return { id, name, guest, shown: `${name} (partition ${partition})`, secretsKey: storedKey(partition, keys.peeringSecrets(id)) }
 }
 
 /**
@@ -230,16 +230,15 @@ function reopenedPeeringNotes({ saved, present }: RestoreRequest): string[] {
   ]
 }
 
-/** Warns of guests that the restore reverts. A certificate that was removed because its key leaked would otherwise work again unnoticed. */
-function restoredGuestNotes({ saved, present }: RestoreRequest): string[] {
-  const names = saved.flatMap(record => {
-    const peering = openPeering(record)
-    return peering?.guest && !isSameJson(peering.guest, openPeering(present.get(record.key))?.guest) ? peering.shown : []
+/** Pairs each peering of the backup with the present one of its name. */
+function restoredPeerings({ saved, present }: RestoreRequest): RestoredPeering[] {
+  const inBackup = new Map(saved.map(record => [record.key, record]))
+  return [...new Set([...inBackup.keys(), ...present.keys()])].flatMap(key => {
+    const [before, after] = [openPeering(present.get(key)), openPeering(inBackup.get(key))]
+    const partition = placeOf(key)?.partition
+    const name = (before ?? after)?.name
+    return name === undefined ? [] : { name, flag: partition ? ` --partition ${partition}` : '', present: before, saved: after }
   })
-  if (names.length === 0) return []
-  return [
-    `These guests have the callers and certificates of the backup again: ${names.join(', ')}. Review each with: isthmus guest read NAME`,
-  ]
 }
 
 /**

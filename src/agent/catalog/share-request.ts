@@ -68,6 +68,11 @@ export function demandReachableByGuests(
 ): void {
   for (const { peer } of callers.filter(each => tables.peering(each.peer).value?.guest))
     for (const service of services.filter(each => each !== '*')) {
+      const isUnknown = isTcp(service, tables) && tables.connectInstances(service).value.length === 0
+      if (isUnknown)
+        throw badRequest(
+          `cannot share ${service} with the guest ${peer}: it has no sidecar and no HTTP protocol. Check its name, or ${remedy}`,
+        )
       const problem = isTcp(service, tables)
         ? `it is a tcp service, and only HTTP can carry the name of a guest's caller to the sidecar. If it speaks HTTP or gRPC, ${remedy}; otherwise the partner needs a peering`
         : members.length > 0

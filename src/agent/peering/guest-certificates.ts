@@ -21,11 +21,11 @@ const refused = (text: string) => new MeshError('bad-request', text)
 const descriptions = new LRUCache<string, GuestCertificate>({
   max: 16_384,
   memoMethod(pem) {
-    const { fingerprint256, subject, validTo } = new X509Certificate(pem)
+    const { fingerprint256, subject, validFrom, validTo } = new X509Certificate(pem)
     // Node returns undefined for an empty subject.
     const Subject = (subject || '').replaceAll('\n', ', ')
-    const NotAfter = new Date(validTo).toISOString().replace('.000', '')
-    return { PEM: pem, Fingerprint: fingerprint256, Subject, NotAfter }
+    const [NotBefore, NotAfter] = [validFrom, validTo].map(each => new Date(each).toISOString().replace('.000', '')) as [string, string]
+    return { PEM: pem, Fingerprint: fingerprint256, Subject, NotBefore, NotAfter }
   },
 })
 
@@ -80,7 +80,7 @@ function parse(text: string, what: string): X509Certificate[] {
     try {
       const certificate = new X509Certificate(block)
       // These throw for an unknown key type and an invalid date.
-      void [certificate.publicKey, new Date(certificate.validTo).toISOString()]
+      void [certificate.publicKey, new Date(certificate.validFrom).toISOString(), new Date(certificate.validTo).toISOString()]
       return certificate
     } catch {
       throw refused(`${what} is damaged, or has a key of an unsupported type; ask the partner to send it again`)

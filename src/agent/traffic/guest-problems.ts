@@ -21,12 +21,13 @@ const maxRefusals = 64
 export function* guestProblems(scene: TrafficScene, by: Authorizer, namesServer: (name: string) => boolean): Generator<Found> {
   const { tables, nowMs } = scene
   const guests = new Map(by.allows('peering', 'read') ? guestsOf(tables).map(each => [each.name, each]) : [])
-  if (guests.size === 0) return
+  const isConfigured = by.allows('peering', 'read') && tables.configEntry('mesh', 'mesh').value?.guests?.certificate
+  if (guests.size === 0 && !isConfigured) return
   for (const each of guests.values()) yield* ofCredentials(each, nowMs)
   yield* ofRoots(tables, nowMs)
   const gateways = gatewaysOf(scene).filter(each => by.allows('service', 'read', each.service) && by.allows('node', 'read', each.node))
   yield* ofRefusals(gateways, guests)
-  yield* ofPresented(gateways, namedGuests([...guests.keys()]), nowMs)
+  yield* ofPresented(gateways, guests.size > 0 ? namedGuests([...guests.keys()]) : 'guests', nowMs)
   if (!by.allows('mesh', 'read')) return
   const exports = (tables.configEntry('exported-services', tables.partitionName).value?.services ?? []).flatMap(({ name, consumers }) =>
     consumers.flatMap(({ peer = '' }) => (guests.has(peer) ? { service: name, peer } : [])),
@@ -141,7 +142,13 @@ function* ofPresented(gateways: Gateway[], who: string, nowMs: number): Generato
     const { problem, notAfterMs, isUsable } = file
     const nodes = nodesOf(files.filter(each => each.problem === problem && each.notAfterMs === notAfterMs))
     const subject = `The certificate that the mesh gateway on ${nodes} presents to ${who}`
-    if (problem) yield { kind: 'certificate-source', severity: isUsable ? 'warning' : 'critical', text: `${subject} ${problem}.`, advice }
+    if (problem)
+      yield {
+        kind: 'guest-certificate',
+        severity: isUsable ? 'warning' : 'critical',
+        text: `${subject} ${problem}.${isUsable ? ' The previous one stays in use until that gateway restarts.' : ''}`,
+        advice,
+      }
     const leftMs = (notAfterMs ?? Infinity) - nowMs
     if (leftMs < warnsMs) yield { ...expiry(subject, leftMs), severity: leftMs > 0 ? 'warning' : 'critical', advice }
   }

@@ -1,31 +1,43 @@
 /** The steps of `why` that differ for a caller of a guest: its credentials replace the peering and its roots, and a gateway always terminates TLS. */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { guestHost, guestHostProblem } from '../names/guest-names.ts'
-import { nameKey } from '../names/service-name.ts'
+import { nameKey, someCaller } from '../names/service-name.ts'
 import type { Guest } from '../peering/guest.ts'
 import type { GatewayPlan } from '../plan/plan.ts'
 import type { ServiceName, WhyStep } from './why-report.ts'
 import type { WhyScene } from './why-scene.ts'
 
 export function guestCredentialStep({ service, peer }: ServiceName, guest: Guest, scene: WhyScene): WhyStep {
-  const caller = guest.callers.find(each => each.name === service)
-  const next = `isthmus guest update ${peer} --caller ${shellWord(`${service}=@FILE`)}`
-  if (caller === undefined) {
-    const known = guest.callers.map(each => each.name).join(', ') || 'none'
-    const text = `the guest ${peer} has no caller ${service}; its callers: ${known}`
+  const isAny = service === '*' || service === someCaller
+  const callers = guest.callers.filter(each => isAny || each.name === service)
+  const next = `isthmus guest update ${peer} --caller ${shellWord(`${isAny ? 'NAME' : service}=@FILE`)}`
+  if (callers.length === 0) {
+    const known = guest.callers.map(each => each.name).join(', ')
+    const text = known ? `the guest ${peer} has no caller ${service}; its callers: ${known}` : `the guest ${peer} has no callers`
     return { step: 'trust', state: 'failed', code: 'guest-refused', text, next }
   }
-  const certificates = scene.certificates([...caller.certificates, ...(caller.subjectAltNames.length > 0 ? guest.cas : [])])
-  const ways = [
-    ...(caller.certificates.length > 0 ? ['a pinned certificate'] : []),
-    ...caller.subjectAltNames.map(name => `${name} from the guest's CA`),
-  ]
-  const until = certificates
+  const [pins, names] = [callers.flatMap(each => each.certificates), callers.flatMap(each => each.subjectAltNames)]
+  const certificates = scene.certificates([...pins, ...(names.length > 0 ? guest.cas : [])])
+  const ways = [...(pins.length > 0 ? ['a pinned certificate'] : []), ...names.map(name => `${name} from the guest's CA`)]
+  const subject = `${isAny ? 'a caller' : service} is identified by ${ways.join(' or ')}`
+  const unexpired = certificates.filter(each => !each.expired)
+  const from = unexpired.map(each => each.notBefore).sort()[0]
+  if (from !== undefined && Date.parse(from) > scene.nowMs) {
+    const advice = 'wait until then, or have the partner set its clock and make a new certificate'
+    return {
+      step: 'trust',
+      state: 'failed',
+      code: 'certificate-not-yet-valid',
+      text: `${subject}, valid only from ${from}`,
+      certificates,
+      next: advice,
+    }
+  }
+  const text = `${subject}, valid until ${certificates
     .map(each => each.notAfter)
     .sort()
-    .at(-1)
-  const text = `${service} is identified by ${ways.join(' or ')}, valid until ${until}`
-  if (certificates.some(each => !each.expired)) return { step: 'trust', state: 'ok', text, certificates }
+    .at(-1)}`
+  if (unexpired.length > 0) return { step: 'trust', state: 'ok', text, certificates }
   return { step: 'trust', state: 'failed', code: 'certificate-expired', text, certificates, next }
 }
 

@@ -49,3 +49,6 @@ export const memberMeta = 'member'
 
 /** Consul's rule for local names of peers. */
 export const peerNamePattern = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/
+
+/** A placeholder service name, used in `why` queries where the caller does not matter. */
+export const someCaller = 'isthmus-check'

@@ -104,7 +104,7 @@ const definitions = {
     call: { flag: 'UF', cause: 'a certificate has expired', advice: checkCertificates },
   },
   'certificate-not-yet-valid': {
-    why: 'with `--live`: the certificate of a proxy is not valid yet, usually because a clock is wrong',
+    why: 'the certificate of a guest, or with `--live` that of a proxy, is not valid yet, usually because a clock is wrong',
     call: { flag: 'UF', cause: 'a certificate is not valid yet', advice: checkCertificates },
   },
   'wrong-identity': {

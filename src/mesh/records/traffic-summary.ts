@@ -147,6 +147,7 @@ export const problemKinds = [
   'certificate-expired',
   'gateway-down',
   'guest-unserved',
+  'guest-certificate',
   'peer-silent',
   'agent-lost',
   'proxy-down',

@@ -229,7 +229,7 @@ export function withoutPeer(entries: ShareEntries, all: readonly ServiceIntentio
   ]
 }
 
-const expiredMark = 'expired at '
+export const expiredMark = 'expired at '
 
 export function hasExpired({ action, description }: IntentionSource): boolean {
   return action === 'deny' && description?.startsWith(expiredMark) === true

@@ -3,6 +3,7 @@ import { negligibleSkewMs, type ClusterClock } from '../../lib/time/cluster-cloc
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import type { Resources } from '../../mesh/plan/plan.ts'
 import type { Intentions, Resource } from '../../mesh/snapshot/snapshot.ts'
+import { expiredMark } from '../../mesh/sharing/shares.ts'
 
 type Source = Intentions['sources'][number]
 
@@ -64,5 +65,6 @@ function byHostClock(source: Source, hostLeadMs: number): Source {
 }
 
 function denial(source: Source): Source {
-  return { ...source, action: 'deny', permissions: undefined, audit: undefined, expiresAt: undefined }
+  const description = `${expiredMark}${source.expiresAt}`
+  return { ...source, description, action: 'deny', permissions: undefined, audit: undefined, expiresAt: undefined }
 }

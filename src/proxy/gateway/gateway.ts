@@ -337,6 +337,9 @@ export class Gateway {
     readHello(client, this.#limits.peekMs, {
       refuse: (reason, received) => {
         if (received && !(client instanceof MuxStream)) this.#balancers.diagnose(client, received)
+        // A partner's own proxy sends no server name by default, and would otherwise fail without a trace here.
+        if (reason === 'no-server-name' && this.#plan!.self.guests)
+          this.#options.metrics.guests.refused('', 'it sent no TLS server name (SNI)')
         this.#refuse(client, reason)
       },
       found,

@@ -17,12 +17,11 @@ import { probeEndpoints } from '../why/endpoint-probe.ts'
 import { Causes } from './causes.ts'
 import { passingDespite, pathResults, type ServiceProbe } from './peer-paths.ts'
 import { failed, groupsOf, listed, ok, warning, type Result } from './result.ts'
+import { someCaller } from '../../../mesh/names/service-name.ts'
 
 const dayMs = 86_400_000
 const warnsMs = { backup: 7 * dayMs, share: 3 * dayMs }
 const probesAtOnce = 16
-/** A placeholder service name, used in `why` queries where the caller does not matter. */
-const someCaller = 'isthmus-check'
 
 const unchecked = (error: unknown) => [failed(`cannot be checked: ${messageOf(error)}`)]
 

@@ -20,7 +20,7 @@ type Flags = CredentialFlags & SettingsFlags & { format: string }
 const nameArgument = ['<name>', 'name of the guest'] as const
 const domainFlag = ['--domain <domain>', 'guests call SERVICE--GUEST.DOMAIN; point *.DOMAIN to the mesh gateways'] as const
 const notEnforced =
-  'The change is stored, but a gateway named above does not enforce it, so removed callers may still pass. Stop that gateway.'
+  'The change is stored, but a gateway has not confirmed it, so removed callers may still pass there. It applies the change as soon as it reaches a server; "isthmus check" shows whether it does. If you cannot wait, stop that gateway.'
 
 export function registerGuest(program: Command, context: CliContext): void {
   const guest = program.command('guest').description('Let partners without a mesh call shared services with client certificates')
@@ -148,7 +148,7 @@ async function convert(
     result.Shares.length === 0 ? ['The peer inherits no shares.'] : ['The peer inherits:', ...result.Shares.map(each => `  ${each}`)]
   if (result.PeeringToken === undefined) return say(context, [...lines, 'Dry run: nothing was changed.'].join('\n'))
   const next = 'The client certificates work until the partner runs "isthmus peering establish" with this token, and then end at once.'
-  context.stderr.write(`${[...lines, next].join('\n')}\n`)
+  context.stderr.write(`${[...lines, next, ...(result.Warnings ?? []).map(each => `Warning: ${each}`)].join('\n')}\n`)
   say(context, result.PeeringToken)
 }
 

@@ -72,6 +72,8 @@ function callStep(curl: string, name: string, guest: GuestView | undefined, { Do
   return [
     'Call the services. A refused call gets status 403 with the reason, and a call over your quota gets 429.',
     ...urls.map(url => `${curl} ${url}/`),
+    '#    Send the host name both as the TLS server name (SNI) and as Host. A proxy needs settings for that:',
+    '#      nginx: proxy_ssl_server_name on;   HAProxy: sni str(NAME), check-sni NAME, and http-request set-header Host NAME',
     ...(gateway ? [`#    If the name does not resolve yet, add: --connect-to ::${host}:${gateway.port}`] : []),
   ]
 }

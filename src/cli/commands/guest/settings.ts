@@ -1,11 +1,13 @@
 /** Reads guests and their settings from the agent, and writes the settings for `guest configure`. */
 import { isAbsolute } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { guestsPath, type GuestList, type GuestView } from '../../../wire/guests.ts'
 import { say, type AgentCall } from '../../command.ts'
 import { editEntry } from '../../edit-entry.ts'
+import { completeSummary } from '../top/top.ts'
 
 export interface SettingsFlags {
   domain?: string
@@ -15,6 +17,9 @@ export interface SettingsFlags {
 
 /** The name of the `file-system-certificate` that `--cert-file` writes. */
 const certificateName = 'guests'
+
+/** Time for a gateway to load the files and send its next report. */
+const reportMs = 3000
 
 export function readGuests(client: AgentClient, name?: string): Promise<GuestList> {
   return doing('reading guests', client.json<GuestList>('GET', guestsPath, { query: name ? { name } : {} }))
@@ -51,4 +56,13 @@ export async function configure({ client, flags, context }: AgentCall<SettingsFl
   if (now.Domain === '') return say(context, 'Guests have no domain yet. Set it with: isthmus guest configure --domain DOMAIN')
   say(context, `Domain:       ${now.Domain}\nDNS record:   *.${now.Domain} must lead to ${now.Gateways.join(', ') || 'the mesh gateways'}`)
   say(context, `Certificate:  ${now.Certificate ? `file-system-certificate/${now.Certificate}` : "issued by the cluster's CA"}`)
+  if (now.Certificate && Object.keys(given).length > 0) await demandUsableFiles(client)
+}
+
+/** Only the gateways can read the files. They report the result with their traffic, about once a second. */
+async function demandUsableFiles(client: AgentClient): Promise<void> {
+  await delay(reportMs)
+  const { summary } = await doing('asking the gateways', completeSummary(client, { limit: 1000 }))
+  const problems = summary.problems.filter(each => each.kind === 'guest-certificate')
+  if (problems.length > 0) throw new UserError(`${problems.map(each => each.text).join('\n')}\n${problems[0]!.advice}`)
 }

@@ -34,17 +34,23 @@ export function topLines(summary: TrafficSummary, layout: Layout): Line[] {
   return [{ text: visible(title) }, ...parts.flatMap(lines => (lines.length === 0 ? [] : [{ text: '' }, ...lines]))]
 }
 
+const maxGuestRefusals = 3
+
 function problemLines({ problems, omitted, complete }: TrafficSummary, { width, maxProblems }: Layout): Line[] {
   if (problems.length === 0) return [{ text: complete ? 'No problems.' : 'No problems so far.' }]
-  const listed = problems.slice(0, maxProblems)
+  // Anyone can cause refusals of guests, so they must not fill the screen.
+  const surplus = new Set(problems.filter(each => each.kind === 'guest-refused').slice(maxGuestRefusals))
+  const listed = problems.filter(each => !surplus.has(each)).slice(0, maxProblems)
   const lines = listed.flatMap(({ severity, text, advice }) =>
     wrapped(`${text} ${advice}`, width - 10).map((part, i) => ({
       text: (i === 0 ? severity.toUpperCase() : '').padEnd(10) + part,
       style: severity,
     })),
   )
-  const more = problems.length - listed.length + omitted.problems
-  return more === 0 ? lines : [...lines, { text: `and ${more} more: ${listed.length < problems.length ? 'press p' : 'raise --limit'}` }]
+  if (surplus.size > 0) lines.push({ text: `and ${surplus.size} more causes of refused guests: see isthmus check`, style: 'warning' })
+  const hidden = problems.length - surplus.size - listed.length
+  const more = hidden + omitted.problems
+  return more === 0 ? lines : [...lines, { text: `and ${more} more: ${hidden > 0 ? 'press p' : 'raise --limit'}` }]
 }
 
 function peerLines({ peers }: TrafficSummary, { width }: Layout): Line[] {

@@ -23,6 +23,7 @@ import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { rowsOf } from './shares.ts'
+import { decodeToken } from '../../../../mesh/peering/peering-token.ts'
 
 const texts = { prefix: 'Request decode failed' }
 
@@ -83,9 +84,14 @@ async function put(call: Call): Promise<Reply> {
   await agent.peerings.putGuest(name, guest, casOf(call))
   const shares = sharesByPeer(call).get(name) ?? []
   const inherited = isNew ? shares.filter(row => row.Exported).map(shareLine) : []
+  const view = viewOf(tables.peering(name).value!, shares, call)
+  const early = [...view.CAs, ...view.Callers.flatMap(each => each.Certificates)].filter(each => Date.parse(each.NotBefore) > Date.now())
   return json({
-    Guest: viewOf(tables.peering(name).value!, shares, call),
-    Warnings: inherited.map(line => `an earlier share with the name ${name} applies to this guest: ${line}`),
+    Guest: view,
+    Warnings: [
+      ...inherited.map(line => `an earlier share with the name ${name} applies to this guest: ${line}`),
+      ...early.map(each => `the certificate ${each.Fingerprint} is refused until ${each.NotBefore}; the partner's clock may be ahead`),
+    ],
     Access: await reportAccess(call, { concerned: { services: [], meshGateways: true } }),
   } satisfies GuestResult)
 }
@@ -113,7 +119,16 @@ async function convert(call: Call): Promise<Reply> {
     )
   }
   const request = { peerName: name, ...(serverExternalAddresses && { serverExternalAddresses }) }
-  return json({ Shares, PeeringToken: await call.agent.peerings.generateToken(request, { convertsGuest: true }) } satisfies ConvertResult)
+  const PeeringToken = await call.agent.peerings.generateToken(request, { convertsGuest: true })
+  const isThroughGateways = call.unfiltered.configEntry('mesh', 'mesh').value?.peering?.peerThroughMeshGateways
+  const decoded = decodeToken(PeeringToken)
+  const Warnings =
+    isThroughGateways || serverExternalAddresses || !decoded.ok
+      ? []
+      : [
+          `with this token the partner must also reach the servers, at ${decoded.token.serverAddresses.join(', ')}. To use only the gateway's port, set Peering.PeerThroughMeshGateways in the mesh entry, and repeat this command`,
+        ]
+  return json({ Shares, PeeringToken, Warnings } satisfies ConvertResult)
 }
 
 function shareLine({ Service, Caller, Peer, Access, Limits, ExpiresAt }: ShareRow): string {

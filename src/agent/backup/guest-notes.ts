@@ -1,0 +1,55 @@
+/** Describes what a restore changes for guests. A removed certificate may have leaked, and a partner does not learn that its new one has stopped working. */
+import { X509Certificate } from 'node:crypto'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import type { Guest } from '../../mesh/peering/guest.ts'
+
+/** A peering that has not ended, before and after the restore. */
+export interface RestoredPeering {
+  name: string
+  /** Empty, or the flag that selects its partition, with a leading space. */
+  flag: string
+  present: { guest?: Guest | undefined } | undefined
+  saved: { guest?: Guest | undefined } | undefined
+}
+
+const maxNamed = 10
+
+export function guestNotes(peerings: readonly RestoredPeering[]): string[] {
+  const removed = peerings.filter(({ present, saved }) => present?.guest && !saved).map(each => each.name)
+  const notes = peerings.flatMap(each => [...notesOf(each)])
+  return [
+    ...(removed.length > 0 ? [`These guests are not in the backup, so their calls now fail: ${listed(removed)}. Create them again.`] : []),
+    ...notes.slice(0, maxNamed),
+    ...(notes.length > maxNamed ? [`${notes.length - maxNamed} more credentials of guests have changed; see: isthmus audit`] : []),
+  ]
+}
+
+function* notesOf({ name, flag, present, saved }: RestoredPeering): Generator<string> {
+  if (!saved?.guest || !present) return
+  if (!present.guest) {
+    yield `The peer ${name} is a guest again: its peering fails, and its client certificates work. To repeat the conversion: isthmus guest convert ${name}${flag}`
+    return
+  }
+  const [before, after] = [credentialsOf(present.guest), credentialsOf(saved.guest)]
+  for (const [value, what] of after)
+    if (before.get(value) !== what)
+      yield `Open again: ${what} of the guest ${name}, as in the backup. To end it: isthmus guest update ${name} --remove ${shellWord(value)}${flag}`
+  const lost = [...before].filter(([value, what]) => after.get(value) !== what).map(([value, what]) => `${what} (${value.slice(0, 40)})`)
+  if (lost.length > 0) yield `The guest ${name} is now refused with ${listed(lost)}. To add it again: isthmus guest update ${name}${flag}`
+}
+
+/** Returns a description of each credential, by the value that `guest update --remove` accepts for it. */
+function credentialsOf({ cas, callers }: Guest): Map<string, string> {
+  const fingerprint = (pem: string) => new X509Certificate(pem).fingerprint256
+  return new Map([
+    ...cas.map(pem => [fingerprint(pem), 'a CA'] as const),
+    ...callers.flatMap(({ name, certificates, subjectAltNames }) => [
+      ...certificates.map(pem => [fingerprint(pem), `a certificate of ${name}`] as const),
+      ...subjectAltNames.map(each => [each, `a name of ${name}`] as const),
+    ]),
+  ])
+}
+
+function listed(items: readonly string[]): string {
+  return `${items.slice(0, maxNamed).join(', ')}${items.length > maxNamed ? ` and ${items.length - maxNamed} more` : ''}`
+}

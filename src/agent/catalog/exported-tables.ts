@@ -2,6 +2,7 @@
  * A read view of the caller's own partition in which instance lookups return the instances that another partition exports to it. The view
  * omits details that reveal other services of the exporter: an instance's upstreams, its proxy settings and the requests of its checks.
  */
+import { asExported } from './partition-exports.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import type { ForeignTables } from './foreign-tables.ts'
@@ -41,21 +42,13 @@ export class ExportedTables extends VisibleTables {
         `no partition ${this.#exporter.partition} exports ${JSON.stringify(service)} to ${this.#own}; ask its operator for that`,
       )
     const { value, index, topics } = read()
-    return { value: value.map(asExported), index, topics: [...topics, ...exported.topics] }
+    return { value: value.map(shownAsExported), index, topics: [...topics, ...exported.topics] }
   }
 }
 
 const shown = new WeakMap<CheckServiceNode, CheckServiceNode>()
 
-function asExported(instance: CheckServiceNode): CheckServiceNode {
-  let found = shown.get(instance)
-  if (found) return found
-  const { destinationServiceName, destinationServiceId } = instance.service.proxy
-  found = {
-    node: instance.node,
-    service: { ...instance.service, proxy: { destinationServiceName, destinationServiceId, mode: '', meshGateway: {}, expose: {} } },
-    checks: instance.checks.map(check => ({ ...check, notes: '', output: '', definition: {} })),
-  }
-  shown.set(instance, found)
-  return found
+function shownAsExported(instance: CheckServiceNode): CheckServiceNode {
+  if (!shown.has(instance)) shown.set(instance, asExported(instance))
+  return shown.get(instance)!
 }

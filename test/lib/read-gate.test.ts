@@ -121,7 +121,7 @@ t.test('a raw socket that is released keeps its held bytes', options, async t =>
 t.test('TLS over a stream in memory loses no read when its scheduler has no time', options, async t => {
   const { cert, key } = issue('server')
   const [clientEnd, serverEnd] = socketPair()
-  const server = new TLSSocket(serverEnd as Socket, { isServer: true, cert, key })
+  const server = new TLSSocket(serverEnd, { isServer: true, cert, key })
   const client = connect({ socket: clientEnd, rejectUnauthorized: false })
   t.teardown(() => [client, server].forEach(each => each.on('error', () => {}).destroy()))
   await once(server, 'secure')

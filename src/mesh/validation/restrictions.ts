@@ -34,7 +34,13 @@ export function keepRestrictions(stored: ConfigEntry | undefined, entry: ConfigE
     return { ...entry, rateLimits: stored.rateLimits }
   if (entry.kind !== 'service-intentions') return entry
   const before = new Map(sourcesOf(stored).map(each => [keyOf(each), each]))
-  return { ...entry, sources: entry.sources.map(each => keptSource(stored && before.get(keyOf(each)), each)) }
+  // Two sources may differ only in case. Each must then keep its own expiry and limits.
+  const storedOf = (source: IntentionSource) => {
+    const found = stored && before.get(keyOf(source))
+    if (!found || found.name === source.name) return found
+    return sourcesOf(stored).find(each => each.name === source.name && keyOf(each) === keyOf(source)) ?? found
+  }
+  return { ...entry, sources: entry.sources.map(each => keptSource(storedOf(each), each)) }
 }
 
 function keptSource(before: IntentionSource | undefined, source: IntentionSource): IntentionSource {

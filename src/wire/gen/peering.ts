@@ -46,7 +46,7 @@ export interface RemoteInfo {
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
-/** Roots of the sender; the receiver verifies services and servers against them (7.6). */
+/** Roots of the sender; the receiver verifies services and servers against them. */
 export interface PeeringTrustBundle {
   TrustDomain: string;
   PeerName: string;
@@ -58,7 +58,7 @@ export interface PeeringTrustBundle {
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
-/** Where the acceptor can be dialled (7.7). */
+/** Where the acceptor can be dialled. */
 export interface PeeringServerAddresses {
   Addresses: string[];
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;

@@ -41,7 +41,7 @@ export interface ReplicationMessage {
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
-/** First message of a dialer (5.1). */
+/** First message of a dialer. */
 export interface ReplicationMessage_Open {
   PeerID: string;
   StreamSecretID: string;
@@ -49,7 +49,7 @@ export interface ReplicationMessage_Open {
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
-/** Subscribes, or acknowledges a Response: with Error it refuses (5.3). */
+/** Subscribes, or acknowledges a Response: with Error it refuses. */
 export interface ReplicationMessage_Request {
   PeerID: string;
   ResponseNonce: string;
@@ -58,7 +58,7 @@ export interface ReplicationMessage_Request {
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
-/** One resource. Deleting is an upsert with an empty value (5.4). */
+/** One resource. Deleting is an upsert with an empty value. */
 export interface ReplicationMessage_Response {
   Nonce: string;
   ResourceURL: string;
@@ -68,17 +68,17 @@ export interface ReplicationMessage_Response {
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
-/** The sender deleted this peering (9.2). */
+/** The sender deleted this peering. */
 export interface ReplicationMessage_Terminated {
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
-/** Sent every 15 s; nothing else proves life (5.5). */
+/** Sent every 15 s; nothing else proves life. */
 export interface ReplicationMessage_Heartbeat {
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
-/** Detail of a status; a Raft address, of no use to a dialer (6.3). */
+/** Detail of a status; a Raft address, of no use to a dialer. */
 export interface LeaderAddress {
   address: string;
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;

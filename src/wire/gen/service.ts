@@ -258,7 +258,7 @@ export interface ServiceAddress {
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
-/** What an importer needs to dial a service through a mesh gateway (7.4). */
+/** What an importer needs to dial a service through a mesh gateway. */
 export interface PeeringServiceMeta {
   SNI: string[];
   SpiffeID: string[];

@@ -26,7 +26,8 @@ t.test('the first call after ready() of both sidecars succeeds', async t => {
   t.teardown(() => Promise.all(sidecars.map(each => each.close())))
   await Promise.all(sidecars.map(each => each.ready()))
   const answer = await fetch(`http://127.0.0.1:${port}/hello`)
-  t.same([answer.status, await answer.text()], [200, 'api answers /hello'])
+  t.same(answer.status, 200, 'the call succeeds')
+  t.same(await answer.text(), 'api answers /hello', 'the app has answered it')
 })
 
 t.test('a proxy without a logger has one of its own', async t => {

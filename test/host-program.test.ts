@@ -39,7 +39,8 @@ t.test("an app's instrumentation of node:http sees no request of ours", async t 
     await (await fetch('http://127.0.0.1:${upstream}')).text()
     await sidecar.close()
     await agent.close()`
-  t.same([await output(source), collector.spans.length], ['', 1])
+  t.same(await output(source), '', 'the program prints nothing')
+  t.same(collector.spans.length, 1, 'its span is sent')
 })
 
 t.test("if lmdb's binary does not load, the agent names the remedy, and the library still loads", async t => {

@@ -7,8 +7,8 @@ import { isNothingAnswers } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
 
 /**
- * How long to retry. This covers an agent that starts at the same time, and keeps the proxy from failing so fast that a process supervisor
- * stops restarting it.
+ * How long to retry. The wait lets an agent that was started together with the proxy come up. It also keeps the proxy from failing so fast
+ * that a process supervisor stops restarting it.
  */
 const patienceMs = 10_000
 const pauseMs = 250

@@ -55,8 +55,9 @@ function javaProxy(scheme: 'http' | 'https', env: Environment): FormerProxy | un
 }
 
 /**
- * Names the HTTP proxy ports that the sidecar must open, each with the proxy that its clients used before. A request does not show which
- * setting sent it to the sidecar, so each kind of client gets its own port. If no client had a proxy, one port serves all.
+ * Returns the HTTP proxy ports that the sidecar must open. Each port's name maps to the proxy that its clients use without `isthmus run`. A
+ * request does not show which setting sent it to the sidecar, so each kind of client gets its own port. If no client had a proxy, one port
+ * serves all.
  */
 export function proxyPorts(env: Environment): Map<string, FormerProxy | undefined> {
   const all = Object.entries(formerProxiesOf(env))
@@ -75,7 +76,7 @@ export function proxyEnvironment(
   const former = formerProxiesOf(env)
   const port = (client: Client) => portOf(`${client} proxy`) ?? portOf('http proxy')!
   const url = (client: Client) => `http://${hostPort(host, port(client))}`
-  // A client keeps its former proxy if the sidecar cannot forward to it because of its protocol.
+  // A client keeps using its former proxy directly if the sidecar does not support that proxy's protocol.
   const keeps = (client: Client) => former[client] !== undefined && former[client].server === undefined
   const bypassed = (list = '') => [...new Set([...withoutMeshNames(list.split(/[\s,|]+/), place), ...loopback])]
   const noProxy = bypassed(env['no_proxy'] || env['NO_PROXY']).join(',')

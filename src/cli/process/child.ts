@@ -76,7 +76,8 @@ export class Child {
       return end
     })
     if (typeof stdin === 'string') return
-    // The program may not read its input. Without a free file descriptor there is no stream, and the error event follows.
+    // Ignore write errors, because the program may not read its input. If this process is out of file descriptors, `child.stdin` is
+    // missing, and the child's `error` event reports the failure.
     child.stdin?.on('error', () => undefined)
     child.stdin?.end(stdin.text)
   }
@@ -110,8 +111,9 @@ export class Child {
   }
 
   /**
-   * Forwards a signal to the program only, which decides what its workers get. SIGINT and SIGQUIT go to the whole group, as they would from
-   * a terminal, because a shell ignores them while it waits. With the `shell` option, all signals go to the whole group.
+   * Forwards a signal to the program only, and lets the program decide whether to signal its own children. SIGINT and SIGQUIT go to the
+   * whole process group, as they would from a terminal, because a shell ignores them while it waits for a command. With the `shell` option,
+   * all signals go to the whole group.
    */
   forward(signal: NodeJS.Signals): void {
     if (this.#isInShell || signal === 'SIGINT' || signal === 'SIGQUIT') this.kill(signal)
@@ -149,7 +151,7 @@ function signalGroup(leader: number, signal: NodeJS.Signals | 0): boolean {
   }
 }
 
-/** Resolves when the group is empty, or when only zombies are left for 3 s. */
+/** Resolves when the process group is empty, or has contained only zombies for 3 s. */
 async function groupEnded(leader: number | undefined): Promise<void> {
   if (!hasGroups || leader === undefined) return
   let endedAtMs: number | undefined

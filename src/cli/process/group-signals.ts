@@ -1,6 +1,6 @@
 /**
- * Distinguishes a keyboard signal, which the whole process group gets, from a signal sent to this process alone. Only the latter may be
- * forwarded to a program in the same group, because many programs quit at once on a second SIGINT.
+ * Distinguishes a keyboard signal, which the whole process group gets, from a signal sent to this process alone. A keyboard signal must not
+ * be forwarded to a program in the same group: that program already has it, and many programs quit at once on a second SIGINT.
  */
 import { spawn } from 'node:child_process'
 import { closeSync, constants, openSync } from 'node:fs'

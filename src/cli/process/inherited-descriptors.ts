@@ -1,7 +1,7 @@
 /**
  * Finds the file descriptors above 2 that this process inherited, so that a command such as `isthmus run` can pass them to its program.
- * Node marks them close-on-exec like its own descriptors, so they are recognized by what they refer to. This works only on Linux, which
- * shows that in /proc.
+ * Node marks inherited descriptors close-on-exec like its own, so that flag does not tell them apart. Node's own are recognized by what
+ * they refer to instead. This works only on Linux, where /proc shows the target of each descriptor.
  */
 import { constants, fstatSync, readdirSync, readFileSync, readlinkSync } from 'node:fs'
 
@@ -10,12 +10,12 @@ interface Open {
   /** What the descriptor refers to: a path, or a text such as `pipe:[1234]`. */
   target: string
   isBlocking: boolean
-  /** Close-on-exec is set. */
+  /** True if the close-on-exec flag is set. */
   isMarked: boolean
 }
 
 const closeOnExec = 0o2_000_000
-/** At start-up, Node marks all descriptors up to this number close-on-exec, and higher ones only up to the first unused number. */
+/** At start-up, Node sets close-on-exec on all descriptors up to this number. Above it, Node continues until it meets an unused number. */
 const lastAlwaysMarked = 15
 
 /** Must be called before this process opens a file, a socket or a standard stream. */
@@ -24,7 +24,8 @@ export function inheritedDescriptors(): number[] {
   const own = new Set(ownPipes(all))
   // The IPC channel to a parent such as pm2 also belongs to Node.
   const channel = (process.channel as { fd?: number } | undefined)?.fd
-  // A descriptor above those that Node opened at start-up is close-on-exec only if this process opened it, such as in a preloaded module.
+  // Node's start-up sets close-on-exec only up to `lastOfStart`. A higher descriptor with that flag was therefore opened by this process,
+  // for example by a preloaded module.
   const lastOfStart = Math.max(lastAlwaysMarked, ...all.filter(isOfEventLoop).map(({ fd }) => fd))
   const isOwn = (each: Open) =>
     each.fd === channel || isOfEventLoop(each) || own.has(each.target) || (each.isMarked && each.fd > lastOfStart)

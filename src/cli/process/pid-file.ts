@@ -1,6 +1,6 @@
 /**
- * Writes and removes the pid file of a service. The file is replaced atomically, and removed only by the process that it names. Only a
- * regular file is replaced, never a device or a directory; a symbolic link to a file stays a link.
+ * Writes and removes the pid file of a service. The file is replaced atomically, and a process removes it only if it contains that
+ * process's own ID. Only a regular file is replaced, never a device or a directory; a symbolic link to a file stays a link.
  */
 import { existsSync, readFileSync, rmSync, realpathSync, statSync } from 'node:fs'
 import { messageOf } from '../../lib/errors.ts'
@@ -35,7 +35,7 @@ export class PidFile {
     this.#ifOwn(target => rmSync(target))
   }
 
-  /** Restores the former content. Call it if this process failed to start: the process that the file named may still be running. */
+  /** Restores the file's former content. Call this after a failed start, because the process with the former ID may still be running. */
   restore(): void {
     this.#ifOwn(target => (this.#former === undefined ? rmSync(target) : replaceFile(target, this.#former, fileMode)))
   }

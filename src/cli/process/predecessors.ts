@@ -1,7 +1,7 @@
 /**
- * Stops the old processes that are still draining after hot restarts. Each old process gives its successor a pipe on which it can be told
- * to stop. The pipe is passed on with the listening sockets until that process exits. A signal would not work: process IDs are reused, and
- * a second signal after systemd's would cut the drain short.
+ * Stops the old processes that are still draining after hot restarts. Each old process gives its successor a pipe on which it listens for a
+ * stop request. Every further hot restart hands the pipe on with the listening sockets, until the old process exits. A signal would not
+ * work: process IDs are reused, and a second signal after systemd's would cut the drain short.
  */
 import { randomUUID } from 'node:crypto'
 import { Socket } from 'node:net'

@@ -6,7 +6,10 @@ import { readFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
 
-/** Returns at least 1. The quota is rounded down, because one worker more than it allows would get all workers throttled. */
+/**
+ * Returns the number of usable processors, at least 1. The CPU quota is rounded down, because one worker more than the quota allows would
+ * get all workers throttled.
+ */
 export function usableProcessors(root = '/', processors = availableParallelism()): number {
   return Math.max(1, Math.min(processors, Math.floor(quotaOf(root))))
 }
@@ -22,7 +25,7 @@ function quotaOf(root: string): number {
     const isV2 = controllers === ''
     if (!isV2 && !controllers.split(',').includes('cpu')) continue
     for (const { at, from } of mountsOf(mounts, isV2)) {
-      // Inside a container, a mount may show only the part of the tree below `from`.
+      // Inside a container, a mount may show only the cgroups below `from`, so make the path relative to `from`.
       const own = from !== '/' && (path === from || path.startsWith(`${from}/`)) ? path.slice(from.length) : path
       for (const folder of upwards(own)) quota = Math.min(quota, limitIn(join(root, at, folder), isV2))
     }
@@ -39,7 +42,7 @@ function limitIn(folder: string, isV2: boolean): number {
   return share > 0 ? share : Infinity
 }
 
-/** Mount points of the cgroup file system, and the group that each shows as its root. */
+/** Returns each mount point (`at`) of the cgroup file system, with the cgroup that is mounted there (`from`). */
 function mountsOf(mountinfo: string, isV2: boolean): { at: string; from: string }[] {
   return mountinfo.split('\n').flatMap(line => {
     const [before = '', after = ''] = line.split(' - ')

@@ -117,7 +117,7 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
         ? await Supervisor.start({ count: flags.workers, inherited, sockets, admin: flags.admin, report, refusesCallers, logger })
         : await job.start(sockets, flags.admin, logger, refusesCallers)
     let ending = false
-    // A successor that is stopped before it serves leaves the registration to its predecessor.
+    // A successor owns the registration only once it serves. If it is stopped earlier, it must not deregister its predecessor's service.
     let ownsRegistration = !isSuccessor
     const serving = new AbortController()
     registration?.hurry?.('proxy', serving.signal)
@@ -126,9 +126,11 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
       serving.abort()
       ownsRegistration = true
       pidFile.write()
-      // Write this like a log line, which is dropped if the reader has stalled. A queued write would keep the process from exiting.
+      // Use `LogOutput`, which drops the line if the reader of standard output has stalled. A queued write would keep the process from
+      // exiting.
       new LogOutput(1).write(visibleLines(`==> ${job.name} is running${proxy.admin ? `, admin on port ${proxy.admin.port}` : ''}\n`))
-      // Notify the service manager before the predecessor may exit. Otherwise it would treat that exit as the end of the service.
+      // Notify the service manager before the predecessor is allowed to exit. Otherwise the manager would treat that exit as the end of the
+      // service.
       await manager.ready(`${job.name} is ready`)
       reportReady(isSuccessor)
       if (isSuccessor) job.tookOver?.()
@@ -192,7 +194,7 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
   await untilSignal(start, { isService: true })
 }
 
-/** The default is shown as a duration in the help, because a bare number is read as seconds. */
+/** Declares a flag for a drain time. The help shows the default with a unit, because a bare number would mean seconds. */
 export function drainOption(flags: string, what: string, defaultMs: number): Option {
   return new Option(flags, what).argParser(drainTime).default(defaultMs, formatDuration(defaultMs))
 }

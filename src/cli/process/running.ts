@@ -1,6 +1,6 @@
 /**
- * Runs a command until a signal asks it to end: SIGTERM, SIGINT or SIGQUIT. For services, SIGHUP reloads the configuration, and SIGUSR1, which log rotation
- * may send, is ignored; by default Node would open its debugger.
+ * Runs a command until it gets SIGTERM, SIGINT or SIGQUIT. A service also reloads its configuration on SIGHUP, and ignores SIGUSR1. Log
+ * rotation may send SIGUSR1, on which Node would by default open its debugger.
  */
 import { endSignals } from './interruption.ts'
 

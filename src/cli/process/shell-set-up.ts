@@ -1,6 +1,6 @@
 /**
- * Passes inherited state that Node cannot pass on, LISTEN_PID and an ignored SIGHUP, to the program of `isthmus run`. A shell sets that
- * state and then execs the program.
+ * Passes two inherited settings to the program of `isthmus run`: LISTEN_PID, and that SIGHUP is ignored. Node cannot pass these on itself,
+ * so a shell sets them and then execs the program.
  */
 import { constants, readFileSync, readlinkSync } from 'node:fs'
 import type { CliContext } from '../context.ts'
@@ -15,8 +15,8 @@ export function withShellSetUp(args: readonly string[], { env }: CliContext): re
 }
 
 /**
- * Node does not reveal that SIGHUP was ignored at its start, so this looks for another trace of nohup: it replaces a terminal on standard
- * input with /dev/null, opened write-only.
+ * Detects nohup by its effect on standard input: nohup replaces a terminal there with /dev/null, opened write-only. Node does not reveal
+ * whether SIGHUP was ignored when it started.
  */
 function isUnderNohup(): boolean {
   try {

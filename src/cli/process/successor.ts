@@ -15,7 +15,10 @@ export type Role = 'first' | 'successor' | 'worker' | 'orphan'
 
 export const successorLimits = {
   readyMs: 30_000,
-  /** Time allowed per listening socket. This raises the limit above `readyMs` for a process with many sidecars. */
+  /**
+   * Time that a successor may take to become ready, per listening socket. For a process with many sidecars, the total exceeds `readyMs` and
+   * replaces it.
+   */
   readyPerSocketMs: 500,
   /** Time between SIGTERM and SIGKILL for a failed successor. */
   endMs: 5000,
@@ -25,7 +28,7 @@ const roleVariable = 'ISTHMUS_PROCESS'
 
 /**
  * Reads the role of this process and removes it from the environment. An `orphan` is a worker whose supervisor exited while the worker was
- * starting. It must exit, because in the role `first` it would start workers of its own.
+ * starting. An orphan must exit: if it ran in the role `first`, it would start workers of its own.
  */
 export function takeRole(env: Record<string, string | undefined>, hasParent: boolean): Role {
   const role = env[roleVariable]
@@ -76,8 +79,8 @@ export function endsWithContainer(
 
 /**
  * Starts the successor of a hot restart. Set `isManaged` under systemd: the successor is then orphaned, so that it becomes systemd's own
- * child. Only then does systemd wait for the old main process to exit, instead of killing it. `onStop` is called when the successor, or a
- * later one, is stopped.
+ * child. Only then does systemd wait for the old main process to exit, instead of killing it. `onStop` is called when the successor, or the
+ * successor of a later hot restart, is stopped.
  */
 export function startSuccessor(
   sockets: ReadonlyMap<string, number>,

@@ -25,10 +25,12 @@ export const supervisorLimits = {
   /** The restart backoff is reset if the worker ran longer than this. */
   longMs: 30_000,
   answerMs: 1000,
-  /** Replaces the timeout `answerMs` if the workers run several sidecars, which may have thousands of metric series to report. */
+  /**
+   * Timeout for a worker's response if the workers run several sidecars, which may have thousands of metric series. It replaces `answerMs`.
+   */
   sharedAnswerMs: 5000,
   healthWatchMs: 250,
-  /** Maximum number of connections queued for the first worker. Beyond that, the oldest is closed. */
+  /** Maximum number of connections queued for the first worker. When the queue is full, the oldest connection is closed. */
   maxPassed: 1024,
 } as const
 
@@ -127,7 +129,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     for (const worker of this.#workers.values()) send(worker, { isRestarting })
   }
 
-  /** Needs no drain time, because each worker reads that from its own flags. */
+  /** Drains the workers. There is no parameter for the drain time, because each worker reads it from its own flags. */
   async drain(): Promise<void> {
     await this.#end('drain')
   }
@@ -155,7 +157,8 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     this.#ending = how
     const others = [...this.#workers.values()].filter(({ index }) => index !== 1)
     for (const worker of others) send(worker, { end: how })
-    // Messages arrive in order, so once the other workers have responded, the first worker has every connection that they passed to it.
+    // Stop the first worker last, because the others pass connections to it. The question is only a barrier: messages arrive in order, so
+    // once the other workers have responded, the first worker has every connection that they passed on.
     await Promise.all(others.map(worker => this.#ask(worker, 'notReady', undefined)))
     const first = this.#workers.get(1)
     if (first) send(first, { end: how })
@@ -254,8 +257,8 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
   }
 
   /**
-   * Sends the queued connections to the first worker once all workers are ready. In a hot restart, the first worker gets its reverse
-   * sessions (the connections that gateways behind NAT open) only then.
+   * Sends the first worker the connections that other workers have passed on for it, but only once all workers are ready. In a hot restart,
+   * the first worker gets its reverse sessions (the connections that gateways behind NAT open) no earlier than that.
    */
   #relayPassed(): void {
     const first = this.#workers.get(1)
@@ -292,7 +295,10 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     }
   }
 
-  /** Handles the result of a bind. The waiting workers get the socket; without a `handle` the bind failed, and the next of them tries. */
+  /**
+   * Handles the result of a worker's attempt to bind a socket. On success, the waiting workers get the socket. If the bind failed, `handle`
+   * is undefined, and the next waiting worker is asked to bind.
+   */
   #bound(name: string, handle: Handle | undefined): void {
     if (handle) {
       this.#drop(name)

@@ -60,7 +60,7 @@ export async function runWorker(
   const leave = new Promise<() => Promise<void> | undefined>(resolve => {
     const drain = () => resolve(() => proxy?.drain(drainMs))
     process.on('SIGTERM', drain)
-    // The supervisor has ended: release the ports for the next one.
+    // The supervisor has exited. Release the ports, so that a new supervisor can bind them.
     process.on('disconnect', () => resolve(() => proxy?.handOver(drainMs)))
     process.on('message', (message: ToWorker, handle: unknown) => {
       if ('granted' in message) sockets.granted(message, handle)
@@ -79,7 +79,7 @@ export async function runWorker(
     // The proxy was closed before it became ready.
     () => undefined,
   )
-  // A stop request shortens the longer drain of a hot restart.
+  // A worker that is already draining still obeys the supervisor's `handOver` request, which shortens the longer drain of a hot restart.
   await Promise.race([leave.then(drain => drain()), handOver.then(() => proxy.handOver(handOverMs))])
   await proxy.close()
   // The IPC channel would keep the process alive.

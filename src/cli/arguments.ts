@@ -39,8 +39,8 @@ export function normaliseArguments(args: readonly string[], program: Command): s
 }
 
 /**
- * Inserts `--` before the positional arguments if one begins with a dash. A dash on the first argument does not count, so that commander
- * reports it as an unknown flag. `forced` means that the user wrote `--`, which is then always kept.
+ * Inserts `--` before the positional arguments if one of them begins with a dash. The first argument is not checked, so that commander
+ * reports a dash there as an unknown flag. `forced` means that the user wrote `--`, which is then always kept.
  */
 function separated(operands: string[], forced: boolean): string[] {
   const dashed = operands.slice(forced ? 0 : 1).some(each => each.startsWith('-') && each !== '-')

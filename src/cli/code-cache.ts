@@ -117,7 +117,7 @@ function writeCache(folder: Folder, name: string, sourceSum: number, script: Scr
   const partial = join(folder.path, `${name}.${Math.random().toString(36).slice(2)}`)
   let fd: number | undefined
   try {
-    // With `recursive`, an existing folder is not an error. The condition keeps that option from creating a missing parent.
+    // `recursive` keeps an existing folder from being an error. It would also create a missing parent, which the condition prevents.
     if (existsSync(dirname(folder.path))) mkdirSync(folder.path, { mode: folder.mode, recursive: true })
     if (!isSafe(folder)) return false
     fd = openSync(partial, 'wx', folder.mode & 0o666)

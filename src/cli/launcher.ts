@@ -22,7 +22,7 @@ if (!existsSync(started) || realpathSync.native(started) !== import.meta.filenam
 
 const args = process.argv.slice(2)
 const command = args.find(arg => !arg.startsWith('-')) ?? ''
-// Help runs little of a command's code, so it must not write the command's cache.
+// Help gets its own code cache. It runs little of a command's code, so a cache written by it would be of little use to the command.
 const isHelp = !/^[a-z-]+$/.test(command) || args.some(arg => /^--?h(?:elp)?$/.test(arg))
 // If the command is not the first argument, the program loads all commands, and only the agent bundle has them all.
 const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'agent') : 'commands'

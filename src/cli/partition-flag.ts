@@ -24,8 +24,8 @@ export function partitionOption(): Option {
 }
 
 /**
- * If the command has no partition, makes it reject any --partition but `default`, and returns a flag override that keeps its API client
- * from sending a partition.
+ * For a command that does not act on a partition, rejects any --partition but `default`. The result then overrides the flag with '', so
+ * that the command's API client sends no partition.
  */
 export function limitPartitionFlag(command: Command): { partition?: '' } {
   const words = wordsOf(command)

@@ -73,7 +73,7 @@ export function serviceSource({ service, as: name, port, protocol, member, sourc
 /** Writes the flags that apply to the whole service into its service-defaults. */
 export async function applyServiceDefaults(call: AgentCall<ServiceFlags>): Promise<void> {
   await applyProtocol(call)
-  // The registration also contains the source address, so the sidecar need not wait for this write.
+  // Do not wait for this write: the sidecar's own registration also contains the source address.
   void rememberSourceAddress(call).catch((error: unknown) =>
     call.context.stderr.write(`The source address applies only to this sidecar, because it cannot be stored: ${messageOf(error)}\n`),
   )
@@ -85,7 +85,7 @@ export async function applyServiceDefaults(call: AgentCall<ServiceFlags>): Promi
  */
 async function rememberSourceAddress({ client, flags: { as: name, sourceAddress } }: AgentCall<ServiceFlags>): Promise<void> {
   if (sourceAddress === undefined) return
-  // Keep the effective protocol, because a new service-defaults entry without one would make the service tcp.
+  // Write the service's effective protocol too, because a new service-defaults entry without a protocol would make the service tcp.
   const { Chain } = await client.json<{ Chain: { Protocol: string } }>('GET', apiPath`/v1/discovery-chain/${name!}`)
   await editEntry<{ Protocol: string; Meta: Record<string, string> }>(client, 'service-defaults', name!, ({ Protocol, Meta }) =>
     Meta?.[sourceAddressMeta] === sourceAddress

@@ -151,7 +151,8 @@ export async function watchView({ client, view, filter, signal, skipsPast, handl
     before = seen
     if (news === undefined) continue
     await handle(unquotedFlags(JSON.stringify(news)), seen.index)
-    // The agent may have been replaced while the handler ran: read without an index. Unchanged data is not passed again.
+    // Read without an index, because the agent may have been replaced while the handler ran. If the data is unchanged, the handler is not
+    // called again.
     index = undefined
   }
 }

@@ -99,7 +99,8 @@ export function checkTerms(rows: readonly ImportRow[], nowMs: number): Result[] 
     const text = `${names}: ${endText({ how: Share, at: EndsAt }, Peer)}`
     const advice = endAdvice({ how: Share }, Peer)
     if (Consent === 'listed') return warning(text, `${advice}, ${remove}`)
-    // This share has no import of its own, so the operator cannot clear the warning by removing one. The warning therefore stops after `warnsMs`.
+    // No import lists this service by name, so the user cannot clear the warning by removing one. The warning therefore stops `warnsMs`
+    // after the share has ended.
     return nowMs - Date.parse(EndsAt) < warnsMs ? warning(text, advice) : ok(text)
   })
 }

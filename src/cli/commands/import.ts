@@ -106,7 +106,7 @@ async function unimport(call: AgentCall<Flags>): Promise<void> {
   throw new UserError('The change is stored, but a proxy named above does not enforce it, so its calls may still pass. Stop that proxy.')
 }
 
-/** Lists the calls that were removed, but that a remaining item, such as a wildcard, still allows. */
+/** Lists the calls that the command removed from the imports, but that a remaining item, such as a wildcard, still allows. */
 function coveredBy(kept: readonly Item[], changed: readonly Item[], peer: string): string[] {
   const entries = [entryOf(peer, kept)]
   return changed.flatMap(({ Name, Callers }) =>

@@ -34,7 +34,7 @@ interface FreshnessView {
 /** Maximum number of services in the freshness list of `peering read`, the oldest first. `--format json` has all. */
 const maxPrintedAges = 20
 
-/** The members of GET /v1/peering that the commands use. */
+/** The fields of the response to GET /v1/peering that the commands use. */
 interface PeeringView {
   ID: string
   Name: string

@@ -1,7 +1,7 @@
 /**
- * `isthmus run`: runs a program with its sidecar, for containers and single programs. The program starts once its upstreams are reachable.
- * Shutdown first drains inbound calls, then stops the program, and stops the sidecar last, so that the program can make calls until it
- * exits.
+ * `isthmus run`: runs a program with its sidecar, for containers and single programs. The program is either a service, or client-only: it
+ * makes calls but registers no instance. It starts once its upstreams are reachable. Shutdown first drains inbound calls, then stops the
+ * program, and stops the sidecar last, so that the program can make calls until it exits.
  */
 import type { Command } from 'commander'
 import { constants } from 'node:os'
@@ -102,12 +102,12 @@ class Run {
   readonly #flags: RunFlags
   readonly #args: readonly string[]
   readonly #context: CliContext
-  /** Log output to standard error. The context's stream is not used, because its writes block once the program shares it. */
+  /** Writes logs to standard error. `context.stderr` is not used, because its writes block once the program shares the descriptor. */
   readonly #output = new LogOutput(2, readable)
   readonly #logger: Logger
   readonly #asked: Promise<NodeJS.Signals>
   #child: Child | undefined
-  /** Set if a client-only program shares the process group, and so the terminal, of this process. */
+  /** Set if a client-only program runs in this process's process group, where it gets the terminal's signals directly. */
   #groupSignals: GroupSignals | undefined
   #signal: NodeJS.Signals | undefined
   #wasSignalled = false
@@ -142,7 +142,7 @@ class Run {
       )
   }
 
-  /** Forwards a signal unless the terminal has already sent it to the program. The program may keep running after it, as psql does. */
+  /** Forwards a signal unless the terminal has already sent it to the program. The program may survive the signal, as psql does on Ctrl-C. */
   async #forwardOnce(signal: NodeJS.Signals, child: Child): Promise<void> {
     if (signal === 'SIGTERM' || !(await this.#groupSignals?.reachedGroup())) child.forward(signal)
   }
@@ -193,12 +193,13 @@ class Run {
     const early = await Promise.race([this.#asked, this.#ready(sidecar)])
     ready.abort()
     if (early !== undefined) return exitCode(early)
-    // This variable passes the proxy's node to workers and hot restarts. `isthmus run` has neither, and the program must not inherit it.
+    // This variable passes the proxy's node to workers and to the successor of a hot restart. `isthmus run` has neither, and the program
+    // must not inherit the variable.
     delete process.env[proxyNodeVariable]
     const env = await this.#environment(sidecar)
     if (this.#signal !== undefined) return exitCode(this.#signal)
-    // A program in its own process group loses the terminal. But a service needs its own group, so that Ctrl-C does not kill it before its
-    // inbound calls have drained.
+    // A program in its own process group cannot read the terminal, so it gets its own group only if it has no terminal to read. A service
+    // otherwise needs its own group, so that Ctrl-C does not kill it before its inbound calls have drained.
     const ownGroup = this.#flags.as === undefined ? !process.stdin.isTTY : !hasTerminal()
     const options = { shell: false, env, stdin: 'inherit', ownGroup, descriptors: this.#context.descriptors } as const
     const child = (this.#child = new Child(withShellSetUp(this.#args, this.#context), options, this.#context))
@@ -206,8 +207,8 @@ class Run {
     child.guard()
     if (this.#flags.as === undefined) await this.#serve(sidecar, child)
     const end = await child.exited
-    // Stop the background processes of a service, which would keep its port. The background jobs of a client-only script keep running,
-    // unless a signal ended the script.
+    // Stop the background processes of a service, because they would keep its port open. The background jobs of a client-only script (one
+    // that registers no instance) keep running, unless a signal ended the script.
     if (this.#flags.as === undefined || this.#wasSignalled) await child.stop()
     else if (child.hasLeftProcesses)
       this.#say(

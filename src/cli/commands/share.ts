@@ -1,4 +1,7 @@
-/** `isthmus share` and `isthmus unshare`: let services of a peer call services here, list who can, and revoke it. */
+/**
+ * `isthmus share` and `isthmus unshare`: create, list and revoke shares. A share is an export plus an intention, which together let a
+ * peer's service call a service of this cluster.
+ */
 import { InvalidArgumentError, type Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'

@@ -44,7 +44,7 @@ export function registerSidecar(program: Command, context: CliContext): void {
     const proxyId =
       registration?.proxyId ??
       (await withStartingAgent(() => proxyIdOf(client, flags), { cacheDir, say: text => context.stderr.write(`${text}\n`) }))
-    // Only the first process writes the service-defaults. Workers and successors of a hot restart skip that.
+    // Only the first process writes the service-defaults entry. Workers and the successors of a hot restart skip the write.
     if (!process.connected || !inheritsSockets()) await applyServiceDefaults(call)
     await runProxy(flags, {
       name: `sidecar ${proxyId}`,

@@ -1,7 +1,7 @@
 /**
  * `isthmus snapshot`: saves all data of a cluster to a file, and restores it. An existing file is replaced only once the new one is
- * complete. With a management token, saving and restoring include all secrets. If the user can read the cluster key, `save` adds it to the
- * file, and `restore` may replace the CA.
+ * complete. With a management token, saving and restoring include all secrets. If the user can read the cluster key, which encrypts the
+ * stored secrets, `save` adds that key to the file, and `restore` may replace the CA.
  */
 import type { Command } from 'commander'
 import { createHash } from 'node:crypto'

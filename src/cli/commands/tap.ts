@@ -78,7 +78,7 @@ async function tap({ client, flags, args: [source, destination], context }: Agen
     )
 }
 
-/** Says what the output leaves out: proxies that do not report, and skipped requests. */
+/** Prints notes about what the output leaves out: proxies that do not report, and skipped requests. */
 class Notes {
   readonly #context: CliContext
   readonly #attached = new Set<string>()

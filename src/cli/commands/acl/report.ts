@@ -62,7 +62,7 @@ export function reportText(
   return parts.join('\n\n')
 }
 
-/** A proxy with a denial within this time counts as running, because a server records a running proxy's missing permissions once a minute. */
+/** A proxy counts as running if it had a denial within this time. A server records a running proxy's missing permissions once a minute. */
 const runningMs = 90_000
 
 /** Returns a warning about the proxies that their agent refuses once ACLs are enforced, or '' if there are none. */

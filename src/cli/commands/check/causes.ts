@@ -21,7 +21,10 @@ export class Causes {
     return problems.some(each => each.severity === 'critical' && downKinds.has(each.kind) && isSameName(each.service, service))
   }
 
-  /** Removes the problems of these kinds, and returns their lines. */
+  /**
+   * Removes the problems whose kind matches `kinds`, and returns their lines for the report. Problems with the same peer and cause share
+   * one line.
+   */
   take(kinds: RegExp, peer?: string): Result[] {
     const taken = this.#remove(each => kinds.test(each.kind) && (peer ?? each.peer) === each.peer)
     return groupsOf(taken, each => (each.cause ? `${each.peer} ${each.cause}` : each)).map(([first, ...others]) => {
@@ -34,7 +37,7 @@ export class Causes {
     })
   }
 
-  /** Removes the problems of calls to these services of a peer, after a probe has found their cause. */
+  /** Removes the problems about calls to these services of a peer. Call this when a probe has found the cause, which is reported instead. */
   explain(peer: string, services: readonly string[]): void {
     const names = new Set(services.map(each => `${each}@${peer}`))
     this.#remove(each => callKinds.has(each.kind) && each.peer === peer && (each.destination === '' || names.has(each.destination)))

@@ -1,4 +1,7 @@
-/** The checks of `isthmus check`, from the problems of `top`, the steps of `why`, and TLS handshakes with the gateways of peers. No request reaches an app. */
+/**
+ * The checks of `isthmus check`. They combine the problems that `isthmus top` shows, the explanations of `isthmus why`, and TLS handshakes
+ * with the gateways of peers. No request reaches an app.
+ */
 import type { AgentClient } from '../../../api-client/client.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { decode } from '../../../lib/shape.ts'
@@ -32,7 +35,7 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
   } catch (error) {
     return yield ['agent', [failed(messageOf(error))]]
   }
-  // Judge expiry times by the server's clock, which may differ from this host's.
+  // Compare expiry times with the server's clock, which may differ from this host's.
   const nowMs = Date.parse(summary.time)
   const skew = Math.abs(Date.now() - nowMs)
   const causes = new Causes(summary.problems)
@@ -89,7 +92,10 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
   yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
 }
 
-/** Refusals of guests are printed as ok. Anyone on the internet can cause one, and a warning would fail `--strict`. */
+/**
+ * Checks the guests: partners that run no mesh, and call with client certificates. A refused guest connection is printed as ok, because
+ * anyone on the internet can cause one, and a warning would fail `--strict`.
+ */
 function checkGuests({ peers }: TrafficSummary, causes: Causes): Result[] {
   const names = peers.flatMap(each => (each.isGuest ? each.peer : []))
   return [
@@ -104,15 +110,18 @@ function orElse(results: Result[], text: string): Result[] {
 }
 
 /**
- * Checks the agent's own store, because the servers' summary does not cover a client agent's disk. This needs `agent:read`, or reports
- * nothing.
+ * Checks the agent's own store, because the servers' traffic summary does not cover a client agent's disk. Reports nothing if the token
+ * lacks `agent:read`.
  */
 async function checkOwnStore(client: AgentClient): Promise<Result[]> {
   const self = await client.json<{ Stats?: { store?: { problem: string } } }>('GET', '/v1/agent/self').catch(() => undefined)
   return self?.Stats?.store ? [failed(self.Stats.store.problem)] : []
 }
 
-/** Lists only a valid root. An expiring or expired root is among the server's problems, with advice for its CA provider. */
+/**
+ * Reports the active CA root if it is still valid. The server's own problems cover an expiring or expired root, with advice for its CA
+ * provider.
+ */
 async function checkRoot(client: AgentClient, nowMs: number): Promise<Result[]> {
   const { Roots } = await client.json<{ Roots: { Active: boolean; NotAfter: string }[] }>('GET', '/v1/connect/ca/roots')
   return Roots.filter(root => root.Active && nowMs < Date.parse(root.NotAfter)).map(root =>
@@ -133,8 +142,8 @@ function expiredEarly(end: string): string {
 }
 
 /**
- * Reports ACL and join tokens that expired early because of a wrong clock. A list that the token may not read, or that an earlier server
- * lacks, is skipped.
+ * Reports ACL and join tokens that expired early because of a wrong clock. A list is skipped if the command's token may not read it, or if
+ * the server is of an earlier release that lacks it.
  */
 async function checkEarlyTokens(client: AgentClient, sameAgent: string): Promise<Result[]> {
   const list = <T>(path: string) => client.json<T[]>('GET', path).catch(() => [])
@@ -240,8 +249,8 @@ async function checkShares(
   }
   for (const group of groupsOf(unreachable, ({ report }) => (report.code === 'no-gateway' ? report.code : report.text))) {
     const { report, row } = group[0]
-    // These cases are only warnings: an export without a caller may be for discovery only, and an intention without an export may be for a
-    // service to which an exported name routes.
+    // Two cases are only warnings. An export without a caller may be meant for discovery only. An intention for a service that is not
+    // exported may be needed because an exported service routes to it.
     const isHarmless = report.code === 'not-exported' || group.every(each => each.row.Caller === '')
     const cause = isHarmless ? undefined : causes.takeCause(row.Service, report.code)
     const text = `${listed(group.map(each => each.name))}: ${report.text}${cause ? `\n${cause.text}` : ''}`

@@ -9,7 +9,10 @@ import { failed, groupsOf, listed, ok, warning, type Result } from './result.ts'
 
 export type ServiceProbe = EndpointProbe & { service: string }
 
-/** `passing` lists the services whose real calls succeed although a probe failed. Get it from `passingDespite`. */
+/**
+ * Returns the lines for one peer. `passing` lists the services whose real calls succeed although a probe failed; get it from
+ * `passingDespite`.
+ */
 export function pathResults(peer: string, probes: readonly ServiceProbe[], passing: ReadonlySet<string>, causes: Causes): Result[] {
   // Large packets are probed for only one service per gateway, but a path MTU fault affects all services behind that gateway.
   const narrow = new Map(probes.filter(each => each.code === 'path-mtu').map(each => [each.at, each]))
@@ -35,8 +38,8 @@ export function pathResults(peer: string, probes: readonly ServiceProbe[], passi
 }
 
 /**
- * Returns the services whose real calls succeed although this host cannot reach a gateway. The calls in `before` may predate the fault, so
- * this waits for a newer summary.
+ * Returns the services whose real calls succeed although this host cannot reach a gateway. The traffic summary `before` may predate the
+ * fault, so this waits for a newer summary.
  */
 export async function passingDespite(
   probes: readonly ServiceProbe[],

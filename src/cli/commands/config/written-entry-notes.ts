@@ -29,7 +29,7 @@ export async function storedRules(client: AgentClient, kind: string, name: strin
   return entry && [...intentionsOf(entry), ...exportsOf(entry)]
 }
 
-/** Names are checked only in rules that are new, so that writing a file again repeats no note. */
+/** Returns the notes for one write. Only new rules are checked for unknown names, so that writing the same file again repeats no note. */
 export async function writtenEntryNotes(label: string, before: Rule[], after: Rule[], known: KnownNames): Promise<string[]> {
   const removed = without(before, after).map(({ text }) => text)
   const added = without(after, before)

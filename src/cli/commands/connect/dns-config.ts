@@ -43,7 +43,7 @@ export function registerDnsConfig(connect: Command, context: CliContext): void {
     const { service, server = { host: '127.0.0.1', port: 8600 }, install } = flags
     if (isIP(server.host) === 0) throw new UserError('--server must be an IP address with a port')
     const { file, snippet } = resolvers[name]
-    // Only sidecars resolve imported hosts.
+    // Forward the imported hosts only to a service's sidecar, because the agent does not resolve them.
     const text =
       service === undefined
         ? snippet(server, ['consul'])

@@ -51,7 +51,7 @@ export function agentPlace(
     ...(isTls && { caPem: authorities(ownCa || tls?.caFile || tls?.caPath) }),
   })
   if (given?.startsWith('unix:')) {
-    // Nomad forwards such a socket to the agent. Its path is relative to the directory in which the Envoy runs.
+    // Nomad forwards such a unix socket to the agent. The socket's path is relative to Envoy's working directory.
     const socketPath = given.replace(/^unix:(?:\/\/)?/, '')
     if (socketPath === '') throw new UserError(`${given} names no socket; write unix://PATH`)
     return { ...place('', 0, Boolean(ownCa)), socketPath }
@@ -91,7 +91,8 @@ const passedOn = ['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGUSR1'] as const
 
 /**
  * Forwards signals to the program until it exits, and throws with its exit code if it fails. `ifMissing` is advice to append to the error
- * if the program cannot be started. Pass `group` if the program is in the process group of this process, and so gets Ctrl-C by itself.
+ * if the program cannot be started. Pass `group` if the program shares this process's process group, because the terminal then sends it
+ * Ctrl-C directly.
  */
 export async function runToItsEnd(child: Child, name: string, ifMissing = '', group?: GroupSignals): Promise<void> {
   child.guard()

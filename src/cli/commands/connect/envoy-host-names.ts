@@ -16,7 +16,7 @@ interface Bootstrap {
   stats_sinks?: ({ typed_config?: Addressed } | null)[]
 }
 
-/** Changes `bootstrap` in place. A metrics sink that does not resolve is left out, so that it cannot stop the traffic. */
+/** Changes `bootstrap` in place. A metrics sink whose host does not resolve is removed, so that Envoy still starts and serves traffic. */
 export async function resolveHostNames(
   bootstrap: Bootstrap,
   { stderr }: Pick<CliContext, 'stderr'>,

@@ -158,8 +158,8 @@ async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentCli
 }
 
 /**
- * Returns the address of Envoy's /ready listener. For an ingress or API gateway it defaults to the registered port, which the health check
- * dials and where nothing else listens.
+ * Returns the address of Envoy's /ready listener. For an ingress or API gateway, the default is the registered port: the health check dials
+ * that port, and nothing else listens on it.
  */
 function readyAddress(
   { envoyReadyBindAddress: host, envoyReadyBindPort: port }: EnvoyFlags,

@@ -19,8 +19,8 @@ export interface GrpcFilesOptions {
   directory: string
   proxyId: string
   /**
-   * The peers that the registration's upstreams name. A gRPC client cannot learn of a peer after it starts, so these get a roots file even
-   * before the peering exists.
+   * The peers of the registration's upstreams. A gRPC client cannot learn of a peer after it starts, so each of these peers gets a file of
+   * CA roots even before its peering exists.
    */
   peers: readonly string[]
   /** The address of the agent's gRPC port, which serves xDS. */

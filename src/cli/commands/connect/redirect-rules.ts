@@ -7,8 +7,8 @@ import { capturePorts, virtualNetwork } from '../../../mesh/plan/transparent.ts'
 
 export interface Redirection {
   /**
-   * Set on a shared host: only this user's connections are captured, and sent to `address`. If unset, all TCP of the network namespace is
-   * captured.
+   * Set on a host that several services share: only the connections of the user `uid` are captured, and sent to `address`. If unset, all
+   * TCP traffic of the network namespace is captured.
    */
   app?: { uid: number; address: string } | undefined
   outboundPort: number
@@ -72,8 +72,9 @@ function outboundRules(redirection: Redirection): string[] {
     ...(dns ? dnsRules(dns).map(ofApp) : []),
     'oifname "lo" return',
     ofApp(capture),
-    // On a shared host, refuse the app's IPv6 connections: IPv6 has only one loopback address, where the sidecar of another service may
-    // listen. Nothing listens on port 1, so clients fall back to IPv4.
+    // On a host that several services share, refuse the app's IPv6 connections instead of capturing them. IPv6 has only one loopback
+    // address, where the sidecar of another service may listen. The rule redirects to port 1, where nothing listens, so clients fall back
+    // to IPv4.
     ...(app ? [ofApp('meta l4proto tcp redirect to :1')] : []),
   ]
 }
@@ -84,15 +85,15 @@ function dnsRules({ host, port, changesOnlyPort }: NonNullable<Redirection['dns'
   const toHost = `${query} dnat ${familyOf(host)} to ${hostPort(host, port)}`
   if (changesOnlyPort) return [`${familyOf(host)} daddr ${host} ${toHost}`]
   if (!host.startsWith('127.')) return [toHost]
-  // The sidecar cannot learn the interface of a link-local name server. Such queries go to the port at which it uses the servers of
-  // resolv.conf instead.
+  // The sidecar cannot relay a query to a link-local name server, because it cannot learn the interface. Redirect such queries to the
+  // sidecar's other DNS port, which forwards to the servers in resolv.conf.
   const linkLocal = port === capturePorts.dnsRelay ? [`ip6 daddr fe80::/10 ${query} redirect to :${capturePorts.dns}`] : []
   return [toHost, ...linkLocal, `${query} redirect to :${port}`]
 }
 
 /**
- * Rewrites the source of a redirected query to the name server that it was sent to. This tells the sidecar where to relay the query,
- * because Linux does not report the original destination of a datagram.
+ * Rewrites the source address of a redirected query to the address of the name server that the app queried. The sidecar reads from it where
+ * to relay the query, because Linux does not report the original destination of a datagram.
  */
 function dnsSource({ dns }: Redirection): string {
   if (dns?.port !== capturePorts.dnsRelay || dns.changesOnlyPort) return ''

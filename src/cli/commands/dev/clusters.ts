@@ -15,7 +15,7 @@ import { AgentClient } from '../../../api-client/client.ts'
 import type { CliContext } from '../../context.ts'
 import { startApi, startWeb } from './apps.ts'
 
-/** The peering names: east calls its peer `westOfEast`, and west calls its peer `eastOfWest`. */
+/** The peering names: `westOfEast` is east's name for its peer, and `eastOfWest` is west's name for its peer. */
 export const westOfEast = 'west'
 export const eastOfWest = 'east'
 

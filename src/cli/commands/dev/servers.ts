@@ -73,8 +73,8 @@ export async function startDevServers(count: number, context: CliContext, say: (
         say(`${server.name} is back, with process ${server.pid}`)
       })
     }
-    // Another program, even another agent, may take a port between its choice and the server's start. So check the node ID of whoever
-    // responds, and retry once with other ports.
+    // Another program, even another agent, may bind a chosen port before the server starts. So check the node ID in the response, and retry
+    // once with other ports.
     const launch = async (i: number, isRetry = false): Promise<DevServer> => {
       const nodeId = nodeIds[i]!
       const server = await configure(`server-${i + 1}`, nodeId, port => freePort(isRetry ? 0 : port + 10 * i), shared)

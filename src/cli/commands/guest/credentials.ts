@@ -1,4 +1,7 @@
-/** Applies the flags of `guest create` and `guest update` to the credentials of a guest. The agent validates the result. */
+/**
+ * Applies the flags of `guest create` and `guest update` to the credentials of a guest (a partner that runs no mesh, and calls with a
+ * client certificate). The agent validates the result.
+ */
 import { X509Certificate } from 'node:crypto'
 import { decodeText } from '../../../lib/text/text-file.ts'
 import { certificateBlocks } from '../../../lib/tls/pem.ts'

@@ -27,7 +27,8 @@ export function registerGuest(program: Command, context: CliContext): void {
   const command = <F extends object>(name: string, description: string, action: (call: AgentCall<F>) => Promise<void>) =>
     agentCommand<F>(guest, name, description, context, call =>
       action(call).catch((error: unknown) => {
-        // The messages end with commands, which a closing parenthesis would break.
+        // Remove the wrapper "Unexpected response code: 4xx (...)". The agent's message ends with a command, which could not be pasted with
+        // the closing parenthesis.
         if (error instanceof UserError)
           error.message = withFlags(error.message.replace(/Unexpected response code: 4\d\d \((.*)\)$/, '$1'), call.sameAgent)
         throw error
@@ -143,7 +144,7 @@ async function convert(
   const request = client.json<ConvertResult>('POST', apiPath`/v1/isthmus/guests/${name}/convert`, { body })
   const result = await doing(`converting the guest ${name}`, request)
   if (format === 'json') return say(context, JSON.stringify(result))
-  // Standard output has only the token, as with generate-token.
+  // Standard output gets only the peering token, as with `peering generate-token`.
   const lines =
     result.Shares.length === 0 ? ['The peer inherits no shares.'] : ['The peer inherits:', ...result.Shares.map(each => `  ${each}`)]
   if (result.PeeringToken === undefined) return say(context, [...lines, 'Dry run: nothing was changed.'].join('\n'))

@@ -1,4 +1,7 @@
-/** `isthmus guest instructions`: prints a text for the partner. It contains no secret, and also works before the guest exists. */
+/**
+ * `isthmus guest instructions`: prints set-up instructions to send to a guest, a partner that calls with a client certificate. The text
+ * contains no secret, and can be printed before the guest is created.
+ */
 import { isIP } from 'node:net'
 import { doing } from '../../../api-client/errors.ts'
 import { splitHostPort } from '../../../lib/net/address.ts'
@@ -55,7 +58,7 @@ function certificateStep(name: string, caller: string, guest: GuestView | undefi
   const request = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 -subj /CN=${`${caller}.${name}`.slice(0, 64)}`
   const command = `${request} -addext extendedKeyUsage=clientAuth -keyout ${caller}.key -out ${caller}.pem`
   if (guest === undefined) return [`Make a key and a certificate. Send us ${caller}.pem, and keep ${caller}.key secret.`, command]
-  // The command is a comment here, because it would overwrite the key that is registered.
+  // Print the openssl command commented out, because running it would overwrite the key of the registered certificate.
   return [
     `We have registered your certificate; this text calls it ${caller}.pem, and its key ${caller}.key.`,
     '#    To renew it, run this in another folder, send us the new .pem file, and switch once we have registered it:',

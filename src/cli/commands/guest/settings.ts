@@ -1,4 +1,7 @@
-/** Reads guests and their settings from the agent, and writes the settings for `guest configure`. */
+/**
+ * Reads guests (partners that call with client certificates) and their settings from the agent, and writes the settings for
+ * `guest configure`.
+ */
 import { isAbsolute } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import type { AgentClient } from '../../../api-client/client.ts'
@@ -32,7 +35,7 @@ export async function readGuest({ client, args }: AgentCall): Promise<GuestView>
   return guest
 }
 
-/** Without flags, it only prints the settings. */
+/** Runs `guest configure`. Without flags, it only prints the settings. */
 export async function configure({ client, flags, context }: AgentCall<SettingsFlags>, isQuiet = false): Promise<void> {
   const { domain, certFile, keyFile } = flags
   if (domain === '') throw new UserError('--domain needs a name, such as partners.example.com')
@@ -59,7 +62,10 @@ export async function configure({ client, flags, context }: AgentCall<SettingsFl
   if (now.Certificate && Object.keys(given).length > 0) await demandUsableFiles(client)
 }
 
-/** Only the gateways can read the files. They report the result with their traffic, about once a second. */
+/**
+ * Throws if a gateway cannot use the certificate files. Only the gateways can read those files, and they include the result in their
+ * traffic reports, about once a second.
+ */
 async function demandUsableFiles(client: AgentClient): Promise<void> {
   await delay(reportMs)
   const { summary } = await doing('asking the gateways', completeSummary(client, { limit: 1000 }))

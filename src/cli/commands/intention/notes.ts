@@ -14,8 +14,8 @@ interface EntryView {
 }
 
 /**
- * Covers the entries of `destinations` and of `*`, or all entries if `destinations` is omitted. Prints nothing if the entries cannot be
- * read.
+ * Prints the notes for the service-intentions entries of `destinations` and of `*`, or for all entries if `destinations` is omitted. Prints
+ * nothing if the entries cannot be read.
  */
 export async function printIntentionNotes({ client, context, sameAgent }: AgentCall, destinations?: readonly string[]): Promise<void> {
   const entries = await client.json<EntryView[]>('GET', '/v1/config/service-intentions').catch(() => [])

@@ -12,8 +12,8 @@ export function splitPartition(name: string): { service: string; partition?: str
 }
 
 /**
- * Redirects the command to the destination's partition, and rewrites its arguments for that partition: the destination loses its partition,
- * and the source has one only if it is in a different partition.
+ * Redirects the command to the destination's partition, and rewrites its arguments for that partition. The destination loses its partition
+ * prefix. The source has a prefix only if it is in a different partition.
  */
 export function atDestination<Flags extends object>(call: AgentCall<Flags>): AgentCall<Flags> {
   const [source, destination, ...more] = call.args

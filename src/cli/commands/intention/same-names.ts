@@ -10,8 +10,8 @@ interface ExportsView {
 }
 
 /**
- * Call this after allowing a caller that this cluster does not have. Warns if the destination is exported to peers, because the user may
- * have meant a peer's service.
+ * Call this after writing an intention that allows a caller unknown in this cluster. Warns if the destination is exported to peers, because
+ * the user may have meant a peer's service.
  */
 export async function warnAboutPeerCallers({ client, context, sameAgent }: AgentCall, source: string, destination: string): Promise<void> {
   // A partition has at most one exported-services entry, which is named after the partition.

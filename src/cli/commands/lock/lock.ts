@@ -81,7 +81,7 @@ async function run(client: AgentClient, prefix: string, args: string[], flags: F
       throw new UserError('Shutdown triggered during lock acquisition')
     }
     const { why, code } = await runWhileHeld(lock, session, args, flags, { interrupt: interrupt.signal, tell, context })
-    // Another session may hold a lost lock, so it is not released.
+    // Do not release a lost lock, because another session may hold it by now.
     if (why === 'lost') throw new UserError('')
     await release(lock, tell)
     if (code !== 0) throw new UserError('', flags.childExitCode ? 2 : code)

@@ -26,7 +26,7 @@ export interface Found {
 
 /** Wait time of a blocking query. */
 const wait = '15s'
-/** Delay before retrying a lock that is free, but in the lock-delay of its former holder. */
+/** Delay before retrying a lock that has no holder, but is still blocked by the lock-delay of its former session. */
 export const lockDelayRetryMs = 5000
 const monitorRetryMs = 1000
 

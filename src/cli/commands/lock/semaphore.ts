@@ -46,7 +46,7 @@ export class Semaphore implements HeldLock {
         const state = await this.#look({ index }, signal)
         const free = state.holders.length < this.#limit
         if (free && (await this.#write(state, [...state.holders, this.#session]))) return true
-        // If another contender was faster, read again at once.
+        // If a slot was free but another contender won the check-and-set, read again without blocking.
         index = free ? undefined : state.index
       }
     }

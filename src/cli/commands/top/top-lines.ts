@@ -38,7 +38,8 @@ const maxGuestRefusals = 3
 
 function problemLines({ problems, omitted, complete }: TrafficSummary, { width, maxProblems }: Layout): Line[] {
   if (problems.length === 0) return [{ text: complete ? 'No problems.' : 'No problems so far.' }]
-  // Anyone can cause refusals of guests, so they must not fill the screen.
+  // Limit the lines about refused guests (partners that call with client certificates), because anyone can cause such a refusal and fill
+  // the screen.
   const surplus = new Set(problems.filter(each => each.kind === 'guest-refused').slice(maxGuestRefusals))
   const listed = problems.filter(each => !surplus.has(each)).slice(0, maxProblems)
   const lines = listed.flatMap(({ severity, text, advice }) =>

@@ -72,7 +72,7 @@ async function showLive(call: AgentCall<Flags>, output: WriteStream, everyMs: nu
   const { summary } = await ask(call.client, query)
   const quit = new AbortController()
   const { signal } = quit
-  // Each request leaves a listener on the signal until its timeout has passed.
+  // Lift the listener limit, because each request leaves a listener on `signal` until the request's timeout has passed.
   setMaxListeners(0, signal)
   const onQuit = () => quit.abort()
   const signals = interruption()

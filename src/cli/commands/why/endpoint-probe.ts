@@ -40,8 +40,8 @@ const unknownName = { ...small, servername: 'probe.invalid' }
 const silence = `within ${limits.handshakeMs / 1000} s`
 
 /**
- * Probes the endpoints concurrently. `sized` has the addresses that were already tested with large packets: they skip that test, and new
- * addresses are added to the set.
+ * Probes the endpoints concurrently. `sized` holds the addresses that were already tested with large packets. Those addresses skip that
+ * test, and newly tested ones are added to the set.
  */
 export function probeEndpoints({ targets, protocol }: WhyProbe, sized = new Set<string>()): Promise<EndpointProbe[]> {
   return Promise.all(
@@ -113,8 +113,8 @@ class Probe {
   async #afterSilence(): Promise<Finding> {
     const [again, brief, unnamed] = await Promise.all([this.#try(), this.#try(unacceptable), this.#try(unknownName)])
     if (again.end === 'certificate') return this.#certificate(again.chain)
-    // Rule this out before suspecting the MTU: a gateway that has given up on its instances also responds to the small handshake, but it
-    // responds to the large one as well.
+    // If the repeated full-size handshake is closed, the path MTU is not the cause. Check this first: a gateway that has given up on its
+    // instances responds to the small handshake too, which alone would look like an MTU fault.
     if (again.end === 'closed') return this.#afterClose(again)
     if (brief.end === 'closed' && !brief.isReset && !probeRefusal.code.test(brief.cause)) return this.#mtu()
     if (this.#target.peer === '') return this.#refused(`nothing ${silence}`)

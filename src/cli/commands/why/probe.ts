@@ -20,7 +20,10 @@ const limits = {
   /** Timeout of the test request. It exceeds the sidecars' default request timeout (15 s), so that their timeout response is received. */
   requestMs: 30_000,
   handshakeMs: 5000,
-  /** How long a TCP connection must stay open to count as connected. A sidecar closes an idle connection that it cannot serve sooner. */
+  /**
+   * How long an idle TCP connection must stay open to count as connected. A sidecar that cannot serve the connection closes it within this
+   * time.
+   */
   quietMs: 1000,
   /** A response body that has not ended after this time counts as a stream, and is not read further. */
   bodyMs: 2000,
@@ -41,7 +44,7 @@ export interface ProbeReport {
   /** The cause of the failure, if the test found one. */
   code?: WhyCode
   agrees: boolean
-  /** How the live result differs from the explanation; empty if it does not. */
+  /** How the live result differs from the agent's prediction; empty if it does not. */
   differs: string
   /** What to do about the cause. */
   next?: string
@@ -80,7 +83,8 @@ export async function probe(report: WhyReport, path: string, headers: readonly s
       ? { ...answer, verdict: 'unreachable', text: `${answer.text}: no route matches` }
       : answer
   const at = hasListener ? (facts.listen.socketPath ?? `${facts.listen.address}:${facts.listen.port}`) : answer.at
-  // The sidecar accepts a connection before it has reached an endpoint, so for tcp only the handshakes show that none works.
+  // For the protocol tcp, a successful connect proves nothing, because the sidecar accepts before it has reached an endpoint. Only the
+  // handshakes show that no endpoint works.
   const isCutOff =
     endpoints.length === facts.targets.flatMap(each => each.endpoints).length &&
     endpoints.length > 0 &&
@@ -144,7 +148,8 @@ async function refusedHost(
 
 /** Finds the cause of an unreachable call in the results of the handshakes. */
 function causeOf({ text, isTimeout }: Outcome, endpoints: readonly EndpointProbe[], { targets }: WhyProbe): Cause | undefined {
-  // A call avoids a broken endpoint while another one works, unless the broken endpoint only loses large packets.
+  // While one endpoint works, calls avoid the broken ones. The exception is an endpoint that only loses large packets, so only that fault
+  // can then explain a timeout.
   const hasWorking = endpoints.some(each => each.code === undefined)
   const fault = faultOf(hasWorking && isTimeout ? endpoints.filter(each => each.code === 'path-mtu') : endpoints)
   if (fault) return fault
@@ -165,7 +170,7 @@ function compareVerdicts(
   const because = cause === undefined ? '' : `; ${cause}`
   if (live === 'unknown' || explained === 'depends') return { agrees: false, differs: '' }
   if (explained === live) return { agrees: true, differs: '' }
-  // The other cluster may allow or deny the call. Only an unreachable endpoint contradicts the explanation.
+  // The prediction is `unknown` if the other cluster may allow or deny the call. Only an unreachable endpoint contradicts that prediction.
   if (explained === 'unknown' && live !== 'unreachable') return { agrees: false, differs: '' }
   return { agrees: false, differs: `expected ${explained} (${text}), but the result is ${live}${because}` }
 }

@@ -8,7 +8,10 @@ import type { ProbeReport } from './probe.ts'
 const marks = { ok: 'ok', warning: '! ', failed: 'NO', unknown: '? ' } as const
 const maxListed = 20
 
-/** `sameAgent` has the flags to add to commands for this agent. Commands for the operator of a peer stay without them. */
+/**
+ * `sameAgent` holds flags such as --http-addr, which are appended to the suggested commands. Commands meant for a peer's operator do not
+ * get them.
+ */
 export function reportText(report: WhyReport, sameAgent = ''): string {
   const { source, destination, origin, request, verdict, text, next } = report
   const lines = [

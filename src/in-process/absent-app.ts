@@ -7,7 +7,10 @@ import { dialPlain } from '../proxy/upstream/dial.ts'
 
 const dialMs = 1000
 
-/** Dials the address, because a worker or a child process may listen there. A service without an address only makes calls. */
+/**
+ * Tests the address by connecting to it, because the listener may belong to a worker or a child process. A service without an address only
+ * makes calls, so it gets no warning.
+ */
 export async function warnOfAbsentApp(app: App, logger: Pick<Logger, 'warn'>): Promise<void> {
   if (!app.socketPath && !app.port) return
   const dialed = await new AppAddress().dial(app, dialMs, at => dialPlain(at, dialMs, socket => socket.unref()))

@@ -8,7 +8,10 @@ const endSignals: readonly unknown[] = ['SIGTERM', 'SIGINT'] satisfies NodeJS.Si
 /** Signals within this time count as one. A signal to a process group arrives twice if a launcher also forwards it. */
 const sameSignalMs = 500
 
-/** tsx kills its child unless a listener of this name tells it within 30 ms that the signal has come. Beside other listeners, it does nothing else. */
+/**
+ * Tells the tsx launcher that the signal has arrived. tsx kills its child unless its listener `hiddenHandler` confirms the signal within 30
+ * ms. As long as the signal has other listeners, calling `hiddenHandler` has no other effect.
+ */
 function confirmToTsx(signal: NodeJS.Signals): void {
   for (const listener of process.rawListeners(signal) as NodeJS.SignalsListener[]) if (listener.name === 'hiddenHandler') listener(signal)
 }
@@ -30,7 +33,7 @@ export function drainAtExit(mesh: Pick<RunningMesh, 'drain'>): void {
     const isSignal = endSignals.includes(event)
     if (state === 'drained' || (!isSignal && event !== 'beforeExit')) return emit(event, ...args)
     if (isSignal) confirmToTsx(event as NodeJS.Signals)
-    // A second signal does not wait for callers.
+    // A second signal reaches the app at once, without waiting for the drain.
     const isSecond = isSignal && held !== undefined && performance.now() - heldSinceMs > sameSignalMs
     if (isSignal && held === undefined) heldSinceMs = performance.now()
     if (isSignal) held = () => passOn(event, args)
@@ -42,7 +45,8 @@ export function drainAtExit(mesh: Pick<RunningMesh, 'drain'>): void {
     }
     return true
   }) as typeof process.emit
-  // Node binds `process.emit` when a signal gets its first listener, so the listeners of earlier preloads must be added again.
+  // Node captures `process.emit` when a signal gets its first listener. Remove and re-add the listeners of modules that were preloaded
+  // earlier, so that Node uses the replacement above.
   for (const signal of endSignals as NodeJS.Signals[]) {
     const earlier = process.rawListeners(signal) as NodeJS.SignalsListener[]
     process.removeAllListeners(signal)

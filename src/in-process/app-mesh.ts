@@ -32,7 +32,7 @@ import { takeConnection, type Destination, type Taken, type UpstreamPorts } from
 
 /** Timeout of requests to the agent. It is short, so that an unreachable agent does not use up the time for startup or shutdown. */
 const askMs = 2000
-/** How long the checks of an app that has begun to listen are repeated until they pass. */
+/** Once the app listens, its health checks are repeated until they pass, for at most this long. */
 const hurryMs = 15_000
 
 export class AppMesh implements RunningMesh, UpstreamPorts {
@@ -46,14 +46,14 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
   #hasHook: boolean
   #isClosed = false
 
-  /** `hasHook`: every connection of the process is offered to this mesh. */
+  /** Set `hasHook` if `socket.connect` is already patched to offer every connection of the process to this mesh. */
   constructor(settings: MeshSettings, { hasHook }: { hasHook: boolean }) {
     this.#settings = settings
     this.#logger = settings.logger ?? createLogger({ level: settings.logLevel })
     this.#hasHook = hasHook
   }
 
-  /** Resolves when the app can call its upstreams, or has waited long enough for that. */
+  /** Resolves when the app can call its upstreams, or when `waitMs` has passed. */
   async start(): Promise<void> {
     const { waitMs, required, service } = this.#settings
     leaveProcessToApp()
@@ -63,13 +63,14 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
     const opened = (this.#opened = whileAlive(this.#open()))
     try {
       const sidecar = await opened
-      // `ready` rejects at once if waiting would not help.
+      // `sidecar.ready()` rejects at once if waiting would not help.
       const refused = sidecar.ready().then(
         () => true,
         (error: MeshError) => (required || error.code === 'unavailable' ? timeUp : false),
       )
       if (await Promise.race([sidecar.canCall.then(() => true), refused, timeUp])) return
-      // Call this before awaiting anything: later, it would remove the ports of a plan that arrived in the meantime.
+      // Call `promisePorts` before the next `await`. It clears the published ports, so a later call could clear those of a plan (the
+      // sidecar's configuration) that has just arrived.
       if (this.#hasHook && !required) promisePorts()
       const problem = (await sidecar.status.notReady()).join('; ')
       if (required)
@@ -197,7 +198,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
   }
 }
 
-/** Returns the ID of a registered service's sidecar. If the agent names none, returns the cached ID, or else the default ID. */
+/** Returns the ID of a registered service's sidecar. If the agent lists no such sidecar, returns the cached ID, or else the default ID. */
 async function findProxy(serviceId: string, client: AgentClient, cacheDir: string | undefined): Promise<string> {
   const services = await client.json<Record<string, ServiceView>>('GET', '/v1/agent/services').catch(() => ({}))
   const found = sidecarsOf(serviceId, services)

@@ -1,6 +1,7 @@
 /**
- * Connects the inbound side to the app. An HTTP server of this process gets its connections in memory; every other server gets them at its
- * port. This file also tracks which of the app's connections come from the mesh, because a caller's identity can be trusted only on those.
+ * Passes inbound connections from the mesh to the app. An HTTP server in this process gets them in memory; any other server gets them at
+ * its TCP port. This file also tracks which of the app's connections come from the mesh, because a caller's identity can be trusted only on
+ * those.
  */
 import { Server as HttpServer } from 'node:http'
 import { isIPv4, type AddressInfo, type Server, type Socket } from 'node:net'
@@ -12,7 +13,10 @@ import { dialPlain } from '../proxy/upstream/dial.ts'
 import { connectToApp } from './memory-socket.ts'
 import { reaches } from './upstream-ports.ts'
 
-/** A connection from the mesh to the app. `callerUri` is set only for the protocol tcp; with other protocols, each request names its caller. */
+/**
+ * A connection from the mesh to the app. `callerUri` is set only for the protocol tcp. With other protocols, each request carries the
+ * caller's identity in a header.
+ */
 export interface MeshConnection {
   callerUri: string | undefined
 }

@@ -1,6 +1,6 @@
 /**
- * The sidecar inside an app. It is the sidecar of `isthmus sidecar`, with the same listeners; only its connections to and from the app are made in
- * memory where they can be.
+ * The sidecar inside an app. It is the sidecar of `isthmus sidecar`, with the same listeners; only its connections to and from the app are
+ * made in memory where possible. Its configuration, which it derives from the agent's data, is called the plan.
  */
 import type { Socket } from 'node:net'
 import { Server as TlsServer } from 'node:tls'
@@ -17,7 +17,7 @@ import { AppConnections, serverOf, watchServers } from './app-servers.ts'
 import type { Caller } from './running-mesh.ts'
 import { reaches, type UpstreamPorts } from './upstream-ports.ts'
 
-/** How long after the first plan the app may take to listen before a warning is logged. */
+/** A warning is logged if the app is not listening this long after the sidecar got its first plan. */
 const patienceMs = 10_000
 
 export class AppSidecar extends Sidecar implements UpstreamPorts {
@@ -25,7 +25,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
   readonly canCall: Promise<void>
   /** Called when the app has begun to listen at the address of its service. */
   onAppListens: () => void = () => {}
-  /** Called with each plan, when its ports are bound. */
+  /** Called after each plan has been applied and its upstream ports are bound. */
   onPorts: (ports: Iterable<UpstreamPort>, place: Place) => void = () => {}
   readonly #connections: AppConnections
   readonly #unwatch: () => void
@@ -55,8 +55,8 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
   }
 
   /**
-   * Matches only a bound socket path. Before it binds, the upstream's listener connects to the path to learn whether another process uses
-   * it.
+   * Finds the upstream at a unix socket path, but only once its listener is bound. Before binding, the listener connects to the path to
+   * learn whether another process uses it, and that connection must not be intercepted.
    */
   atPath(path: string): UpstreamPort | undefined {
     for (const each of this.upstreamPorts) if (each.listen.socketPath === path && each.isBound()) return each
@@ -79,7 +79,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     return 'reason' in found ? found.text : found
   }
 
-  /** `socket` is the app's end of a connection, and `xfcc` the header of a request on it. */
+  /** Identifies the caller. `socket` is the app's end of a connection, and `xfcc` is the X-Forwarded-Client-Cert header of a request on it. */
   callerOf(socket: Pick<Socket, 'remoteAddress' | 'remotePort'>, xfcc: string | undefined): Caller | undefined {
     const connection = this.#connections.of(socket)
     // With the protocol tcp, the caller wrote any headers itself, so only the connection's identity is trusted.
@@ -92,7 +92,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
     return { service, peer, ...(partition && { partition }), datacenter, spiffeId }
   }
 
-  /** Skips the backoff of the attempts to get the plan and the certificate. */
+  /** Requests the plan and the certificate from the agent now, without waiting for the retry backoff. */
   askAgentNow(): void {
     this.control.retryNow()
   }

@@ -8,7 +8,7 @@ const held = ['_read', '_write', '_writev', '_final', 'ref', 'unref'] as const
 
 export function deferConnect<T>(socket: Socket, destination: Promise<T>, connect: (found: T) => void): void {
   if (socket.destroyed) (socket as unknown as { _undestroy(): void })._undestroy()
-  // After a socket has ended, Node gives it an own `write` property that refuses writes. Remove it, because the socket is reused.
+  // After a socket has ended, Node sets a `write` property on the instance that refuses writes. Remove it, because the socket is reused.
   Reflect.deleteProperty(socket, 'write')
   const calls: [string, unknown[]][] = []
   for (const name of held) Reflect.set(socket, name, (...args: unknown[]) => calls.push([name, args]) && socket)
@@ -23,7 +23,7 @@ export function deferConnect<T>(socket: Socket, destination: Promise<T>, connect
   void destination.then(found => {
     if (isOver || socket.destroyed) return
     release()
-    // Node resets the stream when it connects, which would forget an `end()`.
+    // Disable `_undestroy`: Node calls it on connect to reset the stream, which would lose an earlier `end()`.
     Object.assign(socket, { connecting: false, _undestroy: () => {} })
     try {
       connect(found)

@@ -1,6 +1,7 @@
 /**
- * Hides the `https_proxy` of `isthmus run` from a Node program, but not from its children. The hooks already route the program's calls to
- * the mesh. Clients such as axios would leave TLS to the proxy, and so ignore their own CA or client certificate.
+ * Hides the `https_proxy` that `isthmus run` sets from a Node program, but not from the program's children. The program does not need it,
+ * because the patches in node-hooks.ts already route its calls to the mesh. If clients such as axios saw the variable, they would leave TLS
+ * to the proxy, and ignore their own CA or client certificate.
  */
 import childProcess from 'node:child_process'
 import { wrap } from './node-hooks.ts'

@@ -12,10 +12,13 @@ export function beginsHttp2(bytes: Buffer): boolean {
 export class Http2Pieces {
   private readonly header = Buffer.alloc(headerBytes)
   private headerLength = 0
-  /** Bytes of the present frame's payload that are still to come. */
+  /** The number of payload bytes of the current frame that have not arrived yet. */
   private left = 0
 
-  /** Reads the next bytes of the connection, up to the end of a header block. Returns the position after it; -1 if none ends in them. */
+  /**
+   * Scans the next bytes of the connection for the end of a header block. Returns the offset after that block, or -1 if no block ends in
+   * `bytes`.
+   */
   cut(bytes: Buffer): number {
     const { header } = this
     for (let at = 0; at < bytes.length;) {

@@ -1,7 +1,7 @@
 /**
- * Passes the ports of listed upstreams to child processes and worker threads in the environment, so that they can reach mesh names. An app
- * that starts before its plan passes the name of a file instead, which is written when the plan arrives. For other names, children ask the
- * port broker.
+ * Passes the ports of the sidecar's configured upstreams to child processes and worker threads in the environment, so that they can reach
+ * mesh names. If the app starts before the sidecar has its plan (its configuration), the environment names a file instead, which is written
+ * when the plan arrives. For any other name, children ask the port broker (port-broker.ts).
  */
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { connect, type Socket } from 'node:net'
@@ -21,14 +21,20 @@ const placeVariable = 'ISTHMUS_MESH_PLACE'
 const fileVariable = 'ISTHMUS_MESH_PORTS_FILE'
 /** This variable holds `PORT SECRET` of the port broker (port-broker.ts). */
 export const brokerVariable = 'ISTHMUS_MESH_BROKER'
-/** Broker request for the imported hosts, now and after each change. */
+/** The key with which a child asks the port broker for the imported hosts. The broker responds at once, and again after each change. */
 export const hostsKey = '?hosts'
 /** Longest value to put into a variable. The system refuses to start a program with a variable of more than 128 KiB. */
 const maxLength = 65_536
-/** Longest line from the broker. The hosts arrived in one line of a snapshot, so the same limit is enough. */
+/**
+ * Maximum length of a line from the broker. The imported hosts reached the sidecar in one line of its configuration snapshot, so the limit
+ * for such a line is enough.
+ */
 const snapshotLineLength = 4 * 1024 * 1024
 
-/** One upstream. `spare` is present if the mesh could not listen at the address: it is the fallback address, or null if there is none. */
+/**
+ * One upstream. `spare` is present only if the mesh could not listen at the upstream's address. It is then the fallback address, or null if
+ * there is none.
+ */
 type Row = [name: string, protocol: string, address: string, port: number, socketPath: string, spare?: ListenAddress | null]
 
 interface Passed {
@@ -38,7 +44,7 @@ interface Passed {
 
 let promisedFile: string | undefined
 
-/** Announces a file that will hold the ports. Call this for an app that starts before its plan has arrived. */
+/** Puts into the environment the name of a file that will hold the upstream ports. Call this if the app starts before the plan has arrived. */
 export function promisePorts(): void {
   // Remove variables that were inherited from a parent that runs another service.
   for (const name of [variable, placeVariable, fileVariable]) delete process.env[name]
@@ -58,8 +64,8 @@ function makeFile(): string | undefined {
 }
 
 /**
- * Returns variables without any ports. A child that gets them asks the broker for every name, and does not use the ports of an ancestor
- * that runs another service.
+ * Returns environment variables that list no upstream ports. A child that gets them asks the broker for every name, and does not use the
+ * ports of an ancestor process that runs another service.
  */
 export function placeOnly(place: Place): Record<string, string> {
   return variablesOf([], place)
@@ -76,8 +82,8 @@ export function passPortsOn(upstreams: Iterable<NamedPort & { name: string }>, p
 }
 
 /**
- * If the imported hosts do not fit into a variable, they go into the file. Without them, a child would call the public hosts of these
- * names.
+ * Builds the environment variables for children. If the imported hosts do not fit into a variable, they are written to a file. They cannot
+ * be left out, because a child would then resolve these names in public DNS and bypass the mesh.
  */
 function variablesOf(rows: Row[], { partition, datacenter, importedHosts, localHosts }: Place): Record<string, string> {
   const place = { partition, datacenter, importedHosts, localHosts }
@@ -96,7 +102,10 @@ function variablesOf(rows: Row[], { partition, datacenter, importedHosts, localH
   }
 }
 
-/** `absence` is a text for error messages that says where the mesh runs. */
+/**
+ * Returns the upstream ports that this child process or worker thread has inherited. `absence` says, for error messages, where the mesh
+ * runs.
+ */
 export function inheritedPorts(absence: string): UpstreamPorts {
   const place = process.env[placeVariable]
   const rows = JSON.parse(process.env[variable] ?? '[]') as Row[]
@@ -123,7 +132,7 @@ export function inheritedPorts(absence: string): UpstreamPorts {
 }
 
 /**
- * Subscribes to the imported hosts. A long-running child must not send calls to the public host of a name that was imported after its
+ * Subscribes to changes of the imported hosts. Otherwise a long-running child would bypass the mesh for a host that is imported after its
  * start.
  */
 function followHosts(broker: string, onHosts: (hosts: HostNames) => void): void {

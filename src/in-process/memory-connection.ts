@@ -11,8 +11,8 @@ import { beginsHttp2, Http2Pieces } from './http2-pieces.ts'
 /** `pieceBytes` is the maximum size of one `data` event, as on a real socket. A writer waits while the other end has `bufferBytes` unread. */
 export const memoryLimits = { pieceBytes: 64 * 1024, bufferBytes: 256 * 1024 } as const
 /**
- * One in this many deliveries yields to the event loop. Otherwise, an app that repeats a request which the proxy itself answers would
- * starve the loop.
+ * One in this many deliveries yields to the event loop. Otherwise an app could starve the loop, by repeating a request that the proxy
+ * answers itself without any I/O.
  */
 const deliveriesInTurn = 64
 
@@ -32,7 +32,7 @@ export class MemoryEnd {
   other!: MemoryEnd
   bytesRead = 0
   bytesWritten = 0
-  /** Events of the socket have the asynchronous context in which it was opened. */
+  /** The socket's events are emitted in the asynchronous context in which the socket was opened. */
   private readonly context = new AsyncResource('IsthmusConnection')
   /** Bytes that arrived and were not given to the socket yet. */
   private readonly received: Buffer[] = []
@@ -126,7 +126,10 @@ export class MemoryEnd {
     if (unsent) process.nextTick(unsent.done, systemError('ECANCELED', 'write'))
   }
 
-  /** As with TCP, the first write after an orderly close succeeds, and its bytes are lost. */
+  /**
+   * Returns the error for a write after the other end has closed. As with TCP, the first write after an orderly close succeeds, and its
+   * bytes are lost.
+   */
   private writeAfterClose(length: number): Error | undefined {
     if (this.ending === 'reset') return systemError('ECONNRESET', 'write')
     if (this.isBroken) return systemError('EPIPE', 'write')
@@ -181,7 +184,7 @@ export class MemoryEnd {
     try {
       this.context.runInAsyncScope(this.deliver)
     } catch (error) {
-      // A listener of the app has thrown. If the process survives that, the rest is still delivered.
+      // An event listener of the app has thrown. Schedule the delivery of the remaining bytes, in case the process survives the exception.
       this.schedule()
       throw error
     }

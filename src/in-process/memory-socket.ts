@@ -9,7 +9,7 @@ import { MemoryEnd, noteActivity, systemError } from './memory-connection.ts'
 
 const slot = Symbol('isthmus.memory')
 const loopback = { address: '127.0.0.1', family: 'IPv4' } as const
-/** Client ports are invented, from the usual ephemeral range. */
+/** An in-memory connection has no real client port, so it gets a number from the usual ephemeral range. */
 const clientPorts = { first: 32_768, count: 28_232 } as const
 
 type Done = (error?: Error | null) => void
@@ -23,8 +23,8 @@ const appEnds = new WeakSet<MemoryEnd>()
 let isAppEnding = false
 
 /**
- * From this call on, a write of the app completes only when the proxy has forwarded it. The OS would send written bytes even after the
- * process exits, but the in-process proxy exits with the app.
+ * After this call, a write by the app completes only when the proxy has forwarded the bytes. This protects the last writes of an exiting
+ * app: the OS would send them even after the exit, but the in-process proxy exits with the app.
  */
 export function completeWritesWhenSent(): void {
   isAppEnding = true
@@ -36,7 +36,7 @@ function completion(end: MemoryEnd, done: Done): Done {
   return error => (error ? done(error) : end.afterPassedOn(done))
 }
 
-/** As in Node, no write completes before `connect`. The library got starts its send timeout at that event. */
+/** As in Node, no write completes before the `connect` event. The HTTP client `got` starts its send timeout at that event. */
 function afterConnect(end: MemoryEnd, done: Done): void {
   const { socket } = end
   if (!socket.connecting) return completion(end, done)()
@@ -109,9 +109,9 @@ const members: ThisType<MemorySocket> & object = {
 const descriptors = Object.getOwnPropertyDescriptors(members)
 const asSocket = Object.create(Socket.prototype, descriptors) as object
 /**
- * A prototype with the members above, for an object that is not an `instanceof net.Socket`. It is used for protocols that may start
- * TLS on their connection, as database protocols do. Node's TLS would use the OS handle of a socket, but reads any other stream through its
- * methods.
+ * A prototype with the same members as `asSocket`, but whose objects are not `instanceof net.Socket`. It is used for protocols that may
+ * start TLS on their connection, as database protocols do. Given a `net.Socket`, Node's TLS would use the OS handle, which an in-memory
+ * socket lacks. It reads any other stream through the stream's methods.
  */
 const asStream = Object.create(Duplex.prototype, { ...Object.getOwnPropertyDescriptors(Socket.prototype), ...descriptors }) as object
 
@@ -144,7 +144,7 @@ export interface AppConnect {
 /** Connects a socket of the app, with the events of `socket.connect`. Returns the other end, for the proxy. */
 export function connectFromApp(socket: Socket, { port, hostName, isAnyProtocol }: AppConnect): Socket {
   if (socket.destroyed) (socket as unknown as { _undestroy(): void })._undestroy()
-  // After a socket has ended, Node gives it an own `write` property that refuses writes. Remove it, because the socket is reused.
+  // After a socket has ended, Node sets a `write` property on the instance that refuses writes. Remove it, because the socket is reused.
   Reflect.deleteProperty(socket, 'write')
   const [own, proxy] = join(socket, isAnyProtocol ? asStream : asSocket, proxySocket(), { ...loopback, port })
   Object.assign(socket, { connecting: true })

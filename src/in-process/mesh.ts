@@ -17,8 +17,8 @@ export type { Caller, MeshOptions }
 
 const xfccHeader = 'x-forwarded-client-cert'
 /**
- * Replaces X-Forwarded-Client-Cert where the mesh entry hides that header. A caller can forge this header whenever the other is sent, so
- * the other takes precedence.
+ * This header identifies the caller if the `mesh` config entry sets `SanitizeXForwardedClientCert`. Otherwise the app gets
+ * X-Forwarded-Client-Cert, and a caller can forge this header, so X-Forwarded-Client-Cert takes precedence.
  */
 const callerHeader = 'x-isthmus-caller'
 
@@ -31,7 +31,7 @@ export type Incoming =
   | Socket
 
 export interface Mesh {
-  /** Starts the mesh. Resolves when the app can call its upstreams, or has waited `waitMs` for that. Does nothing after `isthmus/register`. */
+  /** Starts the mesh. Resolves when the app can call its upstreams, or when `waitMs` has passed. Does nothing after `isthmus/register`. */
   start(options?: MeshOptions): Promise<void>
   /** Resolves when callers can reach this service, too. Rejects with the reason if they cannot; the mesh keeps trying. */
   ready(): Promise<void>

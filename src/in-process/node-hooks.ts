@@ -12,7 +12,7 @@ import { meshNameIn, takeConnection, unknownName, type Destination, type Upstrea
 
 type AnyFunction = (...args: unknown[]) => unknown
 
-/** Replaces a function by one that keeps its name and its other members. */
+/** Replaces the function `owner[name]` with a wrapper that runs `call`. The wrapper keeps the function's name and other properties. */
 export function wrap(owner: object, name: string, call: (original: AnyFunction, self: never, args: unknown[]) => unknown): void {
   const apply = (original: AnyFunction, self: never, args: unknown[]) => call(original, self, args)
   Reflect.set(owner, name, new Proxy(Reflect.get(owner, name) as AnyFunction, { apply }))
@@ -55,7 +55,10 @@ function connectArguments(args: unknown[]): [Destination | undefined, (() => voi
   return [isValid ? first : undefined, onConnect]
 }
 
-/** Answers lookups of mesh names with addresses that stand for them. grpc-js looks a name up before it connects, and asks for its TXT record. */
+/**
+ * Patches DNS lookups, so that a mesh name resolves to its stand-in address (stand-ins.ts). grpc-js needs this: it looks a name up before
+ * it connects, and also asks for the name's TXT record.
+ */
 export function hookLookups(ports: UpstreamPorts): void {
   const nameIn = ([host]: unknown[]) => (typeof host === 'string' ? meshNameIn(host, ports) : undefined)
   const wantsAll = ([, options]: unknown[]) => (options as { all?: boolean } | undefined)?.all === true
@@ -82,7 +85,8 @@ export function hookLookups(ports: UpstreamPorts): void {
     if (nameIn(args) === undefined) return resolve.apply(self, args)
     return Promise.reject(Object.assign(new Error(`queryTxt ENODATA ${String(args[0])}`), { code: dns.NODATA, syscall: 'queryTxt' }))
   })
-  // HTTP clients with a DNS cache, such as got, query the name server directly. Its answer for an imported host would lead out of the mesh.
+  // HTTP clients with a DNS cache, such as `got`, query the name server directly. For an imported host, the name server would return an
+  // address outside the mesh.
   const records = async (method: string, name: UpstreamName, [host, options]: unknown[]) => {
     const { address } = await addressOf(name)
     if (method === 'resolve6')

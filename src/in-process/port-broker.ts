@@ -1,6 +1,7 @@
 /**
- * Gives child processes and worker threads a loopback port for any name, so that their sockets stay real ones. Each connection carries one line,
- * `SECRET KEY`, and one JSON response; for `hostsKey`, one for each change. The secret is in the environment, so other users cannot open ports.
+ * The port broker gives child processes and worker threads a loopback port for any mesh name, so that they can use real sockets. A client
+ * connects, sends the line `SECRET KEY`, and gets one JSON response. If the key is `hostsKey`, it gets another response after each change.
+ * The secret is in the environment, so other users cannot open ports.
  */
 import { randomUUID, timingSafeEqual } from 'node:crypto'
 import { once } from 'node:events'

@@ -1,4 +1,4 @@
-/** `node --import isthmus/register app.js`: runs the mesh inside an unchanged app, which starts when its upstreams can be called. */
+/** `node --import isthmus/register app.js`: runs the mesh inside an unchanged app. The app starts once its upstreams can be called. */
 import { writeSync } from 'node:fs'
 import { messageOf } from '../lib/errors.ts'
 import { visibleLines } from '../lib/text/escaped-text.ts'

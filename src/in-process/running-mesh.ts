@@ -18,7 +18,7 @@ export interface Caller {
 }
 
 export interface RunningMesh {
-  /** Undefined until the plan is known. */
+  /** The service's datacenter, partition and imported hosts. Undefined until the sidecar has received its configuration. */
   readonly place: Place | undefined
   /** Connects the socket if its destination is an upstream. */
   take(socket: Socket, destination: Destination): Taken

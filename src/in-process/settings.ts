@@ -14,7 +14,7 @@ export interface MeshOptions {
   agent?: AgentAddress | undefined
   /** The admin partition of the service (ISTHMUS_PARTITION or CONSUL_PARTITION). Default: the token's partition, or else the agent's. */
   partition?: string | undefined
-  /** How long the start waits for the plan and the certificate (ISTHMUS_WAIT). Default: 3 s. */
+  /** How long the start waits for the sidecar's configuration (its plan) and certificate (ISTHMUS_WAIT). Default: 3 s. */
   waitMs?: number | undefined
   /** Fail the start if the plan and the certificate have not arrived within `waitMs` (ISTHMUS_REQUIRED). */
   required?: boolean | undefined
@@ -45,7 +45,10 @@ export interface MeshSettings extends Pick<MeshOptions, 'agent' | 'partition' | 
   logLevel: string
 }
 
-/** The drain is shorter than a sidecar's: container hosts kill after 10 s, and the app needs time to end, too. */
+/**
+ * The drain is shorter than that of a standalone sidecar: container runtimes kill a process after 10 s, and the app also needs time to
+ * exit.
+ */
 const defaults = { waitMs: 3000, drainMs: 5000, logLevel: 'warn' } as const
 const maxMs = 86_400_000
 

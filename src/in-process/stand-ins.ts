@@ -1,4 +1,4 @@
-/** Addresses that stand for mesh names within this process. */
+/** Assigns stand-in addresses: placeholder IP addresses that represent mesh names, and are valid only within this process. */
 import { hostOf } from '../mesh/plan/mesh-names.ts'
 import type { UpstreamName } from '../mesh/snapshot/snapshot.ts'
 

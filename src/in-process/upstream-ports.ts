@@ -28,13 +28,13 @@ export type NamedPort = Pick<UpstreamPort, 'listen' | 'protocol' | 'port' | 'isB
 
 /** Finds upstreams, either in this process's mesh or through the ports inherited from the process or thread that runs it. */
 export interface UpstreamPorts {
-  /** Undefined until the plan is known. */
+  /** The service's datacenter, partition and imported hosts. Undefined until the sidecar has received its configuration. */
   readonly place?: Place | undefined
   /** Finds an upstream by the local address that it listens on. */
   at(host: string, port: number): NamedPort | undefined
   atPath(path: string): NamedPort | undefined
   named(name: UpstreamName): NamedPort | undefined
-  /** Resolves a name that `named` did not find. A string result says why it cannot be called, with the next step. */
+  /** Resolves a name that `named` did not find. If the name cannot be called, the result is a message with the reason and the next step. */
   resolve(name: UpstreamName): Promise<NamedPort | string>
 }
 
@@ -44,7 +44,10 @@ export interface UpstreamPorts {
  */
 export type Taken = undefined | 'taken' | Destination
 
-/** A `.service.` name counts as a mesh name only if it names a listed upstream in another partition. Otherwise DNS resolves it. */
+/**
+ * Parses a host as a mesh name. A `.service.` name counts as one only if it refers to a configured upstream in another partition. Any other
+ * `.service.` name is left to DNS.
+ */
 export function meshNameIn(host: string, ports: UpstreamPorts): UpstreamName | undefined {
   const foreign = parseForeignServiceName(host, ports.place)
   const listed = foreign && ports.named(foreign)
@@ -81,7 +84,8 @@ function connectTo(upstream: NamedPort, name: UpstreamName | undefined, socket: 
     upstream.serve(connectFromApp(socket, { port: path ? 0 : Number(destination.port), hostName, isAnyProtocol }))
     return 'taken'
   }
-  // If another process holds the upstream's address, use the spare one: that process would make the call as another service.
+  // If another process listens at the upstream's address, connect to the fallback address (`spare`) instead. The other process would make
+  // the call with the identity of another service.
   const spare = upstream.isBound() ? undefined : upstream.spare()
   if (name === undefined) return spare && destinationOf(spare)
   if (!upstream.isBound() && spare === undefined) {
@@ -122,7 +126,7 @@ function needsHandle(socket: Socket): boolean {
 }
 
 function fail(socket: Socket, error: Error): 'taken' {
-  // Writes wait for a socket that is connecting, and fail with it.
+  // Mark the socket as connecting, so that writes are queued and then fail with the socket's error.
   Object.assign(socket, { connecting: true })
   setImmediate(() => socket.destroy(error))
   return 'taken'

@@ -53,7 +53,7 @@ export function kubernetesExtension(file: string, env: Record<string, string | u
   }
 }
 
-/** Returns the webhook's port. */
+/** Starts the controllers and the webhook. Resolves with the webhook's port. */
 export function startControlPlane(cluster: Cluster, webhook: HostPort, closing: Closing): Promise<number> {
   const { agent, client, settings, pods, configMaps, namespaces } = cluster
   const scope = { cluster, parts: agent, closing }

@@ -1,4 +1,7 @@
-/** Names that the chart, the injector, the server and the proxies of pods agree on. Running pods contain them, so they must not change. */
+/**
+ * Label keys, ports and other names that the Helm chart, the injector, the server and the pods' proxies all use. Running pods contain them,
+ * so they must not change.
+ */
 import { podStatusPort } from '../mesh/catalog/kubernetes.ts'
 
 export const apiGroup = 'isthmus.mesh'
@@ -7,7 +10,7 @@ export const apiVersion = 'v1alpha1'
 export const labels = {
   /** The label of a namespace: one of `injectValues`, or `disabled`. */
   inject: `${apiGroup}/inject`,
-  /** The label on each pod with a proxy. Its value is the pod's mesh name. */
+  /** The label on each pod with a proxy. Its value is the pod's mesh name: the service name under which the pod is registered. */
   service: `${apiGroup}/service`,
 } as const
 

@@ -33,7 +33,7 @@ function outside(text: string, next?: string): Located {
   return { step: { ...step, ...(next && { next }) } }
 }
 
-/** `aliases` counts the ExternalNames that have led here. */
+/** `aliases` is the number of ExternalName Services that have been followed so far. */
 function locate(scope: Scope, call: PodCall, aliases = 0): Located {
   const { services, settings, endpoints } = scope.cluster
   const { host, namespace } = call

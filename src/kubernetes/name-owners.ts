@@ -1,6 +1,7 @@
 /**
- * The catalog has no namespaces, so a service name belongs to the first namespace that uses it. Owners are recorded in a ConfigMap, by compare-and-set.
- * Only the operator releases or reassigns a name, because intentions that mention it outlive its pods.
+ * Records which Kubernetes namespace owns each service name. The catalog has no namespaces, so a name belongs to the first namespace that
+ * uses it. Owners are stored in a ConfigMap, by compare-and-set. Only the cluster's administrator releases or reassigns a name, because
+ * intentions that mention the name outlive its pods.
  */
 import type { Tables } from '../agent/catalog/tables.ts'
 import { MeshError } from '../lib/errors.ts'

@@ -24,8 +24,8 @@ export function isUsedElsewhere(tables: Tables, service: string, namespace: stri
 }
 
 /**
- * An alias is a name whose resolver, splitter or router sends all calls to other services. A namespace that claimed the name could delete
- * those entries and receive the calls.
+ * True if the name is an alias: its resolver, splitter or router sends all calls to other services. An alias must not be claimed, because
+ * the claiming namespace could delete those entries and receive the calls itself.
  */
 function isAlias(tables: Tables, name: string): boolean {
   const isOther = (to: { service?: string | undefined; peer?: string | undefined; partition?: string | undefined } = {}) =>
@@ -63,7 +63,10 @@ function foreignPart(entry: ConfigEntry, namespace: string): ConfigEntry | undef
   return entryOfItems(entry.kind, entry.name, itemsOf(entry).filter(isForeign))
 }
 
-/** Searches every field, so that a field added later is not overlooked. An object with a `peer` is skipped: it names that peer's services. */
+/**
+ * True if any field of `value` contains the service's name. All fields are searched, so that one added later is not overlooked. An object
+ * with a `peer` is skipped, because the names in it belong to that peer's services.
+ */
 function mentions(value: unknown, service: string): boolean {
   if (typeof value === 'string') return isSameName(value, service)
   if (Array.isArray(value)) return value.some(each => mentions(each, service))

@@ -1,4 +1,7 @@
-/** Identifies a pod by its projected service account token. The token must be for our audience and bound to a live pod, whose namespace owns its service name. */
+/**
+ * Identifies a pod by its projected service account token. The token must have the audience of isthmus and be bound to an existing pod. The
+ * pod's namespace must own the pod's service name.
+ */
 import * as z from 'zod'
 import type { Authenticator } from '../agent/acl/logins.ts'
 import { MeshError } from '../lib/errors.ts'
@@ -65,7 +68,10 @@ export class PodLogin implements Authenticator {
   }
 }
 
-/** Extracts the pod from an ACL token's description, into which the login wrote the `meta` that `identify` returned. */
+/**
+ * Extracts the pod's namespace, name and uid from an ACL token's description. The login wrote them there, from the `meta` that `identify`
+ * returned.
+ */
 export function podOfToken(description: string): { namespace: string; name: string; uid: string } {
   const [, namespace = '', name = '', uid = ''] = /\{"pod":"([^/"]+)\/([^"]+)","uid":"([^"]+)"\}/.exec(description) ?? []
   return { namespace, name, uid }

@@ -60,8 +60,8 @@ export function isFollowed({ metadata, spec }: Service): boolean {
 }
 
 /**
- * If the operator allows `observe`, meshed pods in a namespace that has left the mesh get that mode. They then accept plaintext from the
- * pods without a sidecar that replace them.
+ * Returns the pod's mode, `observe` or `enforce`, or undefined if neither applies. With the setting `allowObserve`, meshed pods in a
+ * namespace that has left the mesh get `observe`. They then accept plaintext from their replacements, which have no sidecar.
  */
 function modeOf(cluster: Cluster, { namespace, config }: MeshPod): PodMode | undefined {
   const label = cluster.injectLabel(namespace)

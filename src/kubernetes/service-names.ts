@@ -1,11 +1,14 @@
-/** The rules for the mesh names of pods: which are valid, how one is derived from a workload, and the qualified form that only one namespace can use. */
+/**
+ * The rules for mesh names, the service names under which pods are registered: which names are valid, how a name is derived from a
+ * workload, and the qualified form that only one namespace can use.
+ */
 import { hash } from 'node:crypto'
 import { MeshError } from '../lib/errors.ts'
 import type { PodTemplate } from './api/objects.ts'
 
 /**
- * The marker separates name and namespace in a qualified name, which must also be valid as the name of a custom resource and in a URL. It
- * avoids "--", which separates the service from the rest of a node name.
+ * The marker separates name and namespace in a qualified name. A qualified name must be valid in a URL and as the name of a custom
+ * resource. The marker is not "--", because that separates the service from the rest of a catalog node's name (see `nodeName`).
  */
 const marker = '-in-ns-'
 const maxLength = 63
@@ -46,7 +49,10 @@ export function isQualifiedForAnother(name: string, namespace: string): boolean 
   return at >= 0 && name.slice(at + marker.length) !== labelOf(namespace)
 }
 
-/** Returns the namespace's part of a qualified name. A namespace as long as a hash is hashed, too, so that it cannot imitate another's hash. */
+/**
+ * Returns the part of a qualified name that identifies the namespace: the namespace itself, or its hash. A namespace at least as long as a
+ * hash is always hashed, so that it cannot be named to match the hash of another namespace.
+ */
 function labelOf(namespace: string): string {
   const isPlain = namespace.length < hashLength && !/--|(?:^|-)sidecar-proxy$/.test(namespace)
   return isPlain ? namespace : hash('sha256', namespace).slice(0, hashLength)

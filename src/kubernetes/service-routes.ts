@@ -14,7 +14,7 @@ interface Candidate {
   endpoint: RouteEndpoint
   isReady: boolean
   isServing: boolean
-  /** The endpoint's pod refuses plaintext at this port, so the endpoint is usable only with a `target`. */
+  /** True if the endpoint's pod refuses plaintext at this port. The endpoint is then usable only through the mesh, which needs a `target`. */
   isProtected: boolean
   /** The mesh names of the endpoint's pod, even if this port is not in the mesh. */
   names: string[]
@@ -30,7 +30,7 @@ export function routeOf(
   const candidates = candidatesOf(cluster, service, name)
   const ready = candidates.filter(each => each.isReady)
   const meshed = ready.flatMap(each => each.endpoint.target ?? [])
-  // Under the labels enabled and opt-in, a Service in the mesh never falls back to plaintext.
+  // If the namespace's inject label is `enabled` or `opt-in`, a Service in the mesh never falls back to plaintext.
   const isMeshOnly = ['enabled', 'opt-in'].includes(cluster.injectLabel(service.metadata.namespace!) ?? '')
   const hasLeft = !isMeshOnly && ready.length > 0 && !candidates.some(each => each.endpoint.target)
   const main =
@@ -80,8 +80,8 @@ function candidatesOf(cluster: Cluster, service: Service, portName: string): Can
 }
 
 /**
- * True if the Service selects exactly the pods that serve the mesh name. This compares selectors and not EndpointSlices, because the slices
- * of two Services never change at the same instant.
+ * True if the Service selects exactly the pods that serve the mesh name. This compares selectors and not EndpointSlices. The slices of two
+ * Services never change at the same instant, so they would differ briefly after each change.
  */
 function selectsWholeName(cluster: Cluster, service: Service, meshName: string): boolean {
   const { namespace = '' } = service.metadata

@@ -14,7 +14,7 @@ export const Settings = z.object({
   transparentProxy: z.boolean().default(true),
   /** Admin partitions by namespace. */
   partitions: z.record(z.string(), z.string()).default({}),
-  /** The operator's consent to the mode `observe`, in which pods accept plaintext. */
+  /** True if the cluster's administrator permits the mode `observe`, in which pods accept plaintext. */
   allowObserve: z.boolean().default(false),
   meshGateway: z.boolean().default(false),
   assignedUids: z.boolean().default(false),

@@ -1,6 +1,7 @@
 /**
- * Turns the observations that sidecars report into Kubernetes findings, each with its fix. An observation outlives its cause, so each one is
- * compared with the current state of the cluster, and yields no finding if the cause has been fixed.
+ * Turns observations (the mesh calls and plaintext connections that sidecars report) into findings, each with a description and a fix. An
+ * observation stays stored after its cause has been fixed. So each one is compared with the current state of the cluster, and yields no
+ * finding if the cause is gone.
  */
 import type { Observation, ObservationOf, ObservedService } from '../../agent/observed/observations.ts'
 import { targetAt } from '../../mesh/catalog/kubernetes.ts'
@@ -22,7 +23,7 @@ export interface Finding {
 
 type Plaintext = ObservationOf<'plaintext'>
 
-/** A caller with a sidecar may send plaintext while the called pod joins the mesh. Such a call is no longer reported after this time. */
+/** A caller with a sidecar may send plaintext while the called pod joins the mesh. Such a call is no longer reported once it is this old. */
 const joiningMs = 180_000
 
 export class Findings {
@@ -55,7 +56,10 @@ export class Findings {
     return label === 'disabled' ? undefined : label
   }
 
-  /** True if the namespace's pods accept plaintext. With `allowObserve`, that includes meshed pods left in a namespace without the label. */
+  /**
+   * True if the namespace is in the mode `observe`, in which its pods accept plaintext. The mode needs the setting `allowObserve`. It also
+   * applies to meshed pods that remain in a namespace without the inject label.
+   */
   isObserving(namespace: string): boolean {
     return this.#scope.cluster.settings.allowObserve && (this.labelOf(namespace) ?? 'observe') === 'observe'
   }
@@ -90,7 +94,8 @@ export class Findings {
 
   #isFixed({ observations }: ObservedService, { to, port, from, isClosed, lastMs }: Plaintext): boolean {
     const pods = this.#podsOf(to)
-    // An annotation that was added to a running pod has no effect, so the pod that reported the plaintext must have been replaced.
+    // The port counts as opened only if all pods list it and the pod that reported the plaintext has been replaced. Adding the annotation
+    // to a running pod has no effect.
     if (pods.length > 0 && pods.every(each => each.facts.openPorts.includes(port) && each.uid !== to.uid)) return true
     if (!from) return false
     const isTargeted = pods.some(each => !isClosedPort(this.#scope.cluster, each, port, this.servicesIn(to.namespace)))
@@ -141,8 +146,8 @@ export class Findings {
 }
 
 /**
- * True if the port is neither in the mesh nor the target of a Service, even one whose port the pod's mode keeps out of the mesh. Pass the
- * Services of the pod's namespace.
+ * True if the mesh does not serve the pod's port and no Service targets it. A port that a Service targets is never closed in this sense,
+ * even if the pod's mode keeps it out of the mesh. Pass the Services of the pod's namespace.
  */
 export function isClosedPort(cluster: Cluster, pod: MeshPod, port: number, services: readonly Service[]): boolean {
   const record = podRecordOf(cluster, pod)

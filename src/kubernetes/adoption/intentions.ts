@@ -35,7 +35,7 @@ export class IntentionResources {
 
   /**
    * Suggests intentions for the observed callers of a service. `namespace` is undefined for a service outside Kubernetes. An existing
-   * resource is returned even if it lacks no source, so that the user can repeat `kubectl apply`.
+   * resource is returned even if it already lists every caller, so that the user can repeat `kubectl apply`.
    */
   suggest(observed: ObservedService, namespace: string | undefined, withDenied: boolean): Required<Omit<Suggestions, 'Entries'>> {
     const { service } = observed
@@ -85,8 +85,8 @@ export class IntentionResources {
   }
 
   /**
-   * Returns an unused resource name: a resource named after the service may exist for another destination. A resource name cannot contain
-   * "_", so that character is escaped as ".u".
+   * Returns an unused name for a ServiceIntentions resource. The service's own name may be taken by a resource for another destination. A
+   * resource name cannot contain "_", so that character is escaped as ".u".
    */
   #freeName(service: string, namespace: string | undefined): string {
     let name = service.replaceAll('_', '.u')

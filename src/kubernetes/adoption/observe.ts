@@ -27,7 +27,8 @@ export function observeCallers(scope: Scope): void {
   observations.platform = {
     async report(service, meta, sightings) {
       const pod = await podOf(scope, meta)
-      // A proxy reports its own metadata, so it could name the pod of another service.
+      // Verify that the pod belongs to the service. The pod's name comes from the proxy's own metadata, which could point to another
+      // service's pod.
       if (!pod?.names.some(each => each.service === service)) return []
       const described = await Promise.all(sightings.map(each => describe(scope, sources, pod, each)))
       const seen = described.filter(each => typeof each === 'object')

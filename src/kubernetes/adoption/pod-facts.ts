@@ -17,7 +17,7 @@ export interface PodFacts {
   isNamed: boolean
   openPorts: number[]
   namedPorts: Record<string, number>
-  /** A container has a preStop hook that does not wait for the drain. */
+  /** True if a container has a preStop hook that may end before the sidecar has drained the inbound connections. */
   hasOwnHook: boolean
 }
 
@@ -36,7 +36,10 @@ export function podFactsOf(pod: PodTemplate): PodFacts {
   }
 }
 
-/** True if a preStop hook keeps the app running during the drain. The sidecar delays an HTTP hook; any other hook must sleep long enough. */
+/**
+ * True if a preStop hook keeps the app running while its sidecar drains the inbound connections. An HTTP hook does, because it passes
+ * through the sidecar, which delays it. Any other hook must sleep for at least `drainSeconds`.
+ */
 function outlastsDrain({ httpGet, sleep, exec }: Handler): boolean {
   const seconds = isObject(sleep) ? sleep['seconds'] : /\bsleep\W+(\d+)/.exec(JSON.stringify(exec ?? ''))?.[1]
   return httpGet ? !httpGet.host : Number(seconds) >= drainSeconds

@@ -13,7 +13,10 @@ import { openPortsFix, shownWorkload } from './fixes.ts'
 import { isExposed, targetsOf } from './pod-facts.ts'
 import { sharedNames } from './shared-names.ts'
 
-/** A refusal that keeps happening is stored again within 90 s, so an observation older than `ongoing` has stopped. */
+/**
+ * While a refusal keeps happening, its observation is stored again within 90 s. An observation older than `ongoing` therefore means that
+ * the refusals have stopped.
+ */
 const ageMs = { ongoing: 180_000, shown: 3_600_000 } as const
 const maxPerService = 5
 
@@ -76,7 +79,10 @@ function unreachableServices(findings: Findings, pods: readonly MeshPod[]): Foun
   })
 }
 
-/** Reports pods that need a restart for `enforce` to apply, because they were created before the namespace's label or before an upgrade. */
+/**
+ * Reports pods that must be restarted before the mode `enforce` applies to them. They were created before the namespace got its inject
+ * label, or before an upgrade of isthmus.
+ */
 function notRestarted({ endpoints }: Scope['cluster'], findings: Findings, namespace: string): Found[] {
   if (findings.labelOf(namespace) !== 'enforce') return []
   const selected = findings

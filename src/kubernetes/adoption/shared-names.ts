@@ -21,8 +21,8 @@ export interface SharedName<T> {
 }
 
 /**
- * Workloads count as versions of one app, and are not reported, if each gets the name from its annotation or is selected by the Service of
- * that name.
+ * Returns the mesh names that several workloads of a namespace use. Workloads that are versions of one app are not reported. They count as
+ * such if each one either sets the name by annotation, or is selected by the Service of that name.
  */
 export function sharedNames<T extends Named>(all: Iterable<T>, servicesIn: (namespace: string) => readonly Service[]): SharedName<T>[] {
   const groups = new Map<string, Map<string, T>>()

@@ -30,8 +30,8 @@ export class Sources {
   }
 
   /**
-   * Returns the pod at the address, `none` if no pod has that address, or `later` if that is not known yet. With `isFinal`, `later` means
-   * that the API server could not be asked.
+   * Returns the pod at the address, `none` if no pod has that address, or `later` if the caller should ask again. Set `isFinal` when the
+   * kubelet has had time to publish a new pod's address. `later` then means only that the API server could not be asked.
    */
   async of(address: string, isFinal: boolean): Promise<Source | 'none' | 'later'> {
     const meshed = this.#cluster.endpoints.podAt(address)

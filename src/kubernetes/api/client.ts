@@ -66,7 +66,7 @@ export class KubeClient {
     const read = (name: string) => readFileSync(join(this.#credentials, name), 'utf8').trim()
     const format = method === 'PATCH' ? `${Array.isArray(body) ? 'json' : 'merge'}-patch+json` : 'json'
     const headers = { authorization: `Bearer ${read('token')}`, 'content-type': `application/${format}`, 'user-agent': 'isthmus' }
-    // A watch often starts because its API server is shutting down, so it uses no pooled connection.
+    // A watch uses no pooled connection. It often starts because the previous watch's API server is shutting down.
     const agent = watchMs === undefined && this.#agent
     const options = { method, headers, ca: read('ca.crt'), agent, signal: abortAfter(this.signal, watchMs ?? timeoutMs) }
     const response = await new Promise<IncomingMessage>((resolve, reject) => {

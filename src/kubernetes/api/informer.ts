@@ -10,7 +10,7 @@ import type { Logger } from '../../lib/log.ts'
 import { ApiError, hasStatus, maxResponseBytes, retryAfterMsOf, type KubeClient } from './client.ts'
 import { keyOf, type KubeObject } from './objects.ts'
 
-/** The API server ends a watch after this time. One that lasts much longer has lost its connection. */
+/** The API server ends a watch after this time. A watch that lasts much longer has lost its connection. */
 const watchSeconds = 45
 
 type Listener<T> = (current: T | undefined, former: T | undefined) => void
@@ -81,7 +81,10 @@ export class Informer<Raw extends KubeObject, T = Raw> implements Mirror<T> {
     }
   }
 
-  /** Detects an API server that was restored from a backup. It would accept a watch from a future resourceVersion and send no events. */
+  /**
+   * Returns true if the API server was restored from a backup, so that its resourceVersion is lower than the cached one. Such a server
+   * would accept a watch from the higher version, and send no events.
+   */
   async #wasRestored(): Promise<boolean> {
     const { metadata } = await this.#client.send<Page<Raw>>('GET', this.#url({ limit: '1' }))
     return !(Number(metadata.resourceVersion) >= Number(this.#version))

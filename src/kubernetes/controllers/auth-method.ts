@@ -1,6 +1,6 @@
 /**
- * Creates the ACL auth method for pods if it is missing, with a binding rule that grants each pod its service identity. The operator may add
- * binding rules, or restrict the default one.
+ * Creates the ACL auth method for pods if it is missing, with a binding rule that grants each pod its service identity. The cluster's
+ * administrator may add binding rules, or restrict the default one.
  */
 import { AuthMethod, BindingRule } from '../../mesh/acl/records.ts'
 import { authMethod } from '../conventions.ts'

@@ -19,7 +19,8 @@ export function followServices(scope: Scope): void {
   const stored = () => scope.parts.tables.clusterIps().value.map(each => `${each.namespace}/${each.name}`)
   const inNamespace = (name: string) => [...services.items.keys()].filter(key => key.startsWith(`${name}/`))
   const selecting = (addresses: string[]) => addresses.flatMap(endpoints.slicesAt).map(each => each.service)
-  // Whether a Service is equivalent to a mesh service depends on all pods of that mesh service, so reconcile the Services of all of them.
+  // When a pod changes, reconcile the Services of all pods with the same mesh name. Whether a Service leads to exactly the instances of a
+  // mesh service depends on all of those pods.
   const aroundPod = ({ namespace, names }: MeshPod) =>
     selecting(names.flatMap(each => endpoints.podsOf(`${namespace}/${each.service}`)).flatMap(each => each.addresses))
   new WorkQueue(scope, {
@@ -36,7 +37,10 @@ export function followServices(scope: Scope): void {
     )
 }
 
-/** Ignores a change of readiness, which arrives separately as a change of the EndpointSlices. */
+/**
+ * Compares two versions of a pod by uid, addresses and labels. Readiness is ignored, because its changes also arrive through the
+ * EndpointSlices.
+ */
 function isSameIdentity(pod: MeshPod | undefined, former: MeshPod | undefined): boolean {
   return isSameJson([pod?.uid, pod?.addresses, pod?.labels], [former?.uid, former?.addresses, former?.labels])
 }
@@ -76,7 +80,7 @@ function addressesOf({ spec }: Service): string[] {
 
 /**
  * Returns the TCP ports of the Service's ClusterIP. Sidecars intercept neither `externalIPs` nor a load balancer's address, because any
- * namespace could claim such an address that is not its own.
+ * namespace could put someone else's address there.
  */
 function portsOf(service: Service): { name?: string; port: number }[] {
   const hasPorts = addressesOf(service).length > 0 && isFollowed(service)

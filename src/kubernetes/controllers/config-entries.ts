@@ -1,7 +1,7 @@
 /**
- * Writes config entries from custom resources. A namespace may configure only the services that it owns. An invalid resource keeps its last
- * valid entry, and an entry is deleted only when complete lists show that its resource is gone. In the kinds of entry that shares and
- * imports also write, a resource owns only its own items, not the whole entry (entry-parts.ts).
+ * Writes config entries from custom resources. A namespace may configure only the services that it owns. If a resource becomes invalid, its
+ * last valid entry stays. An entry is deleted only when complete lists from the API server show that its resource is gone. `isthmus share`
+ * and `isthmus import` also write some kinds of entry. In those, a resource owns only its own items, not the whole entry (entry-parts.ts).
  */
 import { currentActor } from '../../agent/audit/actor.ts'
 import { warningsForWrite } from '../../agent/http/endpoints/config/write-warnings.ts'
@@ -25,7 +25,10 @@ const kinds = [...entryKinds, ...sharingKinds]
 /** Without this setting, a peering token would contain the address of the server's pod, which peers cannot reach. */
 const throughGateways = { peerThroughMeshGateways: true }
 
-/** Maps the name of each config entry to the resource that has precedence for it. */
+/**
+ * Maps the name of each config entry to the resource that defines it. If several resources name one entry, the one with precedence holds
+ * it.
+ */
 type Holders = Map<string, string>
 
 export function followConfigEntries(scope: Scope): void {
@@ -36,11 +39,11 @@ export function followConfigEntries(scope: Scope): void {
     needs: [...mirrors, configMaps, namespaces],
     reconcile: () => reconcile(scope),
   })
-  // Each write starts another pass, which resolves dependencies between entries.
+  // Every write of a config entry starts another pass, so an entry that depends on another is retried once that one exists.
   queue.follow(configMaps).follow(namespaces).followTopics('config', 'suspension', 'peering')
   for (const mirror of mirrors) queue.follow(mirror, specChange)
-  // Refuse API changes to entries that resources define: the controller would undo them at once, even a revocation. While Kubernetes is
-  // unavailable, the API is the only way to revoke access, so the changes are allowed.
+  // Refuse changes through the HTTP API to entries that resources define, because the controller would undo them at once, even a
+  // revocation. Allow such changes while Kubernetes is unavailable, because the HTTP API is then the only way to revoke access.
   scope.parts.configEntries.beforeChange = (current, next, overridden) => {
     if (currentActor()?.from === undefined || !mirrors.every(each => each.isCurrent)) return
     if (hasItems(current)) return refuseUndone(current, next as ItemEntry | undefined, overridden)
@@ -126,15 +129,16 @@ async function define(scope: Scope, kind: ConfigEntryKind, resource: CustomResou
   const stored = tables.configEntry(kind, name).value
   if (isTenants && stored && !hasItems(stored) && stored.meta?.[sourceMeta] === undefined)
     throw new MeshError('invalid', `the entry was written outside Kubernetes; run: isthmus config delete --kind ${kind} --name ${name}`)
-  // Hold the entry before validation, so that it survives an invalid edit. An invalid resource outside the operator's namespace must not
-  // preserve another namespace's entry this way.
+  // Record the resource as the entry's holder before validating it, so that an invalid edit does not delete the stored entry. A resource
+  // outside the servers' namespace gets this protection only for an entry that its own namespace wrote.
   if (!isTenants || stored?.meta?.[sourceMeta]?.startsWith(`${namespace}/`)) holders.set(nameKey(name), source)
   const defined = entryOf(kind, resource, tables.partitionName)
   if (!defined) return undefined
   const entry = { ...defined, meta: resourceMeta(source) }
   if (isTenants && entry.kind === 'service-defaults' && entry.destination) throw operatorsOnly(scope, 'a resource with spec.destination')
   if (entry.kind === 'mesh' && hasGateway(scope)) entry.peering ??= throughGateways
-  // Intentions are exempt from this check, because a resource does not replace the sources that commands wrote.
+  // A resource that replaces an entry written outside Kubernetes must not silently drop that entry's restrictions. Intentions are exempt,
+  // because a resource does not replace the sources that commands wrote.
   const isReplaced = stored?.meta?.[sourceMeta] === undefined && kind !== 'service-intentions'
   const [omitted] = isReplaced ? omittedRestrictions(stored, normaliseConfigEntry(entry, tables.partitionName)) : []
   if (omitted)

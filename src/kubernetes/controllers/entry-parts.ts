@@ -38,7 +38,7 @@ const idOf = (kind: ResourceKind, resource: CustomResource) => `${kind.kind.toLo
 /** Create a new instance for each reconciliation pass, because the constructor reads the resources and their claims once. */
 export class EntryParts {
   readonly #scope: Scope
-  /** The precedence of each resource that exists; the lowest wins. */
+  /** The rank of each existing resource, by its id. In a conflict, the resource with the lowest rank wins. */
   readonly #ranks: Map<string, number>
   /** The entries in which each resource has items. */
   readonly #places = new Map<string, Place[]>()
@@ -56,8 +56,8 @@ export class EntryParts {
   }
 
   /**
-   * Writes the resource's parts and resolves with notes for its status. Rejects if some part has no effect. If `define` rejects, the
-   * resource keeps those of its stored items that are still permitted.
+   * Writes the resource's parts and resolves with notes for its status. Rejects if some part has no effect. If `define` rejects, the items
+   * that the resource wrote earlier stay stored, as far as they are still permitted.
    */
   async apply(kind: ResourceKind, resource: CustomResource, define: () => Promise<Plan>, onWritten?: () => void): Promise<string[]> {
     const id = idOf(kind, resource)
@@ -142,7 +142,10 @@ function operationsOf(id: string): [string, string] {
   return kind === 'share' || kind === 'import' ? [kind, `un${kind}`] : ['config write', 'config delete']
 }
 
-/** Returns the intention source, or a denial in its place if it has expired. A recorded expiry is final, even if the clock was set back. */
+/**
+ * Returns the intention source, or a denial in its place if it has expired. Once the stored entry shows the source as expired, it stays
+ * expired, even if the clock is set back.
+ */
 export function withExpiry(source: IntentionSource, stored: ServiceIntentions | undefined): IntentionSource {
   const { name, peer = '', expiresAt } = source
   const isRecorded = stored?.sources.some(each => hasExpired(each) && isCaller(each, { name, peer }) && expiryOf(each) === expiresAt)
@@ -152,14 +155,17 @@ export function withExpiry(source: IntentionSource, stored: ServiceIntentions | 
 /** Returns the `Meta` that marks a config entry as defined by a Kubernetes resource. */
 export const resourceMeta = (source: string) => ({ 'external-source': 'kubernetes', [sourceMeta]: source })
 
-/** Throws if a resource would undo an API client's change. `overridden` lists the peers that the change suspends; their items may change. */
+/**
+ * Throws if an API client changes an item that a resource defines, because the controller would undo the change. `overridden` lists the
+ * peers whose shares the change suspends; items for those peers may change.
+ */
 export function refuseUndone(current: ItemEntry, next: ItemEntry | undefined, overridden: readonly string[]): void {
   const isMark = (item: Item) => item.type === 'meta' && Object.hasOwn(resourceMeta(''), item.name)
   const isDenial = (item: Item) => item.type === 'source' && !grantsAccess(item.source)
   for (const { item, claim, isRemoved } of claimedChanges(current, next)) {
     const peer = peerOfItem(item)
     if (claim.by.length === 0 || isMark(item) || overridden.includes(peer ?? '')) continue
-    // Removing the last source deletes the intentions entry, and may take its JWT requirement with it.
+    // Removing the last source deletes the whole intentions entry. Allow that, even if a resource defines the entry's JWT requirement.
     if (item.type === 'settings' && current.kind === 'service-intentions' && !next) continue
     if (claim.isOfCommand && (!isRemoved || isDenial(item))) continue
     const override = peer && !isDenial(item) ? `, or override all resources with: isthmus unshare --peer ${shellWord(peer)}` : ''

@@ -15,7 +15,10 @@ export function followPods(scope: Scope): void {
   const { tables } = scope.parts
   const inNamespace = (name?: string) =>
     [...pods.items.values()].flatMap(pod => ((name ?? pod.namespace) === pod.namespace ? pod.addresses : []))
-  /** Adds the pods of the same mesh name that no Service selects, because whether they get calls depends on the other pods of that name. */
+  /**
+   * Extends a list of pod addresses with the pods that have the same mesh name and that no Service selects. Whether such a pod gets calls
+   * depends on the other pods of its name.
+   */
   const withNamesakes = (addresses: string[]) => {
     const { endpoints } = scope.cluster
     const names = addresses
@@ -25,8 +28,8 @@ export function followPods(scope: Scope): void {
     return [...addresses, ...unselected.filter(each => endpoints.slicesAt(each).length === 0)]
   }
   /**
-   * Watches on the health checks of each pod, by pod address. A check must be corrected when its sidecar registers again, which makes it
-   * critical, and when a restore brings back an old status.
+   * Watches on the health checks of each pod, by pod address. A check must be corrected in two cases: its sidecar registers again, which
+   * makes the check critical, or a snapshot restore brings back an old status.
    */
   const watches = new Map<string, { uid: string; close(): void }>()
   const watchNodes = (address: string, pod: MeshPod | undefined) => {
@@ -88,7 +91,7 @@ async function writeCheck(
 ): Promise<void> {
   const stored = tables.checkOf(node, podCheck.checkId)
   if (!stored || (stored.status === next.status && stored.output === next.output && stored.notes === next.notes)) return
-  // The write must not recreate the node of a proxy that has just left.
+  // The write must not recreate the catalog node of a proxy that has just deregistered.
   const hasLeft = () => !tables.node(node).value
   const compare = () => {
     if (hasLeft()) throw new Error(`the node ${node} has left`)

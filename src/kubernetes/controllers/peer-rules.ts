@@ -1,6 +1,7 @@
 /**
- * Decides which access a custom resource may grant. The operator's PeerPolicy lists the namespaces that may share with a peer or import from
- * it. A suspension, which `unshare --peer` creates, overrides all resources.
+ * Decides which access a custom resource may grant. The operator, meaning whoever can write resources in the servers' namespace, lists in a
+ * PeerPolicy the namespaces that may share with a peer or import from it. A suspension, which `isthmus unshare --peer` creates to revoke a
+ * peer's access, overrides all resources.
  */
 import { namesLeadingTo } from '../../agent/catalog/chains.ts'
 import type { ChangeView } from '../../agent/catalog/change-view.ts'
@@ -75,7 +76,10 @@ export class PeerRules {
     return ofPeer ?? (isOperators ? undefined : this.#restriction(name, item))
   }
 
-  /** True for an intention that is accepted only because the operator has exported its service. */
+  /**
+   * True for an intention source that no PeerPolicy permits, and that is accepted only because the operator has exported the service to the
+   * peer.
+   */
   isByExport({ name }: Part, item: Item): boolean {
     const peer = peerOfItem(item)
     return (
@@ -93,8 +97,8 @@ export class PeerRules {
   }
 
   /**
-   * True if the operator exported the service without naming callers, which lets the service's ServiceIntentions choose them. An export that
-   * belongs to a share does not count, because it is meant only for the callers of that share.
+   * True if the operator exported the service without naming callers. The namespace may then choose the callers in the service's
+   * ServiceIntentions. An export that was written for a share does not count, because it is meant only for the callers of that share.
    */
   #isLeftToNamespace(service: string, item: Item): boolean {
     if (!this.#writer.id.startsWith('serviceintentions/')) return false
@@ -112,7 +116,10 @@ export class PeerRules {
     })
   }
 
-  /** Refuses a source that is more specific than the operator's, because it would bypass the operator's denial, paths, limits or expiry. */
+  /**
+   * Refuses an intention source that is more specific than one of the operator's sources. It would take precedence, and bypass the
+   * operator's denial, paths, limits or expiry.
+   */
   #restriction(service: string, item: Item & { type: 'source' }): string | undefined {
     const { name, peer, partition } = item.source
     const covers = (each: IntentionSource) =>

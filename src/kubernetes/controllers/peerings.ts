@@ -1,4 +1,7 @@
-/** Peerings and guests from custom resources: an acceptor writes its token to a Secret, and a dialer reads it from one. A token is generated and redeemed once. */
+/**
+ * Creates peerings and guests from custom resources. A guest is a partner that runs no mesh, and calls with a client certificate. An
+ * acceptor writes its peering token to a Secret, and a dialer reads the token from one. Each token is generated and redeemed once.
+ */
 import { hash } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
 import { corePath, type ConfigMap, type CustomResource } from '../api/objects.ts'
@@ -35,7 +38,7 @@ async function reconcile(scope: Scope): Promise<void> {
   )
   for (const { name, meta, state, guest } of tables.peerings().value) {
     const source = meta?.[sourceMeta]
-    // A guest that has become a peer no longer belongs to its resource.
+    // Do not delete a guest that has been converted to a peer: it no longer belongs to its Guest resource.
     if (source === undefined || wanted.has(source) || state === 'DELETING' || (source === `Guest/${name}` && !guest)) continue
     await asResource(source, 'peering delete', () => peerings.delete(name))
   }

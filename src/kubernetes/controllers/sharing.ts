@@ -1,4 +1,7 @@
-/** Applies Share, Import and PeerPolicy resources. A Share gets its entries from the same function as `isthmus share`. */
+/**
+ * Applies Share, Import and PeerPolicy resources. A share is an export plus an intention for a peer's caller. The config entries of a Share
+ * are computed by the same function that `isthmus share` uses.
+ */
 import { putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
 import { demandHttp, demandReachableByGuests, shareNotes } from '../../agent/catalog/share-request.ts'
@@ -50,7 +53,8 @@ async function defineShare(scope: Scope, resource: CustomResource): Promise<Plan
 }
 
 /**
- * Stores the expiry time of a Share with `spec.for`. Reapplying the Share does not extend it; only a different duration starts a new period.
+ * Stores the expiry time of a Share that sets a duration in `spec.for`. Reapplying the Share does not extend the time; only a different
+ * duration starts a new period.
  */
 async function startPeriod(
   { parts: { tables, catalog } }: Scope,
@@ -91,7 +95,8 @@ function planShare(scope: Scope, planning: Planning, service: string, caller: Pe
     })
     return { kind, name, items }
   })
-  // Without its intention, the export would leave the caller to the default policy.
+  // Write the export only if the intention takes effect. With the export alone, the default intention policy would decide on the peer's
+  // calls.
   const isInEffect = problems.length === 0 && fits(parts.find(each => each.kind === 'service-intentions')!)
   return { parts: parts.filter(each => isInEffect || each.kind !== 'exported-services'), problems }
 }
@@ -169,8 +174,8 @@ function notesOfImport({ parts: { tables } }: Scope, entries: readonly ImportedS
 }
 
 /**
- * A PeerPolicy with `importInto` creates the imported-services entry, which limits calls to the listed services. Otherwise the first Import
- * of one namespace would create it, and cut off the callers of the other namespaces.
+ * A PeerPolicy with `importInto` creates an empty imported-services entry for the peer. Once that entry exists, only the calls that it
+ * lists are allowed. If the first Import created it instead, that one namespace would suddenly cut off the callers in all other namespaces.
  */
 function definePolicy(scope: Scope, resource: CustomResource): Plan {
   if (!isOperators(scope, resource)) throw operatorsOnly(scope, 'a PeerPolicy')
@@ -178,7 +183,10 @@ function definePolicy(scope: Scope, resource: CustomResource): Plan {
   return () => ({ parts: importInto.length > 0 ? [{ kind: 'imported-services', name: peer, items: [], keepsEntry: true }] : [] })
 }
 
-/** Claims the service names for the resource's namespace, which may share only its own services and import only for its own callers. */
+/**
+ * Claims the service names for the resource's namespace, and throws if it cannot own them. A namespace may share only its own services, and
+ * import only for its own callers.
+ */
 async function claimNames(scope: Scope, resource: CustomResource, names: readonly string[]): Promise<void> {
   if (isOperators(scope, resource)) return
   const namespace = resource.metadata.namespace!

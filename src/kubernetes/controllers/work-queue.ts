@@ -55,7 +55,7 @@ export class WorkQueue {
     this.#running ??= this.#drain()
   }
 
-  /** Adds the keys that `keysOf` returns for a change. */
+  /** Subscribes to an informer's cache, and on each change queues the keys that `keysOf` returns. */
   follow<T>(
     mirror: Mirror<T>,
     keysOf: (current: T | undefined, former: T | undefined) => string | readonly string[] | undefined = () => '',
@@ -93,7 +93,7 @@ export class WorkQueue {
   }
 
   async #drain(): Promise<void> {
-    // Changes that arrive together are reconciled once.
+    // Yield once, so that changes which arrive together are reconciled together.
     await new Promise(setImmediate)
     for (const key of this.#pending) {
       this.#pending.delete(key)

@@ -1,4 +1,4 @@
-/** Reads annotations under our prefix or that of consul-k8s. A malformed value is an error, never a default. */
+/** Reads annotations with the prefix of isthmus or of consul-k8s. A malformed value is an error, and never falls back to the default. */
 import { isIP } from 'node:net'
 import { MeshError } from '../../lib/errors.ts'
 import { parseNetwork } from '../../lib/net/network.ts'

@@ -1,4 +1,7 @@
-/** Decides how a pod joins the mesh, as a JSON patch. It is pure, and serves both the webhook and `isthmus inject`. A pod that cannot be protected is refused. */
+/**
+ * Computes the JSON patch that adds a pod to the mesh. The code has no side effects, and serves both the webhook and `isthmus inject`. A
+ * pod that the sidecar cannot protect is refused.
+ */
 import { MeshError } from '../../lib/errors.ts'
 import { podModes } from '../../mesh/catalog/kubernetes.ts'
 import { checkMeta } from '../../mesh/catalog/registration.ts'
@@ -24,7 +27,10 @@ export interface InjectOptions {
   workload?: string | undefined
   /** The CronJob that owns the pod's Job. Only a server can look it up. */
   cronJob?: string | undefined
-  /** Chooses the pod's mesh name. `isthmus inject` omits this, because only a server knows which names are free. */
+  /**
+   * Chooses the pod's mesh name (its service name in the catalog). `isthmus inject` omits this, because only a server knows which names are
+   * free.
+   */
   chooseName?: (wanted: WantedName) => ChosenName
 }
 
@@ -61,7 +67,7 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
     if (isRequested) throw refused('a pod with hostNetwork cannot have a sidecar; remove hostNetwork or the annotation connect-inject')
     return { patch: [], warnings: ['this pod uses hostNetwork, so it gets no sidecar and stays outside the mesh'] }
   }
-  // Not structuredClone: YAML anchors may share one probe between containers.
+  // Copy through JSON. `structuredClone` would preserve shared objects, and YAML anchors may share one probe between containers.
   const { containers, initContainers = [], volumes = [] } = JSON.parse(JSON.stringify(pod.spec)) as PodTemplate['spec']
   const apps = [...containers, ...initContainers]
   const config = configOf(pod, apps, annotations, options)
@@ -201,7 +207,10 @@ function checkCapture({ spec }: PodTemplate, apps: readonly Container[], namespa
     )
 }
 
-/** In the modes `observe` and `enforce`, the Services decide which ports are closed. */
+/**
+ * Warns about the pod's closed ports. A transparent pod in the mode `observe` or `enforce` gets no warning, because the Services that
+ * select it decide which ports are closed.
+ */
 function portWarnings(config: PodConfig, closedPorts: readonly number[]): string[] {
   const toOpen = `to open it without mTLS, list it in ${apiGroup}/${openPortsAnnotation}`
   if (config.mode === 'explicit') return closedPorts.map(each => `the app must bind port ${each} on 127.0.0.1 only; ${toOpen}`)

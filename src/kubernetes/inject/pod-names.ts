@@ -1,6 +1,6 @@
 /**
- * Chooses the mesh name of a new pod. If the wanted name is taken, the pod is still admitted, under the qualified name
- * `NAME-in-ns-NAMESPACE`.
+ * Chooses the mesh name of a new pod, which is its service name in the catalog. If the wanted name is taken, the pod is still admitted,
+ * under the qualified name `NAME-in-ns-NAMESPACE`.
  */
 import { LRUCache } from 'lru-cache'
 import type { Cluster } from '../cluster.ts'
@@ -13,8 +13,8 @@ import type { ChosenName, WantedName } from './inject-pod.ts'
 export class PodNames {
   readonly #cluster: Cluster
   /**
-   * Maps each name that was just given to a pod to that pod's namespace. The pod is not in the cache yet, and claims the name only at its
-   * login.
+   * Maps each name that was just given to a pod to that pod's namespace. This covers the time until the pod appears in the informer's
+   * cache, or logs in and claims the name.
    */
   readonly #admitted = new LRUCache<string, string>({ max: 10_000, ttl: 10_000 })
 

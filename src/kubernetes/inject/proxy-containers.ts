@@ -29,8 +29,8 @@ export function sharedFields(settings: Settings, annotations: Annotations, rules
 }
 
 /**
- * Derives the sidecar's group id, which differs between pods. An app's image may use the sidecar's user id, but cannot predict this group.
- * The id is below 65,536 so that it also works in pods with a user namespace.
+ * Derives the sidecar's Unix group id from the pod's probe key, so it differs between pods. An app's image may run with the sidecar's user
+ * id, but cannot predict this group. The id is below 65,536 so that it also works in pods with a user namespace.
  */
 function groupOf({ probeKey = '' }: PodConfig): number {
   return 10_000 + (Number.parseInt(hash('sha256', probeKey, 'hex').slice(0, 8), 16) % 50_000)

@@ -40,7 +40,8 @@ export async function startWebhook(at: HostPort, cluster: Cluster, isReady: () =
   const contextOf = ({ certPem, privateKeyPem }: ServerCertificate) => ({ cert: certPem, key: privateKeyPem })
   const first = await issue()
   const podNames = new PodNames(cluster)
-  // The keep-alive timeout is long so that the API server closes idle connections first: it does not retry a review that hits a closed one.
+  // The keep-alive timeout is long, so that the API server is the side that closes idle connections. It does not retry an admission review
+  // that it has sent on a closed connection.
   const server = createServer({ ...contextOf(first), requestTimeout: 10_000, keepAliveTimeout: 120_000 }, (request, response) => {
     if (request.method !== 'POST') return void response.writeHead(isReady() ? 200 : 503).end()
     review(request, cluster, podNames).then(

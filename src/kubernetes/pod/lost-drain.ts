@@ -10,8 +10,8 @@ const pollMs = 100
 const timeoutMs = 1000
 
 /**
- * Call this when the drain begins. An app that exits also closes the connections of TCP callers, which looks like a successful drain. So the
- * app's port is probed after the last caller has gone.
+ * Resolves with true if the app has exited before the drain ended. Call this when the drain begins. An app that exits also closes the
+ * connections of TCP callers, which looks like a successful drain. So the app's port is probed after the last caller has gone.
  */
 export async function isDrainLost(sidecar: Draining, appHosts: readonly string[], ended: Promise<unknown>): Promise<boolean> {
   const port = sidecar.appPort()

@@ -42,7 +42,7 @@ export const PodConfig = z.object({
   openPorts: z.array(port).default([]),
   /** True if the sidecar can serve several app ports, selected by the TLS server name. Absent in pods of earlier releases. */
   routesByPort: z.boolean().optional(),
-  /** The pod was created in the mode `observe` or `enforce`. */
+  /** True if the namespace's inject label was `observe` or `enforce` when the pod was created. */
   isAdopted: z.boolean().optional(),
   /** True if the app has its own preStop hook other than an HTTP one. That hook keeps the app running, independently of the sidecar. */
   hasOwnHook: z.boolean().optional(),

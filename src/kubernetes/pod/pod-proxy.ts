@@ -1,6 +1,7 @@
 /**
- * The proxy of a pod: an agentless sidecar or mesh gateway that logs in with the pod's service account. The kubelet signals a native sidecar only after
- * the app has exited, so the sidecar's preStop hook creates a file that starts the inbound drain. Outbound calls work until the signal.
+ * The proxy of a pod: an agentless sidecar or mesh gateway that logs in with the pod's service account. Inbound calls must drain before the
+ * app exits, but the kubelet sends SIGTERM to a native sidecar only afterwards. So the sidecar's preStop hook creates a file, and the proxy
+ * starts the drain when it sees that file. Outbound calls work until SIGTERM.
  */
 import { once } from 'node:events'
 import { existsSync, rmSync, watchFile } from 'node:fs'
@@ -26,11 +27,14 @@ import { namesOf, parsePodConfig, type PodConfig } from './pod-config.ts'
 import { startProbeServer } from './probe-server.ts'
 import { Reporter } from './reporter.ts'
 
-/** How long the app's preStop hook waits for the sidecar's. If only the app's container is restarted, the sidecar's hook never runs. */
+/**
+ * How long the app's preStop hook waits for the sidecar's preStop hook to start the drain. The wait needs a limit, because the sidecar's
+ * hook never runs if only the app's container is restarted.
+ */
 const hookSkewMs = 5000
 /**
- * If the app has its own preStop hook, it keeps serving while its endpoint is removed. The sidecar then accepts new callers for this long,
- * because a caller may have no other meshed pod to try.
+ * An app with its own preStop hook keeps serving while Kubernetes removes its endpoint. For such an app, the sidecar accepts new callers
+ * for this long before it drains, because a caller may have no other meshed pod to try.
  */
 const ownHookMs = 3000
 /** A sidecar's drain time at shutdown. The app has already exited, so only its last bytes remain to be flushed. */
@@ -133,7 +137,8 @@ function sidecarFields({ mode, upstreams, isAdopted }: PodConfig, { sidecarPort 
   const proxy = {
     mode: isFirst && mode === 'transparent' ? mode : 'direct',
     upstreams: isFirst ? upstreams : [],
-    // The app must not see callers as 127.0.0.1 even before a server has stored the record of the pod.
+    // Set the source address in the registration. Otherwise the app would see its callers as 127.0.0.1 until a server has stored the pod's
+    // record.
     ...(isAdopted && { config: { [sourceAddressKey]: podSourceAddress } }),
   }
   return { connect: { sidecarService: { port: sidecarPort, weights: { passing: 1, warning: 0 }, proxy } } }
@@ -155,7 +160,10 @@ async function reserve(host: string, port: number, onRefusal: (from: string | un
   })
 }
 
-/** Returns a function that waits for the drain. The file is polled, because a node allows few inotify instances for each user. */
+/**
+ * Starts the drains when the sidecar's preStop hook creates its file, and returns a function that waits for them. The file is polled,
+ * because a Kubernetes node allows few inotify instances for each user.
+ */
 function drainOnPreStop(drains: readonly (() => Promise<void>)[]): () => Promise<void> {
   const drained = new Promise<void>(resolve => {
     watchFile(paths.stopping, { persistent: false, interval: 200 }, stats => void (stats.isFile() && resolve()))

@@ -27,7 +27,7 @@ type Reply = [status: number, body: string, type?: string]
 const failed = (error: unknown): Reply => [503, messageOf(error)]
 
 const maxRedirects = 10
-/** The kubelet applies the probe's own timeout, by closing the connection. */
+/** This timeout can be long, because the kubelet enforces the probe's own timeout by closing the connection. */
 const timeoutMs = 600_000
 
 export async function startProbeServer({ host, port }: HostPort, source: ProbeSource): Promise<Server> {

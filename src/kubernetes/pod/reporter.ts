@@ -1,7 +1,7 @@
 /**
- * Reports the callers of a pod to a server. Each distinct sighting (a mesh call or a plaintext connection) is sent at most once in 30 s. It
- * stays queued until a server has stored it, so that none is lost while the servers restart. Calls and plaintext have separate limits,
- * because anyone can send plaintext.
+ * Reports the callers of a pod to a server. A sighting is one mesh call or one plaintext connection. Each distinct sighting is sent at most
+ * once in 30 s. It stays queued until a server has stored it, so that none is lost while the servers restart. Calls and plaintext have
+ * separate limits, because anyone can send plaintext.
  */
 import { once } from 'node:events'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -23,8 +23,9 @@ export class Reporter implements CallerObserver {
   readonly #path: string
   readonly #logger: Logger
   /**
-   * These three collections deduplicate the sightings of the current 30 s window: callers that an intention matches, other callers with
-   * whether they were allowed, and plaintext sources by port with whether they were refused.
+   * These three collections deduplicate the sightings of the current 30 s window. `#matched` has the callers that an intention matches.
+   * `#unmatched` maps every other caller to whether it was allowed. `#sources` maps each port and plaintext source to whether it was
+   * refused.
    */
   readonly #matched = new Set<string>()
   readonly #unmatched = new Map<string, boolean>()

@@ -103,7 +103,7 @@ export function preflight(manifests: Manifests, settings: Settings): Map<string,
 
 /**
  * Chooses a mesh name. Only a server knows the names in use in the cluster, so this detects only conflicts among the manifests. `owners`
- * maps each name to the namespace that took it.
+ * maps each name to the first namespace that used it.
  */
 function nameAmong(owners: Map<string, string>, { name }: WantedName, namespace: string, settings: Settings) {
   const key = `${name} ${partitionOfNamespace(settings, namespace)}`

@@ -1,7 +1,8 @@
 /**
- * Merges one resource into a config entry: replaces the items that the resource defines, and keeps the items of commands and other
- * resources. If two writers give an item different values, a command wins over a resource, and the operator's resources win over those of
- * other namespaces. As an exception, denials and settings in the operator's resources replace the values of a command.
+ * Merges one custom resource into a config entry. An item is one element of the entry, such as an intention source or an export. The merge
+ * replaces the items that the resource defines, and keeps those that commands and other resources wrote. If two writers give an item
+ * different values, a command wins over a resource, and the operator's resources (those in the servers' namespace) win over other
+ * resources. As an exception, denials and settings in the operator's resources replace the values of a command.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
@@ -23,7 +24,7 @@ export interface Part {
 }
 
 export interface Writer {
-  /** The resource as `kind/namespace/name`, the form in which claims list it. */
+  /** The resource as `kind/namespace/name`. An entry's claims, which record the resources that define each item, use this form. */
   id: string
   namespace: string
   isOperators: boolean
@@ -39,7 +40,7 @@ export interface Merged {
 }
 
 export interface MergeOptions {
-  /** The settings to use if no writer defines any, but the entry must exist to hold other items. */
+  /** Fallback settings for an entry that must exist to hold other items, but whose settings no writer defines. */
   carrier?: object | undefined
   isByExport?: (item: Item) => boolean
 }
@@ -71,7 +72,8 @@ export function mergePart(stored: ItemEntry | undefined, part: Part, writer: Wri
     if (!present || present.isStandIn || (!isSame && mayReplace(present, item, part, writer)))
       held.set(key, { item, by: [writer.id], isByExport: isByExport?.(item) || undefined })
     else {
-      // The resource also claims an item that a command wrote. The claim blocks an `unshare` that this resource would undo.
+      // Record the resource as a claimant even if a command wrote the item. The claim makes `isthmus unshare` refuse to remove the item,
+      // which this resource would only write again.
       if (isSame || present.isOfCommand) present.by = [...new Set([...present.by, writer.id])].sort()
       if (isSame && present.by.length === 1 && !present.isOfCommand) present.isByExport = isByExport?.(item) || undefined
       if (!isSame) conflicts.push(conflictText(present, part))
@@ -129,7 +131,7 @@ function removalAdvice(source: IntentionSource, service: string): string {
   const peer = source.peer && shellWord(source.peer)
   if (peer && grantsAccess(source)) return `an operator runs: isthmus unshare ${called} --peer ${peer}; isthmus share --resume ${peer}`
   if (grantsAccess(source)) return `delete this resource, run "${command}", and apply it again`
-  // `isthmus unshare` does not remove a denial, so it cannot be the advice for one.
+  // `isthmus unshare` does not remove a denial, so advise editing the entry instead.
   const isKept = source.peer && (!hasExpired(source) || wasDenied(source))
   return isKept
     ? `an operator removes it from service-intentions/${service}, in the web UI or with "isthmus config"`

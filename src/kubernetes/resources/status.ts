@@ -30,7 +30,7 @@ export function partitionOfResource(settings: Settings, { metadata }: CustomReso
   return metadata.annotations?.[`${apiGroup}/partition`] ?? defaultPartition
 }
 
-/** Returns the partition's resources in order of precedence: those in the operator's namespace first, then the oldest first. */
+/** Returns the partition's resources in order of precedence: those in the servers' namespace first, and within each group the oldest first. */
 export function resourcesOf(scope: Scope, kind: ResourceKind): CustomResource[] {
   const { resources, settings } = scope.cluster
   const rank = (each: CustomResource) => `${isOperators(scope, each) ? 0 : 1} ${each.metadata.creationTimestamp} ${keyOf(each)}`

@@ -53,7 +53,7 @@ function otherWarnings(resource: CustomResource, cluster: Cluster): string[] {
   if (resource.kind === 'Import')
     return importsOf(resource).flatMap(({ name }) => policyRefusal(cluster, namespace, 'importInto', name) ?? [])
   if (resource.kind === 'PeerPolicy') return policyNotes(resource)
-  // Validity dates are checked by the controller, which accepts an expired certificate if it is already stored.
+  // Skip the certificates' validity dates here. The controller checks them, and accepts an expired certificate if it is already stored.
   if (resource.kind === 'Guest') checkedGuest(guestOf(resource), undefined, -Infinity)
   else parseSpec(PeeringSpec, resource.spec)
   return []

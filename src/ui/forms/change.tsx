@@ -1,4 +1,7 @@
-/** Every change of config entries takes this path: form, preview by the agent's `whatif`, and a write that succeeds only if the entry is as it was read. */
+/**
+ * All changes of config entries go through this file: the user fills in a form, sees a preview from the agent's `whatif` endpoint, and
+ * confirms. The write is a check-and-set, so it fails if the entry has changed since it was read.
+ */
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 import type { Entry, WhatIfAnswer } from '../../wire/ui-views.ts'
@@ -10,7 +13,7 @@ import { Name, Notice, Status } from '../parts/status.tsx'
 import { counted, messageOf, number, parseName } from '../text.ts'
 import { DetachedProxies } from './detached-proxies.tsx'
 
-/** `before` is null for a new entry, `after` for one that is deleted. */
+/** `before` is null for a new entry, and `after` is null for a deleted one. */
 export interface Change<Kind extends Entry = Entry> {
   before: Kind | null
   after: Kind | null
@@ -43,11 +46,14 @@ function withEmpty(given: object, empty: object): object {
   return { ...given, ...Object.fromEntries(Object.entries(empty).filter(([name]) => !names.has(name.toLowerCase()))) }
 }
 
-/** Browsers drop the path segments `.` and `..`, even if escaped. An escaped slash before such a name keeps it from being a segment. */
+/**
+ * Returns the API path of an entry. Browsers drop the path segments `.` and `..`, even if escaped. For these two names, the slash before
+ * the name is escaped, so that the name is not a segment of its own.
+ */
 const pathOf = ({ Kind, Name }: Entry) => `/v1/config/${Kind}${/^\.\.?$/.test(Name) ? '%2F' : '/'}${encodeURIComponent(Name)}`
 
 export async function preview(changes: Change[]): Promise<Previewed> {
-  // The agent refuses paths with such characters, so the entry could not be deleted.
+  // Reject a new name with unprintable characters. The agent refuses them in a URL path, so the entry could not be deleted later.
   const unprintable = changes.find(({ before, after }) => !before && /[^\p{L}\p{M}\p{N}\p{P}\p{S} ]/u.test(after?.Name ?? ''))
   if (unprintable) throw new Error(`The name of ${titleOf(unprintable)} has an invisible character. Type it again.`)
   const Write = changes.flatMap(({ after }) => (after ? asWritten(after) : []))

@@ -1,4 +1,7 @@
-/** Creates a guest, and adds and removes its credentials. Each write is a check-and-set of the whole guest. */
+/**
+ * Creates a guest (a partner that calls with a client certificate), and adds and removes its credentials. Each write is a check-and-set of
+ * the whole guest.
+ */
 import { useState } from 'preact/hooks'
 import type { GuestCertificate, GuestView } from '../../wire/guests.ts'
 import { api } from '../live/api.ts'

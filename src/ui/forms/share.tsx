@@ -1,4 +1,7 @@
-/** Shares a service with a caller of a peer, edits or renews the share, or revokes it. The agent computes the change; its dry run is the preview. */
+/**
+ * The forms that create, edit, renew and revoke a share, which lets a peer's service call a local service. The agent computes the change,
+ * and the preview shows its dry run.
+ */
 import { useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ShareResult, ShareRow, sharesPath as path } from '../../wire/shares.ts'
@@ -43,11 +46,11 @@ export const addShare = (service: string, caller: ServiceName) =>
 
 export const isExpired = ({ Access }: ShareRow) => Access.startsWith('expired at ')
 
-/** With `renews`, a new lifetime is preselected. */
+/** Opens the form for an existing share. With `renews`, a new lifetime is preselected. */
 export const editShare = (row: ShareRow, renews = isExpired(row)) =>
   openDialog(<ShareForm service={row.Service} caller={row.Caller} peer={row.Peer} row={row} renews={renews} />)
 
-/** Opens the renewal of an expired share, or else a new share. */
+/** Opens the form that renews the caller's expired share of the service. If there is no expired share, the form creates a new one. */
 export function openShare(service: string, { service: caller, peer }: ServiceName): void {
   openLoaded(async () => {
     const rows = await api<ShareRow[]>('GET', sharesPath)

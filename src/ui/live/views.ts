@@ -1,6 +1,6 @@
 /**
- * The tab's side of live data. `useView` gives a component the current value of a view, and subscribes to it at the hub, which queries the
- * agent.
+ * The tab's side of live data. A view is a named data set that the agent computes, such as the list of services. `useView` gives a
+ * component the current value of a view, and subscribes to it at the hub (hub.ts), which queries the agent.
  */
 import { useLayoutEffect } from 'preact/hooks'
 import type { ViewError, ViewName, Views } from '../../wire/ui-views.ts'
@@ -21,7 +21,10 @@ const ownPort = listenTo(startOwnHub())
 let workerPort = startWorker()
 /** The message port of the hub that serves this tab: the shared worker's hub or the tab's own. */
 let port = workerPort ?? ownPort
-/** True if the tab's own requests failed, too. The agent was then unreachable, so the tab can return to the shared worker afterwards. */
+/**
+ * True if requests failed from the tab's own hub as well as from the shared worker. The fault was then the agent's and not the worker's, so
+ * the tab returns to the worker once the agent responds.
+ */
 let wasAgentAway = false
 let isQueued = false
 
@@ -67,8 +70,8 @@ function leave(): void {
 function receive({ scope, views, failure }: HubMessage): void {
   if (scopeKey(scope) !== scopeKey(presentScope())) return
   if (failure?.status === 0) {
-    // A certificate exception that the user has accepted applies to the tab, but not to a shared worker's new connections. So try from the
-    // tab.
+    // Over HTTPS, the worker's request may have failed on the certificate. An exception that the user has accepted applies to the tab, but
+    // not to a shared worker's new connections. So retry from the tab's own hub.
     if (port === workerPort && location.protocol === 'https:' && !document.hidden) return changeTo(ownPort)
     wasAgentAway = port === ownPort
   } else if (wasAgentAway && workerPort) return changeTo(workerPort)
@@ -87,7 +90,10 @@ export function announce(atOnce = false): void {
   send(port, { scope: presentScope(), keys: sharesConnection() || !document.hidden ? [...shown.keys()] : [], atOnce })
 }
 
-/** True if this tab uses the shared connection. Any other tab unsubscribes while hidden, because each partition needs its own connection. */
+/**
+ * True if this tab uses the shared worker and names no partition, so that it shares one connection with other tabs. Any other tab needs a
+ * connection of its own, as each partition does, and therefore unsubscribes while it is hidden.
+ */
 function sharesConnection(): boolean {
   return port === workerPort && partition.value === ''
 }

@@ -1,4 +1,4 @@
-/** All config entries, for the kinds and members that have no form of their own. */
+/** Lists all config entries. Kinds and fields that have no form of their own are edited from this page. */
 import { editEntry } from '../forms/entry.tsx'
 import { useView } from '../live/views.ts'
 import { Empty, Page, Show, Unreadable } from '../parts/page.tsx'

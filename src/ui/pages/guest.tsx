@@ -1,4 +1,7 @@
-/** The page of one guest: its problems and refusals, credentials, URLs, shares and usage. A guest has no peer stream and exports nothing. */
+/**
+ * The page of one guest, a partner that runs no mesh and calls with a client certificate. It shows the guest's problems and refusals,
+ * credentials, URLs, shares and usage. A guest has no peer stream and exports nothing.
+ */
 import { useEffect, useState } from 'preact/hooks'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { GuestCertificate, GuestList, GuestView } from '../../wire/guests.ts'
@@ -29,7 +32,7 @@ export function GuestActions({ name }: Peering) {
   )
 }
 
-/** Fetches the guest again whenever the guest changes, or a config entry from which its URLs are derived. */
+/** Fetches the guest, and fetches it again after a change of the guest or of a config entry from which its URLs are derived. */
 function useGuest({ name, modifyIndex }: Peering): Loaded<GuestView[]> {
   const [exports, mesh] = [useView('entries', { kind: 'exported-services' }).value, useView('entries', { kind: 'mesh' }).value]
   const [loaded, setLoaded] = useState<Loaded<GuestView[]>>({})

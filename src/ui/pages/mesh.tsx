@@ -140,7 +140,7 @@ function layOut({ nodes, edges }: Pick<MeshView, 'nodes' | 'edges'>) {
 function curve(from: Point, route: Point[], to: Point): string {
   const sign = Math.sign(to.x - from.x)
   const half = (sign * box.width) / 2
-  // The route alternates between columns and the spaces between them.
+  // The points of dagre's route alternate between the columns and the spaces between them. Keep only the points in columns.
   const stops = [from, ...route.slice(1, -1).filter((_, i) => i % 2 === 1), to]
   const parts = stops.slice(1).map((stop, i) => {
     const middle = (stops[i]!.x + stop.x) / 2 - 4 * sign

@@ -113,7 +113,8 @@ function Busiest({ Services, WindowSeconds }: TrafficView) {
   const called = new Set(Services.filter(isCalled).map(each => each.Service))
   const rows = Services.flatMap(each => [
     ...(isCalled(each) ? [{ ...each, Peer: '', Partition: undefined, from: '' }] : []),
-    // Use the caller's figures where the destination has none here: for calls to a peer or another partition, and calls that never arrive.
+    // Add rows from the caller's metrics where no local destination has measured the calls: calls to a peer or another partition, and calls
+    // that never arrive.
     ...each.Upstreams.filter(
       to =>
         (to.Peer !== '' || to.Partition || (to.Errors + to.FailedConnections > 0 && !called.has(to.Service))) && each.Kind === 'sidecar',

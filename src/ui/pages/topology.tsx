@@ -1,4 +1,7 @@
-/** A service between its callers and its upstreams, with the agent's verdict for each call and the figures of the proxies. */
+/**
+ * Draws a service between its callers and its upstreams, with the agent's verdict (such as allow or deny) and the proxies' metrics for each
+ * call.
+ */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { Neighbour, TopologyView } from '../../wire/ui-views.ts'
 import { editIntention } from '../forms/intention.tsx'
@@ -27,7 +30,10 @@ interface Link {
   other: Neighbour
   source: ServiceName
   destination: ServiceName
-  /** Measured at the caller, for each target of the call. A remote caller is measured at the service. */
+  /**
+   * The call's metrics, one item for each target. They come from the caller's proxy or, for a remote caller, from the called service's
+   * proxy.
+   */
   measured: (Rates & OtherEnd)[]
   denied: number
 }

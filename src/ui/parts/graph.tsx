@@ -1,6 +1,6 @@
 /**
- * Draws boxes in columns, joined by curves. The boxes are plain text and links with all the information, so phones stack them without
- * curves.
+ * Draws boxes in columns, joined by curves. The text and links in the boxes carry all the information, so on phones the boxes are stacked
+ * without curves.
  */
 import type { ComponentChildren } from 'preact'
 import { useLayoutEffect, useRef, useState } from 'preact/hooks'

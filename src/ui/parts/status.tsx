@@ -38,7 +38,7 @@ export function Status({
   )
 }
 
-/** The label of the verdict `unknown` for a call with these targets. */
+/** Returns the label for a call with the verdict `unknown`. It says whether a peer or another partition decides, depending on the targets. */
 function deciderLabel(targets: readonly string[]): string {
   const names = targets.map(parseName)
   if (!names.some(each => each.partition)) return 'Peer decides'

@@ -36,7 +36,9 @@ const maxAnswerBytes = 256 * 1024 * 1024
 const clusterPath = /^\/v1\/(?:agent\/self|acl\/(?:mode|token\/self)|catalog\/datacenters|connect\/ca\/roots|partitions)$/
 
 export class AgentClient {
-  /** The partition from the flag or the environment. Without one, the agent uses the token's partition, or its own. */
+  /**
+   * The partition from the flag or the environment. If it is undefined, the agent uses the ACL token's partition, or else the agent's own.
+   */
   readonly partition: string | undefined
   /** The values of `X-Isthmus-Access` in all responses so far, including those of clients from `inPartition` (wire/access-report.ts). */
   accessHeaders: string[] = []
@@ -46,7 +48,10 @@ export class AgentClient {
   #token: string | undefined
   /** Path of the token file. A proxy rereads it, because the token may be replaced while the proxy runs. */
   #tokenFile: string | undefined
-  /** The address object given to proxies. They read it for each request, so it is updated in place if the agent is found later. */
+  /**
+   * The agent's address and credentials, as given to proxies. Proxies read this object for each request, so it is updated in place if the
+   * agent is found later.
+   */
   #endpoint: AgentAddress | undefined
   #hasAnswer = false
   #isAwaiting = false
@@ -95,7 +100,7 @@ export class AgentClient {
   #presentEndpoint(): AgentAddress {
     const { shown, tls } = this.#target
     const token = this.#tokenFile ? { tokenFile: this.#tokenFile } : { token: this.#token }
-    // An agent without partitions would refuse a proxy that names `default`.
+    // Omit `default`, because an agent that does not support partitions would refuse a proxy that names it.
     const partition = this.partition === defaultPartition ? undefined : this.partition
     return { url: shown, ...token, ...(tls && { tls }), ...(partition && { partition }), ...(this.#auth && { basicAuth: this.#auth }) }
   }
@@ -105,14 +110,14 @@ export class AgentClient {
     const { token, file } = tokenOf(flags, this.#context)
     this.#tokenFile = file ?? (token === undefined ? this.#target.ownTokenFile : undefined)
     this.#token = token
-    // Fails early for an unreadable file.
+    // Read the token file now, so that an unreadable file fails early.
     if (this.#tokenFile !== undefined) readToken(this.#tokenFile)
     if (this.#endpoint) Object.assign(this.#endpoint, this.#presentEndpoint())
   }
 
   /**
-   * Waits in the background for this user's secure agent to start. The wait ends with the first response, so that a client never switches
-   * from one agent to another.
+   * Waits in the background for this user's agent with `secure = true` to start, and then points this client at it. The wait ends when any
+   * request gets a response, so that a client never switches from one agent to another.
    */
   #awaitAgent(): void {
     const needsNothing = this.#target.authority !== undefined && this.hasToken
@@ -120,11 +125,11 @@ export class AgentClient {
     this.#isAwaiting = true
     awaitOwnAgent(this.#flags, this.#context, () => this.#hasAnswer)
       .then(flags => flags && !this.#hasAnswer && this.#aimAt(flags))
-      // A file may have been replaced at that moment. The next failed request starts the wait again.
+      // Reading the agent's files can fail while one of them is being replaced. The next failed request starts the wait again.
       .catch(() => (this.#isAwaiting = false))
   }
 
-  /** A client of the same agent for that partition. */
+  /** Returns a client that talks to the same agent, but in `partition`. */
   inPartition(partition: string): AgentClient {
     if (partition === this.partition) return this
     return Object.assign(new AgentClient({ ...this.#flags, partition }, this.#context, this.#timeoutMs), {
@@ -155,7 +160,7 @@ export class AgentClient {
     if (answer && answer.status >= 300) throw this.#unexpected(answer, path)
   }
 
-  /** Parses a response. One that is not JSON comes from a server that is no agent. */
+  /** Parses a response body as JSON. A body that is not JSON means that the server at this address is not an agent. */
   parse(body: Buffer): unknown {
     try {
       return JSON.parse(body.toString())
@@ -177,7 +182,7 @@ export class AgentClient {
     return new AnswerError(`Unexpected response code: ${answer.status} (${reason})${next}`, answer.status)
   }
 
-  /** With `write`, the body of a successful response is passed there and not returned. */
+  /** If `write` is given, it receives the body of a successful response, and the body is not returned. */
   async #exchange(method: string, path: string, call: Call, write?: (chunk: Buffer) => void): Promise<Answer> {
     const partition = this.#lacksPartitions || clusterPath.test(path) ? undefined : this.partition
     const answer = await this.#send(method, path, { ...call, query: { partition, ...call.query } }, write)
@@ -223,7 +228,7 @@ export class AgentClient {
   }
 }
 
-/** True if the agent does not have the endpoint. A missing resource is a 404, too, but with another text. */
+/** True if the agent does not have the endpoint. A missing resource also gets a 404, but with a different body. */
 function isUnknownPath({ status, body }: Answer): boolean {
   return status === 404 && body.toString('latin1', 0, 64).startsWith('Invalid URL path')
 }

@@ -22,9 +22,9 @@ export async function withDefaultAgent(flags: HttpFlags, context: Environment, p
 }
 
 /**
- * Waits for a secure agent of this user, and resolves with the flags for it. A proxy may start before its agent, whose address and CA are
- * on disk only while it runs. Resolves with undefined if there is nothing to wait for: the address needs no such agent, another agent has
- * the default port, or `isOver` returns true.
+ * Waits for this user's agent with `secure = true` to start, and resolves with the flags that reach it. A proxy may start before its agent,
+ * whose address and CA are on disk only while the agent runs. Resolves with undefined if there is nothing to wait for: the address is plain
+ * HTTP or a unix socket, another agent listens on the default port, or `isOver` returns true.
  */
 export async function awaitOwnAgent(
   flags: HttpFlags,
@@ -73,7 +73,10 @@ function isRefused(error: unknown): boolean {
   return (error as NodeJS.ErrnoException).code === 'ECONNREFUSED' || isRefused(error.cause)
 }
 
-/** False only if the connection is refused: an agent that is slow to accept is still the one to ask. */
+/**
+ * Tests whether something listens on the port. Only a refused connection gives false, because an agent that is slow to accept connections
+ * should still be used.
+ */
 function listens(port: number): Promise<boolean> {
   return new Promise(resolve => {
     const socket = connect({ host, port, timeout: connectTimeoutMs })

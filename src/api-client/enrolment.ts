@@ -50,8 +50,8 @@ export async function enrol(text: string, given: ProxyFlags, context: Environmen
   if (!hasCertificate(textOf(caFile))) replaceFile(caFile, roots.join('\n'), 0o644)
   const client = new AgentClient(flags, context)
   void followRoots(() => client.endpoint, caFile, 0o644)
-  // A proxy gets a cache directory, so that it can restart during an outage. A program that only makes calls gets none, because it needs
-  // the current names.
+  // A proxy gets a cache directory, so that it can restart during a control-plane outage. A program that only makes calls gets none,
+  // because it needs the current service names.
   return given.as !== undefined && given.port === undefined ? flags : { cacheDir: directory, ...flags }
 }
 

@@ -1,6 +1,6 @@
 /**
- * Keeps a file in sync with the cluster's CA roots, for proxies that verify the servers with it. It uses a blocking query, because a new
- * root that no earlier root cross-signs can arrive only over a connection that is already open.
+ * Keeps a file in sync with the cluster's CA roots, for proxies that verify the servers with that file. A blocking query is used, because a
+ * new root that no earlier root cross-signs can arrive only over a connection that is already open.
  */
 import { readFileSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -20,7 +20,7 @@ export async function followRoots(server: () => AgentAddress, caFile: string, mo
   const backoff = new Backoff({ firstMs: 250, maxMs: 5000, jitter: 0.5 })
   for (let index = '0'; ;) {
     try {
-      // Send no token. The roots are public, and a proxy whose token is refused still needs them once it gets a new one.
+      // Send no ACL token. The roots are public, and a proxy whose token is refused will need current roots when it gets a new token.
       const request = requestAgent(
         { ...server(), token: '', tokenFile: undefined },
         {
@@ -37,7 +37,8 @@ export async function followRoots(server: () => AgentAddress, caFile: string, mo
       index = String(Number(response.headers['x-consul-index']) || 0)
       if (index !== '0') backoff.reset()
     } catch {
-      // The proxy reports an unreachable server itself. Reset the index, because a restored server may have a lower one.
+      // Do not log the error: the proxy already reports an unreachable server. Reset the blocking query's index, because a server that was
+      // restored from a backup may have a lower one.
       index = '0'
     }
     if (index === '0') await delay(backoff.nextMs(), undefined, { ref: false })

@@ -47,7 +47,10 @@ export class InternalClient {
     return `${protocol}//${host}`
   }
 
-  /** Requests a streamed response. The caller reads and closes it. `isDown`: nothing listens at the address. */
+  /**
+   * Requests a streamed response, which the caller must read and close. `onFailure` gets `isDown` as true if nothing listens at the agent's
+   * address.
+   */
   stream(
     path: string,
     onAnswer: (answer: IncomingMessage) => void,
@@ -102,7 +105,7 @@ export class InternalClient {
         path: node === undefined ? path : `${path}?${proxyNode}=${encodeURIComponent(node)}`,
         agent: this.#connections?.[url.startsWith('https:') ? 'https' : 'http'],
         createConnection: this.#connect,
-        // `request.setTimeout` starts only once the socket has connected.
+        // Set the timeout here to cover connecting too: `request.setTimeout` starts only once the socket has connected.
         timeout: this.#connect ? undefined : answerLimits.timeoutMs,
         headers: { ...headers, ...(partition && { 'x-consul-partition': partition }) },
         signal,

@@ -81,7 +81,7 @@ export function targetOf(flags: HttpFlags, context: Environment): Target {
   if (tls && own && tls.caPath === undefined) tls.caFile ??= own.caFile
   if (tls && found?.pair && tls.certFile === undefined && tls.keyFile === undefined) Object.assign(tls, found.pair)
   return {
-    // Send the token only to the agent that wrote the file, so its certificate must be verified.
+    // The token file's token may be sent only to the agent that wrote the file, so use it only if the agent's certificate is verified.
     ownTokenFile: tls?.verify ? own?.tokenFile : undefined,
     shown: `${url.protocol}//${url.hostname}:${port}`,
     authority: tls?.caFile ?? tls?.caPath,
@@ -110,7 +110,7 @@ function clientTls(flags: HttpFlags, context: Environment): ClientTls {
   }
 }
 
-/** A boolean of the environment, in all forms that `consul` accepts. */
+/** Reads a boolean from the environment, in any form that `consul` accepts. */
 function switchOf(context: Environment, name: string): boolean | undefined {
   const text = fromEnvironment(context, name)
   if (text === undefined) return undefined

@@ -5,7 +5,7 @@ import { decodeText } from '../lib/text/text-file.ts'
 import { UserError } from '../lib/user-error.ts'
 import { readFile } from '../lib/host/user-input.ts'
 
-/** The last token of each file, by path. */
+/** The token that was last read from each file, by path. */
 const lastTokens = new Map<string, string>()
 
 /** Throws if the file cannot be read, or contains anything but a token. */

@@ -36,7 +36,10 @@ export class Alias implements CheckRunner {
   }
 }
 
-/** True for the output of a check that has not run yet, and for that of its alias. */
+/**
+ * True if a check's output gives no reason for a failure. That is the case for a check that has not run yet, and for an alias of such a
+ * check.
+ */
 export function lacksReason(output: string): boolean {
   return output === '' || output.endsWith(' failing: ')
 }
@@ -51,7 +54,7 @@ export function aliasOutcome(target: AliasTarget): Outcome {
     }
     if (status === 'warning' && check.status === 'warning') continue
     status = check.status === 'warning' ? 'warning' : 'critical'
-    // Leave out the output of another alias: two aliases of each other would grow without end.
+    // Leave out the output of another alias check. If two aliases follow each other, their outputs would grow without end.
     output = `Aliased check ${JSON.stringify(check.name)} failing: ${check.type === 'alias' ? '' : check.output}`
     if (status === 'critical') return { status, output }
   }

@@ -1,7 +1,8 @@
 /**
  * Runs the checks of one node and stores their state. A subclass publishes the results: an agent writes them to its catalog, and an
- * agentless proxy reports them to a server. A new status is published at once. A change of only the output waits for the update interval,
- * so that it does not wake blocking queries. The first output that explains a failure does not wait.
+ * agentless proxy reports them to a server. A new status is published at once. If only the output changes, it is published after the update
+ * interval, so that it does not wake blocking queries. The exception is the first output that explains a failure, which is published at
+ * once.
  */
 import type { Clock, Timer } from '../lib/clock.ts'
 import { formatDuration } from '../lib/duration.ts'
@@ -30,7 +31,7 @@ export interface CheckEntry {
   /** Time at which the check became critical, in monotonic milliseconds; unset while it is not critical. */
   criticalSince?: number
   removed?: boolean
-  /** The first reason of a failure was published without waiting for the update interval. */
+  /** True once the first output that explains a failure was published without waiting for the update interval. */
   wasExplained?: boolean
 }
 
@@ -45,7 +46,7 @@ export interface CheckSetOptions {
   logger: Logger
   updateIntervalMs: number
   hasService: (id: string) => boolean
-  /** Points an exposed check at its sidecar. */
+  /** Redirects a check of a service with `Expose.Checks`, so that it reaches the app through the sidecar. */
   reroute?: (check: HealthCheck, definition: CheckDefinition) => CheckDefinition
 }
 
@@ -188,7 +189,7 @@ export abstract class CheckSet<Entry extends CheckEntry> {
       this.publish(entry)
       return
     }
-    // A check begins as critical, so its first failure changes only the output.
+    // A check starts as critical, so its first failure changes only the output, not the status. Publish that output at once.
     const isFirstReason = status !== 'passing' && !entry.wasExplained && lacksReason(before.output) && !lacksReason(output)
     if (!isFirstReason) return this.defer(entry)
     entry.wasExplained = true
@@ -209,7 +210,7 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     return true
   }
 
-  /** Notifies aliases of a service. A check of the node concerns the aliases of all its services. */
+  /** Notifies the alias checks that follow a service. A change in a node check notifies the aliases of all services on the node. */
   protected notifyAliases(serviceId: string): void {
     const followers = serviceId === '' ? [...this.#followers.values()] : [this.#followers.get(serviceId) ?? []]
     for (const listener of followers.flatMap(each => [...each])) listener()
@@ -249,13 +250,13 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     })
   }
 
-  /** A check that lacked a local resource keeps its status, as it does while the agent is down. */
+  /** Handles a check that could not run for lack of a local resource. The check keeps its status, as it would while the agent is down. */
   #keepStatus(entry: Entry, code: string): void {
     const { clock, logger } = this.#options
     const nowMs = clock.monotonicMs()
     const text = `the check could not run and keeps its status: this process or its host is out of descriptors, memory, processes or ports (${code})`
     this.update(entry, entry.check.status as CheckStatus, text)
-    // The service may have recovered unnoticed, so it must not be deregistered.
+    // Restart the time that counts towards deregistration, because the service may have recovered while the check could not run.
     if (entry.criticalSince !== undefined) entry.criticalSince = nowMs
     if (nowMs - this.#shortageLoggedMs < shortageLogMs) return
     this.#shortageLoggedMs = nowMs

@@ -1,11 +1,17 @@
-/** Restricts a check that another host registered to connections to that host. Every probe must call `permittedHost` before it connects. */
+/**
+ * A check that was registered from another host is "confined": it may connect only to that host. Every probe must call `permittedHost`
+ * before it connects.
+ */
 import { once } from 'node:events'
 import { systemResolver } from '../lib/dial/resolver.ts'
 import { isOwnAddress, isSameAddress } from '../lib/net/own-addresses.ts'
 import { shortageOf } from './resource-shortage.ts'
 import type { CheckDefinition } from '../mesh/catalog/check.ts'
 
-/** Returns the host to connect to. For a confined check that is an IP address, so that a second lookup cannot lead elsewhere. */
+/**
+ * Returns the host to connect to. For a confined check, the result is an IP address, so that a second DNS lookup cannot lead to another
+ * host.
+ */
 export async function permittedHost({ confinedTo }: CheckDefinition, host: string, over: AbortSignal): Promise<string> {
   if (confinedTo === undefined) return host
   // A name that does not resolve gets the same error as a forbidden one. Otherwise the output would reveal which names exist in this host's

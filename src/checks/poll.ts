@@ -32,11 +32,13 @@ export interface CheckRunner {
 export const minIntervalMs = 1000
 const maxFirstDelayMs = 1000
 /**
- * A service that was just registered is often still starting. Until its check first passes, the check runs every `intervalMs`, for at most
+ * A service that was just registered is often still starting. So until a check first passes, it runs every `intervalMs`, for at most
  * `forMs`.
  */
 const eager = { intervalMs: minIntervalMs, forMs: 30_000 } as const
-/** Delay of a requested run. The sockets of a killed process close one after another, so an immediate check could still connect. */
+/**
+ * Delay between `runNow` and the run. The sockets of a killed process close one after another, so an immediate check could still connect.
+ */
 const soonMs = 50
 export const defaultTimeoutMs = 10_000
 export const defaultOutputSize = 4096
@@ -50,7 +52,7 @@ export class Poll implements CheckRunner {
   readonly #stop = new AbortController()
   #timer: Timer | undefined
   #running = false
-  /** A run was requested and is scheduled. */
+  /** True if a run that `runNow` requested is scheduled. */
   #scheduled = false
   #again = false
   readonly #eager: boolean
@@ -85,7 +87,7 @@ export class Poll implements CheckRunner {
   }
 
   runNow(): void {
-    // The running check may still see the old state, so run again afterwards. A scheduled run is not postponed.
+    // A run in progress may still see the target's old state, so run again afterwards. Do not postpone a run that is already scheduled.
     if (this.#running || this.#scheduled) this.#again = true
     else if (this.#timer !== undefined) {
       this.#timer.cancel()

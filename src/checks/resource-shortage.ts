@@ -10,7 +10,8 @@ export function shortageOf(error: unknown): string | undefined {
   if (!(error instanceof Error)) return undefined
   const { code = '', syscall = '', address = '', cause } = error as NodeJS.ErrnoException & { address?: string }
   if (codes.has(code)) return code
-  // No process or local port is free. For IPv6, EADDRNOTAVAIL also means that the host has no such address.
+  // EAGAIN means that no process can be started, and EADDRNOTAVAIL that no local port is free. IPv6 is excluded, because there
+  // EADDRNOTAVAIL can also mean that the host has no such address.
   if (code === 'EAGAIN' || (code === 'EADDRNOTAVAIL' && syscall === 'connect' && !address.includes(':'))) return code
   // A resolver that cannot open its files or sockets reports that the name does not exist.
   if (syscall === 'getaddrinfo') return descriptorShortage()
@@ -28,7 +29,10 @@ function descriptorShortage(): string | undefined {
   }
 }
 
-/** Remembers when this process last had no free descriptor. Node then closes new connections without any event, so it has to be sampled. */
+/**
+ * Records when this process last had no free file descriptor. In that state, Node closes new connections without emitting any event, so the
+ * state has to be sampled.
+ */
 class DescriptorWatch {
   readonly #users = new Set<object>()
   #timer: NodeJS.Timeout | undefined

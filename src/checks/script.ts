@@ -29,7 +29,7 @@ export function checkScript(definition: CheckDefinition, stop: AbortSignal): Pro
       const child = spawn(program, args, { detached: !isWindows, stdio: ['ignore', 'pipe', 'pipe'], windowsHide: true })
       child.once('error', error => resolve(failure(messageOf(error), error)))
       const output = new Tail(definition.outputMaxSize || defaultOutputSize)
-      // Without a free file descriptor there are no streams, whatever the types say. The error event follows.
+      // If no file descriptor is free, the child has no output streams, although the types say that it has. An `error` event follows.
       const streams: (Readable | undefined)[] = [child.stdout, child.stderr]
       for (const stream of streams) stream?.on('data', (chunk: Buffer) => output.add(chunk))
       let timedOut = false

@@ -35,7 +35,7 @@ function ask(address: string, target: { host: string; port: number }, over: Abor
     }
     const fail = (cause: string, error?: unknown) => end(failure(`read udp ${address}: ${cause}`, error))
     const pass = () => end({ status: 'passing', output: `UDP connect ${address}: Success` })
-    // Silence counts only after the datagram was sent: until then, the name of the host may not have been resolved.
+    // A timeout passes the check only if the datagram was sent. Otherwise the host name may not even have been resolved.
     const onOver = () => (isSent ? pass() : fail('i/o timeout'))
     over.addEventListener('abort', onOver, { once: true })
     socket.on('error', (error: NodeJS.ErrnoException) =>

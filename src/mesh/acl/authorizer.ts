@@ -58,7 +58,7 @@ export const denyAllAuthorizer: Authorizer = {
   allowsAny: () => false,
 }
 
-/** Allows what either one allows. */
+/** Returns an authorizer that allows whatever either of the two allows. */
 export function eitherOf(a: Authorizer, b: Authorizer): Authorizer {
   return {
     id: `${a.id} or ${b.id}`,

@@ -56,7 +56,10 @@ interface Merged {
   prefix: Map<string, MergedRule>
 }
 
-/** The intentions of a readable service are readable by default. Writing them needs an explicit `intentions` level. */
+/**
+ * Returns the access level that a `service` rule gives for the service's intentions. They are readable if the service is; writing them
+ * needs an explicit `intentions` level.
+ */
 function intentionLevel({ level, intentions }: MergedRule): AccessLevel {
   return intentions ?? (level === 'deny' ? 'deny' : 'read')
 }

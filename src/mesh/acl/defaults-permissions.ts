@@ -11,7 +11,10 @@ export const ownPortMark = { exposesOwnPortOnly: true }
 
 const asDefaults = (entry: ConfigEntry | undefined) => (entry?.kind === 'service-defaults' ? entry : undefined)
 
-/** A Destination claims addresses for all callers. Envoy's JSON can bind, dial and read anything on each host of the service. */
+/**
+ * Returns the settings that need `mesh:write`. A Destination captures its addresses for all callers in the mesh. Custom Envoy JSON can
+ * bind, dial and read anything on each host of the service.
+ */
 function guardedSettings(entry: ServiceDefaults | undefined): Record<string, unknown> {
   const { defaults, overrides = [] } = entry?.upstreamConfig ?? {}
   const upstreams = [defaults, ...overrides].filter(each => each?.envoyListenerJson || each?.envoyClusterJson)
@@ -21,7 +24,7 @@ function guardedSettings(entry: ServiceDefaults | undefined): Record<string, unk
   }
 }
 
-/** Names the first guarded setting that differs. `next` is undefined for a deletion. */
+/** Returns the name of the first setting that needs `mesh:write` and that the write changes. `next` is undefined for a deletion. */
 export function changedGuardedSetting(stored: ConfigEntry | undefined, next: ConfigEntry | undefined): string | undefined {
   const [before, after] = [guardedSettings(asDefaults(stored)), guardedSettings(asDefaults(next))]
   return Object.keys(before).find(name => !isSameJson(before[name], after[name]))

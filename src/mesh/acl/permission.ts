@@ -9,7 +9,7 @@ export interface Permission {
   name?: string
   /** `all`: for every name with the prefix. `any`: for at least one name. Undefined: for one name. */
   of?: 'all' | 'any'
-  /** Enforced even in the ACL mode `report`, because the permission protects the tokens. */
+  /** If set, the permission is enforced even in the ACL mode `report`, because it protects the ACL tokens themselves. */
   always?: true
 }
 
@@ -19,8 +19,8 @@ export function isGranted(authorizer: Authorizer, { resource, access, name, of }
 }
 
 /**
- * Returns the permissions that `question` needs and the authorizer denies. It runs `question` with an authorizer that allows everything and
- * records what the real one would deny.
+ * Returns the permissions that the callback `question` checks and that `authorizer` denies. The callback runs with a stand-in authorizer,
+ * which allows everything and records what the real one would deny.
  */
 export function missingPermissions(authorizer: Authorizer, question: (authorizer: Authorizer) => unknown): Permission[] {
   const missing: Permission[] = []

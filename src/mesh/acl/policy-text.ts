@@ -1,4 +1,6 @@
-/** Writes the rules that allow given permissions: one block for each name, with the widest level that it needs. */
+/**
+ * Generates the text of a policy that grants the given permissions: one block for each name, with the highest access level that is needed.
+ */
 import type { AccessLevel, Authorizer } from './authorizer.ts'
 import type { Permission } from './permission.ts'
 
@@ -18,8 +20,8 @@ function wider(a: AccessLevel, b: AccessLevel): AccessLevel {
 }
 
 /**
- * `present` authorizes what the token may do already. A rule for an exact name overrides a prefix rule, so a new rule must not grant less
- * than the token has.
+ * `present` is the token's current authorizer. It is needed because a rule for an exact name overrides a prefix rule, so a new rule must
+ * not grant less than the token already has.
  */
 export function policyFor(permissions: readonly Permission[], present: Authorizer): string {
   const rules = new Map<string, Rule>()

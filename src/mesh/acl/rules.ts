@@ -86,7 +86,8 @@ function rulesOf(source: Record<string, unknown>, within: 'policy' | 'partition'
         const inner = (prefix ? 'default'.startsWith(name) : name === 'default') ? rulesOf(body, 'namespace', ignored) : undefined
         if (!inner) ignored.push(`${resource} ${JSON.stringify(name)} matches no namespace; the only one is default`)
         for (const [each, level] of Object.entries(inner?.plain ?? {}) as [PlainResource, AccessLevel][]) {
-          // In Consul, these rules cover only the namespace. Here they would cover the whole partition or cluster, so only denials apply.
+          // In Consul, a rule without a name in a namespace block covers only that namespace. Here it would cover the whole partition or
+          // cluster, so it is applied only if it denies.
           if (level === 'deny') plain[each] = level
           else ignored.push(`${each} = "${level}" in a namespace block grants nothing; write it outside of the block`)
         }

@@ -18,7 +18,10 @@ export type AclMode = (typeof aclModes)[number]
 export const downPolicies = ['extend-cache', 'async-cache', 'deny', 'allow'] as const
 export type DownPolicy = (typeof downPolicies)[number]
 
-/** Longest time for which a cached token is extended. A node whose agent is absent for that long is removed from the catalog. */
+/**
+ * Longest time for which a cached token stays in use while no server responds. A node whose agent has been out of contact for that long is
+ * removed from the catalog.
+ */
 export const maxExtendedMs = 72 * 3_600_000
 
 export interface AclSettings {
@@ -26,11 +29,11 @@ export interface AclSettings {
   enabled: boolean | undefined
   /** The policy that applies where no rule matches. If it is not configured, the cluster keeps its current one. */
   defaultPolicy: DefaultPolicy | undefined
-  /** Listing keys needs `list` for their prefix. */
+  /** If true, listing KV keys needs the `list` permission for their prefix. */
   enableKeyListPolicy: boolean
   /**
-   * How long a token that a server has resolved is cached, and the policy while no server responds. On a server that is cut off from the
-   * store, only `deny` has an effect.
+   * `ttlMs` is how long a token is cached after a server has resolved it. `downPolicy` applies while no server responds. On a server that
+   * is cut off from the store, only the down policy `deny` has an effect.
    */
   remote: { ttlMs: number; downPolicy: DownPolicy }
   /** Tokens of the agent itself, by their keys in a configuration file. */

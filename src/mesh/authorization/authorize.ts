@@ -1,8 +1,9 @@
 /**
- * Authorizes callers by intentions, compiled so that a decision costs the same for ten as for ten thousand of them. The matching source
- * with the highest precedence decides; names are compared as in service-name.ts. A caller of a peer or of another partition that no source
- * matches is denied, even if the default allows local callers. Identities that no intention can name (a gateway, a server, an unknown trust
- * domain) get no access by themselves.
+ * Authorizes callers by intentions. The intentions are compiled, so that a decision costs the same for ten as for ten thousand of them. The
+ * matching source with the highest precedence decides; names are compared as in service-name.ts.
+ *
+ * A caller from a peer or another partition is denied if no source matches it, even if the default allows local callers. Some identities
+ * cannot be named by an intention (a gateway, a server, an unknown trust domain), and get no access in their own right.
  */
 import { expiryMsOf, type JwtRequirement } from '../config/intention-entry.ts'
 import { names, type Intentions } from '../snapshot/snapshot.ts'
@@ -17,7 +18,7 @@ import { parseSpiffeId, realmOf, type Identity } from '../names/spiffe.ts'
 
 export interface Principal {
   uri: string
-  /** Local name of the peer with this trust domain and partition; empty for the local cluster. */
+  /** Local name of the peer that has the caller's trust domain and partition; empty for the local cluster. */
   peer: string
   /** Set for a caller in another partition of the local cluster. */
   partition?: string
@@ -27,10 +28,11 @@ export interface Principal {
 export interface Decision {
   allow: boolean
   /**
-   * `identity` means that the caller is not a service that an intention could name. `peer-default` also covers callers in other partitions.
+   * What decided. `identity` means that the caller is not a service, so no intention can name it. `peer-default` is the default denial of
+   * callers from peers, and also of callers from other partitions.
    */
   reason: 'intention' | 'default' | 'peer-default' | 'identity'
-  /** `web => api`, `peer:east/web => api`, `partition:b/web => api`; empty if no source matched. */
+  /** The intention that matched, such as `web => api`, `peer:east/web => api` or `partition:b/web => api`; empty if none did. */
   rule: string
   /** Index of the L7 permission that decided, if one did. */
   permission?: number
@@ -38,7 +40,7 @@ export interface Decision {
   malformed?: boolean
   /** The request would be denied, but the intention is in audit mode: it is counted, logged and allowed. */
   audited?: boolean
-  /** The request lacks a required token. */
+  /** Set if the request lacks a required JWT. */
   unproven?: boolean
   /** The caller's certificate has expired since its connection was opened. */
   expired?: boolean
@@ -53,7 +55,7 @@ export interface AuthorizeContext {
   /** Peers whose callers may connect and whose trust bundle is known. Sources of other peers never match. */
   peers: ReadonlyMap<string, { trustDomain: string; exportedPartition: string }>
   defaultAction: 'allow' | 'deny'
-  /** Local callers for which the default is `deny` in any case. */
+  /** Local callers that are denied if no intention matches them, even if `defaultAction` is `allow`. */
   deniedByDefault?: readonly string[] | undefined
   /** True if the service speaks HTTP or gRPC. Otherwise, a source with L7 permissions denies. */
   httpLike: boolean
@@ -62,11 +64,12 @@ export interface AuthorizeContext {
 export interface Authorizer {
   /** Authorizes one caller. Without `request`, it decides about a connection (L4), where L7 permissions deny. */
   authorize(principal: Principal, request: HttpFacts | undefined, tokens?: TokenReader): Decision
-  /** The identity in a verified URI; undefined if it may not connect. */
+  /** Parses the URI of a verified certificate into an identity. Returns undefined if that identity may not connect. */
   identify(uri: string): Principal | undefined
   /**
-   * Authorizes a TLS peer that may act for another caller. Only a mesh gateway of the own partition may, and only for callers of a peer:
-   * the first element of `xfcc` (the first X-Forwarded-Client-Cert line) then names the caller. For all others, `xfcc` is ignored.
+   * Authorizes a TLS client that may be forwarding the call of another caller. Only a mesh gateway of this proxy's partition may forward
+   * calls, and only those from a peer cluster. The first element of `xfcc` (the first X-Forwarded-Client-Cert line) then identifies the
+   * caller. For any other TLS client, `xfcc` is ignored.
    */
   authorizeForwarded(tlsPeer: Principal, xfcc: string | undefined, request: HttpFacts | undefined, tokens?: TokenReader): Decision
   /** Returns the intention source that applies to a caller; undefined if the default action applies. */
@@ -85,9 +88,12 @@ export interface CallerRules {
   trustDomain: string
   peer: string
   partition: string
-  /** Whether callers without a source, and requests that no permission matches, are allowed. */
+  /** Whether to allow callers that no intention source matches, and requests that no L7 permission matches. */
   defaultAllow: boolean
-  /** Sources by caller name. Names that differ only in case form one element, whose `others` applies to the spellings that no source has. */
+  /**
+   * Intention sources by caller name. Names that differ only in case are grouped in one element. Its `others` is the source for callers
+   * whose spelling of the name is not in `spellings`.
+   */
   named: { spellings: Map<string, Source>; others: Source | undefined }[]
   otherwise: Source | undefined
 }
@@ -98,7 +104,7 @@ export interface RuleView {
   rule: string
   /** Describes the JWT requirement that applies to every caller, if this request does not meet it. */
   unmet: string | undefined
-  /** Every permission; empty if there are none, or if the path is malformed. */
+  /** The result of matching each L7 permission; empty if there are no permissions, or if the path is malformed. */
   permissions: PermissionMatch[]
 }
 
@@ -109,17 +115,20 @@ interface Rule {
   name: string
   source: Source | undefined
   permissions: Permissions | undefined
-  /** Decision without permissions, or if none matched. */
+  /** The decision if the source has no L7 permissions, or if none of them matches. */
   decision: Decision
   /** Decision for a connection without a request, to which permissions cannot be applied. */
   connection: Decision
   malformed: Decision
   byPermission: readonly Decision[]
-  /** A token that every caller needs in addition. */
+  /** A JWT that every caller must present, in addition to being allowed. */
   requires: JwtRequirement | undefined
-  /** Decision for callers without that token. */
+  /** The decision for callers that lack the required JWT. */
   unproven: Decision
-  /** A timer replaces an expired source with a denial. Until it has run, this denies the caller from `atMs` on (wall clock). */
+  /**
+   * Set if the source expires. From `atMs` on (wall clock), the caller gets `denial`. This covers the time until a timer replaces the
+   * expired source with a deny source.
+   */
   expiry: { atMs: number; denial: Decision } | undefined
 }
 
@@ -159,7 +168,7 @@ export function compileIntentions(sources: readonly Source[], context: Authorize
   const { localTrustDomain, localPartition = defaultPartition } = context
   const origins = new Map<string, Origin>()
   const add = (key: string, peer: string, trustDomain: string, partition: string) => {
-    // Two peers with the same identities cannot be told apart. The first one keeps them.
+    // Two peers with the same trust domain and partition cannot be told apart, so their callers are attributed to the first of them.
     const realm = realmOf(trustDomain, partition)
     if (!origins.has(realm)) origins.set(realm, { key, peer, trustDomain, partition })
   }
@@ -282,7 +291,7 @@ function compileSource(source: Source, fallback: Decision, httpLike: boolean): R
   }
 }
 
-/** The reason sent with a denial. Only callers in the proxy's own partition are told the rule. */
+/** Returns the reason that is sent to a denied caller. Only callers in the proxy's own partition learn which intention denied them. */
 export function toldOf({ reason, rule, permission, unproven: needsToken }: Decision): string | undefined {
   if (reason === 'default') return 'no intention; default deny'
   if (reason !== 'intention' || rule.startsWith('peer:') || rule.startsWith(partitionPrefix)) return undefined
@@ -299,11 +308,11 @@ const forPeers = plainRule(foreignDefault)
 export const authorizerLimits = { maxKnownCallers: 1024 } as const
 
 class CompiledAuthorizer implements Authorizer {
-  /** Origins by realm (trust domain and partition). The proxy's own partition is first. */
+  /** The places that callers may come from, by realm (trust domain and partition). The proxy's own partition is first. */
   readonly #origins: ReadonlyMap<string, Origin>
   readonly #compile: (origin: Origin) => Side
   readonly #own: Side
-  /** The sides that are compiled, by trust domain and partition. */
+  /** The rules that have been compiled so far, by trust domain and then by partition. */
   readonly #byRealm = new Map<string, Map<string, Side>>()
   /** Cache of parsed identities by URI. Parsing costs more than authorizing, and few callers send most requests. */
   readonly #known = new Map<string, Principal>()
@@ -409,8 +418,8 @@ function decide(rule: Rule, request: HttpFacts | undefined, tokens: TokenReader 
 }
 
 /**
- * The URI of the first element of X-Forwarded-Client-Cert, by the rules of Consul's sidecars: `;URI=` must be last in the element,
- * unquoted, with something before it. Otherwise there is no caller.
+ * Returns the URI in the first element of X-Forwarded-Client-Cert, by the rules of Consul's sidecars: `;URI=` must be the element's last
+ * field, unquoted, and not its only one. Otherwise the header names no caller, and the result is undefined.
  */
 export function forwardedUri(xfcc: string): string | undefined {
   const comma = xfcc.indexOf(',')

@@ -16,8 +16,8 @@ export function importEntryOf<T extends Consent>(entries: readonly T[], peer: st
 }
 
 /**
- * True if any row that covers the service lists the caller. The caller's name is compared exactly, like the source of an allow intention.
- * Pass the peer '' for a local service, which is always allowed.
+ * True if the caller is listed in any item that covers the service. The caller's name is compared exactly, like the source of an allow
+ * intention. For a local service, which is always allowed, pass an empty string as the peer.
  */
 export function mayImport(entries: readonly Consent[], caller: string, service: string, peer: string): boolean {
   const entry = peer === '' ? undefined : importEntryOf(entries, peer)
@@ -27,7 +27,7 @@ export function mayImport(entries: readonly Consent[], caller: string, service: 
   )
 }
 
-/** The entries reduced to what one caller may call, so that its proxy learns nothing about other callers. */
+/** Reduces the entries to the services that one caller may call, so that its proxy learns nothing about other callers. */
 export function importsOfCaller(entries: readonly Consent[], caller: string): Consent[] {
   return entries.map(({ name, services }) => ({
     name,
@@ -48,7 +48,10 @@ export function importRefusal(caller: string, target: { service: string; peer: s
   return `this cluster does not import ${target.service}@${target.peer} for ${caller}; to allow the call, an operator runs: ${command}`
 }
 
-/** The hosts of all entries, whoever may call them: a refused caller must not fall back to public DNS. A pattern for one service is expanded. */
+/**
+ * Returns the host names of all entries, regardless of who may call them, because a refused caller must not fall back to public DNS. If an
+ * item names a single service, that name is filled into its host patterns.
+ */
 export function importedHosts(entries: readonly ImportedServices[]): ImportedHost[] {
   return entries.flatMap(({ name: peer, services }) =>
     services.flatMap(({ name, hosts = [] }) => {

@@ -43,7 +43,7 @@ function sourceOf({ partition, beforeExpiry: _stored, ...source }: ExpiredSource
     destination: entry.name,
     precedence: precedenceOf(source.name, entry.name),
     ...(entry.jwt === undefined ? {} : { jwt: entry.jwt }),
-    // Audit mode does not suspend an expiry.
+    // An expired source denies even in audit mode.
     ...(entry.meta?.[auditMeta] === 'true' && !hasExpired(source) ? { audit: true } : {}),
   }
 }

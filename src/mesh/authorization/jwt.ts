@@ -1,5 +1,5 @@
 /**
- * The parts of JSON web tokens that need no key: parsing, where a request carries them, and checks of their claims for providers and
+ * The JWT handling that needs no key: parsing tokens, finding them in a request, and checking their claims against providers and
  * intentions. A token that does not follow RFC 7515 and 7519 exactly is ignored. Signatures are verified by wire/jwt-verifier.ts.
  */
 import { isObject } from '../../lib/shape.ts'
@@ -10,7 +10,7 @@ import type { JwtProviderResource } from '../snapshot/snapshot.ts'
 
 export type Claims = Readonly<Record<string, unknown>>
 
-/** The parts of a request in which tokens can be. */
+/** The parts of a request that can carry a JWT. */
 export interface TokenFacts {
   /** Headers as a flat list: lower-case name, value, name, value, and so on. */
   readonly headers: readonly string[]
@@ -129,7 +129,7 @@ function isText(found: unknown, value: string): boolean {
   return (typeof found === 'number' || typeof found === 'boolean') && String(found) === value
 }
 
-/** Texts that may be a provider's token, in the order of its locations. */
+/** Returns the strings in a request that may be a provider's JWT, in the order of the provider's `Locations`. */
 export function tokensOf({ locations }: Pick<JwtProviderResource, 'locations'>, request: TokenFacts): string[] {
   const found: string[] = []
   const add = (text: string | undefined) => {

@@ -1,7 +1,9 @@
 /**
  * Compiles the L7 permissions of an intention. All parts of a permission must match, and the first matching permission decides. Regexes run
- * on a linear-time engine and match whole values. Errors deny access: a permission that cannot be compiled denies what it would have
- * matched, and a request without the token that its matching permission requires is not checked against later ones.
+ * on a linear-time engine and match whole values.
+ *
+ * Errors deny access. A permission that cannot be compiled denies what it would have matched. If a request matches a permission but lacks
+ * the JWT that it requires, later permissions are not tried.
  */
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
 import { compileHeader, compileRegex, matchesPath, never, type HeadersMatch } from '../match/header-match.ts'
@@ -26,7 +28,7 @@ interface CompiledPermission {
 
 /** No permission matched: the default decides. */
 export const unmatched = -1
-/** The first matching permission requires a token that the request lacks. */
+/** Result for a request that lacks the JWT which its first matching permission requires. */
 export const unproven = -2
 
 /** Whether a permission matches, for diagnostics. */
@@ -66,7 +68,7 @@ export class Permissions {
       const normalised = this.#first(facts, path, 'normalised', tokens)
       if (!this.#allowed(normalised)) return normalised
     }
-    // The fully decoded path can only add denials, never permissions: for what is allowed, `a%2Fb` stays one segment.
+    // The fully decoded path can only deny a request, never allow it. For allowing, `a%2Fb` stays one segment.
     if (this.#restricts && path.decoded !== path.normalised) {
       const decoded = this.#first(facts, path, 'decoded', tokens)
       if (decoded !== unmatched && !this.#allowed(decoded)) return decoded
@@ -113,7 +115,7 @@ export class Permissions {
         continue
       }
       if (permission.jwt === undefined || requirementHolds(permission.jwt, tokens)) return i
-      // As in Consul, later permissions apply only to requests that this one would not match even with a token.
+      // The request matches but lacks the JWT. As in Consul, it does not fall through to later permissions.
       return permission.allow ? unproven : unmatched
     }
     return unmatched
@@ -127,8 +129,8 @@ const formNames = ['raw', 'normalised', 'decoded', 'bare'] as const
 const lenientReading = 'the path differs only in case or by a slash at its end, which apps may ignore'
 
 /**
- * Express and others serve `/ADMIN` and `/admin/` as `/admin`. So such a spelling is denied wherever the permission would deny the exact
- * path, but is never allowed by it.
+ * True if the permission denies the request when its path is matched leniently. Express and other frameworks serve `/ADMIN` and `/admin/`
+ * as `/admin`. A permission that would deny the exact path therefore denies these spellings too, but a permission never allows them.
  */
 function refusesLeniently(
   permission: CompiledPermission,
@@ -143,7 +145,7 @@ function refusesLeniently(
   return jwt === undefined || requirementHolds(jwt, tokens) !== allow
 }
 
-/** The first part that does not match; 0 if all do. */
+/** Returns a number that identifies the first part of the permission that the request does not match, or 0 if all parts match. */
 function mismatch(
   permission: CompiledPermission,
   facts: HttpFacts,

@@ -1,6 +1,7 @@
 /**
- * The circuit limits of one upstream (Consul's UpstreamConfig.Limits, Envoy's circuit breakers): counts requests, waiting requests and
- * connections. Each `begin...` returns false if its limit is reached. Invariant: each one that returned true is ended once by its `end...`.
+ * The circuit limits of one upstream (Consul's UpstreamConfig.Limits, Envoy's circuit breakers). It counts requests, waiting requests and
+ * connections. Each `begin...` method returns false if its limit is reached. If it returns true, the caller must call the matching `end...`
+ * method exactly once.
  */
 import type { CircuitLimits } from '../routing/balance-settings.ts'
 

@@ -11,7 +11,7 @@ export const distanceLimits = {
   marginMs: 20,
   /** A measurement is repeated after this time. */
   staleMs: 10_000,
-  /** Measurements within this time count as one. */
+  /** RTT samples within this time count as one measurement (a burst). */
   burstMs: 1000,
 } as const
 
@@ -62,7 +62,10 @@ export class Distances {
     distance.rttMs = Math.min(...distance.leastMs)
   }
 
-  /** Records that a later dial to another gateway finished first. This endpoint ranks last until it is measured again. */
+  /**
+   * Records that a dial to another gateway finished before the dial to this endpoint, although it started later. This endpoint ranks last
+   * until it is measured again.
+   */
   overtaken(endpoint: Endpoint): void {
     this.#of(endpoint).rttMs = Infinity
   }
@@ -76,7 +79,9 @@ export class Distances {
     return stale
   }
 
-  /** An endpoint that was never measured is not far. */
+  /**
+   * True if the endpoint's RTT is clearly longer than that of one in `among`. An endpoint that was never measured does not count as far.
+   */
   isFar(endpoint: Endpoint, among: readonly Endpoint[]): boolean {
     const rttMs = this.rttOf(endpoint) ?? 0
     if (rttMs === Infinity) return among.some(other => this.rttOf(other) !== Infinity)

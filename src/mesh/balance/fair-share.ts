@@ -1,6 +1,7 @@
 /**
- * Divides a capacity among peers without preemption. Half of it is reserved, in equal parts for each peer and the local cluster (`''`); the rest goes
- * to whoever comes first. A peer cannot take what is reserved for another party.
+ * Divides a capacity among peers without preemption. Half of the capacity is reserved, in equal parts for each peer and for the local
+ * cluster (whose name is the empty string). The other half is first come, first served. A peer cannot use what is reserved for another
+ * party.
  */
 export class FairShare {
   /** The peers that may call. */

@@ -11,7 +11,10 @@ export const loadLimits = {
   failureMs: 1000,
 } as const
 
-/** When a request last ended at any endpoint. Measurements age relative to it, so that picks need no clock. */
+/**
+ * The time at which a request last ended at any endpoint. The age of measurements is computed from this time, so that a pick does not have
+ * to read the clock.
+ */
 interface Latest {
   ms: number
 }

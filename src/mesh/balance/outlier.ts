@@ -24,7 +24,7 @@ export const ejectionLimits = {
   mostTimeouts: 2,
   /** Longest delay between a connect timeout and the next probe of the address. */
   probeAfterTimeoutMs: 2500,
-  /** Behind a gateway, the applications of at most this many instances must fail before the gateway is ejected. */
+  /** Upper bound for the number of `app-unreached` reports that it takes to eject a gateway, which has several instances behind it. */
   mostReports: 8,
   /** Maximum ejection time for `responses`, unless the base time is longer (Envoy's max_ejection_time). */
   longestResponsesMs: 300_000,
@@ -45,7 +45,7 @@ interface Unreachable {
 }
 
 interface Unreached {
-  /** Reports since the last ejection. */
+  /** Number of `app-unreached` reports since the last ejection. */
   times: number
   /** Time of the last report. */
   atMs: number
@@ -114,7 +114,7 @@ export class Outlier {
     const ms = known?.nextMs ?? ejectionLimits.firstMs
     const nextMs = Math.min(ms * 2, ejectionLimits.longestMs)
     const timeouts = timedOut ? (known?.timeouts ?? 0) + 1 : 0
-    // Callers that fail at once depend on probes, so these must remain frequent.
+    // After repeated timeouts, callers fail at once and only a probe can find that the address is back. So keep the probes frequent.
     const probeAtMs = now + (timedOut ? Math.min(ms / 2, ejectionLimits.probeAfterTimeoutMs) : ms / 2)
     this.#unreachable.set(address, { untilMs: now + ms, nextMs, probeAtMs, probed: false, timeouts })
     return true
@@ -125,8 +125,8 @@ export class Outlier {
   }
 
   /**
-   * The endpoint's sidecar could not reach its application. `reports` is the number of such reports that eject the address: behind a
-   * gateway, other instances may still work. Returns true if this one ejects it.
+   * Records a report that the endpoint's sidecar could not reach its application. Returns true if this report ejects the address. `reports`
+   * is the number of reports that it takes, because other instances behind a gateway may still work.
    */
   unreached(address: string, reports: number): boolean {
     const now = this.#sources.now()
@@ -159,7 +159,7 @@ export class Outlier {
     return this.#unreachable.size > 0 && this.#unreachable.has(addressOf(endpoint))
   }
 
-  /** True if at least one endpoint is healthy and not suspected. */
+  /** True if at least one healthy endpoint has no known fault: no failed connect, no unanswered pings and no unreachable application. */
   reaches(endpoints: readonly Endpoint[]): boolean {
     if (this.#unreachable.size === 0 && this.#unreached.size === 0 && this.#silent.size === 0) return true
     const now = this.#sources.now()
@@ -179,7 +179,7 @@ export class Outlier {
     if (suspect === undefined) return
     suspect.failures = 0
     this.#expire()
-    // After one interval without failure for each earlier ejection, the record is cleared.
+    // Forget the endpoint's history once the time since its last ejection reaches `intervalMs` times the number of its ejections.
     const { intervalMs = 0 } = this.#limits ?? {}
     if (!this.#out.has(address) && this.#sources.now() - suspect.untilMs >= suspect.ejections * intervalMs) this.#suspects.delete(address)
   }
@@ -263,7 +263,10 @@ export class Outlier {
     return this.#unreached.size > 0 && (this.#unreached.get(address)?.untilMs ?? 0) > nowMs
   }
 
-  /** The first ejection is always allowed, otherwise a limit of 10 % would forbid any with nine endpoints. The last endpoint is never ejected. */
+  /**
+   * Whether one more endpoint may be ejected for its responses. The first ejection may exceed `maxEjectionPercent`, or a limit of 10 %
+   * would forbid any ejection among nine endpoints. The last endpoint is never ejected.
+   */
   #mayEject({ maxEjectionPercent, enforcingPercent }: OutlierLimits): boolean {
     const out = this.#out.size + 1
     if (out >= this.#addresses || maxEjectionPercent === 0) return false

@@ -28,11 +28,11 @@ export interface LinkState {
 export interface ConnectionGroup {
   /** Requests in progress on all connections to the address. */
   requests: number
-  /** The limit of concurrent requests for one connection that the server last announced. */
+  /** The per-connection limit of concurrent requests, as the server last announced it. */
   readonly serverRequests: number
-  /** How long the server kept the last idle connection that it closed; Infinity if it closed none lately. */
+  /** How long a connection had been idle when the server last closed one; Infinity if the server has closed none lately. */
   readonly serverIdleMs: number
-  /** One of the connections is silent or congested, so the others are pinged, too. */
+  /** True if one of the connections is silent (a ping is overdue) or congested. The other connections are then pinged, too. */
   readonly isSuspect: boolean
   nowMs(): number
   /** True if enough connections remain when one more is ejected. `instances` is the number of instances behind the gateway. */
@@ -48,7 +48,7 @@ export interface ConnectionGroup {
   available(connection: PooledConnection): void
   /** The connection accepts no more requests. `byServer` is true if the server has closed it or is about to. */
   draining(connection: PooledConnection, byServer: boolean): void
-  /** True if the connection stays open although it is idle. */
+  /** True if the pool keeps this connection open although it is idle. */
   keepsWarm(connection: PooledConnection): boolean
   /** A request has ended. `bytes` is the amount that the connection has transferred since the previous request ended. */
   completed(connection: PooledConnection, bytes: number): void
@@ -129,7 +129,7 @@ export abstract class PooledConnection<Lease = unknown> {
   /** Closes the connection at once, and aborts its in-flight requests. */
   abstract destroy(): void
 
-  /** Called with the limit on requests that the server has set on another connection. */
+  /** Called when the server has announced its limit of concurrent requests on another connection. */
   expectLimit?(maxRequests: number): void
 
   /** The current time, on the same clock as `openedAtMs`. */
@@ -137,7 +137,7 @@ export abstract class PooledConnection<Lease = unknown> {
     return this.facts.group.nowMs()
   }
 
-  /** Connections of a lower load are used first. */
+  /** Connections with a lower load are used first. */
   get load(): number {
     return this.requests
   }
@@ -179,7 +179,7 @@ export abstract class PooledConnection<Lease = unknown> {
     return this.ejectedUntilMs !== 0
   }
 
-  /** Connections of a lower rank are used first. */
+  /** Connections with a lower rank are used first. */
   get rank(): number {
     if (this.avoidUntilMs !== 0 && this.isAvoided) return 5
     if (this.isSilent) return 4
@@ -202,7 +202,10 @@ export abstract class PooledConnection<Lease = unknown> {
     return true
   }
 
-  /** Records a report of the server's sidecar that it could not reach its app. Returns false if there was one within `avoidMs`. */
+  /**
+   * Records that the server's sidecar could not reach its app, so that this connection is avoided for `avoidMs`. Returns false if the
+   * connection is already being avoided.
+   */
   protected avoid(): boolean {
     if (this.isAvoided) return false
     this.avoidUntilMs = this.facts.group.nowMs() + this.facts.limits.avoidMs

@@ -1,26 +1,33 @@
 /**
- * Decides when connections to a peer's gateways are replaced. A gateway assigns each connection to one instance, so a new or returning
- * instance gets no requests over existing connections. When the number of instances grows, all older connections become due for
- * replacement, and their owner replaces them one by one. A restart may not change that number, because a peer exports the health of
- * applications and not of sidecars: after an instance closed its connections, the others are due several times, at growing intervals.
- * Connections are never due more often than every `everyMs`.
+ * Decides when to replace the connections to a peer's gateways, in order to rebalance them. A gateway assigns each connection to one
+ * instance, so a new or returning instance gets no requests over existing connections.
+ *
+ * When the number of instances grows, all older connections become due for replacement, and their owner replaces them one by one. A
+ * sidecar's restart may not change that number, because a peer exports the health of applications and not of sidecars. So after an instance
+ * has closed its connections, the remaining connections become due several times, at growing intervals. Connections never become due more
+ * often than every `everyMs`.
  */
 import { realSources, type Sources } from './picker.ts'
 
 export const redealLimits = {
   everyMs: 5000,
-  /** Delay after the number of instances grew, until the gateways know them too. A random factor of 1 to 2 spreads the callers. */
+  /**
+   * Delay between an increase in the number of instances and the rebalancing, so that the gateways learn of the new instances first. It is
+   * multiplied by a random factor of 1 to 2, so that callers do not all reconnect at once.
+   */
   settleMs: 500,
-  /** Delay after an instance closed its connections. The same random factor applies. */
+  /** Delay between an instance closing its connections and the rebalancing. It is multiplied by the same random factor. */
   restartMs: 2000,
-  /** How long a restarting instance is expected back. If it is away for longer, it gets traffic only as connections expire. */
+  /**
+   * How long to keep rebalancing for an instance that may be restarting. If it returns later, it gets traffic only as connections expire.
+   */
   longestRestartMs: 300_000,
 } as const
 
 export class Redeal {
   readonly #sources: Sources
   #instances: number | undefined
-  /** When connections are next due; 0 if that is not planned. */
+  /** When connections next become due for replacement; 0 if no replacement is planned. */
   #dueMs = 0
   #beforeMs = 0
   /** When an instance last closed a connection; 0 once it is no longer expected back. */

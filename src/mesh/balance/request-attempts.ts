@@ -15,7 +15,7 @@ import type { Affinity } from './request-hash.ts'
 import type { RetryBudget } from './retry-budget.ts'
 
 export const attemptLimits = {
-  /** Retries if the server did not process the request. A route may allow more, but not fewer. */
+  /** Number of retries for a request that the server refused without processing it. A route may allow more, but not fewer. */
   refused: 2,
   /** Maximum number of times that a request moves to another endpoint because no app was reached, or because its connection drains (GOAWAY). */
   failovers: 8,
@@ -64,7 +64,7 @@ export class RequestAttempts implements Affinity {
   setCookie = ''
   /** Differs for every attempt, so that a late result is not assigned to the next attempt. */
   attemptId = 0
-  /** The last attempt reached no app: the next one goes to another endpoint or target. */
+  /** True if the last attempt reached no app, so that the next attempt goes to another endpoint or target. */
   isFailover = false
   /** Ends the wait for a connection that this attempt no longer needs. */
   cancelWait: (() => void) | undefined
@@ -75,7 +75,9 @@ export class RequestAttempts implements Affinity {
   timeoutMs: number | undefined
   /** Longest time without a byte in either direction. 0 means no limit; undefined selects the default (`idleLimitMs`). */
   idleTimeoutMs: number | undefined
-  /** Set if the request is routed. It tells whether a new attempt would go to an endpoint that is not suspected of failing. */
+  /**
+   * Set if the request is routed. `hasReachableTarget` is true if a new attempt would go to an endpoint that is not suspected of failing.
+   */
   routing: { readonly hasReachableTarget: boolean } | undefined
   private route: RetryLimits | undefined
   private upstream: UpstreamShare | undefined
@@ -156,14 +158,14 @@ export class RequestAttempts implements Affinity {
   retryAfter(end: AttemptEnd, isSafe: boolean, isWhole: boolean): boolean {
     if (end === 'draining') return isWhole && this.failover()
     if (end === 'broken' && isSafe && this.wasRetriedOnDeadConnection()) return this.failover()
-    // A refused request was not processed. gRPC calls never have an idempotent method, so a route that retries their statuses cannot
-    // require one.
+    // Two cases do not need `isSafe`. A refused request was not processed. A gRPC call never has an idempotent method, so a route that
+    // retries gRPC statuses would otherwise never retry.
     const allowed = end === 'refused' || end === 'grpc-status' ? isWhole : isSafe
     const most = end === 'refused' ? Math.max(attemptLimits.refused, this.policy.retries) : this.policy.retries
     if (!allowed || this.retries >= most || !this.charge(end)) return false
     this.retries += 1
     this.retriedAtMs = end === 'broken' ? (this.connection?.nowMs() ?? -Infinity) : -Infinity
-    // A broken stream is no error of the endpoint: the server may have closed it because it was idle.
+    // A broken stream does not count as an error of the endpoint, because the server may have closed the stream for being idle.
     this.endAttempt(true, end !== 'broken' && end !== 'refused')
     return true
   }
@@ -186,7 +188,9 @@ export class RequestAttempts implements Affinity {
     return this.attemptEndsMs(nowMs)
   }
 
-  /** Call it once the response has begun and the request was sent whole. Returns when the response must be complete; 0 is never. */
+  /**
+   * Call this once the response has begun and the whole request was sent. Returns the deadline for the end of the response, or 0 for none.
+   */
   responseEndsMs(): number {
     if (this.timeoutMs === undefined) this.endsMs = 0
     return this.endsMs
@@ -255,8 +259,9 @@ export class RequestAttempts implements Affinity {
   }
 
   /**
-   * Reserves retry budget. The first retry after a broken connection is not charged: when a gateway dies, all its requests retry at once. A
-   * refused request costs its server next to nothing.
+   * Reserves retry budget, and returns false if none is left. Two kinds of retries need no budget: the first retry after a broken
+   * connection, because all requests through a gateway retry at once when it dies; and the retry of a refused request, which has cost the
+   * server next to nothing.
    */
   private charge(end: AttemptEnd): boolean {
     if (this.upstream === undefined || this.isCharged) return true
@@ -267,7 +272,10 @@ export class RequestAttempts implements Affinity {
     return this.isCharged
   }
 
-  /** A dying instance closes all its connections, but a busy proxy may send a retry on one before it has noticed that. */
+  /**
+   * True if the retry was sent on a connection that predates the previous failure and is now closed too. A dying instance closes all its
+   * connections, but a busy proxy may send a retry on one of them before it notices.
+   */
   private wasRetriedOnDeadConnection(): boolean {
     const { connection } = this
     return this.retries > 0 && connection?.state === 'CLOSED' && connection.isMultiplexed && connection.openedAtMs < this.retriedAtMs

@@ -1,7 +1,10 @@
 /** Picks a random index by weight in constant time (Vose's alias method). */
 export class Sampler {
   readonly #length: number
-  /** For each column: its own share, and in `#other` the index that has the rest. Undefined if all weights are equal. */
+  /**
+   * For each column of the alias table, the probability of picking the column's own index. Otherwise the index in `#other` is picked.
+   * Undefined if all weights are equal.
+   */
   readonly #share: Float64Array | undefined
   readonly #other: Uint32Array
 

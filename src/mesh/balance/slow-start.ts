@@ -20,7 +20,7 @@ export class SlowStart implements Picker {
   readonly #sources: Sources
   /** When each address became healthy. */
   readonly #since = new Map<string, number>()
-  /** When the last endpoint gets its full share; 0 once all do. */
+  /** The time at which the newest endpoint gets its full share of requests; 0 once all endpoints do. */
   #untilMs = 0
 
   constructor(

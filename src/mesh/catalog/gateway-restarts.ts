@@ -1,7 +1,7 @@
 /**
- * A mesh gateway cannot ask callers to drain a connection that it only forwards. After a hot restart, the new process therefore registers a
- * random ID in its service meta. One end of every forwarded connection is a proxy of the gateway's partition: it gets the IDs with its
- * snapshot, and drains its connections through gateways when a new one appears.
+ * A mesh gateway cannot ask callers to drain a connection whose bytes it only forwards. After a hot restart, the new process therefore
+ * registers a random ID in its service meta. Every forwarded connection has a proxy of the gateway's partition at one end. That proxy gets
+ * the IDs with its snapshot, and drains its connections through gateways when a new ID appears.
  */
 import type { CheckServiceNode } from './service.ts'
 

@@ -1,4 +1,7 @@
-/** The catalog's records for Kubernetes. The controllers that write them are in src/kubernetes. */
+/**
+ * The catalog's records for Kubernetes. The controllers that write them are in src/kubernetes. A "mesh name" is a service name under which
+ * a pod is registered in the mesh, as opposed to the name of a Kubernetes Service.
+ */
 
 /** Keys in the metadata of a pod's instances. */
 export const podMeta = { name: 'pod-name', namespace: 'k8s-namespace', uid: 'isthmus-pod-uid' } as const
@@ -7,8 +10,8 @@ export const podMeta = { name: 'pod-name', namespace: 'k8s-namespace', uid: 'ist
 export const podStatusPort = 20_200
 
 /**
- * The check on the catalog node of a pod. Only servers write it, and it is critical until they have seen the pod. Its notes hold the pod's
- * address.
+ * The health check on a pod's catalog node. Only servers write it, and it is critical until they have seen the pod. Its `Notes` field holds
+ * the pod's address.
  */
 export const podCheck = { checkId: 'kubernetes-pod', name: 'Kubernetes Pod', status: 'critical', output: 'The pod is not ready' } as const
 
@@ -40,16 +43,22 @@ export interface ClusterIp {
   addresses: string[]
   /** DNS names of the Service that are valid in all namespaces. */
   hosts: string[]
-  /** A port leads to the mesh name `service`, unless it has a `ServiceRoute`. Sidecars get this list, so it must not change with the endpoints. */
+  /**
+   * Calls to a port go to the mesh service in its `service` field, unless the port has a `ServiceRoute`. Sidecars get this list, so it must
+   * not change when the endpoints do.
+   */
   ports: ClusterPort[]
 }
 
 export interface ClusterPort {
   port: number
   service: string
-  /** Set if the port does not stand for the mesh name. Format 5 listed the selected pods here; now the route has them, and the list is empty. */
+  /**
+   * Set if calls to this port are not equivalent to calls to the mesh service. The list is empty, because the `ServiceRoute` has the
+   * selected pods. Only records of data format 5 list them here.
+   */
   instances?: string[]
-  /** The Service targets another port than that of the mesh name. */
+  /** Set if the Kubernetes Service targets a pod port other than the port of the mesh service. */
   isFurther?: true
 }
 
@@ -84,7 +93,10 @@ export interface PodRecord {
   routesByPort?: true | undefined
   /** The pod's mesh names. Outbound calls use only the first. */
   names: PodName[]
-  /** Further ports of the app in the mesh. They are reached by TCP tunnels under the first name, by callers of the same partition. */
+  /**
+   * The app's other ports that are in the mesh but have no mesh name ("further ports"). Callers in the same partition reach them through
+   * TCP tunnels, under the pod's first mesh name.
+   */
   ports: number[]
 }
 
@@ -96,7 +108,7 @@ export interface PodName {
   /** The app's port to which the name leads. Absent for a pod that only makes calls. */
   port?: number | undefined
   sidecarPort: number
-  /** False if the Services for this name select other pods. Calls to the name then go to those pods. */
+  /** False if the Kubernetes Services for this mesh name select other pods and not this one. Calls to the name then go to those pods. */
   isSelected: boolean
 }
 
@@ -117,9 +129,12 @@ export function targetAt({ names, ports, routesByPort }: PodRecord, port: number
 /** The endpoints that get the calls to one port of a Service. It is stored only while they differ from the instances of one mesh name. */
 export interface ServiceRoute {
   endpoints: RouteEndpoint[]
-  /** Mesh names whose instances are exactly their endpoints in this list, so that their routes and failover can apply. */
+  /**
+   * The mesh services whose instances are exactly their entries in `endpoints`. The routes and failover of these services can therefore
+   * apply.
+   */
   whole: string[]
-  /** Set if the Service chooses among its endpoints by rules that the mesh name does not have. */
+  /** Set if the Kubernetes Service has its own rules for choosing an endpoint, such as session affinity, which the mesh service lacks. */
   hasOwnRules?: true | undefined
   /** Timeout of `sessionAffinity: ClientIP`, in milliseconds. */
   affinityMs?: number | undefined
@@ -140,8 +155,9 @@ export interface RouteEndpoint {
 }
 
 /**
- * The networks and ports that pods of the mesh have used. A sidecar looks up a destination at its first use if both its network and its
- * port are listed. A list of all addresses would change in every sidecar with every pod; these lists only grow, and soon stop changing.
+ * The networks and ports that pods of the mesh have used. If both the network and the port of a destination are listed, a sidecar looks the
+ * destination up when it is first dialled. A list of all pod addresses would have to be updated in every sidecar for every new pod; these
+ * lists only grow, and soon stop changing.
  */
 export interface PodRanges {
   /** Networks in the form that `podNetworkOf` returns. */
@@ -165,8 +181,8 @@ export function podNetworkOf(address: string): string {
 }
 
 /**
- * The server name for one port of a pod's app. With the kind `pod`, the caller has chosen this pod, which serves the call even while it
- * terminates. With `port`, any pod of a group will do, so a terminating pod refuses the handshake.
+ * Returns the TLS server name for one port of a pod's app. The kind `pod` means that the caller has chosen this very pod, which then serves
+ * the call even while it terminates. The kind `port` means that any pod of a group will do, so a terminating pod refuses the handshake.
  */
 export function podSni(port: number, kind: 'pod' | 'port', serviceSni: string): string {
   return `${port}.${kind}.${serviceSni}`
@@ -178,5 +194,7 @@ export function parsePodSni(sni: string): { port: number; isPinned: boolean } | 
   return port === undefined ? undefined : { port: Number(port), isPinned: kind === 'pod' }
 }
 
-/** A sidecar in a pod with a mode connects from this address to an app that listens only on loopback. */
+/**
+ * The source address from which a sidecar connects to an app that listens only on loopback, in a pod whose mode is `observe` or `enforce`.
+ */
 export const podSourceAddress = '127.0.0.6'

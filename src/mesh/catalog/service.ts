@@ -59,7 +59,7 @@ export const PeerMeta = z.object({
 })
 export type PeerMeta = z.infer<typeof PeerMeta>
 
-/** In the catalog, an upstream keeps the type of its registration, which may be empty. */
+/** An upstream as the catalog stores it: `destinationType` stays as it was registered, and may be empty. */
 const catalogUpstream = Upstream.extend({ destinationType: z.string().default('') })
 
 /** True for an upstream to a service, which is also the default type. */
@@ -84,8 +84,8 @@ export const NodeService = z.object({
   peerName: z.string().default(''),
   locality: Locality.optional(),
   /**
-   * Set if the registrant had no authority over the node, and did not register from the instance's address. Other services' connections to
-   * that address are not captured.
+   * Set if the instance was registered without authority over the node, and from an address other than the instance's own. Transparent
+   * proxies then do not capture connections to the instance's address.
    */
   isAddressUnverified: z.boolean().optional().meta({ internal: true }),
   /**

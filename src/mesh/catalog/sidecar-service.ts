@@ -40,14 +40,20 @@ export function expandSidecar(
   return { service, checks: checks.length > 0 ? checks : defaultChecks(service, parent.id, nodeAddress) }
 }
 
-/** The ids that the checks of a sidecar may get. Without checks of its own it has the default ones: two, or one on a unix socket. */
+/**
+ * Returns the IDs that a sidecar's checks may have. A sidecar that defines no checks gets the default ones: two checks, or one if it
+ * listens on a unix socket.
+ */
 export function sidecarCheckIds(parentId: string, given: Parameters<typeof definedChecks>[0]): string[] {
   const own = definedChecks(given)
   const lists = own.length > 0 ? [own] : [[{}], [{}, {}]]
   return lists.flatMap(checks => checks.map((_, i) => serviceCheckId(sidecarId(parentId), checks, i)))
 }
 
-/** False for a service that has the ID of `parent`'s sidecar, but is the proxy of another service. */
+/**
+ * True if the service is the sidecar of `parent`. Having the sidecar's ID is not enough, because the proxy of another service may have that
+ * ID.
+ */
 export function isSidecarOf({ service, proxy }: NodeService, parent: NodeService): boolean {
   return (
     proxy.destinationServiceId === parent.id ||
@@ -77,7 +83,7 @@ export function dialAddress(service: NodeService, nodeAddress: string): string {
   return hostPort(address === '' || isAnyAddress(address) ? loopback : address, port)
 }
 
-/** Adapts a stored check before it runs: the default check of a sidecar follows the address of the node. */
+/** Adapts a stored check before it runs, so that a sidecar's default TCP check follows a change of the node's address. */
 export function atCurrentAddress(
   { checkId, name }: { checkId: string; name: string },
   definition: CheckDefinition,

@@ -18,7 +18,10 @@ export function isSourceAddress(value: unknown): value is string {
   return typeof value === 'string' && loopback.test(value) && value !== '127.0.0.0' && value !== '127.255.255.255'
 }
 
-/** `ofService` is the value of `sourceAddressMeta`. */
+/**
+ * Returns the source address from the sidecar's `Config`, or else `ofService`, which is the value of `sourceAddressMeta` in the
+ * service-defaults.
+ */
 export function sourceAddressOf({ config }: Pick<ProxyConfig, 'config'>, ofService?: string): string | undefined {
   const value = config?.[sourceAddressKey] ?? ofService
   return isSourceAddress(value) ? value : undefined

@@ -205,7 +205,7 @@ export function parseConfigEntry(input: unknown, partition?: string): ParsedConf
     return refuse('bad-request', 'isthmus does not support rate limits for its API (the kind rate-limit); remove the entry')
   if (!isConfigEntryKind(named)) return refuse('bad-request', `invalid config entry kind: ${named}`)
   const members = Object.fromEntries(Object.entries(rest).filter(([key, value]) => !isPartitionKey(key, value)))
-  // A reference that cannot point to another partition may still name the entry's own partition.
+  // Ignore a `Partition` key in places whose schema has none, as long as it names the entry's own partition.
   const ignores = (key: string, value: unknown, path: string) =>
     asksNothing(key, value, path, named) || (isPartitionKey(key, value) && (partition === undefined || value.toLowerCase() === partition))
   const decoded = decode(configEntryKinds[named], { ...members, kind: named }, { weak: true, ignores })
@@ -235,7 +235,10 @@ function decodeText(issues: readonly DecodeIssue[], kind: string): string {
   )
 }
 
-/** A consumer's peer may be written as `peer_name`, but not as `PeerName`, unlike other aliases. */
+/**
+ * Reports `PeerName` keys in the consumers of an exported-services entry as unknown. Unlike other aliases, `peer_name` is accepted only in
+ * snake case.
+ */
 function peerNameKeys(entry: Record<string, unknown>): DecodeIssue[] {
   const issues: DecodeIssue[] = []
   for (const [i, service] of listOf(entry['Services'] ?? entry['services']).entries()) {

@@ -41,7 +41,10 @@ export const IntentionSource = z.object({
   precedence: z.number().int().default(0),
   type: z.string().default('consul'),
   description: z.string().optional(),
-  /** Time from which this caller of a peer is denied, in RFC 3339. A denial does not expire; it only stores the time for a later allow. */
+  /**
+   * Time from which this caller of a peer is denied, in RFC 3339. On a source that denies, it has no effect, and is only stored for when
+   * the source is changed to allow.
+   */
   expiresAt: z.string().optional(),
   /** Quota that all callers matching this source have in common. */
   limits: Quota.optional(),

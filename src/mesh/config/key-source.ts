@@ -59,7 +59,9 @@ export function remoteKeysOf(settings: RemoteSettings): RemoteKeys {
   }
 }
 
-/** A `TrustedCA` without a usable member trusts no server: it must not fall back to the public CAs. */
+/**
+ * Converts a `TrustedCA` setting. If it has no usable field, the result trusts no server, because it must not fall back to the public CAs.
+ */
 function trustedCaOf(given: unknown): TrustedCa | undefined {
   if (given === undefined) return undefined
   const [file, variable, pem, bytes] = ['Filename', 'EnvironmentVariable', 'InlineString', 'InlineBytes'].map(name => {

@@ -48,7 +48,10 @@ export function quotaText(limit: Partial<PeerLimit> = {}): string {
   return parts.filter(Boolean).join(', ')
 }
 
-/** Formats a rate in the syntax of `--rate`. It uses the unit in which the count equals the burst, or else the first with a whole count. */
+/**
+ * Formats a rate in the syntax of `--rate`. It prefers the time unit in which the number of requests equals the burst, and otherwise uses
+ * the shortest unit in which that number is whole.
+ */
 function rateText(perSecond: number, burst = 0): string {
   const counts = Object.entries({ s: 1, m: 60, h: 3600 }).map(([unit, seconds]) => ({
     unit,

@@ -1,4 +1,7 @@
-/** Decides which routes are bound to which listeners of an API gateway. The listeners of the proxies and the status conditions both follow from this. */
+/**
+ * Decides which routes are bound (attached) to which listeners of an API gateway. Both the listeners that its proxies get and its status
+ * conditions are derived from the result.
+ */
 import type { ApiGateway, HttpRoute, TcpRoute } from '../config/gateway-entry.ts'
 import { isHttpLike } from '../config/protocol.ts'
 import { isSameName } from '../names/service-name.ts'
@@ -17,8 +20,8 @@ export function servicesOf(route: Route): string[] {
 }
 
 /**
- * Returns the reason why a route is not accepted, if any. A route that has services is still bound: its hosts must not fall through to
- * other routes, and its other rules keep working.
+ * Returns the reason why a route is not accepted, if any. Such a route is still bound to its listeners if it names any service, so that
+ * requests for its hosts do not fall through to other routes, and its other rules keep working.
  */
 export function routeProblem(route: Route, sources: EdgeSources): { reason: string; message: string } | undefined {
   const services = backendsOf(route)

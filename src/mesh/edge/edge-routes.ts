@@ -68,8 +68,8 @@ export class EdgeRoutes {
   }
 
   /**
-   * Returns the JWT requirements of a request. They include those of the rules that match other readings of its path, because an app may
-   * read `//admin` or `/%61dmin` as `/admin`. Returns undefined for a malformed path.
+   * Returns the JWTs that a request needs, or undefined if its path is malformed. The result includes the requirements of rules that match
+   * another interpretation of the path, because an app may read `//admin` or `/%61dmin` as `/admin`.
    */
   requirements(rule: RulePlan, authority: string, facts: RouteFacts): readonly JwtRequirement[] | undefined {
     if (!rule.isGuarded) return rule.jwt

@@ -34,7 +34,10 @@ function namesOf(requirements: readonly JwtRequirement[]): string[] {
   return [...new Set(requirements.flatMap(({ providers }) => providers.map(({ name }) => name)))]
 }
 
-/** 401 without a valid token, 403 if its claims differ; undefined if all requirements hold. */
+/**
+ * Returns the status that rejects the request: 401 without a valid JWT, or 403 if its claims do not match. Returns undefined if all
+ * requirements are met.
+ */
 export function tokenRefusal(requirements: readonly JwtRequirement[], tokens: TokenReader | undefined): 401 | 403 | undefined {
   const unmet = requirements.find(each => !requirementHolds(each, tokens))
   return unmet && (unmet.providers.some(({ name }) => tokens?.claims(name) !== undefined) ? 403 : 401)

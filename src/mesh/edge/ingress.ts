@@ -64,7 +64,7 @@ export function tlsOf(entry: IngressGateway, listener: Listener, sources: EdgeSo
   const own = listener.tls
   const resource = own?.sds?.certResource || entry.tls.sds?.certResource
   const names = [resource, ...listener.services.map(({ tls }) => tls?.sds?.certResource)].filter(name => name !== undefined && name !== '')
-  // As in Consul, a listener cannot turn off what the gateway has turned on.
+  // As in Consul, a listener cannot disable TLS if the gateway enables it.
   const isEnabled = entry.tls.enabled || own?.enabled === true
   if (!isEnabled && names.length === 0) return undefined
   const named = [...new Set(names as string[])].flatMap(name => sources.certificate('', name) ?? [])

@@ -1,6 +1,6 @@
 /**
- * The access logs of an Envoy. It cannot redact a value, so each operator that could print a credential is replaced, by the rules of
- * records/secrets.ts. Queries are left out entirely.
+ * The access logs of an Envoy. Envoy cannot redact a value, so each format operator that could print a credential is replaced, by the rules
+ * of records/secrets.ts. Query strings are left out entirely.
  */
 import type { Plan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
@@ -10,7 +10,10 @@ import { extension, type Json } from './forms.ts'
 /** The names that must be redacted for each sidecar. They depend on its JWT providers. */
 const secretsOf = new WeakMap<Self, Secrets>()
 
-/** Call this before `logsOf`. Returns true if log configurations that were generated earlier for the same `self` are outdated. */
+/**
+ * Records which names must be redacted for this plan; call it before `logsOf`. Returns true if the names have changed, so that log
+ * configurations that were generated earlier for the same `self` are outdated.
+ */
 export function noteSecrets(plan: Plan): boolean {
   if (plan.kind !== 'sidecar' || plan.self.accessLogs === undefined) return false
   const [before, secrets] = [secretsOf.get(plan.self), new Secrets(plan.jwtProviders.values())]

@@ -1,6 +1,7 @@
 /**
- * The callers of a TCP service as matchers for the TLS handshake. Envoy's RBAC decides only at the caller's first byte, so a denied caller that sends
- * nothing would receive all that the app sends first. RBAC still decides after the handshake: these matchers allow at least what it allows.
+ * Turns the intentions of a TCP service into certificate matchers, which reject callers during the TLS handshake. Envoy's RBAC filter
+ * decides only at the caller's first byte, so a denied caller that sends nothing would receive whatever the app sends first. RBAC still
+ * decides after the handshake, and these matchers allow every caller that RBAC allows.
  */
 import type { CallerRules } from '../authorization/authorize.ts'
 import { quoted, regex, type Json } from './forms.ts'
@@ -24,7 +25,7 @@ export function allowedNames(sides: readonly CallerRules[], problems: Set<string
     }
     return patterns.map(names => regex(idPattern(side, names)))
   })
-  // An empty list would accept every certificate.
+  // An empty list would accept every certificate, so match an identity that nobody has.
   return matchers.length > 0 ? matchers : [{ exact: 'spiffe://nobody' }]
 }
 

@@ -1,7 +1,7 @@
 /**
  * Prevents forged X-Forwarded-Client-Cert elements at an exported service. Envoy must keep the element that a TLS-terminating mesh gateway
- * adds, but can only keep the elements of all callers or of none. A Lua script therefore removes what any other caller has sent. Requests
- * that do not need the script match a route without it.
+ * adds, but it can only keep the header for all callers or for none. A Lua script therefore removes the elements that any other caller has
+ * sent. Requests that do not need the script match a route that skips it.
  */
 import { partitionOf } from '../names/partition-name.ts'
 import type { Self } from '../snapshot/snapshot.ts'

@@ -62,7 +62,7 @@ export class Callers {
     const { self, authorizer, l7 } = this.#plan
     if (l7) this.#into.add('routes', onward.routes, () => this.#routes(onward), [self, authorizer, JSON.stringify(onward)])
     return () => ({
-      // Envoy cannot close requests at once. A new name drains the chain, so that they end at the drain time.
+      // Envoy cannot abort in-flight requests at once. Renaming the filter chain drains it, so that they end within Envoy's drain time.
       name: this.#isRevoked ? `revoked ${onward.routes}` : undefined,
       filters: l7 ? [...limitOf(self), ...this.#forRequests(onward)] : this.#forBytes(onward),
       transport_socket: this.#tls,
@@ -70,8 +70,8 @@ export class Callers {
   }
 
   /**
-   * Returns the authorization filters for a listener that has its own routes. The rules are then in the filters, and the script runs for
-   * every path.
+   * Returns the authorization filters for a listener that has its own routes. The RBAC rules and the Lua script cannot be set per route
+   * there, so they are in the filters, and the script runs for every path.
    */
   guards(): Guards {
     const { authorizer, l7 } = this.#plan

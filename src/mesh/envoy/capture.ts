@@ -15,7 +15,10 @@ import { filtersForHosts, setsHost } from './host-script.ts'
 
 /** Name of the pass-through cluster, as in Consul. */
 export const passThrough = 'original-destination'
-/** Destinations that are never passed through: those of connections that no rule has redirected, and unknown virtual addresses. */
+/**
+ * Matches the destinations that are never passed through: loopback addresses, which mean that no rule has redirected the connection, and
+ * unknown virtual addresses.
+ */
 const neverPassed = String.raw`(?:127|2[45]\d)\..*|::1`
 
 /** How calls reach an upstream: a cluster for TCP or routes for HTTP, and the filters that use them. */
@@ -75,7 +78,7 @@ export function addCapture(
     const addresses = ofPort.flatMap(row =>
       (into.around.destinations?.get(`${row.host}:${port}`) ?? []).map(host => Object.assign({}, row, { host })),
     )
-    // A connection that names no host is recognized by its address.
+    // A connection without a TLS server name is matched by its destination address.
     const unnamed = byValue(
       'DestinationIP',
       cases(addresses, 'host', ([row]) => toUpstream(row!.upstream)),

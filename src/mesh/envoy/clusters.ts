@@ -26,7 +26,7 @@ export class Clusters {
   readonly #into: Configuration
   readonly #self: Self
   readonly #prefix: string
-  /** The targets that own each cluster name. */
+  /** For each cluster name, the targets that first used it. */
   readonly #owners = new Map<string, readonly UpstreamPlan[]>()
 
   constructor(into: Configuration, self: Self, prefix = '') {
@@ -82,8 +82,9 @@ export class Clusters {
     const name = transport_socket ? `tls~${resource.sni}` : resource.sni
     const usual = () => ({ ...meshCluster(resource, ''), alt_stat_name: resource.sni, transport_socket })
     if (isHttpLike(resource.protocol)) return this.#withEndpoints(name, endpoints, usual, [resource, from])
-    // The health check for revocations must not block new connections, so panic mode makes Envoy ignore health while all endpoints fail.
-    // For that reason, the cluster gets only the healthy endpoints.
+    // The health check that closes connections on a revocation (revocations.ts) must not block new connections. So panic mode is enabled,
+    // in which Envoy ignores health while all endpoints fail. Envoy would then use unhealthy endpoints too, so the cluster gets only the
+    // healthy ones.
     const settings = () => ({ ...usual(), ...closingOnRevocation(service), common_lb_config: { healthy_panic_threshold: { value: 1 } } })
     const healthy = endpoints.filter(each => each.healthy && each.weight > 0)
     return this.#withEndpoints(name, healthy, settings, [resource, from], checkedAt(this.#into, this.#self))
@@ -109,7 +110,10 @@ export class Clusters {
     return name
   }
 
-  /** Chooses a cluster name. If two upstreams lead to one target with different settings, the second gets its own name as a prefix. */
+  /**
+   * Chooses a cluster name. If two upstreams lead to the same target with different settings, the second cluster's name is prefixed with
+   * the name of its upstream.
+   */
   #nameOf(targets: readonly UpstreamPlan[]): string {
     const { name: own, resource, trustDomain } = targets[0]!
     const { service, peer, sni } = resource
@@ -176,7 +180,7 @@ function settingsOf(targets: readonly UpstreamPlan[]): string {
   return JSON.stringify(targets.map(({ resource }) => [resource.endpoints, meshCluster(behind(targets[0]!, resource), '')]))
 }
 
-/** The balancing and the connect timeout of the first target apply to those that it fails over to. */
+/** The load balancing settings and the connect timeout of the first target also apply to its failover targets. */
 function behind({ resource: { balance, connectTimeoutMs } }: UpstreamPlan, resource: UpstreamResource): UpstreamResource {
   return { ...resource, balance, connectTimeoutMs }
 }
@@ -214,7 +218,10 @@ function meshCluster(resource: UpstreamResource, realm: string, tls?: Self['outg
   }
 }
 
-/** The errors of an app must not eject a gateway, unless that is configured. */
+/**
+ * Returns the outlier detection settings. By default, they are off for endpoints that are gateways, because the errors of one app must not
+ * eject a gateway.
+ */
 function ejectionsOf(resource: UpstreamResource): Json | undefined {
   const check = resource.passiveHealthCheck
   if (check === undefined) return isBehindGateways(resource) ? undefined : {}

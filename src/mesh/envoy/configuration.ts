@@ -16,7 +16,7 @@ export interface Surroundings {
   digest(value: unknown): string
   /** The known addresses of each Destination with a host name, by `host:port`. */
   destinations?: ReadonlyMap<string, readonly string[]>
-  /** The Envoy was started to refuse an upstream port that another process listens on. */
+  /** True if the Envoy was started to bind upstream ports without SO_REUSEPORT, so that it cannot share a port with another process. */
   hasExclusivePorts?: boolean
   /** The Envoy's RBAC filter joins the values of a repeated header before it compares them (CVE-2026-26308). */
   joinsHeaders?: boolean

@@ -20,7 +20,10 @@ const separator = String.raw`(?:[/\\]|%2f|%5c)`
 const dots = String.raw`(?:\.|%2e){1,2}(?:${separator}|;|$).*`
 /** Matches the dot segments that remain after Envoy's own path normalization. */
 const hasDotSegment = `(?is).*${separator}${dots}`
-/** Patterns for paths that an app may read as another path. `all` is for hosts whose rules could match an escape themselves. */
+/**
+ * Patterns for paths that an app may interpret as a different path. `all` matches every percent escape, and is used for hosts whose rules
+ * could themselves match an escape.
+ */
 const misleading = {
   some: String.raw`(?is).*(?://|[;\\]|%[3-7][0-9a-f]|%2[^05]).*`,
   all: String.raw`(?s).*(?://|[^!-~]|[;\\%]).*`,
@@ -137,7 +140,7 @@ export class EdgeTable {
   }
 }
 
-/** `port` is given if Envoy compares the port, too. */
+/** Returns the `domains` of a virtual host. Pass `port` if Envoy compares the port in the Host header, too. */
 function domainsOf(name: string, port: number | undefined): string[] {
   if (port === undefined || name.endsWith('*') || /:\d+$/.test(name)) return [name]
   return [name, name.startsWith('*') ? `${name}:${port}` : `${name}:*`]

@@ -7,7 +7,7 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Configuration } from './configuration.ts'
 import { resourceTypes, type Json } from './forms.ts'
 
-/** Placeholder for JSON that an Envoy has rejected. A real setting is never empty. */
+/** Placeholder that replaces custom JSON which an Envoy has rejected. It is unambiguous, because a real setting is never empty. */
 export const refusedText = ''
 
 const managerType = 'envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager'
@@ -53,7 +53,7 @@ export function guarded(listener: Json, { transport_socket, ofConnections, ofReq
     const own = managerOf(filter)
     if (own === undefined) return filter
     const before = (filters: unknown) => [...ofRequests!, ...listOf(filters)]
-    // An upgrade may have a list of filters of its own.
+    // An entry of `upgrade_configs` may have its own list of filters, which needs the authorization filters too.
     const upgrade_configs = listOf(own['upgrade_configs']).map(each =>
       each['filters'] ? { ...each, filters: before(each['filters']) } : each,
     )

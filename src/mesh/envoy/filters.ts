@@ -50,12 +50,15 @@ export function alpnOf(protocol: string): string[] {
 }
 
 /**
- * An instance whose app is down may refuse connections (`Self.refusesCallers`). Several attempts are needed, because Envoy's TCP proxy may
- * pick the same instance again.
+ * Connect attempts of Envoy's TCP proxy. The sidecar of an app that is down may refuse connections (`Self.refusesCallers`), and Envoy may
+ * pick the same instance again, so several attempts are needed.
  */
 const connectAttempts = 5
 
-/** True for an upstream in the mesh. False for the local app, an original destination, and the hop of a mesh gateway, whose caller retries. */
+/**
+ * True if the stats prefix is that of an upstream in the mesh. False for the local app, for an original destination, and for a mesh
+ * gateway's forwarded connections, which the original caller retries.
+ */
 const isMeshUpstream = (stats: string) => /^(?:ingress_)?upstream(?!\.original-destination$)/.test(stats)
 
 export function tcpProxy(self: Self, stat_prefix: string, cluster: string, more: Json = {}): Json {

@@ -33,7 +33,7 @@ export function translateForGrpc(
     into.put('routes', routeTable(name, called.routes({ hasDirectResponses: false }).map(withDeadline)))
     const upstream = names.parse(name)
     const hosts = [...(upstream.service === name ? [name] : []), hostOf(upstream)]
-    // A client that does not take the server name from its cluster sends the name that it dials.
+    // Serve the target under its SNI as well. A client that does not take the server name from its cluster sends the name that it dials.
     const serverName = plan.upstreams.get(name)?.resource.sni
     for (const each of [...hosts, ...(serverName && !taken.has(serverName) ? [serverName] : [])]) {
       const manager = { rds: { route_config_name: name, config_source: sameStream }, http_filters: [routerFilter] }
@@ -71,7 +71,7 @@ function addCluster(into: Configuration, name: string, upstream: UpstreamPlan | 
   const endpoints = upstream?.endpoints ?? []
   const healthy = endpoints.filter(each => each.healthy && each.weight > 0)
   const addresses = healthy.filter(({ address }) => isIpAddress(address))
-  // gRPC looks up one host name for a cluster.
+  // gRPC resolves only one host name for a cluster, so use the first healthy one, and only if no healthy endpoint has an IP address.
   const named = addresses.length === 0 ? healthy[0] : undefined
   const source = named
     ? { type: 'LOGICAL_DNS', load_assignment: assignment(name, [named]) }

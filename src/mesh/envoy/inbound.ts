@@ -30,7 +30,7 @@ export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: bo
   const callers = new Callers(into, plan, isRevoked)
   // The routes are sent even with a custom listener, because an Envoy that rejects that listener keeps the default one.
   const chain = callers.chain({ cluster, routes: inboundRoutes, stats: 'public_listener' })
-  // A deregistered sidecar would miss revocations once its stream ends. Without its listeners, it drains.
+  // A deregistered sidecar would miss revocations once its xDS stream ends. Send it no inbound listeners, so that it drains.
   if (self.deregistered) return
   const plaintext = () => ({
     filter_chain_match: { destination_port: self.app!.port },
@@ -55,8 +55,9 @@ export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: bo
 }
 
 /**
- * Refuses new callers: a more specific chain without filters closes new connections before their handshake. Envoy leaves the connections of
- * an unchanged chain alone. Open HTTP connections would carry new calls, so their chain is renamed, which drains them.
+ * Returns filter chains that refuse new callers. A more specific chain without filters closes new connections before their handshake. Open
+ * TCP connections stay, because Envoy keeps the connections of an unchanged chain. Open HTTP connections would carry new calls, so their
+ * chain is renamed, which drains them.
  */
 function refusing(chain: Json, hasRequests: boolean): Json[] {
   const source_prefix_ranges = ['0.0.0.0', '128.0.0.0', '::', '8000::'].map(address_prefix => ({ address_prefix, prefix_len: 1 }))

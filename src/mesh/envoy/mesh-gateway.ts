@@ -38,8 +38,8 @@ export function addMeshGateway(into: Configuration, plan: GatewayPlan): void {
 }
 
 /**
- * Returns the cluster name for a route whose bytes pass through. An HTTP export uses its SNI, because Consul's name for it belongs to a
- * cluster with TLS, which a router may need.
+ * Returns the cluster name for a route whose bytes pass through. An exported HTTP service uses its SNI as the name, because the name that
+ * Consul would use is reserved for a cluster with TLS, which a service-router may need.
  */
 function passedTo({ datacenter, trustDomain, partition }: Self, { sni, scope, service, peer, hasRequests }: GatewayRoute): string {
   return scope === 'exported' && peer !== '' && !hasRequests ? exported + internalSni(service, datacenter, trustDomain, partition) : sni

@@ -41,7 +41,8 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
         `the custom listener and cluster of ${name} are ignored, because a router, splitter or failover leads to several clusters`,
       )
     const { cluster, routes = [], filters, refusedMark } = wayTo(name)
-    // Envoy keeps a removed cluster for its drain time, and a custom listener would still lead there.
+    // Ignore a custom listener if no import allows the upstream. Envoy keeps a removed cluster for its drain time, and the custom listener
+    // would still lead there.
     if (listenerJson !== undefined && !isChain && !refusedMark) {
       addOwnListener(into, name, listenerJson, clusters.renamed.has(name))
       continue

@@ -1,6 +1,7 @@
 /**
- * The request rates of an HTTP service as Envoy's local rate limits. Envoy selects a token bucket by a descriptor, so an RBAC filter that only has shadow
- * rules first names the bucket of a request. Limits of callers, of peers and of routes all apply, so each kind has its own pair of filters.
+ * Translates the request rate limits of an HTTP service into Envoy's local rate limits. Envoy selects a token bucket by a descriptor, so an
+ * RBAC filter that has only shadow rules first labels each request with its bucket. The limits of callers, of peers and of routes all apply
+ * together, so each kind of limit has its own pair of filters.
  */
 import { burstOf, limitOfPeer, type Quota } from '../config/quotas.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
@@ -65,7 +66,7 @@ export class RateLimits {
     return Object.fromEntries(entries) as Json
   }
 
-  /** Members of the virtual host, so that its routes share the buckets. */
+  /** Returns the rate limit fields for the virtual host. They are set there, so that all its routes share the buckets. */
   ofHost(): Json {
     if (this.#kinds.length === 0) return {}
     const limits = this.#kinds.map(([kind, buckets]) => {
@@ -81,10 +82,13 @@ export class RateLimits {
   }
 }
 
-/** Envoy tries policies in the order of their names. */
+/** Names are zero-padded, because Envoy tries RBAC policies in the order of their names. */
 const nameOf = (index: number) => String(index).padStart(6, '0')
 
-/** As in plan/call-limits.ts, a route's path is matched like that of a deny rule. The instance's limit applies to all other paths. */
+/**
+ * Returns the buckets for the routes of `RateLimits`. As in plan/call-limits.ts, a route's path is matched like that of a deny permission.
+ * The instance's limit applies to all other paths.
+ */
 function routeBuckets({ rateLimits }: Self): Bucket[] {
   const { routes = [], ...instance } = rateLimits?.instanceLevel ?? {}
   const buckets = routes.map((route): Bucket => {

@@ -13,7 +13,7 @@ export type Judged = 'connection' | 'plain' | 'unusual'
 
 /** Maximum number of names in one regex, which bounds its size. */
 const namesInOne = 100
-/** A part of a SPIFFE id, which cannot end its element of X-Forwarded-Client-Cert. */
+/** Matches one segment of a SPIFFE ID. It excludes the characters that could end an element of X-Forwarded-Client-Cert. */
 const segment = String.raw`[^/,;"\s]+`
 
 const and = (...ids: Json[]): Json => (ids.length === 1 ? ids[0]! : { and_ids: { ids } })
@@ -35,7 +35,10 @@ export function callerGroups(sides: readonly CallerRules[]): CallerGroup[] {
   return sides.flatMap(side => groupsOf(side, sides))
 }
 
-/** Groups the callers of one partition or peer. The names whose source `isMerged` selects form one group, which has the first name's source. */
+/**
+ * Groups the callers of one partition or peer by the intention source that applies to them. All callers for whose source `isMerged` returns
+ * true form a single group, which uses the source of the first of them.
+ */
 function groupsOf(side: CallerRules, sides: readonly CallerRules[], isMerged?: (source: Source) => boolean): CallerGroup[] {
   const origin = side === sides[0] ? '' : side.peer === '' ? `partition:${side.partition}/` : `peer:${side.peer}/`
   const groups: CallerGroup[] = []
@@ -82,7 +85,10 @@ export function rbacRules(sides: readonly CallerRules[], judged: Judged, { joins
   return { action: 'ALLOW', policies }
 }
 
-/** The CEL expression `request.time < timestamp(...)`, so that an expiry needs no agent. For a connection, that is the time of its start. */
+/**
+ * Builds the CEL expression `request.time < timestamp(...)`, so that Envoy enforces an expiry without the agent. For a connection,
+ * `request.time` is its start time.
+ */
 function beginsBefore(ms: number): Json {
   const time = { id: 2, select_expr: { operand: { id: 3, ident_expr: { name: 'request' } }, field: 'time' } }
   const text = { id: 5, const_expr: { string_value: new Date(ms).toISOString() } }

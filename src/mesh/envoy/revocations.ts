@@ -1,7 +1,8 @@
 /**
- * Makes an Envoy close TCP connections after a revocation. Envoy applies new rules only to new connections, and closes open ones only when their
- * upstream host fails an active health check. So the cluster of a TCP service checks a listener of the same Envoy, which fails briefly when the agent
- * asks for that, and when an intention expires. Envoy cannot select connections by caller, so all those of the service are closed.
+ * Makes an Envoy close TCP connections after a revocation. Envoy applies new rules only to new connections, and closes open ones only when
+ * their upstream host fails an active health check. So the cluster of a TCP service health-checks a listener of the same Envoy. That
+ * listener fails the check briefly when the agent requests it, and when an intention expires. Envoy cannot select connections by caller, so
+ * all connections of the service are closed.
  */
 import type { CallerRules } from '../authorization/authorize.ts'
 import { expiryMsOf } from '../config/intention-entry.ts'
@@ -47,7 +48,10 @@ export function revokes(before: SidecarPlan, now: SidecarPlan | undefined): bool
   })
 }
 
-/** Returns the rule for a caller. Without `isExact`, the caller has a spelling of the name that no source has. */
+/**
+ * Returns a function that looks up the rule for a caller's name. With `isExact` false, it looks up the rule for a caller whose name differs
+ * in case from every source.
+ */
 function ruleReader(side: CallerRules, l7: boolean): (name: string, isExact: boolean) => Condition {
   const groups = new Map(side.named.map(group => [nameKey([...group.spellings.keys()][0]!), group]))
   return (name, isExact) => {
@@ -107,7 +111,7 @@ export function addRevocations(into: Configuration, plan: Plan, revoked: Revoked
       if (!isRevoked && expiries.length === 0) return []
       return [{ match: { path: pathOf(service) }, ...passing, typed_per_filter_config: scriptOfRoute(script(isRevoked, expiries)) }]
     })
-    // The version of the table tells a later stream whether the rules have changed in between.
+    // Name the last route after a digest of the rules, so that a later xDS stream can tell whether they have changed in between.
     const rules = [...served].map(([service, own]) => [service, own.self.defaultAction, own.intentions, [...own.inboundRoots.keys()]])
     const version = into.around.digest([rules, revoked?.serial])
     return routeTable(revocationRoutes, [...routes, { name: version, match: anyPath, ...passing }])
@@ -119,8 +123,9 @@ export function addRevocations(into: Configuration, plan: Plan, revoked: Revoked
 const passing = { direct_response: { status: 200 } }
 
 /**
- * Only a change from passing to failing closes connections, so the check passes first. That also gives the new rules time to apply, before callers
- * reconnect. Both phases last longer than the interval, because each endpoint is checked by itself.
+ * Returns the Lua script that answers the health check. Only a change from passing to failing closes connections, so the check passes for a
+ * while before it fails. That delay also lets the new rules apply before callers reconnect. Both phases last longer than the check
+ * interval, because each endpoint is checked separately.
  */
 function script(isRevoked: boolean, expiriesMs: readonly number[]): string {
   return `

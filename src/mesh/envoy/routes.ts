@@ -84,8 +84,8 @@ export class Called {
   }
 
   /**
-   * Lists the targets that no import allows; empty if there are none. Put it into the name of the filter chain: Envoy drains a renamed
-   * chain, and would otherwise never close an in-flight request.
+   * A text that lists the targets that no import allows; empty if there are none. Put it into the name of the filter chain, because Envoy
+   * drains a renamed chain. Otherwise Envoy would never close an in-flight request to such a target.
    */
   get refusedMark(): string {
     const all = this.#chain ? Object.values(this.#chain.targets) : [this.#name]

@@ -43,13 +43,16 @@ export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, ke
       from.push(name, cluster)
     }
   }
-  // A deregistered gateway would miss revocations once its stream ends.
+  // A deregistered gateway would miss revocations once its xDS stream ends, so it gets no listeners for callers.
   if (!plan.self.deregistered) addByServerName(into, plan.self, chains, from)
 }
 
 const hasName = ({ address }: Endpoint) => !isIpAddress(address)
 
-/** Requests get the host name of their instance as their Host, so of several names only the first healthy one is used. */
+/**
+ * Returns the endpoints to use. An HTTP request gets its instance's host name as its Host header, so if the instances have several host
+ * names, only the first healthy name is used.
+ */
 function endpointsOf({ endpoints, resource }: UpstreamPlan): readonly Endpoint[] {
   const first = isHttpLike(resource.protocol) ? endpoints.find(each => each.healthy && hasName(each)) : undefined
   return first === undefined ? endpoints : endpoints.filter(({ address }) => address === first.address)

@@ -41,7 +41,7 @@ export function addRoots(into: Configuration, roots: Iterable<RootsPlan>): void 
  * `matchers`, only matching URIs are accepted.
  */
 export function addCallerRoots(into: Configuration, name: string, roots: readonly RootsPlan[], matchers?: readonly Json[]): Json {
-  // A guest has no roots: its calls arrive only through a gateway.
+  // A guest (a partner that runs no mesh) has no CA roots here, because its calls arrive only through a mesh gateway.
   const trusted = [...new Set(roots.flatMap(each => (each.pems.length > 0 ? each.trustDomain : [])))].flatMap(trustDomain => {
     const owners = roots.filter(each => each.trustDomain === trustDomain)
     const pems = commonRoots(owners)
@@ -62,14 +62,17 @@ export function addCallerRoots(into: Configuration, name: string, roots: readonl
 }
 
 /**
- * Returns the roots that all peers of a trust domain list. Envoy has one bundle for a trust domain, so a root of only one peer could sign
- * for the partition of another.
+ * Returns the CA roots that all peers in one trust domain have in common. Envoy has a single bundle for each trust domain, so a root that
+ * only one peer lists could sign certificates for another peer's partition.
  */
 function commonRoots([first, ...others]: readonly RootsPlan[]): string[] {
   return first!.pems.filter(pem => others.every(({ pems }) => pems.some(each => each.trim() === pem.trim())))
 }
 
-/** Accepts the URIs that one of the matchers names, signed by the roots of this realm. */
+/**
+ * Returns a validation context that accepts a certificate if the roots of `realm` (a trust domain and partition) have signed it, and its
+ * URI matches one of `matchers`.
+ */
 export function verifiedBy(realm: string, matchers: readonly Json[]): Json {
   return withNames(`roots:${realm}`, matchers)
 }

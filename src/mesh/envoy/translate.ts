@@ -1,4 +1,4 @@
-/** Turns the plan of a proxy into the resources with which an Envoy does the same. */
+/** Translates the plan of a proxy (its compiled configuration) into xDS resources that make an Envoy behave in the same way. */
 import type { Plan } from '../plan/plan.ts'
 import { noteSecrets } from './access-logs.ts'
 import { Configuration, type Surroundings } from './configuration.ts'

@@ -1,7 +1,8 @@
 /**
- * Generates requests on both sides of every boundary in the rules: for each permission and route one that matches, and for each of its
- * parts one that just fails. Comparing the decisions of two sets of entries for them shows how the sets differ. Regexes without a generated
- * example are reported, so that a missing difference is not mistaken for equality.
+ * Generates test requests on both sides of every boundary in the rules: for each permission and route, one request that matches, and for
+ * each of its conditions, one that fails only that condition. Comparing the decisions of two sets of config entries on these requests shows
+ * how the sets differ. A regex for which no example could be generated is reported, so that "no difference found" is not mistaken for
+ * "equal".
  */
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
 import type { PermissionHeader } from '../config/entry-members.ts'
@@ -78,7 +79,7 @@ export function* boundaryCases(sets: readonly EntrySet[], services: readonly str
       }
     }
   }
-  // A scope has the registered upstreams among its calls. Without one, any service may be a caller.
+  // A scope lists the registered upstreams in its `calls`. Without a scope, any service may be a caller.
   for (const call of [...(scope?.calls ?? []), ...importCalls(sets, scope ? [] : services, otherService)]) {
     if (covered.size === covered.add(keyOf(call)).size) continue
     yield
@@ -172,7 +173,7 @@ export function unrewritten(rule: Rule, from: string, to: string): Rule[] {
   const path = rule.pathExact || rule.pathPrefix
   if (!path?.startsWith(to)) return []
   const rest = path.slice(to.length)
-  // A rewrite to `/` joins the slash that follows the prefix.
+  // A rewrite to `/` merges with the slash that follows the prefix, so put that slash back.
   const original = to.endsWith('/') && !from.endsWith('/') && rest !== '' ? `${from}/${rest}` : from + rest
   return [rule.pathExact ? { ...rule, pathExact: original } : { ...rule, pathPrefix: original }]
 }
@@ -221,7 +222,7 @@ function queriesOf({ queryParam = [] }: Rule, unsampled: Set<string>): string[] 
   return [`?${pairs.join('&')}`, '']
 }
 
-/** One set with all required headers, and for each header a set in which only that one does not match. */
+/** Returns one set of headers that meets all conditions and, for each header, a set in which only that header does not match. */
 function headersOf({ header = [] }: Rule, unsampled: Set<string>): [string, string][][] {
   const matching = header.map(match => headerFor(match, unsampled, false))
   const set = (at: number) => matching.flatMap((pair, i) => (i === at ? headerFor(header[i]!, unsampled, true) : pair) ?? [])
@@ -230,7 +231,7 @@ function headersOf({ header = [] }: Rule, unsampled: Set<string>): [string, stri
   return [flat(set(-1)), ...header.map((_, i) => flat(set(i)))]
 }
 
-/** A header that matches, or with `miss` one that does not. Undefined stands for no header. */
+/** Returns a header that meets the condition or, if `miss` is set, one that does not. Undefined means that the header is left out. */
 function headerFor(match: PermissionHeader, unsampled: Set<string>, miss: boolean): [string, string] | undefined {
   const { name, present, exact, prefix, suffix, regex, contains, ignoreCase, invert = false } = match
   const wanted = invert === miss

@@ -59,7 +59,7 @@ export type Admission =
   | { result: 'no-rule'; host: EdgeHost; request: RouteFacts }
   | { result: 'routed'; host: EdgeHost; rule: EdgeRule; request: RouteFacts; needed: readonly JwtRequirement[]; targets: AdmittedTarget[] }
 
-/** Edits the headers with tokens and claims as the gateway does. `areRead` is false if no token is needed. */
+/** Edits the headers that carry JWTs and their claims, as the gateway does. `areRead` is false if the request needs no JWT. */
 export type PassTokens = (head: SimulatedRequest, areRead: boolean) => void
 
 /** Placeholder for the client's address, from a documentation range (RFC 5737). */

@@ -12,7 +12,7 @@ export const noDescriptors = {
   advice: 'Raise its limit (LimitNOFILE of systemd, ulimit -n), or look for a client that keeps opening connections.',
 } as const
 
-/** The first words of details that change what a reason means. */
+/** Prefixes of a failure's detail text that select a more specific explanation of its reason. */
 export const detailMarks = { ownGateway: 'own gateway', subset: 'subset', tls: 'a TLS handshake' } as const
 
 /** Reduces a failure's detail for a reader who may not see the addresses and identities of instances. */

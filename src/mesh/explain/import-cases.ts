@@ -6,7 +6,10 @@ import type { CallEnds } from './outcome.ts'
 /** A name that no peer has. */
 const otherPeer = 'any-other-peer'
 
-/** `callers` are tested besides the listed ones. `other` stands for every service that no item names. */
+/**
+ * Returns the calls to test. The services in `callers` are tested in addition to the callers that the entries list. `other` is a
+ * placeholder name for any service that no entry mentions.
+ */
 export function importCalls(sets: readonly EntrySet[], callers: readonly string[], other: string): CallEnds[] {
   const entries = sets.flatMap(set => set.all('imported-services'))
   const isChanged = (peer: string) => {

@@ -93,7 +93,8 @@ export function* edgeCases(gateway: string, versions: readonly EdgeOutcomes[], u
   const all = versions.flatMap(each => each.listeners)
   for (const listener of all) {
     const [scheme, port] = [schemeOf(listener), listener.port]
-    // A listener that redirects has no hosts, and a wildcard takes over the requests of a host that is removed.
+    // Test the hosts that any version has on this port: a listener that redirects has no hosts of its own, and requests for a removed host
+    // may now match a wildcard.
     const hosts = all.filter(each => each.port === port).flatMap(each => each.hosts)
     for (const { name, rules } of hosts) {
       const origin = { scheme, port, host: exampleOf(name) }

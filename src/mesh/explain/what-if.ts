@@ -128,9 +128,9 @@ export function affectedNames(before: EntrySet, after: EntrySet, changed: readon
 }
 
 /**
- * True if the call may succeed before the change, and would fail at one or more targets after it. The placeholder caller (`otherService`)
- * counts only if it is known to be allowed. Otherwise, every change of a share that a peer or another partition authorizes would seem to
- * break it.
+ * True if the call may succeed before the change, and would fail at one or more targets after it. A call from the placeholder caller
+ * (`otherService`) counts only if it was known to be allowed. Without that exception, every change to a call that a peer or another
+ * partition authorizes would seem to break the placeholder's call.
  */
 export function breaks({ call, before, after }: ChangedCase): boolean {
   const isRefusal = (verdict: Verdict) => verdict === 'deny' || verdict === 'unreachable'

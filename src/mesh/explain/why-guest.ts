@@ -1,4 +1,7 @@
-/** The steps of `why` that differ for a caller of a guest: its credentials replace the peering and its roots, and a gateway always terminates TLS. */
+/**
+ * The steps of `why` that differ if the caller belongs to a guest (a partner that runs no mesh and calls with client certificates). The
+ * guest's credentials take the place of a peering and its CA roots, and a mesh gateway always terminates TLS.
+ */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { guestHost, guestHostProblem } from '../names/guest-names.ts'
 import { nameKey, someCaller } from '../names/service-name.ts'

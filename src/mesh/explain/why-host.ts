@@ -1,4 +1,7 @@
-/** The steps of `why` about the URL of a call by name: its imported host, and its scheme. */
+/**
+ * The steps of `why` for a call that is addressed by URL. They check the URL's scheme, and its host if an `imported-services` entry defines
+ * that host.
+ */
 import { names } from '../snapshot/snapshot.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import { parseImportedHost } from '../plan/mesh-names.ts'
@@ -8,9 +11,9 @@ import type { Provenance, ServiceName, WhyStep } from './why-report.ts'
 import type { CallerFacts } from './why-scene.ts'
 
 export interface DialledName {
-  /** Set if the host is one of an `imported-services` entry. */
+  /** The URL's host, if an `imported-services` entry defines it. */
   importedHost: string | undefined
-  /** The app uses TLS of its own. */
+  /** True if the app makes its own TLS connection. */
   isTls: boolean
   /** Returns whether a sidecar is an Envoy. */
   isEnvoy: (node: string, proxyId: string) => boolean

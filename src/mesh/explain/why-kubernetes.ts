@@ -1,4 +1,4 @@
-/** Types with which `why` asks where a pod's call to a URL leads, and with which kubernetes/locate.ts answers. */
+/** The types of the query in which `why` asks kubernetes/locate.ts where a pod's call to a URL leads, and of the answer. */
 import type { WhyStep } from './why-report.ts'
 
 export interface PodCall {

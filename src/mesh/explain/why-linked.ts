@@ -18,7 +18,7 @@ export interface LinkedCall {
   service: string
   /** The server name with which the call arrives. */
   serverName: string
-  /** Calls may also go to sidecars or other gateways, so a fault here does not fail all of them. */
+  /** True if calls may also go to sidecars or to other gateways, so that a fault of this gateway does not fail all calls. */
   hasOthers: boolean
   health: (endpoint: Endpoint) => string
 }

@@ -1,7 +1,7 @@
 /**
- * The steps of `why` for calls between admin partitions. A reader without permissions in the other partition learns only what a peer would:
- * whether the name is exported to it, and how to reach it. Entries, checks and intentions of that partition are shown only if
- * `PartitionFacts.inside` is set.
+ * The steps of `why` for calls between admin partitions. A user without permissions in the other partition learns only what a peer would:
+ * whether the service is exported to the user's partition, and how to reach it. The other partition's config entries, checks and intentions
+ * are shown only if `PartitionFacts.inside` is set.
  */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { dialledName } from '../edge/sources.ts'
@@ -106,7 +106,7 @@ function gatewayStep(plan: UpstreamPlan, scene: WhyScene): WhyStep {
   const healthy = endpoints.filter(each => each.healthy).length
   const text = `${endpoints.length} gateway${endpoints.length === 1 ? '' : 's'} towards the partition ${partition}, ${healthy} usable`
   if (healthy > 0) return { step: 'gateway', state: 'ok', text: `${text}; healthy instances behind them: ${plan.instances}`, endpoints }
-  // If that partition has a gateway, the plan omits the number of instances only when it is 0.
+  // If the target's partition has a gateway, a plan without `instances` means that no instance is healthy.
   if (hasGateway() && plan.instances === undefined) {
     const next = `in the partition ${partition}, find the failing checks with GET /v1/health/connect/${service}`
     return {

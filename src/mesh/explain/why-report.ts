@@ -113,7 +113,7 @@ export const WhyProbe = z.object({
         trustDomain: z.string().default(''),
         rootPems: z.array(z.string()).default([]),
         endpoints: z.array(WhyEndpoint).default([]),
-        /** The endpoints are gateways of a peer, so the egress proxy applies. */
+        /** True if the endpoints are a peer's gateways, which are dialled through the egress proxy if there is one. */
         leavesCluster: z.boolean().optional(),
         /** The address at which the target's sidecar dials the app, if there is only one. */
         app: z.string().optional(),

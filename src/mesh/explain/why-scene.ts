@@ -31,8 +31,8 @@ export interface CallerFacts {
   dialled: readonly ServiceName[]
   plan: SidecarPlan
   /**
-   * Set if the caller is an ingress or API gateway. For a question without `origin`, `plan` is then the plan that a sidecar would have in
-   * the gateway's place.
+   * Set if the caller is an ingress or API gateway. If the query has no URL (`origin`), `plan` is then the plan that a sidecar would have
+   * in the gateway's place.
    */
   edge?: EdgeFacts
 }
@@ -42,7 +42,7 @@ export interface PeerFacts {
   index: number
   datacenter: string
   ways?: Peering['ways']
-  /** Set if the peering is a guest. */
+  /** Set if the peering is a guest: a partner that runs no mesh and calls with client certificates. */
   guest?: Guest | undefined
   freshness: Freshness
   /** Names that the peer says it exports to us, with or without instances. */
@@ -59,7 +59,7 @@ export interface PartitionFacts {
   hasGateway: () => boolean
   /** Counts the instances of a service that is open to the asking partition. */
   instances: (service: string) => ServingInstances
-  /** The other partition's own scene; set if the reader has permission to see it. */
+  /** The data for `why` from inside the other partition; set only if the user has permission to see it. */
   inside: WhyScene | undefined
 }
 
@@ -73,7 +73,10 @@ export interface WhyScene {
   indexOf(kind: ConfigEntryKind, name: string): number | undefined
   /** The service-intentions entry of a service; undefined if there is none. */
   intentionsEntry(service: string): IntentionsEntry | undefined
-  /** Set if the intention that decides on this caller of a peer has expired, or if the resources that could share the service are suspended. */
+  /**
+   * Returns an explanation and a next step if the intention for this caller from a peer has expired, or if the Kubernetes resources that
+   * could share the service are suspended. Otherwise returns undefined.
+   */
   expiredShare(service: string, caller: PeerCaller): { text: string; next: string } | undefined
   chain(service: string): CompiledChain
   caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined

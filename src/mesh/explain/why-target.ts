@@ -114,7 +114,7 @@ function gatewayStep(
   }
   if (instances > 0 && alive === 0) {
     const next = `no instance of ${service} in ${peer} is healthy: its operator finds the failing checks with GET /v1/health/service/${service}`
-    // The peer reports its gateways as unhealthy for a service without a healthy instance.
+    // Blame the instances, not the gateways: the peer reports its gateways as unhealthy for a service without a healthy instance.
     const cause = `0 of ${instances} instances in ${peer} healthy${age}`
     return { step: 'endpoints', state: 'failed', code: 'no-healthy-endpoint', text: cause, endpoints, next }
   }

@@ -91,7 +91,9 @@ function backendAt(dialled: string): ServiceName {
   return { service: name, peer: '', partition }
 }
 
-/** A further port of a pod is TCP, whatever the protocol of its service. */
+/**
+ * Treats the called sidecar as TCP. A pod's port without a mesh name of its own is always TCP, whatever the protocol of the pod's service.
+ */
 function asTunnel(called: CalledSidecar): CalledSidecar {
   return { ...called, plan: { ...called.plan, self: { ...called.plan.self, protocol: 'tcp' } } }
 }
@@ -162,7 +164,10 @@ class Explanation {
     this.#targets(targets, serviceId(this.#scene.trustDomain, this.#scene.datacenter, source.service, this.#scene.partition))
   }
 
-  /** The upstream of the pods that Kubernetes has chosen, if the call does not go by the mesh name with its routes. */
+  /**
+   * Returns the name of the upstream for the pods that a Kubernetes Service selects. Returns undefined if the call goes to the mesh service
+   * instead, and follows its routes.
+   */
   #chosenPods({ names: subscribed, upstreams }: SidecarPlan): string | undefined {
     const { located, destination } = this.#question
     const name = located?.mesh && subscribed.get(located.mesh.key)
@@ -170,7 +175,7 @@ class Explanation {
     return all.find(each => each !== resourceName(destination) && upstreams.get(each)?.resource.service === destination.service)
   }
 
-  /** Explains a call from another partition, which is decided in this one. Nothing of that partition is read. */
+  /** Explains a call from another partition to this one, which authorizes it. No data of the caller's partition is read. */
   explainPartitionCaller(partition: string): void {
     const { source, destination, request } = this.#question
     const step = exportStep(destination.service, partition, this.#scene)
@@ -182,7 +187,7 @@ class Explanation {
     this.#targets(targets, serviceId(this.#scene.trustDomain, this.#scene.datacenter, source.service, partition))
   }
 
-  /** Explains a call of a peer's caller, which is decided in this cluster. */
+  /** Explains a call from a service of a peer to this cluster, which authorizes it. */
   explainPeerCaller(): void {
     const { source, destination } = this.#question
     const peer = this.#peer(source.peer)
@@ -462,7 +467,7 @@ class Explanation {
     return targets
   }
 
-  /** Connections that a gateway passes through go to the single service of the chain. */
+  /** Returns the target of a connection that a mesh gateway passes through. The discovery chain of such a service has only one target. */
   #passedThrough(service: string | undefined): ReachedTarget[] {
     const { destination, request } = this.#question
     const compiled = this.#scene.chain(service ?? destination.service)
@@ -501,7 +506,10 @@ class Explanation {
     if (step !== undefined) this.#add(this.#withExpiry(target === undefined ? step : { ...step, target }, service))
   }
 
-  /** If an expired share caused the refusal, the advice is to renew it: rewriting the export or the intention would not. */
+  /**
+   * If the step failed because a share has expired, replaces its advice with how to renew the share. Rewriting the export or the intention
+   * would not renew it.
+   */
   #withExpiry(step: WhyStep, service: string): WhyStep {
     const { service: name, peer } = this.#question.source
     const expired = peer !== '' && step.state === 'failed' && this.#scene.expiredShare(service, { name, peer })
@@ -530,7 +538,7 @@ class Explanation {
   /** Returns the step for a call that a peer authorizes, whose decision is not known here. */
   #decidedByPeer(service: ServiceName, { resource: { sni, shareEnd } }: UpstreamPlan, request: RouteFacts): WhyStep {
     const { source } = this.#question
-    // An external server name contains the owner's name for this cluster.
+    // The fourth label of an exported service's SNI is the name by which the peer knows this cluster.
     const ours = sni.split('.')[3] ?? ''
     const terms = this.#scene.terms(service.service, service.peer, source.service)
     const text = `${service.peer} decides by its own intentions, which are not known here${shareEnd ? `, but it reports that ${shareEnd}` : ''}`

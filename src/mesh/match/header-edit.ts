@@ -30,7 +30,10 @@ export interface HeaderEdit {
   append: readonly string[]
   /** Set if a value contains Envoy's variable for the client's address. */
   namesClient?: true
-  /** The new Host of a request. `applyHeaderEdit` leaves it to the caller, who must also restore it in the response. */
+  /**
+   * The new Host of a request. `applyHeaderEdit` does not apply it: the caller must rewrite the Host, and restore the original host in the
+   * response.
+   */
   host?: string
 }
 
@@ -81,7 +84,7 @@ export function compileHeaderEdit(modifiers: HeaderModifiers | undefined, proble
   const added = Object.entries(add).filter(([name, value]) => may(name, value))
   const setAnew = Object.entries(set).filter(([name, value]) => may(name, value))
   const names = [...remove.filter(name => may(name)), ...setAnew.map(([name]) => name)].map(name => name.toLowerCase())
-  // Consul passes additions to Envoy before overwrites, so for a name with both only the `Set` value remains.
+  // Consul has Envoy apply `Add` before `Set`, so if a header is in both, only the `Set` value remains.
   const overwritten = new Set(setAnew.map(([name]) => name.toLowerCase()))
   const kept = added.filter(([name]) => !overwritten.has(name.toLowerCase()))
   const append = [...kept, ...setAnew].flatMap(([name, value]) => [name.toLowerCase(), byteString(value.replaceAll(blanks, ''))])

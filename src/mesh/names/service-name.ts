@@ -29,8 +29,9 @@ export interface NamedSource {
 }
 
 /**
- * Selects the intention source that applies to a caller, among the sources whose name equals the caller's when case is ignored. Returns
- * undefined if the caller must be treated as one that no source names. `isOpen` says whether such callers are allowed every request.
+ * Selects the intention source that applies to a caller. `sources` are those whose name equals the caller's when case is ignored. Returns
+ * undefined if none applies, so that the caller is treated as if no source named it. `isOpen` is true if such unnamed callers are allowed
+ * every request.
  */
 export function decidingSource<T extends NamedSource>(caller: string, sources: readonly T[], isOpen: boolean): T | undefined {
   const strictness = ({ name, action, permissions = [] }: T) =>

@@ -19,7 +19,10 @@ export function destinationSni(address: string, ofService: string): string {
   return `destination.${address.toLowerCase().replaceAll(':', '-')}.${ofService}`
 }
 
-/** Server name of a service exported to a peer. `peer` is the EXPORTER's name for the importer, so importers cannot compute it. */
+/**
+ * Server name of a service that is exported to a peer. `peer` is the name that the exporting cluster has given the importing one, so the
+ * importer cannot compute the server name itself.
+ */
 export function externalSni(service: string, peer: string, trustDomain: string, partition = defaultPartition): string {
   return `${service}.default.${partition}.${peer}.external.${trustDomain}`
 }

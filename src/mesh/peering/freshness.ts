@@ -70,7 +70,7 @@ export function judgeFreshness({ confirmed, contradictedMs, stream }: FreshnessF
   const contradicted = confirmed !== undefined && contradictedMs >= confirmed.atMs
   if (ageMs !== null && ageMs <= freshnessLimits.freshMs && !contradicted) return { state: 'FRESH', ...seen }
   const beats = stream !== undefined && nowMs - stream.lastHeartbeatMs <= freshnessLimits.silentMs
-  // A new stream needs time for its first confirmation.
+  // Count from the opening of the stream at the earliest, because a new stream needs time for its first confirmation.
   const unconfirmedMs = stream && nowMs - Math.max(stream.openedMs, confirmed?.atMs ?? -Infinity)
   const frozen = beats && stream.confirms && unconfirmedMs! > freshnessLimits.frozenMs
   return { state: frozen ? 'FROZEN' : 'STALE', ...seen }

@@ -7,7 +7,7 @@ import { isObject } from '../../lib/shape.ts'
 import type { Locality } from '../catalog/node.ts'
 
 export interface PeeringToken {
-  /** Roots of the acceptor. Empty means plaintext, which a dialer must allow explicitly. */
+  /** CA roots of the accepting cluster. An empty list means plaintext, which the dialing cluster must allow explicitly. */
   ca: string[]
   /** If not empty, these addresses are dialled instead of `serverAddresses`. */
   manualServerAddresses: string[]
@@ -239,7 +239,10 @@ function decodeBase64(text: string): Uint8Array | number {
   return filled === 0 ? out.subarray(0, length) : text.length - filled
 }
 
-/** Checks the padding at `at`, after `filled` characters of a group: two `=` are needed after two, and nothing may follow. */
+/**
+ * Checks the base64 padding that starts at `at`, after `filled` characters of a four-character group. Two characters need `==`, and nothing
+ * may follow the padding. Returns the offset of the error, or undefined if the padding is valid.
+ */
 function paddingProblem(text: string, at: number, filled: number): number | undefined {
   const skip = (from: number) => {
     while (text[from] === '\n' || text[from] === '\r') from += 1

@@ -8,7 +8,7 @@ import type { SidecarPlan } from './plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 
 export interface CallLimit {
-  /** Whose calls count together. */
+  /** Which calls are counted against this limit together: those of one intention source, of one peer, or all calls to the service. */
   scope: 'caller' | 'peer' | 'service'
   /** Says where the limit is configured. Unique within a proxy's service. */
   name: string

@@ -16,7 +16,7 @@ export interface RouteRow {
 
 interface RouteContext {
   self: Self
-  /** True if proxies of this cluster call the peer through this gateway. The empty name stands for other partitions. */
+  /** True if proxies of this cluster call the peer through this gateway. Pass an empty string to ask about calls to other partitions. */
   passesTo(peer: string): boolean
   rootsOf: (peer: string) => RootsPlan | undefined
   /** Names of the upstreams and chains that requests may be routed to. */

@@ -151,9 +151,9 @@ export interface SidecarPlan {
   upstreams: ReadonlyMap<string, UpstreamPlan>
   /** Discovery chains, by the name that the app dials. Their targets are in `upstreams`. */
   chains: ReadonlyMap<string, ChainPlan>
-  /** The names that the sidecar has subscribed to. */
+  /** The names that the sidecar has subscribed to, in order to call them without a registered upstream. */
   names: ReadonlyMap<string, NameResource>
-  /** Real addresses that lead into the mesh, as `host:port`. */
+  /** The real (not virtual) addresses whose connections are captured and sent into the mesh, as `host:port`. */
   captured: ReadonlySet<string>
   /** False if the address and port are outside the ranges of the mesh's pods (`PodRanges`), and so cannot belong to one. */
   mayBePod(address: string, port: number): boolean
@@ -440,7 +440,7 @@ class Compiler {
   #authorizer(inbound: readonly RootsPlan[]): Pick<SidecarPlan, 'authorizer' | 'intentions'> {
     const self = this.#self
     const intentions = valueOf(this.#resources, 'intentions', self.service)
-    // A missing list is not an empty one: without it, all callers are denied.
+    // A missing `intentions` resource differs from an empty one: if it is missing, all callers are denied.
     if (intentions === undefined && self.kind === 'sidecar')
       this.#problems.push(`intentions ${self.service}: missing; every caller is denied`)
     const defaultAction = intentions === undefined ? 'deny' : self.defaultAction
@@ -535,7 +535,7 @@ function compileUpstream(
     trustDomain: owner?.trustDomain ?? '',
     realm: owner?.realm ?? '',
     spiffeIds: new Set(problem === undefined ? value.spiffeIds : []),
-    // Without roots, open connections are closed instead of drained.
+    // Give an upstream that no import allows no CA roots, so that its open connections are closed instead of drained.
     rootPems: problem?.code === 'not-imported' ? [] : (owner?.pems ?? []),
     endpoints,
     instances: source?.instances,

@@ -49,30 +49,34 @@ export function tunnelAction(
   }
   if (scope === 'server') return { kind: 'drain', reason: 'name-removed', limit: 'idle-later' }
   if (isWithdrawn(tunnel, plan)) return { kind: 'close', reason: 'name-withdrawn' }
-  // An export was removed too, or the agent is too old to say. An Envoy sidecar would not enforce a removed export.
+  // Here an export was removed as well, or the agent is too old to report exports. Drain an exported TCP service's connection only briefly,
+  // because an Envoy sidecar would not enforce a removed export.
   return { kind: 'drain', reason: 'name-removed', limit: scope === 'exported' && !hasRequests ? 'short' : usualLimit }
 }
 
-/** A connection over a reverse session has no endpoint. */
+/** True if the route still has the connection's endpoint. Always true for a connection over a reverse session, which has no endpoint. */
 export function hasEndpoint(route: GatewayRoute, endpoint: Endpoint | undefined): boolean {
   return endpoint === undefined || route.endpoints.some(each => addressOf(each) === addressOf(endpoint))
 }
 
 function keepsExport({ service, peer }: TunnelFacts, before: GatewayPlan | undefined, { self }: GatewayPlan): boolean {
   if (peer !== '') return keepsExports({ names: [nameKey(service)] }, self.consumerExports?.[peer])
-  // The server name identifies neither the calling partition nor the exported name that led to it.
+  // The server name identifies neither the calling partition nor the exported name that led to it, so all partitions must have kept all
+  // their exports.
   const partitions = Object.entries(before?.self.consumerExports ?? {}).filter(([key]) => key.startsWith(names.partitionSource('')))
   return partitions.length > 0 && partitions.every(([key, exports]) => keepsExports(exports, self.consumerExports?.[key]))
 }
 
 /**
- * True if the server name was removed while its endpoint remains, which means that calling it is no longer allowed. Otherwise its last
- * endpoint is shutting down, and in-flight calls may finish there.
+ * Classifies a server name that has no route any more. Returns true if calling it is no longer allowed, which is the case if its endpoint
+ * still exists. Returns false if the name is gone because its last endpoint is shutting down; in-flight calls may then finish.
  */
 function isWithdrawn({ scope, peer, endpoint, hasRequests }: TunnelFacts, plan: GatewayPlan): boolean {
-  // The exporter enforces its exports. Here the name also disappears with its last caller or instance.
+  // The exporting side enforces its own exports. At this gateway, an imported name also disappears with its last caller or instance, so it
+  // counts as withdrawn only if the peer's CA roots are gone.
   if (scope === 'imported') return peer !== '' && ![...plan.roots.values()].some(roots => roots.peer === peer)
-  // Other partitions dial the targets of a chain, whose names disappear with a route. The sidecar enforces the export.
+  // Other partitions dial the targets of a discovery chain directly, and a target's name disappears when a route changes. The called
+  // sidecar enforces the export.
   if (scope === 'exported' && peer === '' && hasRequests) return false
   return scope === 'peer-server' || (endpoint !== undefined && plan.listed(endpoint) !== undefined)
 }

@@ -9,7 +9,7 @@ import type { FormatPart, Placeholder } from './log-format.ts'
 import { operatorOf, type Operator, type OperatorContext, type RequestOperator, type Value } from './log-operators.ts'
 import type { CallFacts, RequestFacts } from './request-facts.ts'
 
-/** The place of a value that differs between requests. */
+/** The position in a cached line of a value that differs between requests. */
 interface Slot {
   placeholder: Placeholder
   format: RequestOperator['format']

@@ -10,7 +10,7 @@ import { defaultPartition } from '../names/partition-name.ts'
 
 export type Value = string | number | undefined
 
-/** `shared` is read once for all requests with the same `CallFacts`. */
+/** A `shared` operator is evaluated once for all requests with the same `CallFacts`; a `RequestOperator` is evaluated for each request. */
 export type Operator = { shared: (call: CallFacts) => Value } | RequestOperator
 
 export interface RequestOperator {

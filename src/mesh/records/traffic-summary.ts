@@ -211,8 +211,8 @@ export const TrafficSummary = z.object({
   time: z.string(),
   windowSeconds: z.number(),
   /**
-   * Proxies report only while clients request the summary. This is false until all proxies have had time to start, so the client should
-   * retry.
+   * Proxies send traffic reports only while some client requests the summary. This field is false until all proxies have had time to start
+   * reporting, and the client should retry until then.
    */
   complete: z.boolean(),
   /** The current problems, critical ones first. */

@@ -13,13 +13,22 @@ import { isSuspended, type Suspension } from './suspension.ts'
 export const sourceMeta = 'k8s-resource'
 
 export interface Claim {
-  /** Resources, as `KIND/NAMESPACE/NAME` with the kind in lower case. Empty for settings that exist only to carry other items. */
+  /**
+   * The Kubernetes resources that define the item, as `KIND/NAMESPACE/NAME` with the kind in lower case. Empty for an entry's settings that
+   * exist only to carry other items.
+   */
   by: string[]
-  /** A command has also written the item. The stored value is the command's, and outlives the resources. */
+  /**
+   * True if a CLI command has also written the item. The command's value is the one that is stored, and it remains when the resources are
+   * deleted.
+   */
   isOfCommand?: boolean | undefined
   /** A namespace's intention for a peer was accepted because the operator had exported the service without setting terms. */
   isByExport?: boolean | undefined
-  /** A command wrote the item while the resources were suspended. The first resource that defines it takes it over. */
+  /**
+   * True if a CLI command wrote the item while sharing by Kubernetes resources was suspended (suspension.ts). The first resource that
+   * defines the item takes it over.
+   */
   isStandIn?: boolean | undefined
 }
 export type Claims = Readonly<Record<string, Claim>>
@@ -47,15 +56,15 @@ export function isOfCommand(entry: ItemEntry | undefined, item: Item): boolean {
   return claim === undefined || claim.isOfCommand === true
 }
 
-/** Records whether a command also needs an item that resources define. */
+/** Records whether an item that Kubernetes resources define is also needed by a CLI command, and so must outlive those resources. */
 export function withCommandsNeed<E extends ItemEntry>(entry: E, item: Item, isNeeded: boolean): E {
   const [claims, key] = [claimsOf(entry), itemKey(item)]
   return claims[key] ? withClaims(entry, { ...claims, [key]: { ...claims[key], isOfCommand: isNeeded || undefined } }) : entry
 }
 
 /**
- * Marks the intentions and exports that commands wrote while the resources were suspended, so that a resource can take them over again.
- * Otherwise a hasty `share` command would override the resource's settings for ever.
+ * Marks the intentions and exports that CLI commands wrote while sharing by Kubernetes resources was suspended, so that a resource can take
+ * them over again. Otherwise a hasty `share` command would override the resource's settings for ever.
  */
 export function withStandIns<E extends ItemEntry>(entry: E, suspension: Suspension): E {
   const marked = itemsOf(entry).filter(item => {
@@ -67,7 +76,7 @@ export function withStandIns<E extends ItemEntry>(entry: E, suspension: Suspensi
   return marked.length === 0 ? entry : withClaims(entry, { ...claimsOf(entry), ...Object.fromEntries(claims) })
 }
 
-/** `share/shop/api` becomes `share api -n shop`, as kubectl takes it. */
+/** Converts a resource's name into kubectl's arguments: `share/shop/api` becomes `share api -n shop`. */
 export function kubectlName(resource: string): string {
   const [kind, namespace, name] = resource.split('/').map(each => shellWord(each))
   return `${kind} ${name} -n ${namespace}`

@@ -1,6 +1,7 @@
 /**
- * A member is one instance of a clustered service, such as a Kafka broker, under a name of its own. It has no record: the resolver of the service has a
- * subset for it, and a resolver with its name redirects to that subset. Calls to a member are authorized by the intentions of the service.
+ * A member is one instance of a clustered service, such as a Kafka broker, that can be called under a name of its own. A member has no
+ * record. Instead, the service's resolver has a subset for it, and a resolver with the member's name redirects to that subset. Calls to a
+ * member are authorized by the intentions of the service.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { podMeta } from '../catalog/kubernetes.ts'
@@ -59,7 +60,7 @@ export function withMembers(entries: MemberEntries, service: string, members: re
   ]
 }
 
-/** The stored service-defaults, or a new entry that leaves the protocol as it is. */
+/** Returns the stored service-defaults for `name`. If there are none, returns a new entry that has the service's current protocol. */
 export function defaultsOf(entries: MemberEntries, name: string): ServiceDefaults {
   return entries.defaults(name) ?? ServiceDefaults.parse({ kind: 'service-defaults', name, protocol: entries.protocol(name) })
 }

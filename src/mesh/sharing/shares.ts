@@ -1,6 +1,7 @@
 /**
- * A share is an export to a peer together with an intention for one of its services. It has no record of its own: these functions compute the
- * changes to the exported-services and service-intentions entries, and to those for its members (share-members.ts) and its Host header.
+ * A share is an export to a peer, together with an intention for one of the peer's services. A share has no record of its own. These
+ * functions compute the changes to the exported-services and service-intentions entries, and to the entries for the shared service's
+ * members (share-members.ts) and Host header.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { isEarly } from '../../lib/time/expiry.ts'
@@ -106,7 +107,10 @@ export function sharedMembers(entries: Pick<ShareEntries, 'exports' | 'resolver'
   return membersOf(entries, service).filter(each => consumersIn(entries.exports, each).includes(peer))
 }
 
-/** Gives an expired source its former terms. Throws if that needs terms that are lost, or if the share would no longer expire. */
+/**
+ * Restores the terms that an expired source had before it expired. Throws if those terms are needed but were not stored, or if the renewed
+ * share would have no expiry.
+ */
 function renewed(entry: ServiceIntentions, source: IntentionSource, terms: ShareTerms): IntentionSource {
   if (!hasExpired(source)) return source
   const former = grantOf(source)
@@ -151,7 +155,10 @@ function permissionsOf({ paths = [], methods = [] }: ShareTerms): Permission[] |
   }))
 }
 
-/** The paths and methods that give a source its permissions. Undefined if it has rules that they cannot express, or is a denial. */
+/**
+ * Returns the lists of paths and methods that would produce the source's L7 permissions. Returns undefined if the source is a denial, or if
+ * such lists cannot express its permissions.
+ */
 export function requestTermsOf(source: IntentionSource): { paths: string[]; methods: string[] } | undefined {
   const grant = grantOf(source)
   if (grant === undefined) return undefined
@@ -194,7 +201,8 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
     const hasCallers = (peer: string) => applying(peer).some(({ name }) => isAllowed({ name, peer }))
     const isMember = membersOf(entries, entries.resolver(service)?.redirect?.service ?? '').includes(service)
     for (const { name, peer } of callers) {
-      // The intentions of a member's service decide, so a denial of the member would have no effect.
+      // Calls to a member are authorized by the intentions of its service, so a denial on the member would have no effect. Only remove its
+      // export.
       if (isMember) {
         exports &&= withoutExport(exports, service, peer)
         continue
@@ -203,7 +211,7 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
         const denial = IntentionSource.parse({ name: name || '*', peer, action: 'deny' })
         sources.splice(denial.name === '*' ? sources.length : 0, 0, denial)
       }
-      // Other services may rely on an export of `*`.
+      // Keep an export of `*` when a single caller is revoked, because other services may rely on it.
       if (!exports || (service === '*' && name !== '')) continue
       const isNeeded = sources.some(
         source => source.peer === peer && grantsAccess(source) && isOfCommand(entries.intentions(service), { type: 'source', source }),
@@ -240,7 +248,7 @@ export function expiryOf(source: IntentionSource): string | undefined {
   return hasExpired(source) ? source.description!.slice(expiredMark.length).split(' ')[0] : source.expiresAt
 }
 
-/** True if the source was expired before its time, by a clock that was ahead. */
+/** True if the source was marked as expired before its expiry time, because a clock was ahead. */
 export function hasExpiredEarly(source: IntentionSource, nowMs: number): boolean {
   return hasExpired(source) && isEarly(Date.parse(expiryOf(source)!), nowMs)
 }
@@ -251,7 +259,8 @@ export function hasExpiredEarly(source: IntentionSource, nowMs: number): boolean
  */
 function grantOf(source: ExpiredSource): IntentionSource | undefined {
   if (!hasExpired(source)) return source.action === 'deny' ? undefined : source
-  // Earlier releases stored only the description. It is abridged and ambiguous, unless it says "all".
+  // Earlier releases kept the former terms only in the description. That text is abridged and ambiguous, so it is usable only if it says
+  // "all".
   const former = source.beforeExpiry ?? (/^[^(]*\(all[;)]/.test(source.description!) ? { action: 'allow' } : undefined)
   if (former === undefined || wasDenied(source)) return undefined
   return IntentionSource.parse({ name: source.name, peer: source.peer, limits: source.limits, ...former })
@@ -261,7 +270,10 @@ export function hasLostTerms(source: IntentionSource): boolean {
   return hasExpired(source) && !wasDenied(source) && grantOf(source) === undefined
 }
 
-/** If `source` is a copy of the expired source `stored`, adds the terms that the API has left out of it. */
+/**
+ * Restores `beforeExpiry`, which the API does not show, if `source` is a copy of the expired source `stored` that a client has written
+ * back.
+ */
 export function withStoredTerms(source: IntentionSource, stored: ExpiredSource | undefined): ExpiredSource {
   const isCopy = stored?.beforeExpiry && hasExpired(source) && source.description === stored.description
   return isCopy ? { ...source, beforeExpiry: stored.beforeExpiry } : source

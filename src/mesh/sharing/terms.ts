@@ -1,7 +1,8 @@
 /**
  * Terms are what an exporting cluster tells a peer about that peer's shares (exports plus intentions): which callers may call which
- * services, with which limits and until when. The exporter lists only what it allows that peer at the services exported to it, and reveals
- * no denial, header value, JWT claim or other peer. The importer remembers which shares have ended, so the exporter need not name them.
+ * services, with which limits and until when. The exporter lists only what it allows that peer to call among the services exported to it.
+ * It reveals no denial, header value, JWT claim or other peer. The importer remembers which shares have ended, so the exporter need not
+ * name them.
  */
 import * as z from 'zod'
 import { visible } from '../../lib/text/escaped-text.ts'
@@ -44,7 +45,10 @@ export type Grant = z.infer<typeof Grant>
 /** Terms as the exporting peer sends them. */
 export const Terms = z.object({
   grants: z.array(Grant),
-  /** The times at which shares with this peer have expired, without their names. They distinguish an expiry from a withdrawal, whatever the importer's clock says. */
+  /**
+   * The times at which shares with this peer have expired; the shares are not named. With these times, the importer can tell an expiry from
+   * a withdrawal, even if its own clock is wrong.
+   */
   expiries: z.array(time),
   peerLimits: PeerLimit.omit({ peer: true }).optional(),
   /** True if some grants exceeded the size limit and were left out, so a missing grant does not mean that its share has ended. */
@@ -86,7 +90,8 @@ export function termsFor(
     for (const sources of authorizedBy.map(sourcesAt)) {
       for (const caller of sources.map(each => each.source.name)) {
         const { source, needsJwt } = sources.find(each => each.source.name === caller || each.source.name === '*')!
-        // Skip a caller that only a wildcard allows: its name may come from a rule that denies it, which the peer must not learn.
+        // Skip a caller that only a wildcard source allows. Its name may come from a source that denies it, and the peer must not learn of
+        // denials.
         if (source.name === caller && grantsAccess(source) && !grants.has(caller))
           grants.set(caller, { service, protocol: Grant.shape.protocol.parse(protocol), caller, ...allowedBy(source, needsJwt) })
       }

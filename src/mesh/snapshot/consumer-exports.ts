@@ -4,7 +4,7 @@ import * as z from 'zod'
 export const ConsumerExports = z.object({
   /** Exported names in lower case, which may include `*`. A sidecar gets only digests, because these are the names of other services. */
   names: z.array(z.string()).readonly(),
-  /** The exported names whose routes lead to the service of a sidecar. If absent, any of them may. */
+  /** For a sidecar: the exported names whose routes lead to its service. If absent, any exported name may lead there. */
   via: z.array(z.string()).readonly().optional(),
   /** Digests of the CA roots of a peer. */
   roots: z.array(z.string()).optional(),

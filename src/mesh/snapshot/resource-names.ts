@@ -20,7 +20,7 @@ export const names = {
     const [, service = upstream, kind, place = ''] = /^(.*)\?(peer|partition)=(.*)$/.exec(upstream) ?? []
     return kind === 'partition' ? { service, peer: '', partition: place } : { service, peer: place }
   },
-  /** Stands for a partition where a peer name is expected, as in intention sources. No peer can have such a name. */
+  /** Returns the value that represents a partition in a field for a peer's name, as in intention sources. No peer can have such a name. */
   partitionSource: (partition: string) => `partition:${partition}`,
   /** Reserved name by which a transparent Envoy subscribes to every service that it may call. */
   allCallable: '?all',

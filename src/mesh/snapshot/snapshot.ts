@@ -52,8 +52,8 @@ export const Self = z.object({
   /** Gateways: serve internal and imported names on the WAN address, too. Only if the operator configured it. */
   lanNamesOnWan: z.boolean().default(false),
   /**
-   * Mesh gateways: true if local proxies dial peers or other partitions through the gateway (mode `local`), at its WAN address if it has no
-   * other.
+   * Mesh gateways: true if local proxies dial peers or other partitions through this gateway (the mesh gateway mode `local`). They use its
+   * WAN address if it has no other.
    */
   passesToPeers: z.boolean().optional(),
   /**
@@ -74,7 +74,7 @@ export const Self = z.object({
     .optional(),
   /** The sidecar's Kubernetes pod, once the servers have seen it. */
   pod: z.object({ namespace: z.string(), name: z.string(), mode: z.enum(podModes).optional(), ports: z.array(z.number()) }).optional(),
-  /** Ports of the app at which another service of its node has registered ::1, so the app is not looked for there. */
+  /** The app's ports that another service on the same node has registered at ::1. The sidecar does not try ::1 for these ports. */
   othersIpv6Ports: z.array(z.number()).optional(),
   /** Replaces the Host of authorized requests (mesh/match/host-rewrite.ts). */
   hostHeader: z.string().optional(),
@@ -83,7 +83,10 @@ export const Self = z.object({
   exposedChecks: z.object({ paths: z.array(ExposePath), sources: z.array(z.string()) }).optional(),
   /** Action for local callers that no intention matches. Callers of peers are always denied by default. */
   defaultAction: z.enum(['allow', 'deny']),
-  /** Local callers for which the default stays `deny`: the gateways, while a pod is in the mode `observe`. */
+  /**
+   * Local callers that are denied by default even if the default action is `allow`. These are the gateways, while the sidecar's pod is in
+   * the adoption mode `observe`.
+   */
   deniedByDefault: z.array(z.string()).optional(),
   /** If true, the sidecar reports callers that no intention matches to its agent. */
   reportsDefaultCalls: z.boolean().optional(),
@@ -95,8 +98,8 @@ export const Self = z.object({
    */
   inboundPartitions: z.array(z.string()).optional(),
   /**
-   * Digest of the routes by which the mesh gateway leads exported names to this service; absent if it passes them all through to any
-   * instance. When the digest changes, peers are asked to reconnect.
+   * Digest of the routes by which the mesh gateway forwards calls for exported names to this service. Absent if the gateway passes all such
+   * calls through to any instance. When the digest changes, callers from peers are asked to reconnect.
    */
   peerRoutes: z.string().optional(),
   /**
@@ -105,11 +108,14 @@ export const Self = z.object({
    */
   gatewayRestarts: z.array(z.string()).optional(),
   /**
-   * Exports by peer or partition, keyed like `peer` in intention sources. A mesh gateway gets all consumers. A sidecar gets only the
-   * consumers that its intentions name, but to which its service is not exported under its own name.
+   * Exports by consumer (a peer or partition), keyed like `peer` in intention sources. A mesh gateway gets all consumers. A sidecar gets a
+   * consumer only if the sidecar's intentions mention it and the sidecar's service is not exported to it under the service's own name.
    */
   consumerExports: z.record(z.string(), ConsumerExports).optional(),
-  /** The app fails a check, and no server can report that to callers. The sidecar refuses new connections, so that they try other instances. */
+  /**
+   * True if the app fails a check while no server can report that to callers. The sidecar then refuses new connections, so that callers try
+   * other instances.
+   */
   refusesCallers: z.boolean().optional(),
   /** The instance is critical, in maintenance or deregistered: ask callers to reconnect elsewhere. */
   draining: z.boolean().default(false),
@@ -123,7 +129,10 @@ export const Self = z.object({
   localHosts: z.array(z.string()).optional(),
   /** The app may call no host outside the mesh through this sidecar. */
   meshDestinationsOnly: z.boolean().optional(),
-  /** The imports of this service (mesh/authorization/imports.ts), so that its proxy also closes the draining connections to a target that has left the plan. */
+  /**
+   * The `imported-services` entries, reduced to what this service may call (mesh/authorization/imports.ts). The proxy needs them to close
+   * connections that are still draining to a target which is no longer in its plan.
+   */
   imports: z.array(z.object({ name: z.string(), services: z.array(ImportedService) })).optional(),
   maxInboundConnections: z.number().int().default(0),
   rateLimits: RateLimits.optional(),
@@ -132,11 +141,16 @@ export const Self = z.object({
   localConnectTimeoutMs: z.number().default(5000),
   /** Timeout of requests to the app; 0 for none. */
   localRequestTimeoutMs: z.number().default(15_000),
-  /** Nobody has configured `localRequestTimeoutMs`, so it limits only the wait for a response to begin. Earlier releases ignore this. */
+  /**
+   * True if `localRequestTimeoutMs` is the default. It then limits only the wait for a response to begin. Earlier releases ignore this
+   * field.
+   */
   isLocalRequestTimeoutDefault: z.boolean().optional(),
   /** Idle timeout of connections to the app; absent if not configured. */
   localIdleTimeoutMs: z.number().optional(),
-  /** Services that cannot be called, because an earlier registered name differs only in case. */
+  /**
+   * Services that cannot be called, because the name of a service that was registered earlier (`owner`) differs from theirs only in case.
+   */
   unreachable: z.array(z.object({ service: z.string(), owner: z.string() })).optional(),
   /** Settings for exposing metrics to other hosts; absent if there are none. */
   metrics: MetricsSettings.optional(),
@@ -174,7 +188,7 @@ export type Roots = z.infer<typeof Roots>
 
 /**
  * All intentions for this service and for `*`, by descending precedence. Resource name: the service. A source in another partition has
- * `names.partitionSource` as its peer, so that a proxy that knows no partitions never takes it for a local one.
+ * `names.partitionSource` as its peer, so that a proxy of a release without partitions never mistakes it for a local source.
  */
 export const Intentions = z.object({
   sources: z.array(
@@ -206,7 +220,10 @@ export const UpstreamResource = z.object({
   /** With `partition`: the endpoints are mesh gateways, as they always are for a peer. */
   throughGateways: z.boolean().optional(),
   protocol: z.string(),
-  /** Absent for targets of chains, for services that are only called by name, and at gateways. */
+  /**
+   * The local listener for this upstream. Absent for targets of discovery chains, for services that are only called by name, and at
+   * gateways.
+   */
   listen: listen.optional(),
   sni: z.string(),
   /** Accepted identities of the server, compared byte for byte. */
@@ -238,7 +255,7 @@ export const UpstreamResource = z.object({
 })
 export type UpstreamResource = z.infer<typeof UpstreamResource>
 
-/** False if the endpoints of an upstream are the sidecars of its instances. */
+/** True if the upstream's endpoints are mesh gateways; false if they are the sidecars of its instances. */
 export function isBehindGateways({ peer, throughGateways }: UpstreamResource): boolean {
   return peer !== '' || throughGateways === true
 }
@@ -269,9 +286,9 @@ export type Backend = z.infer<typeof Backend>
 export const NameResource = z.object({
   /** Name of the `upstream` or `chain` resource. Absent if there is a refusal. */
   upstream: z.string().optional(),
-  /** If set, each connection goes to one of these. `upstream` is then only for earlier releases, and may be absent. */
+  /** If set, each connection goes to one of these backends. `upstream` is then only for earlier releases, and may be absent. */
   backends: z.array(Backend).optional(),
-  /** Connections go to the same backend until none was made for this time. */
+  /** Session affinity: connections go to the same backend until no connection has been made for this long. */
   affinityMs: z.number().optional(),
   /** The virtual address. */
   address: z.string().optional(),
@@ -297,7 +314,10 @@ export const Endpoint = z.object({
 })
 export type Endpoint = z.infer<typeof Endpoint>
 
-/** The only fields that a client agent corrects by the services and checks of its host, while no server answers. */
+/**
+ * The only fields of a snapshot that a client agent updates while no server responds. It derives them from the services and checks of its
+ * own host.
+ */
 export const hostHealthFields = {
   self: ['draining', 'refusesCallers', 'deregistered', 'app'],
   endpoint: ['healthy'],
@@ -440,8 +460,9 @@ export interface SyncMarker {
 }
 
 /**
- * Requests of a server to the proxy, valid until the next `sync`, by subject: `traffic` (wire/traffic-report.ts), `taps` (records/tap.ts),
- * `confirm` (wire/internal-api.ts). Agents pass them on unread and never store them. A proxy ignores subjects that it does not know.
+ * Requests from a server to the proxy, valid until the next `sync`. The key is the subject: `traffic` (wire/traffic-report.ts), `taps`
+ * (records/tap.ts) or `confirm` (wire/internal-api.ts). Agents forward the requests without reading or storing them. A proxy ignores
+ * subjects that it does not know.
  */
 export const Asks = z.record(z.string(), z.unknown())
 export type Asks = z.infer<typeof Asks>

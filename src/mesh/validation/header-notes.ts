@@ -16,7 +16,7 @@ export function headerNotes(entry: ConfigEntry): string[] {
   return [...new Set(problems)]
 }
 
-/** Finds the modifiers at any depth: these kinds have them in routes, splits, services and filters. */
+/** Finds header modifiers at any depth of an entry, because they can be in routes, splits, services and filters. */
 function collect(value: unknown, isResponse: boolean, problems: string[]): void {
   if (Array.isArray(value)) for (const each of value) collect(each, isResponse, problems)
   else if (!isObject(value)) return

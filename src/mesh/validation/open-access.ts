@@ -26,7 +26,7 @@ export interface AccessRules {
   nowMs: number
 }
 
-/** Where a caller is. Neither field is set for a caller in this partition. */
+/** The peer or partition of a caller. Neither field is set for a caller in this partition. */
 export type Origin = Pick<IntentionSource, 'peer' | 'partition'>
 type Caller = Origin & { name: string }
 

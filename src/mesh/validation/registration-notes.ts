@@ -18,7 +18,10 @@ import { isTracingKey } from '../config/tracing-settings.ts'
 type Settings = Readonly<Record<string, unknown>>
 /** Says what is wrong with a value; undefined if it takes effect. */
 type Judge = ((value: unknown) => string | undefined) & {
-  /** Marks a key for which no value takes effect in a built-in proxy. docs/proxy-config.md is generated from the tables below, and uses it. */
+  /**
+   * Set for a key that has no effect in a built-in proxy, whatever its value. This field is used to generate docs/proxy-config.md from the
+   * tables below.
+   */
   scope?: 'envoy' | 'elsewhere'
 }
 

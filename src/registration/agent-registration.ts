@@ -1,4 +1,7 @@
-/** Registers a service and its proxy with the agent of this host, which runs the checks. Repeated if the agent was down or has lost its data. */
+/**
+ * Registers a service and its proxy with the agent of this host, which runs the checks. The registration is repeated if the agent was down
+ * or has lost its data.
+ */
 import { hostPort, type HostPort } from '../lib/net/address.ts'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { Backoff } from '../lib/time/backoff.ts'
@@ -114,7 +117,7 @@ export class AgentRegistration implements Registration {
   }
 
   #register(): Promise<Answer> {
-    // Replace existing checks: an earlier version that crashed may have left checks that this one would never pass.
+    // Replace existing checks: an earlier version of the service may have crashed and left checks that this version would never pass.
     const query = { 'replace-existing-checks': 'true' }
     return this.#options.client.call('PUT', '/v1/agent/service/register', { query, body: this.#body })
   }
@@ -138,7 +141,7 @@ export async function refuseRunning(
     Port = 0,
     Proxy,
   } = client.parse(known.body) as { Address?: string; Port?: number; Proxy?: { Config?: Record<string, unknown> } }
-  // Without the permission to ask the agent, a listener at any address of this host counts.
+  // If the agent's address cannot be read for lack of permission, a listener at any address of this host counts as a running proxy.
   const node = { address: Address || ((await addressOfAgent()) ?? '0.0.0.0') }
   const { address, port } = listenAddress({ node, service: { address: Address, port: Port, proxy: { config: Proxy?.Config } } })
   if (port > 0 && !(await canListen(address, port))) {

@@ -15,7 +15,10 @@ import { defaultPartition, otherPartition } from '../mesh/names/partition-name.t
 
 export type ProxyKind = Self['kind']
 
-/** True if the service gets a node of its own. `--http-addr` names a server; without it, the agent of this host is asked, wherever that listens. */
+/**
+ * True if the proxy registers a node of its own at a server, instead of registering with the agent of this host. `--http-addr` always names
+ * a server. Without that flag, an agent on this host is used, whichever local address it listens on.
+ */
 export function hasOwnNode({ httpAddr, node, address }: PlaceFlags, client: AgentClient): boolean {
   return httpAddr !== undefined || node !== undefined || address !== undefined || isElsewhere(client)
 }

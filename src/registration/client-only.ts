@@ -1,4 +1,4 @@
-/** Stands in for the registration of a client-only sidecar, which has none (mesh/catalog/client-only.ts). */
+/** A no-op registration for a client-only sidecar, which only makes calls and is never registered (mesh/catalog/client-only.ts). */
 import type { AgentClient } from '../api-client/client.ts'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
@@ -17,7 +17,7 @@ export function clientOnly(service: string, client: AgentClient): Registration {
     agent: client.endpoint,
     begin: nothing,
 
-    // Make any request, so that the client's error explains a wrong address or CA.
+    // Send a request only to test the connection, so that the client's error explains a wrong address or CA.
     problem: () => client.call('GET', '/v1/agent/version', {}, [403, 500, 503]).then(nothing, messageOf),
     again() {},
     end: nothing,

@@ -38,7 +38,7 @@ export class NodeChecks extends CheckSet<NodeCheck> {
         const checkId = serviceCheckId(service.id, checks, i)
         const name = definition.name || `Service '${service.service}' check`
         const check = healthCheckOf(definition, { node: '', checkId, name, service }, true)
-        // The server gets this setting, because it must deregister the service if this process is gone.
+        // Report DeregisterCriticalServiceAfter to the server, which must deregister the service if this process is gone.
         const { deregisterCriticalServiceAfterMs } = definition
         if (deregisterCriticalServiceAfterMs) check.definition = { deregisterCriticalServiceAfterMs }
         this.insert({ definition, check, published: check })

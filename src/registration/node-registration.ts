@@ -32,7 +32,7 @@ export interface NodeOptions {
   address: string | undefined
   /** Address from the cached plan, at which the sidecar listens until a server responds. */
   former?: { address: string; port: number } | undefined
-  /** Returns the address that the agent advertises, or undefined if the agent may not be asked. */
+  /** Returns the address that the agent advertises, or undefined without the permission to read it. */
   addressOfAgent: () => Promise<string | undefined>
 }
 
@@ -134,7 +134,7 @@ export class NodeRegistration implements Registration {
       // If the reserved port differs from the cached one, keep the reservation: the proxy may be ready before it listens on the new port.
       const { former } = this.#options
       if (former === undefined || former.port === this.#reserved?.port) this.#reserved?.release()
-      // Start reporting only now: until a successor serves, its predecessor sends the reports.
+      // Start reporting only now. During a hot restart, the previous process sends the reports until this one serves.
       this.#reports?.start()
     }
     if (what === 'proxy') until.addEventListener('abort', isOver, { once: true })
@@ -258,7 +258,8 @@ export class NodeRegistration implements Registration {
       // Called if another process has taken the node's name, for example while the server was unreachable.
       onTaken: () => this.#rename(),
     })
-    // Follow changes of the host's network only for a derived local address, not for a configured, translated or loopback one.
+    // Follow changes of the host's address only if the node's address was detected and belongs to this host. A configured, NAT-translated
+    // or loopback address stays fixed.
     if (this.#options.address !== undefined || isLoopbackHost(place.address) || !isOwnAddress(place.address)) return
     const derive = () => this.#ownAddress().catch(() => undefined)
     this.#following = followAddress({

@@ -1,6 +1,6 @@
 /**
- * The registration of a proxy by its own process: with the agent of this host, or on a node of its own at a server. If several processes
- * succeed each other, the first registers and the last deregisters.
+ * The interface by which a proxy registers itself: with the agent of this host, or on a node of its own at a server. Across hot restarts,
+ * the first process registers and the last one deregisters.
  */
 import type { HttpFlags } from '../api-client/settings.ts'
 import type { HostPort } from '../lib/net/address.ts'
@@ -30,7 +30,7 @@ export interface Registration {
   again(): void
   /** Adds to the meta of the service, and registers it again in the background. */
   addMeta?(meta: Record<string, string>): void
-  /** Called when `again` has succeeded. */
+  /** Called when a registration that `again()` started has succeeded. */
   onRegisteredAgain?: () => void
   /** Deregisters the service. Never throws. */
   end(): Promise<void>

@@ -46,7 +46,7 @@ function withDefaults(definition: ServiceDefinition): ServiceDefinition {
   if (!isTypical(kind)) return definition
   const app = appOf(definition)
   const hasChecks = definedChecks(definition).length > 0
-  // With a source address the sidecar never uses ::1, so the check must not pass there.
+  // A TCP check named `appCheckName` also tries ::1. A sidecar with a source address never dials ::1, so its check gets a different name.
   const name = sourceAddressOf(connect?.sidecarService?.proxy ?? {}) ? `${appCheckName} on IPv4` : appCheckName
   const checks: CheckDefinition[] = hasChecks || !app ? [] : [{ name, tcp: hostPort(app.host, app.port), intervalMs: checkInterval }]
   return { ...definition, ...(checks.length > 0 && { checks }), connect: { ...connect, sidecarService: connect?.sidecarService ?? {} } }
@@ -108,8 +108,8 @@ export interface ReservedPort {
 }
 
 /**
- * Reserves the `former` port if it is free, or else the highest free one. Proxies that start at the same time must not choose the same
- * port, so each holds the UDP port of that number until it listens.
+ * Reserves a port for the sidecar: the `former` port if it is free, or else the highest free one. Proxies that start at the same time must
+ * not choose the same port, so each one binds the UDP port with the same number until it listens on the TCP port.
  */
 export async function reserveSidecarPort(address: string, former?: number): Promise<ReservedPort> {
   const ports = Array.from({ length: sidecarPorts.max - sidecarPorts.min + 1 }, (_, i) => sidecarPorts.max - i)

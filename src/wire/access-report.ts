@@ -27,7 +27,10 @@ export type AccessReport = z.infer<typeof AccessReport>
 /** Size limit of the header. By default, nginx buffers only 4 KiB for all response headers. */
 const maxHeaderLength = 3000
 
-/** Keeps the first items of each list that fit into `length` characters together. Unconfirmed proxies get up to two thirds. */
+/**
+ * Shortens a report by keeping the first items of each list, up to `length` characters in total. If `Open` has items, `Unconfirmed` gets at
+ * most two thirds of that length.
+ */
 export function shortened(report: AccessReport, length: number): AccessReport {
   const fitting = (items: AccessReport['Open'], room: number) => items.filter(each => (room -= asciiJson(each).length + 1) >= 0)
   const Unconfirmed = fitting(report.Unconfirmed, report.Open.length > 0 ? (length * 2) / 3 : length)

@@ -1,10 +1,15 @@
 /**
  * The fields that isthmus clusters add to Consul's peering protocol to verify imported data. Consul ignores them as unknown fields.
- * A dialer announces support with a "mark" field in its Open, which also carries its cluster's leadership term. An acceptor that sees the
- * mark replies with a marked Heartbeat. With its mark, each side also asks for the terms of its shares (peer-terms.ts). From then on,
- * Heartbeats carry digest requests, digests with the sender's time, and requests to resend buckets.
- * A digest names the request that it answers, and confirms the state after that request was sent, so network delay cannot make data look
- * fresher. Apart from the Open, no extra field is sent to a peer that has not sent the mark. All input is untrusted.
+ *
+ * A dialer announces support with an extra field, the "mark", in its Open message. The mark also carries its cluster's leadership term. An
+ * acceptor that sees the mark replies with a marked Heartbeat. With its mark, each side also asks for the terms of its shares
+ * (peer-terms.ts).
+ *
+ * From then on, Heartbeats carry digest requests, digests with the sender's time, and requests to resend buckets (groups of resources that
+ * are hashed together). A digest identifies the request that it answers, and confirms the state after that request was sent, so network
+ * delay cannot make data look fresher.
+ *
+ * Apart from the Open, no extra field is sent to a peer that has not sent the mark. All input is untrusted.
  */
 import { BinaryReader, BinaryWriter, WireType } from '@bufbuild/protobuf/wire'
 import type { ReplicationMessage, ReplicationMessage_Open } from './gen/peerstream.ts'

@@ -1,6 +1,7 @@
 /**
- * The field that an isthmus acceptor adds to its server addresses when the dialer is also isthmus. It says where the acceptor's mesh
- * gateways accept reverse sessions, and whether its calls to the dialer go directly or over such sessions. The input is untrusted.
+ * The field that an isthmus acceptor adds to its server addresses when the dialer is also isthmus. It lists the addresses at which the
+ * acceptor's mesh gateways accept reverse sessions (connections that a gateway behind NAT opens to receive calls). It also says whether the
+ * acceptor's calls to the dialer go directly or over such sessions. The input is untrusted.
  */
 import { BinaryReader, BinaryWriter, WireType } from '@bufbuild/protobuf/wire'
 import * as z from 'zod'

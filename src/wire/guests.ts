@@ -1,4 +1,7 @@
-/** The bodies of /v1/isthmus/guests. The body of a PUT is a `Guest` (mesh/peering/guest.ts), with its members in upper camel case. */
+/**
+ * The request and response bodies of /v1/isthmus/guests. A guest is a partner that runs no mesh and calls with client certificates. The
+ * body of a PUT is a `Guest` (mesh/peering/guest.ts), with its fields in upper camel case.
+ */
 import * as z from 'zod'
 import type { AccessReport } from './access-report.ts'
 
@@ -18,9 +21,9 @@ export interface GuestView {
   Name: string
   CAs: GuestCertificate[]
   Callers: { Name: string; Certificates: GuestCertificate[]; SubjectAltNames: string[] }[]
-  /** A peering token was generated for it. The guest becomes a peer when that token is used. */
+  /** True if a peering token was generated for the guest. The guest becomes a peer when that token is used. */
   IsConverting: boolean
-  /** The services that it can call, by name. Empty for a token without `mesh:read`. */
+  /** The services that the guest can call, by name. Empty if the request's ACL token lacks `mesh:read`. */
   URLs: Record<string, string>
   ModifyIndex: number
 }
@@ -44,7 +47,7 @@ export interface GuestResult {
 }
 
 export const ConvertRequest = z.object({
-  /** Confirms the shares with `*` as their service or caller. */
+  /** Confirms that the new peer may inherit shares that have `*` as their service or caller. */
   acceptWildcards: z.boolean().optional(),
   serverExternalAddresses: z.array(z.string()).optional(),
   dryRun: z.boolean().optional(),

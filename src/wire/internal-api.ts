@@ -23,13 +23,19 @@ export const heldRevisionHeader = 'x-isthmus-held-revision'
 
 /** Header in the snapshot request of a proxy that answers `asks.confirm`. Its value identifies the proxy's process. */
 export const confirmsHeader = 'x-isthmus-confirms'
-/** The value of `confirmsHeader` that a client agent sends instead of a process id, the same as for its other feature headers. */
+/**
+ * A client agent that relays a snapshot request sends this value in `confirmsHeader`, instead of a process ID. It sends the same value in
+ * its other feature headers.
+ */
 export const relayedProcess = '1'
 
 /** Header that a client agent sets in the snapshot request of a proxy that runs on another host. */
 export const remoteProxyHeader = 'x-isthmus-remote-proxy'
 
-/** Header in which a client agent adds the token that registered a proxy to that proxy's snapshot and certificate requests. */
+/**
+ * Header that a client agent adds to a proxy's snapshot and certificate requests. It holds the ACL token with which the proxy was
+ * registered.
+ */
 export const registrationTokenHeader = 'x-isthmus-registration-token'
 
 export const internalApi = {

@@ -45,7 +45,7 @@ export interface Key {
 /** The keys that a proxy has from the `keySource` of a provider; none before the first successful read. */
 export interface LoadedKeys {
   keys: readonly Key[]
-  /** Called for each token that would be valid if one of the keys had signed it. */
+  /** Called for each token that is valid except that none of `keys` has signed it. */
   onUnknownKey: () => void
 }
 
@@ -128,7 +128,9 @@ type TokenHeader = NonNullable<JwtProviderResource['locations'][number]['header'
 interface Checked extends Pick<Token, 'header' | 'claims'> {
   /** Undefined if no key of the provider has signed the token. */
   signer: Key | undefined
-  /** The earliest expiry that the wall clock has ever implied for the token, on the monotonic clock. */
+  /**
+   * The token's expiry on the monotonic clock. It only ever moves earlier, so setting the wall clock back does not extend the token's life.
+   */
   endsByMs?: number
 }
 

@@ -1,6 +1,7 @@
 /**
- * The names that a sidecar calls without a listed upstream. It sends them with its snapshot request, and gets a `name` resource for each. Later it sends
- * only changes, each with the last `namesKey` of the stream. If the agent sends no key or refuses a change, the sidecar requests the snapshot again.
+ * Subscriptions to the services that a sidecar calls by name, without a registered upstream. The sidecar sends the names with its snapshot
+ * request, and gets a `name` resource for each. Later it sends only changes, each with the latest `namesKey` from the snapshot stream. If
+ * the agent sends no key or refuses a change, the sidecar requests the snapshot again.
  */
 import * as z from 'zod'
 
@@ -17,8 +18,8 @@ export type NameChange = z.infer<typeof NameChange>
 export const namesRefusal = 'no snapshot stream accepts this change of names; request the snapshot again with all names'
 
 /**
- * Returns the change from `before` to `after`, or undefined if there is none. A name without an answer is added again, because a client
- * agent may have left it out at its limit.
+ * Returns the change from `before` to `after`, or undefined if there is none. A name that the agent has not answered is added again,
+ * because a client agent may have dropped it when it was at its limit of names.
  */
 export function nameChange(
   key: string,

@@ -29,7 +29,10 @@ export const nodeApi = {
   hello: '/hello',
   /** POST JoinRequest -> JoinReply. Needs no client certificate, and neither does `proof`. */
   join: '/join',
-  /** POST {} -> ServerProof: an agent that has only the key of `encrypt` asks the server for its proof before it shows its own. */
+  /**
+   * POST {} -> ServerProof. An agent whose only credential is the `encrypt` key asks the server to prove that it knows the key, before the
+   * agent sends its own proof.
+   */
   proof: '/proof',
   /** POST RenewRequest -> JoinReply: issues a new certificate for the node that the current one identifies. */
   renew: '/renew',
@@ -62,7 +65,10 @@ export const translateWanHeader = 'translate-wan-addrs'
  */
 export const Generations = z.object({
   generation: z.number().int().nonnegative(),
-  /** Whether the agent understands `refusal` in the greeting. For other agents, a server that accepts none just closes the connection. */
+  /**
+   * True if the agent understands `refusal` in the server's greeting. If it does not, a server that currently accepts no agents just closes
+   * the connection.
+   */
   readsRefusal: z.boolean().optional(),
   /** The wall clock of the agent. Earlier releases do not send it. */
   nowMs: z.number().optional(),
@@ -88,8 +94,8 @@ export const ServerProof = z.object({ linkVersion: z.number().int(), datacenter:
 export type ServerProof = z.infer<typeof ServerProof>
 
 /**
- * An ACL token with `node:write`, which accompanies a proof that names no partition. It is not needed for the default partition, or while
- * ACLs are off.
+ * An ACL token with `node:write`, sent along with a kind of join proof that is not tied to a partition. It is not needed for the default
+ * partition, or while ACLs are off.
  */
 const aclSecret = z.string().max(256).optional()
 

@@ -10,7 +10,10 @@ export const maxSightings = 100
 export const Sighting = z.discriminatedUnion('kind', [
   /** A call with mTLS. `caller` is a SPIFFE id. `isRefused` is set only for a call that no intention has decided. */
   z.object({ kind: z.literal('call'), caller: z.string().max(2048), hasIntention: z.boolean(), isRefused: z.boolean() }),
-  /** A connection without mTLS. With `mayWait`, the sidecar repeats the sighting if the server asks for that. */
+  /**
+   * A connection without mTLS. If `mayWait` is set, the sidecar reports this connection again when the server asks it to
+   * (`ObservedReply.again`).
+   */
   z.object({
     kind: z.literal('plaintext'),
     address: z.union([z.ipv4(), z.ipv6()]),

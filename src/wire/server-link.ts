@@ -16,7 +16,7 @@ export const serverApi = {
   traffic: '/servers/traffic',
   /** OpenTaps -> {}. The leader tells the other servers which traffic taps are open. */
   taps: '/servers/taps',
-  /** ConcernedProxies -> ProxyStreams. */
+  /** ConcernedProxies -> ProxyStreams. Asks a server which of its proxies that a change affects have confirmed the change. */
   confirmations: '/servers/confirmations',
   /** Confirmation -> {}. Forwards a confirmation that a proxy sent to a server other than the one that asked for it. */
   confirmation: '/servers/confirmation',
@@ -26,7 +26,7 @@ export const serverApi = {
   names: '/servers/names',
 } as const
 
-/** Part of the body of each call but `state`: the partition that the call is about; absent for the default one. */
+/** Part of the body of every call except `state`: the partition that the call is about; absent for the default partition. */
 export const OfPartition = z.object({ partition: z.string().optional() })
 
 export const OpenTaps = z.object({ taps: z.array(z.object({ service: z.string(), tap: Tap })) })

@@ -1,6 +1,7 @@
 /**
- * The fields of snapshot resources that a proxy of an earlier release would misread, and how to express each in that proxy's terms. Proxies drop the
- * fields that they do not know, so add a row for each new field whose absence would allow or misroute a request.
+ * The fields of snapshot resources that a proxy of an earlier release would misread, and how to rewrite each into a form that such a proxy
+ * understands. Proxies drop the fields that they do not know, so add a row for each new field whose absence would allow or misroute a
+ * request.
  */
 import { maxTimerMs } from '../lib/duration.ts'
 import { byteString } from '../mesh/match/path.ts'
@@ -10,13 +11,16 @@ import type { ChainResource, ResourceKind, ResourceValue } from '../mesh/snapsho
 import { refusedPeerSuffix } from './snapshot-reader.ts'
 
 export interface Downgrade<Value> {
-  /** Names the row for the reader of this table. */
+  /** The name of the field. It only documents the row. */
   field: string
   /** Runs for every resource of its kind that is sent, so it must be cheap. */
   isUsedBy(value: Value): boolean
   /** Returns a copy: the value is shared with the snapshots of other proxies. */
   inEarlierTerms(value: Value): Value
-  /** Set it if some release reads `current` but does not know the field. All proxies then get only the downgraded value. */
+  /**
+   * Set this if some release reads a resource's `current` form (snapshot-text.ts) but does not know the field. `current` is then omitted,
+   * so all proxies get only the downgraded value.
+   */
   omitsCurrent?: true
 }
 

@@ -20,7 +20,10 @@ export const ResourceLine = z.object({
 })
 export type ResourceLine = z.infer<typeof ResourceLine>
 
-/** Suffix of the peer's name in a refused upstream. Earlier releases then find no roots for that peer, and close its connections. */
+/**
+ * Suffix that is appended to the peer's name in an upstream that no import allows. A proxy of an earlier release then finds no CA roots for
+ * that peer, and closes the upstream's connections.
+ */
 export const refusedPeerSuffix = ' (not imported)'
 
 const Sync = z.object({

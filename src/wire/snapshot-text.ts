@@ -1,6 +1,6 @@
 /**
- * Serializes the lines of a snapshot. Proxies drop members that they do not know, so a resource that earlier releases would misread is sent in two
- * forms: `current` as it is, and `value` in their terms (snapshot-downgrades.ts).
+ * Serializes the lines of a snapshot. Proxies drop fields that they do not know, so a resource that earlier releases would misread is sent
+ * in two forms: unchanged in `current`, and downgraded for those releases in `value` (snapshot-downgrades.ts).
  */
 import type { SnapshotLine } from '../mesh/snapshot/snapshot.ts'
 import { downgrades, type Downgrade } from './snapshot-downgrades.ts'

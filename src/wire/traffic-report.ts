@@ -147,7 +147,7 @@ export const TrafficReport = z.object({
     .array(z.object({ peer: name, calls: rates, errors: rates }))
     .max(historyLimits.series)
     .optional(),
-  /** The app has refused all requests for this Host. */
+  /** Set if the app has answered all requests for one Host with a status that suggests that it does not accept this Host. */
   refusedHost: z.object({ host: name, status: count }).optional(),
   /** Sent by every mesh gateway of a release that serves guests. */
   guests: GuestsReport.optional(),

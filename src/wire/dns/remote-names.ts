@@ -119,7 +119,10 @@ const key = z.string().max(1024)
 export const NamesCall = z.object({
   /** Random id of the set of watched names. The agent picks a new one after each failed call, because changes may have been lost with it. */
   session: z.string().min(1).max(64),
-  /** Starts the session, for the names that this token may read. Without `begin`, a call for an unknown session is refused. */
+  /**
+   * Starts the session, which can then see the names that this ACL token may read. Without `begin`, a call for an unknown session is
+   * refused.
+   */
   begin: z.object({ token: z.string().max(256) }).optional(),
   /** Names to answer now and to watch, each with the version that the agent has, or an empty string. */
   ask: z

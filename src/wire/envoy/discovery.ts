@@ -39,7 +39,7 @@ export interface Versioned {
   name: string
   version: string
   bytes: Uint8Array
-  /** Whether this is an aggregate cluster. Envoy uses one at once, even while its member clusters are warming. */
+  /** Whether this is an aggregate cluster. Envoy starts using such a cluster at once, even while its member clusters are still warming. */
   isComposed?: boolean
   /** Whether this is a listener or route table with intentions. */
   hasRules?: boolean

@@ -4,7 +4,7 @@ import { cpus, release } from 'node:os'
 import { pinned } from '../machine/programs.ts'
 import type { Absent } from './pair.ts'
 import type { Round, Rounds, Standing } from './rounds.ts'
-import type { Scenario } from './scenarios.ts'
+import type { Hop, Scenario } from './scenarios.ts'
 import { pairedDifference, pairedRatio, summarise, type Interval, type Summary } from './statistics.ts'
 
 export interface Machine {
@@ -37,7 +37,7 @@ export interface Measured {
 export interface ScenarioReport {
   name: string
   what: string
-  hop: string
+  hop: Hop
   connections: number
   open: boolean
   measured: Measured[]

@@ -63,8 +63,11 @@ export function changedParts(before: unknown, after: unknown): [unknown, unknown
 /** One line for each removed (`-`) and added (`+`) member or list element. */
 export function changeLines({ Before, After, Omitted }: AuditRecord): string[] {
   if (Omitted === 'all') return ['(too large to record)']
-  const lines = (sign: string, side: unknown) =>
-    Object.entries(side ?? {}).flatMap(([key, value]) => [value].flat().map(each => `${sign} ${key}: ${JSON.stringify(each)}`))
+  // Nested members are named by their path, so that a list from which nothing was removed is not shown as an empty one.
+  const lines = (sign: string, side: unknown, path = ''): string[] =>
+    Object.entries(side ?? {}).flatMap(([key, value]) =>
+      isRecord(value) ? lines(sign, value, `${path}${key}.`) : [value].flat().map(each => `${sign} ${path}${key}: ${JSON.stringify(each)}`),
+    )
   const [before, after] = changedParts(Before, After)
   return before === undefined && after === undefined ? ['(a hidden value changed)'] : [...lines('-', before), ...lines('+', after)]
 }

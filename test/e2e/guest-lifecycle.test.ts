@@ -66,6 +66,7 @@ await t.test('a guest becomes a peer by an explicit command', async t => {
   await acme.proxy('billing', 'sidecar', '--as', 'billing', '--port', '9', '--upstream', `api@west:${port}`, '--drain-time', '0')
   await until('the peer calls under the inherited share', async () => (await callPort(port, '/')).status === 200)
   t.match((await must('guest list')).stdout, /No guests/, 'it is a guest no longer')
+  t.match((await must('audit')).stdout, /guest convert: .* by peer acme/, 'the audit log says when the partner completed the conversion')
   const restored = await must(`snapshot restore ${backup}`)
   t.match(restored.stdout + restored.stderr, 'The peer acme is a guest again', 'a restore says that it undoes the conversion')
 })

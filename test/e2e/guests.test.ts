@@ -204,6 +204,7 @@ await t.test('a pin is renewed without a failed call, and its removal cuts open 
   t.equal(await after.ended, 'begun and ended', 'the stream of the new pin finishes')
   const audit = (await must('audit --format json')).stdout
   t.match(audit, renewed.fingerprint, 'the audit log has the fingerprint')
+  t.match((await must('audit peering acme')).stdout, `+ Guest.Callers.billing: "${renewed.fingerprint}"`, 'and shows it as an added line')
   await must(`guest update acme ${pin('billing', billing)}`)
 })
 

@@ -5,6 +5,8 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'DELETE /v1/isthmus/shares': 'unshare',
   'POST /v1/isthmus/offboard': 'peering offboard',
   'POST /v1/peering/token': 'peering generate-token',
+  'PUT /v1/isthmus/guests/:name': 'guest write',
+  'POST /v1/isthmus/guests/:name/convert': 'guest convert',
   'PUT /v1/config': 'config write',
   'POST /v1/connect/intentions': 'intention create',
   'PUT /v1/connect/intentions/exact': 'intention write',

@@ -72,7 +72,8 @@ export class PeeringRecords {
    * that is being converted to a peer.
    */
   putTrustBundle(bundle: TrustBundle): Promise<void> {
-    return actingAs({ operation: 'peer-ca import', name: `peer ${bundle.peer}` }, () => this.#putTrustBundle(bundle))
+    const operation = this.#tables.peering(bundle.peer).value?.guest ? 'guest convert' : 'peer-ca import'
+    return actingAs({ operation, name: `peer ${bundle.peer}` }, () => this.#putTrustBundle(bundle))
   }
 
   #putTrustBundle(bundle: TrustBundle): Promise<void> {

@@ -1,4 +1,7 @@
-/** Stores a client agent's estimate of the cluster's time, so that a restart during an outage revives no token or share, even if the clock was set back. */
+/**
+ * Stores a client agent's estimate of the cluster's time. If the agent restarts while no server is reachable, expired tokens and shares
+ * then stay expired, even if the host's clock was set back.
+ */
 import { readFileSync } from 'node:fs'
 import { verifiedText, withChecksum } from '../../lib/text/checked-json.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -46,7 +49,10 @@ export class ClockFile {
     })
   }
 
-  /** While a server is connected, it removes expired items from this agent's other files, so only a changed offset needs a write. */
+  /**
+   * Saves the clock. While a server is connected, only a changed offset needs a write, because the server's updates remove expired items
+   * from this agent's other files.
+   */
   #write(): void {
     const { path, clusterClock, link, logger } = this.#options
     const saved = clusterClock.save()

@@ -126,7 +126,8 @@ export class ClientAccess implements AgentAccess {
   }
 
   /**
-   * Returns the token of each node check of the configuration files. The agent token is meant for the node, so it beats the default token.
+   * Returns the ACL token for each node check in the configuration files. The `agent` token is meant for the node, so it takes precedence
+   * over the default token.
    */
   checkTokens(checks: readonly CheckDefinition[]): NodeSet['checkTokens'] {
     const { agentTokens } = this

@@ -41,7 +41,7 @@ export interface RemoteResolverOptions {
 
 const maxSecretLength = 256
 
-/** Everything is denied until a server has reported the ACL mode. */
+/** The ACL settings that apply until a server has reported the cluster's. They deny everything. */
 const untold: ClusterAcl = { mode: 'enforce', defaultPolicy: 'deny', defaultIntentionPolicy: 'deny' }
 
 const everything: Resolved = { authorizer: managementAuthorizer, accessorId: anonymousAccessorId, topics: [aclModeTopic] }
@@ -133,7 +133,8 @@ export class RemoteResolver implements Resolver {
     const sources = rules.map(({ key, text }) => ruleSource(key, text))
     for (const { key, rules: parse } of sources) {
       const parsed = parse()
-      // The policy may contain denials. Without them the token would have too many permissions.
+      // Refuse the token instead of skipping the unreadable policy. The policy may have deny rules, without which the token would have too
+      // many permissions.
       if (!parsed.ok) return new MeshError('permission-denied', `Permission denied: policy ${key} cannot be read: ${parsed.problem}`)
     }
     return { authorizer: this.#compiler.compile(sources, this.cluster.defaultPolicy), accessorId, topics: [aclModeTopic] }

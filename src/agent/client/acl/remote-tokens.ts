@@ -71,7 +71,10 @@ export class RemoteTokens {
   #asking: Promise<void> = Promise.resolve()
   #failedMs = -Infinity
   #savedMs = -Infinity
-  /** The cluster clock minus the time in the last response. Tokens expire by the server's time, even after its clock was set back. */
+  /**
+   * The cluster clock minus the server's time in its last response. Token expiry subtracts this offset, so that it follows the server's
+   * clock even after that clock was set back.
+   */
   #leadMs = 0
   /** When `down_policy` is next applied to open requests, unless a server responds first. */
   #judgeAtMs: number
@@ -211,7 +214,7 @@ export class RemoteTokens {
     }
   }
 
-  /** Returns the tokens that the next long poll would confirm too late, or not at all. */
+  /** Returns the tokens to fetch before the next long poll, because that poll would confirm them too late, or not at all. */
   #due(): string[] {
     return [...this.#known.entries()].flatMap(([secret, token]) => (this.ageMs(token) > this.#cycleMs / 4 ? [secret] : []))
   }

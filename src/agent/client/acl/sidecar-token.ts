@@ -1,6 +1,7 @@
 /**
- * Lets a service whose registration token was deleted adopt the token of its sidecar. Otherwise a new token in the sidecar's file would
- * silence every warning, and the service would still be missing after its node has left and rejoined.
+ * If the ACL token that registered a service was deleted, replaces it by the token of the service's sidecar. Otherwise an operator who puts
+ * a new token into the sidecar's file would see every warning disappear, but the service would still be missing after its node has left and
+ * rejoined.
  */
 import { MeshError } from '../../../lib/errors.ts'
 import type { Resolver } from '../../acl/resolver.ts'
@@ -14,8 +15,8 @@ export interface SidecarTokenParts {
 }
 
 /**
- * Call this only after a server has accepted `token` for the proxy, which proves that it may write the service. Returns true if it replaced
- * the registration token.
+ * Call this only after a server has accepted `token` for the proxy, which proves that the token has `service:write` for the service.
+ * Returns true if the registration token was replaced.
  */
 export async function adoptSidecarToken(
   proxyId: string,

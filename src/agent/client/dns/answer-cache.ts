@@ -1,6 +1,6 @@
 /**
- * LRU cache of the names that servers have resolved for this agent's DNS server. Each name is a topic of the DNS replies built from it, so
- * a cached reply stays valid until one of its names changes.
+ * LRU cache of the names that servers have resolved for this agent's DNS server. A cached DNS reply lists the names that it was built from
+ * as its topics (dependencies), and stays valid until one of these names changes.
  */
 import { LRUCache } from 'lru-cache'
 import type { NameAnswer, NameKind } from '../../../wire/dns/remote-names.ts'

@@ -103,7 +103,7 @@ export class NameDiskCache {
     try {
       utimesSync(path, atS, atS)
     } catch {
-      // Either the file does not exist yet, or it will only seem older than it is.
+      // Ignore the error: either the file does not exist yet, or it will only seem older than it is.
     }
   }
 

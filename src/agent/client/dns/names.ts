@@ -108,7 +108,7 @@ class View implements Names {
   query(name: string): NamedQuery | undefined {
     const found = this.#read<'query'>({ kind: 'query', name, peer: '' }).value
     if (!found) return undefined
-    // The result may come from the cache, in which case the server shuffled it only once.
+    // Shuffle again, because a cached result would otherwise always have the order that the server chose.
     return found.isShuffled ? { ...found, instances: shuffled(found.instances, this.#random) } : found
   }
 
@@ -136,7 +136,7 @@ class View implements Names {
       const answer = await this.#ask(key, subject.kind)
       this.#own.#arrived = new Map([...(arrived ?? []), [key, answer]])
       try {
-        // Not awaited: only the synchronous part of `again` may see `#arrived`, and no other query.
+        // Do not await `again`: `#arrived` must be cleared as soon as its synchronous part has run, so that no other query sees it.
         return again()
       } finally {
         this.#own.#arrived = undefined

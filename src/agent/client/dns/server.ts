@@ -35,7 +35,7 @@ export function startClientDnsServer(options: ClientDnsOptions): Promise<DnsServ
         // Revalidate the token in the background, or discover that it now exists. The result applies to later queries.
         if (token !== '') void resolver.learn?.(token)
         const problem = problemOfToken(resolver, token)
-        // A refused token stays refused until a server accepts it.
+        // Once a token was refused, DNS treats it as refused until a server accepts it.
         if (problem?.code === 'permission-denied')
           refused = refused?.problem === problem.message ? { ...refused, token } : refusing(token, problem)
         else if (!problem || refused?.token !== token) refused = undefined

@@ -50,7 +50,7 @@ export class NameUpdates {
   readonly #options: NameUpdatesOptions
   readonly #backoff = new Backoff({ firstMs: 50, maxMs: 5000, jitter: 0.5 })
   readonly #waiting = new Map<string, Waiting>()
-  /** Keys of `#waiting` that have not been sent yet. */
+  /** The names in `#waiting` that have not been requested from a server yet. */
   readonly #queue = new Set<string>()
   #dropped: string[] = []
   #token: string
@@ -207,7 +207,7 @@ export class NameUpdates {
     const subject = parseNameKey(key)
     if (!subject) return undefined
     if (answer.change && known?.version !== answer.change.of) {
-      // The base version of this delta has not arrived yet, or was evicted.
+      // This delta applies to a version that has not arrived yet, or was evicted from the cache.
       if (!this.#dropped.includes(key)) this.#queue.add(key)
       setImmediate(() => void this.#ask())
       return undefined

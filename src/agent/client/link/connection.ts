@@ -29,7 +29,10 @@ export interface NodeIdentity {
   datacenter: string
 }
 
-/** The agent's stored knowledge of its cluster's servers, which each greeting updates. */
+/**
+ * What the agent has stored about its cluster's servers. It is updated by each greeting, in which a server states the cluster's generation
+ * and lists the servers.
+ */
 export interface SeenServers {
   /** The highest cluster generation that this agent has seen. A server with a lower one was replaced by a restore from backup. */
   readonly generation: number
@@ -38,7 +41,7 @@ export interface SeenServers {
 }
 
 export interface ConnectionOptions {
-  /** Read again for each attempt. */
+  /** Returns the addresses of the servers. Called for each connection attempt. */
   addresses: () => readonly ServerAddress[]
   identity: () => NodeIdentity
   /** Called when the server refuses the agent's certificate. */
@@ -58,7 +61,7 @@ const pingsPerGreeting = 30
 /** The second greeting comes early, because servers that start together do not know each other at first. */
 const pingsToSecondGreeting = 5
 const helloTimeoutMs = 15_000
-/** While connected to a fallback, the other servers are tried at this interval. */
+/** While the agent is connected to a fallback server, it tries the preferred servers at this interval. */
 const betterEveryMs = 15_000
 const callTimeoutMs = 30_000
 /**
@@ -88,7 +91,7 @@ export class Connection implements ServerLink {
   readonly #tried = new Set<string>()
   /** The server of the last connection. Other servers of equal rank are tried first. */
   #former = ''
-  /** Whether that server went silent instead of closing the connection, in which case its host may have vanished. */
+  /** Whether the `#former` server went silent instead of closing the connection, in which case its host may have vanished. */
   #isFormerSilent = false
   /** When the last working connection closed. */
   #lostMs = Number.NEGATIVE_INFINITY
@@ -218,7 +221,8 @@ export class Connection implements ServerLink {
     }
     const many = left.filter(each => each.isOneOfMany)
     const others = many.filter(each => nameOf(each) !== this.#former)
-    // The silent server may have listed only itself, while other configured servers are alive.
+    // If the previous server went silent, try another configured server. The silent server may have listed only itself, although others are
+    // alive.
     const named = this.#isFormerSilent ? left.find(each => !each.isFallback && nameOf(each) !== this.#former) : undefined
     return others[Math.floor(random() * others.length)] ?? named ?? many[0] ?? left[0]
   }
@@ -268,7 +272,7 @@ export class Connection implements ServerLink {
     return !this.#closed && this.#options.addresses().some(each => !each.isFallback && !this.#tried.has(nameOf(each)))
   }
 
-  /** Fails if the server does not answer, or was replaced. */
+  /** Opens a connection. Fails if the server does not answer, or was replaced by a server restored from backup (`ReplacedServer`). */
   async #open(address: ServerAddress, over?: AbortSignal): Promise<Opened> {
     const { identity: identityNow, seen, clock, logger } = this.#options
     const identity = identityNow()
@@ -359,7 +363,7 @@ export class Connection implements ServerLink {
       seen.greeted(greeting, address)
       if (greeting.shouldMove && this.#hasOthers(address) && isBusy?.() !== true) session.destroy()
     } catch {
-      // The next ping notices that the connection has ended.
+      // Ignore the error. If the connection has closed, the next ping notices that.
     }
   }
 
@@ -382,7 +386,7 @@ export class Connection implements ServerLink {
   }
 }
 
-/** The server may still be running, but the cluster has continued on a server restored from its backup. */
+/** The error for a server that is still running, although the cluster has continued on another server that was restored from its backup. */
 class ReplacedServer extends MeshError {
   constructor(own: number, seen: number) {
     super(
@@ -402,7 +406,7 @@ export async function greet(session: ClientHttp2Session, seen: number, clock: Cl
   const greeting = await answerOf(stream, Buffer.from(JSON.stringify(hello))).then(
     answer => Greeting.parse(JSON.parse(answer.toString('utf8'))),
     (error: unknown) => {
-      // An older server does not know the call.
+      // A server of an earlier release does not implement the greeting. Treat it as generation 0.
       if (error instanceof MeshError && error.code !== 'unavailable' && error.code !== 'internal') return { generation: 0 }
       throw error
     },

@@ -34,7 +34,7 @@ export interface ServerTrust {
 }
 
 const connectTimeoutMs = 5000
-/** Connect timeout when other servers can be tried. It exceeds one second, so that TCP retransmits the SYN to a busy host. */
+/** Connect timeout when other servers can be tried. It exceeds one second, so that TCP has time to retransmit the SYN to a busy host. */
 const oneOfManyTimeoutMs = 2500
 const handshakeTimeoutMs = 20_000
 /** If a server has not responded after this time, the next one is dialled in parallel. */

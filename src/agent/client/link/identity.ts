@@ -32,13 +32,19 @@ const StoredIdentity = z.object({
   servers: z.array(z.string()).default([]),
   /** The highest cluster generation that this agent has seen. A server with a lower one was replaced by a restore from backup. */
   generation: z.number().default(0),
-  /** The live servers, as a server last listed them, and the addresses configured at that time. Absent in a cluster with one server. */
+  /**
+   * `servers` are the live servers, as a server last listed them. `given` holds the addresses that were configured at that time. Absent in
+   * a cluster with one server.
+   */
   living: z.object({ servers: z.array(z.string()), given: z.string() }).optional(),
 })
 export type Identity = z.infer<typeof StoredIdentity>
 
 const fileName = 'identity.json'
-/** Suffix of the key file before the agent has joined. The file is next to the directory, whose existence means that the agent has joined. */
+/**
+ * Suffix of the file that holds the key before the agent has joined. That file is next to the identity directory and not inside it, because
+ * the directory's existence means that the agent has joined.
+ */
 const newKeySuffix = '-key.pem'
 
 export class IdentityFile {
@@ -69,7 +75,7 @@ export class IdentityFile {
       // Verify that the certificate parses and belongs to the key.
       if (new X509Certificate(identity.certPem).checkPrivateKey(createPrivateKey(identity.privateKeyPem))) return identity
     } catch {
-      // Reported below without the original message, which may quote the key.
+      // The error below leaves out the original message, which may quote the private key.
     }
     throw new MeshError('invalid', `${this.path} is damaged; remove it, and let this agent join again with a join token`)
   }

@@ -164,8 +164,8 @@ function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, 
   const serverName = `server.${datacenter ?? defaultDatacenter}.${domain}`
   const trustAt = (): ServerTrust => ({ ca: undefined, serverName, problemOf: () => undefined })
   const operators = aclToken && caFiles.length > 0 ? operatorsServers(caFiles.map(readCa), serverName) : undefined
-  // Hosts of other partitions may know the `encrypt` key, too. So joining a partition also takes an ACL token, and the server is then
-  // verified by the operator's CA, if there is one.
+  // Hosts of other partitions may know the `encrypt` key, too. Joining a non-default partition therefore also requires an ACL token. The
+  // agent then verifies the server by the operator's CA, if one is configured.
   const withToken = partition !== defaultPartition && aclToken ? { aclSecret: aclToken } : undefined
   if (encryptKey) {
     ways.push({
@@ -187,7 +187,8 @@ function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, 
 }
 
 /**
- * Returns the roots in the join token that this agent has never had. An operator gives such a token to a host that missed a root rotation.
+ * Returns the CA roots in the join token that this agent has never had. An operator gives a join token with such roots to a host that
+ * missed a root rotation.
  */
 export function newerRoots({ token }: Pick<JoinMeans, 'token'>, { roots, formerRoots = [] }: Identity): string[] {
   const known = new Set([...formerRoots, ...roots.map(pem => rootsDigest([pem]))])

@@ -34,7 +34,10 @@ export interface MembershipOptions {
   directory: string | undefined
   /** The longest wait between rounds of attempts to join for the first time. */
   retryIntervalMs: number
-  /** Limit of the attempts to join for the first time. If it is Infinity, the backoff starts below `retryIntervalMs`. */
+  /**
+   * Maximum number of attempts for the first join. If it is Infinity, the wait between attempts starts short and grows to
+   * `retryIntervalMs`.
+   */
   maxAttempts: number
   clock: Clock
   logger: Logger
@@ -94,8 +97,9 @@ export class Membership implements SeenServers {
   }
 
   /**
-   * The servers to try: the configured ones, then those in the join token, then the remembered ones. All but the first non-empty group are
-   * fallbacks. If several servers share the store, the live ones come before all others, until the operator changes the addresses.
+   * The servers to try, in groups: the configured ones, those in the join token, then the remembered ones. The first non-empty group is
+   * preferred, and the others are fallbacks. In a cluster with several servers, the servers that were last listed as alive come before all
+   * groups, until the operator changes the configured addresses.
    */
   get addresses(): readonly ServerAddress[] {
     const { living, servers } = this.#identity
@@ -123,7 +127,7 @@ export class Membership implements SeenServers {
    */
   greeted({ generation, servers }: Greeting, from: ServerAddress): void {
     const { living, ...identity } = this.#identity
-    // The server list from a fallback must not take precedence over the configured servers.
+    // A server list that came from a fallback server must not take precedence over the configured servers.
     const given = from.isFallback ? (living?.given ?? '') : this.#given
     const next: Identity = {
       ...identity,
@@ -183,7 +187,7 @@ export class Membership implements SeenServers {
         if (this.#retry === undefined && rootsDigest(this.#identity.roots) === own.digest) await this.#renew()
       } catch (error) {
         if (signal.aborted) return
-        // The server may have a root that this host cannot verify.
+        // The connection may fail because the server has a new CA root, which the join token has and this host lacks. Rejoin in that case.
         if (!link.isUp && newerRoots(this.#means, this.#identity).length > 0) this.refused()
         await pause(clock, error instanceof MeshError && error.code === 'unsupported' ? rootsWaitMs : renewalRetry.firstMs, signal)
       }
@@ -308,7 +312,7 @@ function checkPartition(identity: Identity, { applicant, means }: MembershipOpti
   )
 }
 
-/** Refuses a join token of another cluster. If it moved the host silently, the host's services would vanish from their cluster. */
+/** Refuses a join token of another cluster. If the host silently moved to that cluster, its services would vanish from the current one. */
 function checkCluster({ trustDomain, datacenter }: Identity, token: string | undefined, path: string): void {
   const other = token === undefined ? undefined : readJoinToken(token, true)
   if (other === undefined || other.trustDomain === trustDomain) return

@@ -1,6 +1,6 @@
 /**
- * Pings the server on the node link, because a host that vanishes does not close its connections. A connection that makes progress is
- * alive, however late its ACKs are.
+ * Sends HTTP/2 PINGs on a client agent's connection to its server, because a host that vanishes does not close its connections. A
+ * connection that makes progress counts as alive, however late its PING ACKs are.
  */
 import type { Http2Session } from 'node:http2'
 import type { Socket } from 'node:net'
@@ -15,7 +15,7 @@ export interface LinkPingsOptions {
   /** The socket under the session. It is destroyed when the server is silent, because a session does not close while a write is blocked. */
   socket: Socket
   clock: Clock
-  /** How long connecting took. A server that is slow to connect is busy, not gone, and has more time for the first pings. */
+  /** How long connecting took. A server that is slow to connect is busy and not gone, so it gets more time to answer the first pings. */
   connectMs: number
   onAck: (count: number) => void
   onSilence: () => void

@@ -77,8 +77,9 @@ export class Reporter {
   }
 
   /**
-   * Raises the epoch above the one that the server has stored. An agent that lost its store derives the epoch from its clock, which may
-   * have been ahead before. A process that a newer one has replaced must not call this.
+   * Raises this agent's epoch above the one that the server has stored. This is needed if the agent lost its store: it then derives the
+   * epoch from its clock, which may have been ahead at an earlier start. An agent process that a newer process has replaced must not call
+   * this.
    */
   async #passServersEpoch(): Promise<void> {
     try {

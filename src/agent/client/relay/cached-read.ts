@@ -12,7 +12,7 @@ export interface ServerAnswer {
   /** Alternating names and values, without hop-by-hop headers. */
   headers: readonly string[]
   body: Buffer
-  /** X-Consul-Index; 0 without one. */
+  /** The response's X-Consul-Index; 0 if it has none. */
   index: number
 }
 

@@ -31,7 +31,7 @@ const watched =
   /^\/v1\/(?:catalog\/services$|catalog\/(?:service|connect)\/|health\/(?:service|connect|ingress)\/|connect\/intentions\/match$|discovery-chain\/)/
 /** Paths whose responses are fetched again on demand. */
 const fetched = /^\/v1\/(?:catalog\/datacenters$|query\/[^/]+\/execute$)/
-/** Query parameters that affect how a request is served, not its content. */
+/** Query parameters that are left out of the cache key, because they affect how a request is served and not the content of the response. */
 const notPartOfKey = ['index', 'wait', 'cached', 'stale', 'leader']
 const tokenHeaders = ['x-consul-token', 'authorization'] as const
 const defaultWaitMs = 5 * 60_000
@@ -102,7 +102,7 @@ export class ReadCache {
           this.#remove(read.key)
           return reply(response, answer, undefined)
         }
-        // Another request may have stored it meanwhile.
+        // Store the response, unless a concurrent request has changed the cache entry meanwhile.
         if (this.#kept.get(read.key) === kept) this.#keep(read, answer)
         kept = this.#kept.get(read.key)
         if (!kept) return reply(response, answer, undefined)
@@ -191,7 +191,7 @@ export class ReadCache {
     const query = new URLSearchParams(url.slice(at))
     if (!query.has('cached') || query.has('consistent')) return undefined
     if (headers['x-consul-namespace'] !== undefined) return undefined
-    // The parameter is part of the key, and wins over the header.
+    // Copy the partition header into the query, so that it becomes part of the cache key. A `partition` parameter takes precedence.
     const partition = headers['x-consul-partition']
     if (partition && !query.get('partition')) query.set('partition', String(partition))
     const index = Number(query.get('index') ?? '0')

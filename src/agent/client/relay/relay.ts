@@ -24,9 +24,9 @@ export interface RelayOptions {
   node: string
   /** The node's partition; the default partition if absent. */
   partition?: string
-  /** Empty if the agent has none. */
+  /** Returns the agent's default ACL token; empty if it has none. */
   defaultToken: () => string
-  /** Default: `maxUnderWay`. */
+  /** Limit of concurrent relayed requests. Default: the constant `maxUnderWay`. */
   maxUnderWay?: number
   clock?: Clock
 }
@@ -89,7 +89,8 @@ export class Relay {
 
   #whenUp(request: IncomingMessage, response: ServerResponse, attempt: number): void {
     const { link, clock = systemClock } = this.#options
-    // The connection may have just closed without an event yet, so also count from when the server was last heard.
+    // Wait up to `holdMs` after the connection was lost. Its close event may not have fired yet, so also count from the server's last
+    // response.
     const leftMs = Math.max(link.lastHeardMs ?? Number.NEGATIVE_INFINITY, this.#lostMs) + holdMs - clock.monotonicMs()
     if (link.isUp || leftMs <= 0) return this.#send(request, response, attempt)
     const end = () => {
@@ -164,7 +165,7 @@ export class Relay {
   /** Starts a request on behalf of this agent. The caller must call `end` on it. */
   request(path: string, headers: Record<string, string>, method = 'GET'): ClientRequest {
     const { partition = defaultPartition } = this.#options
-    // Otherwise the token of a proxy would choose the partition.
+    // Name the node's partition explicitly. Otherwise the server would derive the partition from the proxy's token.
     const own = partition === defaultPartition ? undefined : { 'x-consul-partition': partition }
     return sendRequest({ agent: this.#tunnels, method, path, headers: { host: 'localhost', ...own, ...headers } })
   }

@@ -1,6 +1,7 @@
 /**
- * Handles the requests by which proxy processes change the names that their snapshot stream subscribes to (wire/name-subscriptions.ts).
- * Each request carries a single-use key that was sent on an authorized stream, and that key authorizes the change.
+ * Handles the requests by which proxy processes change the service names that their snapshot stream subscribes to
+ * (wire/name-subscriptions.ts). Each request is authorized by a single-use key, which the process received on its already authorized
+ * stream.
  */
 import { randomUUID } from 'node:crypto'
 import type { IncomingMessage } from 'node:http'

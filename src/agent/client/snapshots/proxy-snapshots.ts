@@ -68,7 +68,7 @@ export class ProxySnapshots {
   readonly #options: ProxySnapshotsOptions
   readonly #feeds = new Map<string, SnapshotFeed>()
   readonly #nameChanges = new NameChanges()
-  /** Streams of proxies without a token of their own, with the default token that they began with. */
+  /** The streams of proxies that sent no token, each with the default token that applied when the stream was opened. */
   readonly #byDefault = new Map<ServerResponse, string>()
   /** Pending `close` calls of removed feeds, which may still be writing to disk. */
   readonly #ended = new Set<Promise<void>>()
@@ -91,8 +91,8 @@ export class ProxySnapshots {
   }
 
   /**
-   * Returns false if the caller must relay the request. A request that may name a linked service first gets the token of the proxy's
-   * registration as a header.
+   * Serves a proxy's request, or returns false if the caller must relay it to a server. If the request may name a service that is linked to
+   * a terminating gateway, the token that registered the proxy is first added as a header.
    */
   serve(request: IncomingMessage, response: ServerResponse, isRemote = false): boolean {
     const proxy = this.#ownerOf(request, 'PUT', internalApi.sign('')) ?? this.#ownerOf(request, 'PUT', internalApi.defaultCall(''))
@@ -131,7 +131,10 @@ export class ProxySnapshots {
     await Promise.all([...this.#ended, ...[...this.#feeds.values()].map(each => each.close())])
   }
 
-  /** Whether to withhold a confirmation. A proxy's processes share one server stream, so only the last process's confirmation is relayed. */
+  /**
+   * Whether to withhold from the server a process's confirmation that it has applied a snapshot. All processes of a proxy share one stream
+   * from the server, so only the confirmation of the last process is relayed.
+   */
   #holdsBack(request: IncomingMessage, isRemote: boolean): boolean {
     const [prefix, ask, process] = /^\/v1\/internal\/isthmus\/confirm\/([^/]+)\/([^/]+)\//.exec(request.url ?? '') ?? []
     const owner = prefix && this.#ownerOf(request, 'PUT', prefix)
@@ -160,7 +163,8 @@ export class ProxySnapshots {
 
   #registrationHeader({ node, proxyId }: SnapshotOwner): Record<string, string> {
     const { localAgent } = this.#options
-    // Earlier releases left tokens under ids that are not registered here, and anyone may take such an id in the catalog.
+    // Use a stored token only if the proxy is registered with this agent. Earlier releases left tokens under other service ids, and anyone
+    // may register such an id in the catalog.
     const token = isSameName(node, this.#options.node) && localAgent.services().get(proxyId)?.kind && localAgent.tokens?.of(proxyId)
     // A service definition may have any text as its token, but a header may not.
     return token && /^[!-~]{1,1024}$/.test(token) ? { [registrationTokenHeader]: token } : {}
@@ -207,7 +211,7 @@ export class ProxySnapshots {
       names: new Set(names),
       onChange: (added: readonly string[]) => {
         const releaseFormer = release
-        // The added names go first, because the last ones are dropped at the limit.
+        // List the added names first, because the names at the end are dropped if the limit is exceeded.
         release = feed.hold([...added, ...stream.names])
         releaseFormer()
         void feed.settled(patience, added).then(() => response.destroyed || reader.sendKey((key = this.#nameChanges.newKey(stream))))
@@ -218,7 +222,7 @@ export class ProxySnapshots {
     response.once('close', () => {
       this.#nameChanges.revoke(key)
       reader.close()
-      // When a proxy is killed, this connection is the first to close.
+      // When a proxy is killed, this connection is the first to close, so run its health checks at once.
       if (isOwn) localAgent.runChecksNow(owner.proxyId)
     })
     if (!isOwn || !feed.isConfirmed) return
@@ -228,8 +232,8 @@ export class ProxySnapshots {
   }
 
   /**
-   * `features` are the headers by which the process announces its capabilities. Processes of an earlier release get a separate feed, so
-   * that the server knows of them.
+   * Returns the feed (the shared stream from a server) for a proxy process. `features` are the headers by which the process announces its
+   * capabilities. Processes of an earlier release get a separate feed, so that the server learns that they exist.
    */
   #feedOf(owner: SnapshotOwner, features: readonly string[], isRegisteredHere: () => boolean): SnapshotFeed {
     const key = feedKey(owner, features)
@@ -284,8 +288,8 @@ export class ProxySnapshots {
     const resolved = resolver.resolve(token)
     if (resolver.mode !== 'enforce') return undefined
     if (resolved instanceof MeshError) {
-      // After a restart the agent may not know the token. A server authorized it for this cached snapshot, so `down_policy` may extend
-      // that.
+      // After a restart, the agent may have no cached rules for the token. A server authorized the token for this cached snapshot, so
+      // `down_policy` may extend that authorization.
       const ageMs = Math.abs(clock.nowMs() - snapshot.confirmedAtMs)
       const isExtended = resolved.code === 'unavailable' && extendsTokens && ageMs < maxExtendedMs
       return isExtended ? undefined : resolved

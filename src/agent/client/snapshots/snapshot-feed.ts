@@ -1,7 +1,7 @@
 /**
- * Relays the snapshot of one proxy from a server to the processes of that proxy. Their streams stay open whatever happens to the server's
- * stream: they receive the resources that changed, and the age of their snapshot. If no server responds, they start with the cached
- * snapshot.
+ * Relays the snapshot of one proxy from a server to the processes of that proxy. The streams to the processes stay open even if the stream
+ * from the server fails. The processes receive the resources that changed, and the age of their snapshot. If no server responds, they start
+ * with the cached snapshot.
  */
 import type { ClientRequest, IncomingMessage } from 'node:http'
 import { Backoff } from '../../../lib/time/backoff.ts'
@@ -84,9 +84,9 @@ export class SnapshotFeed {
   #closed = false
   /** The callers of `hold`, each with the names that it subscribes to. */
   readonly #holders = new Set<{ names: readonly string[] }>()
-  /** The names of the last request that a server has answered. */
+  /** The subscribed names in the last request that a server has answered. */
   #answered: ReadonlySet<string> = new Set()
-  /** The names of a request or change that the server has not answered yet. */
+  /** The subscribed names in a request or change that the server has not answered yet. */
   #asked: ReadonlySet<string> | undefined
   /** Key that authorizes the next change of names. Set while the server's stream accepts one. */
   #namesKey: string | undefined
@@ -163,7 +163,7 @@ export class SnapshotFeed {
 
   /** Records the confirmation of one process. Returns true if other processes of the proxy have not confirmed yet. */
   awaitsOthers(ask: string, process: string): boolean {
-    // A confirmation of an outdated request says nothing about the other processes.
+    // Withhold the answer to an outdated confirmation request, because it does not show that the other processes have confirmed.
     if (ask !== this.#asks?.['confirm']) return true
     for (const reader of this.#readers) if (reader.process === process) reader.confirmed = ask
     return [...this.#readers].some(each => each.confirmed !== ask)
@@ -384,8 +384,8 @@ export class SnapshotFeed {
   }
 
   /**
-   * Schedules a write to disk. Endpoint changes are batched, because they may come many times a second. New rules are written at once, or a
-   * crash of this host would undo them.
+   * Schedules a write to disk. Endpoint changes are batched, because they may come many times a second. Changed rules are written at once,
+   * because after a crash of this host the cache would otherwise bring back the old rules.
    */
   #writeSoon(isUrgent: boolean): void {
     const { clock, kept, owner } = this.#options

@@ -69,8 +69,8 @@ export function isSame(before: Resources, after: Resources): boolean {
 }
 
 /**
- * Whether rules differ between two snapshots. Changed endpoints do not count, nor do refused names that come and go with their
- * subscriptions.
+ * Whether the rules differ between two snapshots. Two differences are ignored: changed endpoints, and a `name` resource without an upstream
+ * that only one snapshot has, because such resources come and go with their subscriptions.
  */
 export function hasNewRules(before: Resources, after: Resources): boolean {
   const differs = (one: Resources, other: Resources) =>

@@ -69,7 +69,7 @@ export function checkDefinitions(definitions: Definitions): string[] {
       notes.push("connect.ca_config.intermediate_pki_path has no effect: the issuer's key is kept by the servers, not by Vault")
   } catch (error) {
     const problem = `connect.ca_config: ${messageOf(error)}`
-    // Only a new cluster uses the configuration of the built-in CA, so a mistake in it must not keep an existing one from starting.
+    // Only a new cluster uses the configuration of the built-in CA, so a mistake in it must not stop an existing cluster from starting.
     if (hasOwnData(dataDir) && ['', 'consul'].includes(connect.caProvider))
       notes.push(`${problem}; this cluster keeps the configuration that it has`)
     else problems.push(problem)

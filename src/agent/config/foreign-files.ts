@@ -10,7 +10,10 @@ import { UnservedConfig } from './unserved.ts'
 
 const schemas = [FileConfig, UnservedConfig]
 
-/** Whether no top-level key can be meant for an agent. A single such key makes it an agent's file, whose mistakes are errors. */
+/**
+ * Whether the file belongs to another program, because none of its top-level keys can be meant for an agent. A single agent key makes it an
+ * agent's file, whose mistakes are errors.
+ */
 export function isForeign(settings: Record<string, unknown>): boolean {
   const keys = Object.keys(settings)
   return keys.length > 0 && keys.every(key => isForeignKey(key, settings[key]))

@@ -68,7 +68,7 @@ export function loadConfig(sources: ConfigSources, network: HostNetwork = readHo
   if (dev && !join) judgeDevServer(file)
   const joins = join ? undefined : joinSetting(file, unserved)
   if (joins !== undefined && !dev) warnings.push(judgeMembership(joins, file.dataDir))
-  // Only a configuration that omits `server` may have been meant for a client.
+  // Warn only if the configuration omits `server`, because only then may it have been meant for a client agent.
   if (joins !== undefined && dev && file.server === undefined) {
     warnings.push(`${joins} has no meaning here: --dev starts a cluster of its own; set server = false to join as a client`)
   }
@@ -83,7 +83,7 @@ export function judgeConfig(sources: Pick<ConfigSources, 'files' | 'format'>, ne
     file.enableLocalScriptChecks = true
     warnings.push('script checks run only if the agent has enable_local_script_checks = true, which is not in these files')
   }
-  // Chooses no address to advertise, because the agent may run on another host.
+  // Pass no host addresses, so that none is chosen to advertise: the agent may run on another host.
   const settled = resolveConfig(file, unserved, false, () => [])
   if (file.partition) checkPartitions(settled, file.partition)
   return { ...settled, warnings: [...warnings, ...settled.warnings, ...judgeRole(file, unserved, settled)] }
@@ -175,7 +175,7 @@ const secureSettings: Settings = {
   acl: { enabled: true, default_policy: 'deny', enable_token_persistence: true },
 }
 
-/** Earlier releases accepted any value of these keys, so an invalid one must not keep an agent with data from starting. */
+/** Earlier releases accepted any value for these keys, so an invalid value must not stop an agent with existing data from starting. */
 const withoutMeaning: ReadonlySet<string> = new Set([
   'autopilot',
   'raft_protocol',

@@ -46,7 +46,8 @@ export function judgeMembership(setting: string, dataDir: string | undefined): s
 }
 
 /**
- * Returns an error message if a server on etcd lacks `encrypt`. It needs that to get the cluster key, which seals the secrets in the store.
+ * Returns an error message if a server on etcd lacks the `encrypt` key. The server needs it to obtain the cluster key, which encrypts the
+ * secrets in the store.
  */
 export function lackingKey({ etcd, encryptKey }: Pick<AgentConfig, 'etcd' | 'encryptKey'>): string | undefined {
   if (!etcd || encryptKey) return undefined

@@ -1,7 +1,7 @@
 /**
- * Detects what a data directory holds: a cluster's store, the files of a server whose store is in etcd, or a client agent's identity. An
- * existing cluster starts despite some mistakes that stop a new one. An agent whose configuration would ignore the existing data is
- * refused.
+ * Detects what a data directory holds: a cluster's store, the files of a server whose store is in etcd, or a client agent's identity. Some
+ * configuration mistakes stop a new cluster from starting, but not an existing one. An agent whose configuration would ignore the existing
+ * data refuses to start.
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'

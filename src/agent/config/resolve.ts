@@ -61,7 +61,10 @@ export interface AgentConfig extends Omit<
   /** The `bind_addr` for which `advertiseAddr` was chosen automatically. Absent unless the agent chose it among the host's addresses. */
   advertisesFor?: string
   acl: AclSettings
-  /** The setting and address that expose an API beyond loopback, if that requires ACLs that deny by default. */
+  /**
+   * The configuration key and address that expose an API beyond loopback, for use in messages. Set only if that exposure requires ACLs that
+   * deny by default.
+   */
   needsAcls: string | undefined
   /** The address of each listener; undefined if it is disabled. */
   listeners: {
@@ -134,8 +137,8 @@ export function resolveConfig(given: FileConfig, unserved: UnservedConfig, dev: 
     grpcTls: join !== undefined && grpcTlsPort >= 0 && hosts.grpcTls,
   }
   const beyondLoopback = file.allowUnauthenticatedClients ? undefined : openAddress(open, addresses)
-  // An existing cluster has its ACL mode in the store, and AccessControl checks that before anything listens. A client gets the mode from
-  // its servers.
+  // Only a new cluster is checked here. An existing cluster has its ACL mode in the store, and AccessControl checks that mode before any
+  // listener starts. A client agent gets the mode from its servers.
   const startsCluster = !join && !etcd && !hasOwnData(file.dataDir)
   if (beyondLoopback !== undefined && startsCluster && !(acl.enabled && acl.defaultPolicy === 'deny')) throw refuseOpen(beyondLoopback)
   const tcpAddress = (each: string | undefined, port: number) => (port < 0 || each === undefined ? undefined : { host: each, port })

@@ -10,7 +10,7 @@ import { ofServers } from './noted.ts'
 
 const endpoint = z
   .string()
-  // The value is not in the message: it may hold a password.
+  // The error message omits the value, which may contain a password.
   .refine(text => isEndpoint(text), 'must be a URL such as https://10.0.0.1:2379, without credentials; set those in username and password')
 
 const EtcdBlock = z.object({

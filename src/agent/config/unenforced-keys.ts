@@ -1,4 +1,7 @@
-/** Keys that restrict access in Consul and have no effect here. A new agent refuses them; one that has data warns, so that an upgrade does not stop it. */
+/**
+ * Checks for configuration keys that restrict access in Consul but have no effect here. A new agent refuses to start with them. An agent
+ * with existing data only warns, so that an upgrade does not stop it.
+ */
 import { MeshError } from '../../lib/errors.ts'
 import { hasJoined, hasOwnData, sharesStore } from './own-data.ts'
 import type { UnservedConfig } from './unserved.ts'

@@ -1,7 +1,7 @@
 /**
- * Cache of finished DNS replies, by the query's bytes without its id. An entry is valid while the catalog topics that it was made from are
- * unchanged; there is no time limit. A hit only writes what differs between replies: the id, the SOA serial, and a random choice of
- * addresses. For other answers with a random order, up to 8 orders are cached.
+ * Cache of encoded DNS replies, keyed by the query's bytes without its id. An entry has no time limit: it is valid while the catalog data
+ * that it was built from (its topics) is unchanged. A cache hit rewrites only what differs between replies: the id, the SOA serial, and a
+ * random choice of addresses. For other answers with a random order, up to 8 orders are cached.
  */
 import { LRUCache } from 'lru-cache'
 import type { Tables } from '../catalog/tables.ts'

@@ -1,6 +1,6 @@
 /**
- * Resolves DNS names in other admin partitions for one token. It sees what it may read there, and the services that are exported to the
- * agent's partition. A partition that does not exist looks like one in which the token may read nothing.
+ * Resolves DNS names in other admin partitions for one token. The token sees what it may read in that partition, and the services that are
+ * exported to the agent's partition. A partition that does not exist looks like one in which the token may read nothing.
  */
 import { LRUCache } from 'lru-cache'
 import { MeshError } from '../../lib/errors.ts'
@@ -51,11 +51,13 @@ export class ForeignNames {
     const view = this.#viewOf(partition)
     const there = view?.names ?? noNames
     return {
-      // No virtual addresses: each partition gives out the same ones, so one of another partition would lead to the wrong service.
+      // Virtual addresses are not resolved: all partitions assign the same addresses, so an address from another partition would lead to
+      // the wrong service.
       ...noNames,
       instances: (kind, service, peer) => {
         const imported = peer === '' && kind !== 'ingress' ? this.#imported(partition, kind, service) : nothing
-        // In the ACL mode `report`, skip the token's own lookup, which would report an exported service as a denial.
+        // In the ACL mode `report`, skip the lookup with the token's own permissions, which would record a denial for a service that is
+        // exported.
         const isAnswered = imported.value.length > 0 && view?.viewer.overlooks
         const own = isAnswered ? nothing : there.instances(kind, service, peer)
         const { value, topics } = this.#found(partition, view, own)
@@ -123,8 +125,8 @@ export function topicsOfToken(resolver: Resolver, secretId: string): readonly st
 const anyToken = [...unrestricted.topics, 'acl-token', foreignTopic(defaultPartition, 'acl-token')]
 
 /**
- * Hides enforced denials, because a partition's report would reveal the tokens of other partitions. In the mode `report`, they are still
- * recorded, since those lookups would fail once ACLs are enforced.
+ * Returns a resolver that does not record enforced denials, because a partition's ACL report would reveal the tokens of other partitions.
+ * In the ACL mode `report`, denials are still recorded, since those lookups would fail once ACLs are enforced.
  */
 function withoutDenials(resolver: Resolver): Resolver {
   return {

@@ -21,7 +21,7 @@ export interface DnsListenerOptions {
   /** Port 0 picks any port that is free for both UDP and TCP. */
   port: number
   config: DnsSettings
-  /** Called for the first configuration and after each reload. The result returns the responder for the next query. */
+  /** Called for the first configuration and after each reload. The returned function gives the responder for the next query. */
   responders: (config: DnsSettings, recursors: Recursors) => () => Responder
   logger: Logger
   metrics: Registry
@@ -79,7 +79,7 @@ export async function startDnsListener(options: DnsListenerOptions): Promise<Dns
     reload(config) {
       const { recursors, patienceMs: drainMs } = answerer
       answerer = createAnswerer(options, { ...options.config, ...config })
-      // Queries in flight may finish until their timeout.
+      // Keep the previous recursors open until their in-flight queries have timed out.
       draining.add(recursors)
       clock.after(drainMs, () => {
         recursors.close()

@@ -218,7 +218,7 @@ class Access {
   /** The names filtered by the token. They are built lazily, because most tokens see either all of a name or none of it. */
   get names(): CatalogNames {
     this.#check()
-    // The agents apply `only_passing` of their own configuration.
+    // Do not filter by `only_passing` here: each client agent applies its own setting.
     return (this.#names ??= namesFor(this.#viewer, { ...this.#options, onlyPassing: false }))
   }
 

@@ -2,7 +2,10 @@
 import { unknownFreshness, type Freshness } from '../../mesh/peering/freshness.ts'
 import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
 
-/** `topics` is what the value depends on; undefined if topics cannot express it, so that the value must not be cached. */
+/**
+ * A lookup result. `topics` names the catalog data that the value depends on. If it is undefined, topics cannot express the dependencies,
+ * and the value must not be cached.
+ */
 export interface Found<T> {
   value: T
   topics: readonly string[] | undefined

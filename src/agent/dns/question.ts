@@ -91,8 +91,8 @@ export function parseForm(match: ZoneMatch, type: number, datacenter = ''): Form
 }
 
 /**
- * Whether a label is a keyword rather than a partition's name, as `node` is in `web.service.node.ap`. In a datacenter called `ap`, that
- * example names a node instead.
+ * Whether the label at `at` is a keyword. It may be a partition's name instead, as `node` is in `web.service.node.ap`. In a datacenter
+ * called `ap`, that `node` is a keyword, and the example names a node.
  */
 function isKeyword(labels: readonly string[], at: number, datacenter: string): boolean {
   if (!keywords.has(labels[at]!)) return false
@@ -103,8 +103,8 @@ function isKeyword(labels: readonly string[], at: number, datacenter: string): b
 export function isEmptyNonTerminal({ rest }: ZoneMatch, datacenter: string): boolean {
   const at = rest.findLastIndex((_, i) => isKeyword(rest, i, datacenter))
   if (at > 1 || (at === 1 && rest[0] !== '_tcp')) return false
-  // The name may start with the second half of a pair, as in `peer.consul`. `ns.consul` is excluded: it is the name server in the SOA, and
-  // does not exist, as in Consul.
+  // The name may start with the second label of a pair such as `east.peer`, as in `peer.consul`. `ns.consul` is excluded: it is the name
+  // server in the SOA, and does not exist, as in Consul.
   const isHalf = at === -1 && rest.length % 2 === 1 && pairKinds.has(rest[0]!) && (rest.length > 1 || rest[0] !== 'ns')
   const locality = parseLocality(rest.slice(isHalf ? 1 : at + 1), 'datacenter')
   return locality !== undefined && (locality.datacenter === '' || locality.datacenter === nameKey(datacenter))
@@ -117,7 +117,7 @@ function formOf(keyword: string, parts: string[], suffix: string[], match: ZoneM
     case 'connect':
     case 'ingress': {
       const locality = parseLocality(suffix, 'datacenter')
-      // Not supported for peers. Without this check a local service of that name would be returned.
+      // `connect` and `ingress` names are not supported for peers. Without this check, a local service of that name would be returned.
       if (!locality || locality.peer !== '' || parts.length === 0) return unknown
       return { form: keyword, service: parts.at(-1)!, ...withoutPeer(locality) }
     }

@@ -1,6 +1,6 @@
 /**
- * The names of an agent whose default token is refused: every lookup fails with SERVFAIL rather than NXDOMAIN, as in Consul. Resolvers then
- * try another server and cache nothing. Only prepared queries with their own token are answered.
+ * Answers the DNS lookups of an agent whose default token is refused. As in Consul, every lookup fails with SERVFAIL rather than NXDOMAIN,
+ * so that resolvers try another server and cache nothing. Only prepared queries with their own token are answered.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { Freshness } from '../../mesh/peering/freshness.ts'

@@ -103,7 +103,7 @@ export class Responder {
     match: ZoneMatch,
     transport: Transport,
   ): Buffer | undefined | Promise<Buffer | undefined> {
-    // No service name contains a dot, blank or control character. Answering here keeps such a label from being read as two.
+    // No service name contains a dot, space or control character, so answer NXDOMAIN at once. A lookup could read such a label as two.
     if (!isPlain(query)) return this.#send(query, transport, this.#zone.nameError(match, undefined))
     const room = roomFor(query, transport, this.#config.udpAnswerLimit)
     const found = this.#zone.answer({ ...query, wanted: room.answers + 1, bytes: room.bytes }, match)
@@ -199,7 +199,7 @@ function templateOf(query: Query, reply: Buffer, found: ZoneAnswer): Template | 
   if (shuffled && count < found.answer.length) return undefined
   if (!pool || pool.instances.length < 2 || count === 0) {
     const [soa] = authority
-    // A truncated reply has lost its SOA.
+    // Check that the reply still ends with its SOA record, which truncation removes.
     const ends = soa?.type === 'SOA' && additional.length === 0 && reply.readUInt16BE(8) === 1
     return { bytes: reply, topics, serialAt: ends ? end - soaNumbersBytes : 0, draw: undefined, shuffled }
   }

@@ -28,7 +28,7 @@ export interface FitOptions {
 
 export interface Room {
   bytes: number
-  /** Maximum number of answers, CNAME records excluded. One more is built, so that the cut is noticed. */
+  /** Maximum number of answers, CNAME records excluded. One more answer is built, so that truncation is detected. */
   answers: number
 }
 
@@ -54,7 +54,7 @@ export function fitReply(query: Query, reply: Reply, room: Room, options: FitOpt
   }
   const fitting = cutToRoom(query, reply, room, compress)
   const cut = fitting.answer.length < reply.answer.length
-  // Without an address the client would take the reply for "no address exists": set TC whatever the setting.
+  // If only CNAME records remain, the client would conclude that no address exists. So set TC in that case even without `enableTruncate`.
   const truncated = cut && (options.enableTruncate || fitting.answer.every(record => record.type === 'CNAME'))
   return writeReply(query, { ...fitting, truncated }, { compress })
 }

@@ -1,6 +1,6 @@
 /**
- * Indexes over the whole catalog, for questions that name no service: the names of an address, and the nodes of peers. They are unfiltered and
- * shared by all viewers, so whoever reads them has to check what the viewer may see.
+ * Indexes over the whole catalog, for DNS queries that name no service: reverse lookups, and the nodes of peers. The indexes are not
+ * filtered by ACLs and are shared by all tokens, so the caller must check what its token may read.
  */
 import { isIP } from 'node:net'
 import { addressBytes, addressText } from '../../lib/net/address-bytes.ts'

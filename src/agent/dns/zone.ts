@@ -133,7 +133,7 @@ export class Zone {
         return this.#nodeAnswer(form, question, match, following)
       case 'virtual': {
         const { value: address, topics } = this.#lookup.virtualAddress(form)
-        // An A record for any query type. Its owner is lower case left of the zone, as in Consul.
+        // Return the address record for any query type. As in Consul, the labels left of the zone are in lower case in the record's name.
         const name = `${match.rest.join('.')}.${match.domain}`
         const record = address === undefined ? undefined : addressRecord(name, address, this.#nodeTtl)
         return { ...empty(topics), answer: record ? [record] : [] }
@@ -300,7 +300,7 @@ export class Zone {
     into: Chase['into'],
     { question, depth, budget, family, ttl: maxTtl, out }: Omit<ServiceContext, 'match' | 'datacenter' | 'peer' | 'partition'>,
   ): void {
-    // The reply now also depends on topics of that name, which are not tracked.
+    // The reply now also depends on the catalog data behind `host`, which is not tracked, so it must not be cached.
     out.topics = undefined
     const labels = fqdn(host).slice(0, -1).split('.')
     const match = matchZone(labels, this.zones)

@@ -48,7 +48,7 @@ function tokenOf(call: Call): Resolved | undefined {
     const resolved = resolver.resolve(call.token)
     return resolved instanceof Error || (resolver.mode === 'off' && resolved.accessorId === anonymousAccessorId) ? undefined : resolved
   } catch {
-    // Routes that need no token accept a request with two different tokens.
+    // The request has two different tokens, which routes that need no token accept. No token is recorded.
     return undefined
   }
 }

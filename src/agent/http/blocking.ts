@@ -72,7 +72,7 @@ export async function blockUntil<T>(
   let reading = readNow()
   const deadline = performance.now() + waitMs + (options.jitter === false ? 0 : (Math.random() * waitMs) / 16)
   while (!done(reading) && !call.signal.aborted) {
-    // The result is as of this revision: wait only for later changes, whatever index the client sent.
+    // The result was read at the current revision, so wait only for later changes, whatever index the client sent.
     const left = deadline - performance.now()
     const changed = left > 0 && (await tables.waitFor(reading.topics, tables.revision, left, call.signal))
     // Permissions may have changed during the wait.

@@ -75,7 +75,10 @@ export class Caller implements Viewer {
     return this.#resolved?.topics ?? []
   }
 
-  /** Whether the response should say that ACLs filtered its results. Never for the anonymous token, which must not learn that they exist. */
+  /**
+   * Whether the response should say that ACLs filtered its results. Never true for the anonymous token, which must not learn that hidden
+   * results exist.
+   */
   get isToldOfHidden(): boolean {
     return this.#hidden && this.#now().accessorId !== anonymousAccessorId
   }
@@ -171,7 +174,7 @@ export class Caller implements Viewer {
 
   #now(): Resolved {
     if (this.#resolved !== undefined) return this.#resolved
-    // The log of denials is reset when the ACL mode changes.
+    // The log of denials is reset when the ACL mode changes, so this request must record its missing permissions again.
     if (this.#mode !== this.#resolver.mode) this.#noted = undefined
     this.#mode = this.#resolver.mode
     this.#unknown = undefined

@@ -85,7 +85,7 @@ export class Dispatcher {
     if (route.atLeader && routed.origin.kind === 'server' && !servers.isLeading) return notLeading()
     const refusal = resolver.deniesByDefault ? undefined : refusalOfOrigin(route, routed.origin, request.headers)
     if (refusal !== undefined) {
-      // The request body is not read.
+      // Close the connection, because the request body is left unread.
       response.setHeader('Connection', 'close')
       throw new MeshError('permission-denied', refusal)
     }
@@ -148,7 +148,7 @@ export class Dispatcher {
     if (this.#isClosing) stop()
     const watching = this.#freshness?.watch(route, read(), ending)
     try {
-      // Not destroyed when the handler stops reading early: the error response still has to be sent on this connection.
+      // Do not destroy the request if the handler stops reading early: the error response still has to be sent on this connection.
       if (route.body === 'upload') call.upload = request.iterator({ destroyOnReturn: false }) as AsyncIterable<Buffer>
       else if (route.method !== 'GET') call.body = body ?? (await readBody(request, route, this.#limits))
       const named = body === undefined && hasJsonBody(route) ? namedInBody(route, call.body, asking.named, partition) : undefined
@@ -209,7 +209,8 @@ export class Dispatcher {
  */
 function agentFor(parts: AgentParts, partition: string, caller: Caller): Call['agent'] {
   const { tables, config } = parts
-  // Other partitions are copied: a prototype for each would create a V8 hidden class for each, which slows every handler.
+  // The parts of non-default partitions are copied instead: one prototype per partition would create one V8 hidden class per partition,
+  // which slows every handler.
   const agent = (config.partition === defaultPartition || !parts.partitions ? Object.create(parts) : { ...parts }) as { tables: ReadTables }
   agent.tables = partition === config.partition ? new VisibleTables(tables, caller) : new ExportedTables(tables, partition, caller)
   return agent as Call['agent']

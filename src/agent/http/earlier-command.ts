@@ -1,6 +1,7 @@
 /**
- * Recognizes the `snapshot save` command of releases before `?without-key` by its request headers. That command tells its user that the
- * archive is sealed, so the server must seal it. Relaying changes the headers, so the first relaying agent adds its verdict as a header.
+ * Recognizes, by its request headers, the `snapshot save` command of releases that predate `?without-key`. That command tells its user that
+ * the archive is sealed (its secrets stay encrypted), so the server must seal it. Relaying changes the headers, so the first agent that
+ * relays the request adds the result of this check as a marker header.
  */
 import type { IncomingMessage } from 'node:http'
 import type { Origin } from '../../lib/net/origin.ts'
@@ -8,8 +9,8 @@ import type { Origin } from '../../lib/net/origin.ts'
 const marker = 'X-Isthmus-Earlier-Command'
 const direct = /^connection (?:x-consul-token )?(?:authorization )?Host$/
 /**
- * The command's headers after an agent of an earlier release has relayed them without a marker. Any other client that sends the same
- * headers also gets a sealed archive.
+ * Matches the command's headers after an agent of an earlier release has relayed them without the marker header. Any other client that
+ * sends the same headers also gets a sealed archive.
  */
 const relayed = /^(?:x-consul-token )?(?:authorization )?Host(?: X-(?:Consul|Isthmus)-[\w-]+)* Connection$/
 

@@ -70,7 +70,8 @@ export class HttpListeners {
     }
     const server = secure ? createHttpsServer({ http, ...secure, admit }, this.#serve) : createServer(http, this.#serve)
     if (secure) this.#secureSockets.follow(server)
-    // By default node drops headers beyond a number, and the dropped one could be Origin: all are read, and requests with too many are refused.
+    // By default Node drops the headers beyond a maximum count, and a dropped header could be Origin. So read all headers; requests with
+    // too many are refused later.
     server.maxHeadersCount = 0
     server.prependListener(secure ? 'secureConnection' : 'connection', (socket: Socket) => this.#admit(server, socket))
     server.on('clientError', (error: NodeJS.ErrnoException, socket) => {

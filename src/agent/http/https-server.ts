@@ -53,11 +53,11 @@ export function createHttpsServer({ http, security, handshakeTimeoutMs, admit }:
       ...security.context(),
       handshakeTimeout: handshakeTimeoutMs,
       requestCert: security.verifiesClients,
-      // With true, Node would close the connection without a response.
+      // With `true`, Node would close the connection of a client without a valid certificate and send no response.
       rejectUnauthorized: false,
     },
     (request, response) => {
-      // Keeps browsers from guessing another content type, also of refusals.
+      // Keep browsers from guessing another content type. This applies to refusals, too.
       response.setHeader('X-Content-Type-Options', 'nosniff')
       serve(request, response)
     },
@@ -66,7 +66,8 @@ export function createHttpsServer({ http, security, handshakeTimeoutMs, admit }:
   security.onChange(() => {
     server.setSecureContext(security.context())
     trustIntermediates(server)
-    // node:tls reads `requestCert` for each connection. If it stopped doing so, this would fail closed: `verifiesClients` is still checked.
+    // node:tls reads `requestCert` again for each connection. If a later Node version did not, the server would fail closed, because
+    // `verifiesClients` is still checked below.
     Object.assign(server, { requestCert: security.verifiesClients })
   })
   server.prependListener('secureConnection', socket => {

@@ -96,7 +96,7 @@ export function choosePartition(cluster: AgentParts, asking: Asking): Choice {
   const partition = route.scope === 'token' ? home : named || (home === defaultPartition ? ofNode : home)
   const agent = partitions.get(partition)
   if (isEnforced && route.scope !== 'login') {
-    // The default partition refuses an unknown token with the usual error.
+    // Send an unknown token to the default partition, which refuses it with the usual error.
     if (!token) return own
     const mayEnter = partition === home || token.reaches?.(partition) === true || (partition === ofNode && home === defaultPartition)
     const readsExports = route.scope === 'exports' && partition !== home && !(mayEnter && (!agent || mayRead(agent, asking.token(), rest)))
@@ -124,8 +124,8 @@ export function mayEnter({ agent: { resolver }, token }: Pick<Call, 'agent' | 't
 }
 
 /**
- * Whether the body must be read before authorization, because it may name the partition. Only a token of the default partition can have
- * rights in the partition that a body names and none in its own.
+ * Whether the body must be read before authorization, because it may name the partition. This matters only for a token of the default
+ * partition: no other token can have rights in the partition that the body names and none in its own.
  */
 export function mayMove(cluster: AgentParts, { named, token }: Asking): boolean {
   return named === '' && cluster.partitions?.isEmpty === false && resolvedToken(cluster, token)?.reaches !== undefined

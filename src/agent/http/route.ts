@@ -103,7 +103,7 @@ export interface Route {
   directOnly?: string
   /** Like `localOnly`, but refuses only requests that a client agent relays, so that a compromised node cannot take over the cluster. */
   notRelayed?: string
-  /** For a route with the data of other endpoints: whether these prefixes of `block_endpoints` forbid the request. */
+  /** Set for a route that returns the data of other endpoints. Returns true if these `block_endpoints` prefixes forbid the request. */
   isBlocked?: (prefixes: readonly string[], query: Query) => boolean
   /** Set if the route is not part of Consul's API. Its responses omit the ACL headers. */
   unregistered?: true

@@ -270,7 +270,7 @@ class ApiServer {
         { method: request.method, route: route?.path, error: messageOf(error), stack: (error as Error)?.stack },
         'request failed',
       )
-    // The rest of a body that is too large is not read.
+    // Close the connection, because the rest of an oversized body is left unread.
     if (status === 413) response.setHeader('Connection', 'close')
     const read = route?.method === 'GET' && route.agentLocal !== true && status === 500
     return text(isLocal(origin, request.headers) ? this.#withTokenFile(body) : body, status, read ? failedMeta : {})

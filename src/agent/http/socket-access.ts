@@ -9,7 +9,10 @@ export type SocketAccess = Partial<Record<'mode' | 'user' | 'group', string | un
 
 const lookUpMs = 10_000
 
-/** `listen` must bind before it returns. A failure to apply `access` is logged, so that an upgrade does not stop an agent. */
+/**
+ * Listens on a unix socket and applies its owner and mode. `listen` must bind the socket synchronously. A failure to apply `access` is only
+ * logged, so that an upgrade does not stop an agent.
+ */
 export async function listenWithAccess(path: string, access: SocketAccess, listen: () => Promise<void>, logger: Logger): Promise<void> {
   // Create the socket as private: a client that connected before the chmod would keep its connection.
   const umask = process.umask(0o077)

@@ -77,7 +77,7 @@ export async function proxyStreams(
  */
 function withoutStale(streams: readonly ProxyStream[], tables: EnforcingParts['tables']): ProxyStream[] {
   const processOf = ({ node, proxyId, process }: ProxyStream) => `${proxyKey(node, proxyId)} ${process}`
-  // A client agent has one id for all the processes behind it.
+  // Skip relayed streams: a client agent uses one process id for all the proxy processes behind it.
   const confirmed = new Set(streams.filter(each => each.state === 'confirmed' && each.process !== relayedProcess).map(processOf))
   const isRegistered = ({ node, nodeId, proxyId }: ProxyStream) =>
     clientOnlyService(proxyId) ?? (tables.node(node).value?.id === nodeId && tables.serviceOf(node, proxyId))
@@ -120,7 +120,7 @@ export async function confirmChange(
     heard = await proxyStreams(parts, concerned)
   }
   const keyOf = ({ node, proxyId }: RefusedProxy) => proxyKey(node, proxyId)
-  // A later reason replaces an earlier one, and one stream that has not confirmed outweighs the others of its proxy.
+  // The state of each proxy. A later `note` replaces an earlier one, so one unconfirmed stream outweighs the other streams of its proxy.
   const found = new Map<string, [RefusedProxy, Reason | 'confirmed']>()
   const note = (proxy: RefusedProxy, reason: Reason | 'confirmed') => isIgnored(proxy.node) || found.set(keyOf(proxy), [proxy, reason])
   const applies = isConcerned(concerned)
@@ -135,7 +135,7 @@ export async function confirmChange(
   const isCutOff = (node: string) => isNodeLost([tables.checkOf(node, livenessId) ?? []].flat())
   for (const { node, service, checks } of instances().filter(each => isProxy(each.service.kind))) {
     const proxy = proxyNames(node.node, service)
-    // Nothing updates the checks of a node that is cut off.
+    // Ignore the health checks of a node that is cut off from the servers, because nothing updates them.
     if (applies(proxy)) note(proxy, isProxyNode(node) || isCutOff(node.node) ? 'cutOff' : isDown({ service, checks }) ? 'down' : 'absent')
   }
   // Skip proxies whose node is gone: an evicted proxy may retry forever.

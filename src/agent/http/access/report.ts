@@ -48,7 +48,7 @@ export function viewerOf({ caller }: Call): Authorizer {
   try {
     return caller.overlooks ? managementAuthorizer : caller.authorizer
   } catch {
-    // A route that needs no token accepts an unknown one.
+    // The token is unknown, which a route that needs no token accepts. Such a caller may read nothing.
     return denyAllAuthorizer
   }
 }
@@ -103,7 +103,8 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     concerned.services.length > 0 || concerned.meshGateways
       ? await confirmChange(partsOf(call), concerned, by, call.signal)
       : { confirmed: 0, unconfirmed: [], envoys: [], streams: [] }
-  // Without an export, the gateways refuse a peer, whatever its sidecars do. An Envoy gateway keeps open connections.
+  // Mesh gateways refuse a peer to which a service is not exported, whatever the service's sidecars do. An Envoy gateway is the exception,
+  // because it keeps its open connections.
   const isCutAtGateways =
     !known?.concerned &&
     imports.length === 0 &&
@@ -150,7 +151,10 @@ export function partsOf({ agent: { traffic, others, servers }, unfiltered: table
   return { tables, traffic, servers, ...(others && { others }) }
 }
 
-/** Warns of a renewed export: while it was absent the gateways refused the peer, but now a sidecar with outdated intentions may admit it. */
+/**
+ * Warns about a service that is exported again. While it was not exported, the gateways refused the peer, but now a sidecar with outdated
+ * intentions may admit the peer's callers.
+ */
 function staleCallers({ service, to }: { service: string; to: { peer?: string | undefined } }): OpenAccess {
   return {
     Text: `a sidecar of ${service} that has not confirmed may admit callers of ${to.peer} whose access was revoked while it was cut off.`,

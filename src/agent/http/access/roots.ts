@@ -23,7 +23,10 @@ interface Party {
   hasRoots: boolean
   /** True if the party dials this cluster, and so must verify a server before it can learn new roots. */
   dialsUs: boolean
-  /** Whether activating a staged root waits for this party. False for an unused peering token, and for a host removed for its absence. */
+  /**
+   * Whether the activation of a staged root waits for this party. False for a peering whose token was never used, and for a host that was
+   * removed because it was unreachable.
+   */
   isAwaited: boolean
   /** Advice on how to reconnect the party once it is locked out. */
   repair: string
@@ -49,7 +52,8 @@ function partiesOf(cluster: AgentParts): Party[] {
         isConnected: each.state === 'ACTIVE',
         hasRoots: rootsDigest(peerings.acknowledgedRoots(each.id)) === exported,
         dialsUs: !isDialer(each),
-        // The state is PENDING also after a restart, until the peer reconnects.
+        // A peering whose token was never used is PENDING. So is an established one after a restart, until the peer reconnects, but that
+        // one has a remote datacenter.
         isAwaited: each.state !== 'PENDING' || each.remote.datacenter !== '',
         repair: `a new token: isthmus peering generate-token --name ${shellWord(each.name)}${flag}`,
       })),

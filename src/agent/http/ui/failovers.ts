@@ -26,7 +26,7 @@ export function failoversOf(service: string, call: ViewCall, reads: ReadSet): Ma
   })
   const isUsable = (target: ChainTarget) => {
     const { service, peer, partition } = nameOf(target)
-    // Another partition resolves the name by its own entries.
+    // Another partition resolves the service by its own config entries, so only check that it exports the service.
     if (partition) return reads.read(unfiltered.foreign(partition).exports(service))
     if (peer === '' && target.datacenter !== chain.datacenter) return false
     return subsetEndpoints(reads.read(unfiltered.connectInstances(service, peer)), target.subset).endpoints.some(each => each.healthy)

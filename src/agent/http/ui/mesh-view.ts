@@ -122,7 +122,7 @@ function select(all: readonly Node[], search: string): Set<Node> {
     [...nodes].sort((a, b) => weight(b) - weight(a) || b.neighbours.size - a.neighbours.size || compareText(a.id, b.id))
   const exact = all.filter(({ name }) => nameKey(name) === search)
   const matches = ranked(exact.length > 0 ? exact : all.filter(({ name }) => nameKey(name).includes(search)))
-  // Many services with problems must not push all peers out.
+  // List peers and other non-service nodes first, so that many services with problems cannot push them all out of the view.
   const seeds = [...matches.filter(each => each.kind !== 'service').slice(0, meshLimits.neighbours), ...matches.slice(0, meshLimits.nodes)]
   const most = exact.length > 0 ? meshLimits.nodes : meshLimits.neighbours
   const wanted = new Set([...exact, ...seeds.flatMap(seed => [seed, ...ranked(seed.neighbours).slice(0, most)])])

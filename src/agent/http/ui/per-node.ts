@@ -24,7 +24,7 @@ const earlier = new WeakMap<ViewCall['identity'], { registrations: object; nodes
  */
 export function perNode<Result>({ agent, unfiltered, identity }: ViewCall, reads: ReadSet, make: (facts: NodeFacts) => Result): Result[] {
   const registrations = reads.read(readRegistrations(unfiltered))
-  // One topic for the checks of all nodes.
+  // Depend on the single topic that covers the checks of all nodes.
   reads.read({ value: undefined, index: 1, topics: ['checks'] })
   if (earlier.get(identity)?.registrations !== registrations) earlier.set(identity, { registrations, nodes: new Map() })
   const { nodes } = earlier.get(identity)!

@@ -14,8 +14,8 @@ export const viewLimits = {
   /** A view is dropped after its topics have been quiet for this time, or when it has been outdated and unread for this time. */
   keptMs: 60_000,
   /**
-   * A view is not recomputed for this multiple of its compute time, or for as long as browsers are told to pause if that is longer.
-   * `maxDelayMs` caps the delay.
+   * After a view is computed, it is not recomputed for this multiple of its compute time, or for the pause that browsers are told to make
+   * if that is longer. `maxDelayMs` caps the delay.
    */
   restFactor: 100,
   maxDelayMs: 2000,

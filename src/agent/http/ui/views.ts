@@ -96,7 +96,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
     read({ agent, query }, reads) {
       const peering = reads.read(agent.peerings.read(query.get('name').toLowerCase()))
       if (!peering) return null
-      // The stored record has more members than the API shows.
+      // Pick the fields explicitly, because the stored peering has more than the API shows.
       const { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, ways, createIndex, modifyIndex } = peering
       const shown = { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, ways, createIndex, modifyIndex }
       return { ...shown, isGuest: peering.isGuest }

@@ -23,7 +23,8 @@ const maxQuestions = 64
 
 /** Creates the first management token. The client must be on this machine, or supply the secret of the new token. */
 async function bootstrap(call: Call): Promise<Reply> {
-  // Once there is a management token, the reset file allows another bootstrap in every mode, even while ACLs are off.
+  // The first bootstrap requires that ACLs are enabled. Once there is a management token, the reset file allows another bootstrap in every
+  // mode, even while ACLs are off.
   const acl = serverAcl(call)
   if (!acl.isBootstrapped) enabledAcl(call)
   const { bootstrapSecret } =

@@ -38,7 +38,7 @@ function leave(call: Call): Reply {
   }
 }
 
-/** Default gossip ports of Consul. Scripts that join them keep working. */
+/** Consul's default gossip ports. They are accepted so that scripts that join this agent at these ports keep working. */
 const gossipPorts = new Set([8301, 8302])
 
 function join(call: Call): Reply {

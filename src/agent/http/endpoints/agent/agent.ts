@@ -20,8 +20,8 @@ function self(call: Call): Reply {
   const { isServer } = config
   const ports = config.ports
   const checks = [...localAgent.checks().values()]
-  // `consul connect envoy` prefers the TLS port, but on a server that port serves Envoys only with ACLs. So a server hides it if it has a
-  // plaintext port.
+  // `consul connect envoy` prefers the TLS port, but a server's TLS port serves Envoys only while ACLs deny by default. So a server hides
+  // its TLS port if it has a plaintext port.
   const grpc = { Plaintext: ports.grpc ?? -1, TLS: ports.grpc === undefined || !isServer ? (ports.grpcTls ?? -1) : -1 }
   const hasGrpc = ports.grpc !== undefined || ports.grpcTls !== undefined
   return json({

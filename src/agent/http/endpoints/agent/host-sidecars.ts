@@ -30,7 +30,7 @@ function entryOf(service: NodeService, address: string): HostSidecar {
     service: proxy.destinationServiceName ?? '',
     listen: listenAddress({ node: { address }, service }),
     httpProxyPort: portOf(proxy.config?.[httpProxyPortKey]),
-    // Nomad's sidecars count as dedicated: its Envoys run in network namespaces, so their ports would look free.
+    // Nomad's sidecars count as dedicated, because its Envoys run in network namespaces, so their ports would look free.
     isDedicated: proxy.config?.[dedicatedKey] === true || meta?.['external-source'] === 'nomad' || service.runsElsewhere === true,
   }
 }

@@ -28,7 +28,7 @@ function onlyPassing(query: Query): boolean {
   return value
 }
 
-/** True where Consul would use its streaming backend, which has no jitter and reports no leader. */
+/** True if Consul would serve this request from its streaming backend, which adds no jitter and reports no leader. */
 function isStreaming(call: Call): boolean {
   const { query } = call
   return (waitParams(call).index > 0 || call.read.cached) && !query.has('near') && !query.has('merge-central-config')
@@ -89,8 +89,8 @@ function checkList(
 }
 
 /**
- * Returns the service whose `service:read` the request needs; filtering by the sidecars' own names would not check it. Undefined with
- * `?peer=`, where results are filtered instead.
+ * Returns the service for which the request needs `service:read`. Filtering the results would not check that permission, because sidecars
+ * have names of their own. Returns undefined with `?peer=`, where the results are filtered instead.
  */
 function ownService({ query, rest }: Asked): string | undefined {
   return query.get('peer') === '' ? rest || undefined : undefined

@@ -88,7 +88,7 @@ function aliasPermissions({ aliasService = '', aliasNode = '' }: CheckDefinition
 export function registerCheckPermissions(definition: CheckDefinition, localAgent: LocalAgent, node: string): Permission[] {
   const serviceId = definition.serviceId ?? ''
   const service = localAgent.service(serviceId)
-  // A check of an unknown service is refused later.
+  // A check of an unknown service needs no permission here, because its registration is refused later.
   const own = serviceId === '' ? [writeNode(node)] : service === undefined ? [] : [writeService(service.service)]
   const replaced = replaceCheckPermissions(definition.id || definition.name || '', localAgent, node)
   return [...own, ...replaced, ...aliasPermissions(definition, localAgent)]
@@ -147,7 +147,7 @@ export function checkPermissions(
   const { serviceId = '' } = check
   const registeredId = registered?.id || registered?.service
   const owner = serviceId === registeredId ? registered?.service : tables.serviceOf(node, serviceId)?.service
-  // A check of an unknown service is refused later.
+  // A check of an unknown service needs no permission here, because its registration is refused later.
   const own = serviceId === '' ? [writeNode(node)] : owner === undefined ? [] : [writeService(owner)]
   // An exposed port needs `node:write`, because the sidecar would open that port.
   if (check.exposedPort) own.push(writeNode(node))

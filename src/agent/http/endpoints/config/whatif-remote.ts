@@ -60,7 +60,9 @@ export class RemoteCalls {
     return foreign && mode && !hasHealthy(foreign.gateways().value) ? lacks(mode, `the partition ${partition}`) : undefined
   }
 
-  /** Warns of failovers that the change would break. They need a note because no call gets a different result yet. */
+  /**
+   * Warns of failovers that the change would break. They need a separate warning, because they do not change the result of any call yet.
+   */
   failoverNotes(calls: readonly CallEnds[]): string[] {
     const [before, after] = this.#sets
     const notes = calls.flatMap(call =>

@@ -69,7 +69,7 @@ async function preview({ body, caller, agent, unfiltered }: Call): Promise<Reply
   )
   const found = await runInSlices(steps)
   const hidden = caller.isToldOfHidden ? ['incomplete: services and config entries that this token may not read were left out'] : []
-  // No stored entry is passed, because `restrictionWarnings` compares the restrictions, and gives their values.
+  // Pass no stored entry, because `restrictionWarnings` already compares the old and new restrictions and shows their values.
   const warnings = write.flatMap(entry => warningsForWrite({ entry, isInBatch: count > 1 }, warningSource({ agent, unfiltered })))
   return json({
     Changed: found.changed.slice(0, limits.listed).map(each => ({

@@ -88,7 +88,7 @@ function furtherPortNotes(entry: ConfigEntry, tables: Tables, visible: Source['v
 }
 
 function subsetNotes(entry: ConfigEntry, { tables, visible, datacenter, trustDomain }: Source): string[] {
-  // The compiler expects valid entries. The write refuses an invalid one.
+  // Skip an invalid entry: the chain compiler expects valid entries, and the write refuses an invalid one anyway.
   if (!beginsChain(entry.kind) || checkConfigEntry(entry, tables.partitionName) !== undefined) return []
   const name = configEntryName(entry)
   return emptySubsetNotes(compileWithChange(tables, { service: name, datacenter, trustDomain }, { kind: entry.kind, name, entry }), visible)

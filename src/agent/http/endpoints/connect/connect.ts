@@ -46,7 +46,7 @@ async function roots(call: Call): Promise<Reply> {
   const reading = await blockingRead(call, () => call.agent.ca.roots())
   const { activeRootId, trustDomain, roots: all } = reading.value
   if (pem) return bytes(all.map(root => root.rootCert).join(''), 'application/pem-certificate-chain')
-  // Consul serves this endpoint from its agent cache, which is never empty.
+  // Consul serves the /v1/agent/ form of this endpoint from its agent cache, so the response has the headers of a cache hit.
   const cached = call.path.startsWith('/v1/agent/')
   return json({ ActiveRootID: activeRootId, TrustDomain: trustDomain, Roots: all.map(encodeRoot) }, metaHeaders(reading, { cached }))
 }

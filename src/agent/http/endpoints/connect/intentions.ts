@@ -66,8 +66,8 @@ function hasPartition(name: string): boolean {
 }
 
 /**
- * Returns the partition of a source that names none. A destination with a partition moves the request to that partition, but the source
- * stays in the partition that the client asked for.
+ * Returns the partition to assume for an intention's source that names none. If the destination names a partition, the request is served in
+ * that partition, but the source stays in the partition that the client asked for.
  */
 function partitionOfCaller(call: Call): string | undefined {
   const { query } = call

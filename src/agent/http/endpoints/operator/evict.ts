@@ -66,7 +66,7 @@ async function evict(call: Call): Promise<Reply> {
   const members = [...agent.roster.list(), ...agent.roster.absent()].filter(each => nodes.includes(each.name))
   const by = viewerOf(call)
   const isEvicted = (node: string) => nodes.some(each => isSameName(each, node))
-  // The evicted proxies are not awaited: their tokens are refused, as intended.
+  // The confirmation does not wait for the evicted proxies, because their tokens are refused, as intended.
   const concerned = { services: nodes.length > 0 ? ['*'] : [], meshGateways: nodes.length > 0 }
   const confirm = () => confirmChange(partsOf(call), concerned, by, call.signal, isEvicted)
   // Revoke the credentials first, or the workload would register again.
@@ -174,8 +174,8 @@ function tokensOfNodes(call: Call, nodes: readonly string[], uses: readonly Use[
 }
 
 /**
- * Reports unused enrolment tokens of the same services. A workload that has enrolled more than once keeps its earlier tokens, and nothing
- * ties them to its node.
+ * Reports the unused ACL tokens that were issued by enrolment for the same services as the deleted tokens. A workload that has enrolled
+ * more than once keeps its earlier tokens, and nothing ties them to its node.
  */
 function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly Use[]): OpenAccess[] {
   const services = new Set(deleted.flatMap(identitiesOf))

@@ -1,6 +1,7 @@
 /**
- * /v1/snapshot: saves all data of this cluster to one archive and restores it. With a management token, saving and restoring include the
- * secrets. Without one, secrets stay sealed, and replacing the CA needs a proof of having the cluster key. No response contains that key.
+ * /v1/snapshot: saves all data of this cluster to one archive, and restores it. With a management token, saving and restoring include the
+ * secrets. Without one, the secrets stay encrypted with the cluster key, and a restore that replaces the CA needs proof that the caller has
+ * that key. No response contains the cluster key.
  */
 import { pipeline } from 'node:stream'
 import { watchRestore } from '../../access/restore.ts'

@@ -70,7 +70,7 @@ async function put(call: Call): Promise<Reply> {
   const older = agent.configEntries.unawareServers
   if (older.length > 0) throw badRequest(`the servers ${older.join(', ')} do not know guests; update them first`)
   const current = tables.peering(name).value
-  // The resource would undo the change, even a revocation.
+  // Refuse to edit a guest that Kubernetes manages: its Guest resource would undo the change, even a revocation.
   if (current?.guest && current.meta?.[sourceMeta])
     throw new MeshError(
       'conflict',
@@ -109,7 +109,8 @@ async function convert(call: Call): Promise<Reply> {
     throw new MeshError('not-found', `there is no guest ${name}; "isthmus guest list" shows the names`)
   const Shares = (sharesByPeer(call).get(name) ?? []).map(shareLine)
   if (dryRun) return json({ Shares } satisfies ConvertResult)
-  // The peer names its own services, so a wildcard then admits callers that nobody here has registered.
+  // After the conversion, the peer chooses the names of its own services. A wildcard share then admits callers that nobody here has
+  // registered.
   const all = rowsOf(call.unfiltered, call.partition).filter(row => row.Peer === name)
   const wildcards = all.filter(row => row.Access !== 'denied' && (row.Service === '*' || row.Caller === '*'))
   if (wildcards.length > 0 && !acceptWildcards) {

@@ -71,7 +71,7 @@ function termsOfRow(
   const share = shareOf(terms, service, caller)
   if (share === undefined) return { Share: isKnown ? 'none' : 'unknown', Access: '', Limits: '', EndsAt: '' }
   if ('how' in share) return { Share: share.how, Access: '', Limits: '', EndsAt: share.at }
-  // The peer enforces an expiry also while its stream is down.
+  // The peer enforces a share's expiry even while the peering stream is down, so compare it with the current time here.
   const Share = Date.parse(share.expiresAt ?? '') <= Date.now() ? 'expired' : 'active'
   return {
     Share,

@@ -24,8 +24,8 @@ async function offboard(call: Call): Promise<Reply> {
   const mesh = tables.configEntry('mesh', 'mesh').value
   const peerLimits = mesh?.peerLimits?.filter(each => each.peer !== peer)
   const hasLimits = peerLimits?.length !== mesh?.peerLimits?.length
-  // Keep the entry and its hosts: without them, every service could call the next peering of that name, and the hosts would be resolved by
-  // DNS.
+  // Remove the callers from the imported-services entry, but keep the entry and its hosts. Without the entry, every service could call the
+  // next peering of that name, and the hosts would be resolved by DNS.
   const imports = tables.configEntry('imported-services', peer).value
   const hasCallers = imports?.services.some(each => each.callers.length > 0)
   const services = imports?.services.flatMap(({ name, hosts }) => (hosts ? { name, callers: [], hosts } : [])) ?? []

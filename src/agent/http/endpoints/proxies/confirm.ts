@@ -1,6 +1,6 @@
 /**
- * Receives a proxy's confirmation that it has applied a change. The `:ask` parameter is a secret sent on the proxy's snapshot stream, so
- * even a deregistered proxy can confirm.
+ * Receives a proxy's confirmation that it has applied a change. The `:ask` path parameter is a secret that the proxy got on its snapshot
+ * stream, so even a deregistered proxy can confirm.
  */
 import { serverApi } from '../../../../wire/server-link.ts'
 import { permissions } from '../../needs.ts'

@@ -30,7 +30,8 @@ async function enrol(call: Call): Promise<Reply> {
   const { tokens } = aclOf(call)
   const description = enrolledDescription(joinSecret.split('.')[0]!)
   const enrolled = () => [tokens.bySecret(secretId)].find(each => each?.description === description)
-  // A conflict means that another workload has used the join token, so the loop ends at the latest when no uses are left.
+  // Retry after a write conflict, which means that another workload has used the join token. The loop therefore ends at the latest when the
+  // join token has no uses left.
   for (;;) {
     const found = enrolled() ? undefined : await agent.nodes.joinTokens.find(joinSecret, undefined)
     await unfiltered.current()

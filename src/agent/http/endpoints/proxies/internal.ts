@@ -96,8 +96,9 @@ export function serviceOfProxy(asked: Asked): string | undefined {
 }
 
 /**
- * The token that registered a proxy with its agent, if that is not the caller's. As in Consul, a caller with `service:write` on the proxy gets the endpoints
- * and certificates that this token permits: Nomad gives a gateway only its service identity.
+ * Returns the registrar: the token that registered the proxy with its agent, if that differs from the caller's token. As in Consul, a
+ * caller with `service:write` on the proxy gets the endpoints and certificates that the registrar permits. Nomad relies on this, because it
+ * gives a gateway only its service identity.
  */
 function registrarOf(call: Call): Resolved | undefined {
   const { proxyId, isOwn } = proxyOf(call)
@@ -107,7 +108,7 @@ function registrarOf(call: Call): Resolved | undefined {
   return resolved instanceof MeshError ? undefined : resolved
 }
 
-/** Throws unless the caller or the registrar has each permission. */
+/** Throws unless each permission is held by the caller's token or by the token that registered the proxy. */
 function demandOfProxy(call: Call, permissions: readonly Permission[]): void {
   const registrar = registrarOf(call)
   call.caller.demandAll(permissions.filter(each => !registrar || !isGranted(registrar.authorizer, each)))
@@ -124,7 +125,7 @@ const catchUpMs = 2000
 
 /**
  * Waits until this server has the revision that the proxy already holds, so that the proxy never gets older rules. After a restore on a new
- * server, the store itself may be behind the proxy; catching up then succeeds, and the snapshot is sent.
+ * server, the store itself may be behind the proxy. In that case, catching up with the store succeeds, and the snapshot is sent anyway.
  */
 async function reachHeldRevision(call: Call): Promise<void> {
   const { unfiltered } = call
@@ -168,13 +169,14 @@ async function snapshot(call: Call): Promise<Reply> {
       // The proxy was deregistered since the check above. It reconnects and then gets the error.
       if (!stream) return void response.end()
       const { socket } = response
-      // Any service may request a client-only snapshot for any node, so such a stream does not show that the node is alive.
+      // Any service may request a client-only snapshot (for an unregistered sidecar that only makes calls) for any node, so such a stream
+      // does not show that the node is alive.
       const streaming = isOwn || clientOnlyService(proxyId) ? undefined : proxyNodes.streaming(node)
       traffic.refusals.forget(proxyKey(node, proxyId))
       const [isOutdated, isEnvoy] = [call.header(exposesChecksHeader) === undefined, names.includes(resourceNames.allCallable)]
       const lacksAppSettings = call.header(appSettingsHeader) === undefined
       const following = traffic.reports.follow(proxyKey(node, proxyId), { isOutdated, isEnvoy, lacksAppSettings })
-      // A client-only sidecar has no registration, and enforces only imports.
+      // This is undefined for a client-only sidecar, which has no registration and enforces only `imported-services` entries.
       const registered = call.unfiltered.serviceOf(node, proxyId)
       const process = call.header(confirmsHeader)?.slice(0, 64)
       const facts = {
@@ -325,7 +327,7 @@ async function serving(call: Call): Promise<Reply> {
     const { topics } = tables.checksOfNode(node)
     if (leftMs <= 0 || !(await tables.waitFor(topics, tables.revision, leftMs, call.signal))) return json({})
   }
-  // After this delay every snapshot with the last change has been sent.
+  // Changes are batched for `coalesceMs`, so after this delay the last change has been sent to every proxy.
   await delay(coalesceMs)
   return json({})
 }

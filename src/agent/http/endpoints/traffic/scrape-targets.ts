@@ -11,8 +11,8 @@ import type { Call } from '../../route.ts'
 
 export function scrapeTargets({ agent, unfiltered }: Call): Reply {
   const defaults = unfiltered.configEntry('proxy-defaults', 'global').value?.config
-  // Deduplicate by address: of proxies that share one, only one listens, and it must not be scraped twice. Its metrics carry their own
-  // service label.
+  // Deduplicate by address: if several proxies have the same metrics address, only one listens, and it must not be scraped twice. Its
+  // metrics carry their own service label.
   const targets = new Map<string, object>()
   for (const instance of registeredProxies(agent.tables)) {
     const { node, address } = instance.node

@@ -31,7 +31,8 @@ export const trafficRoutes: Route[] = [
   {
     method: 'GET',
     path: '/v1/isthmus/scrape-targets',
-    // Refuse a token that may read nothing: Prometheus would treat an empty list as success, and reports only errors.
+    // Refuse a token that may read nothing, instead of returning an empty list. Prometheus reports only errors, and would treat an empty
+    // list as success.
     needs: permissions(() => [
       { resource: 'service', access: 'read', of: 'any' },
       { resource: 'node', access: 'read', of: 'any' },

@@ -48,7 +48,10 @@ export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfil
   )
 }
 
-/** Whether an import names the caller although it is not registered. Such a caller is assumed to run under `isthmus run --as`. */
+/**
+ * Whether an `imported-services` entry names the caller although the caller is not registered. Such a caller is assumed to run under
+ * `isthmus run --as`.
+ */
 function isUnregisteredImporter({ source, destination }: Question, tables: Tables): boolean {
   if (source.peer !== '' || source.partition || tables.instances(source.service).value.length > 0) return false
   return (

@@ -1,6 +1,6 @@
 /**
- * Accepts peering streams: checks the secret or the Open message and answers with Consul's status codes and texts. A refused stream does
- * not affect the running one, and refusing is cheap, because dialers of deleted peerings retry for ever.
+ * Accepts peering streams: checks the secret or the Open message, and answers with Consul's status codes and texts. A refused stream does
+ * not affect the peering's running stream. Refusing must be cheap, because dialers of deleted peerings retry for ever.
  */
 import { Metadata, status, type ServerDuplexStream, type ServerUnaryCall, type sendUnaryData } from '@grpc/grpc-js'
 import type { Clock } from '../../lib/clock.ts'
@@ -69,9 +69,10 @@ const openTimeoutMs = 30_000
 /** Timeout for the Open message of a dialer that was held during an election. It is short, because the dialer has already sent it. */
 const waitedOpenTimeoutMs = 1000
 /**
- * How many times a redirected Consul dialer is sent the server addresses. Its reconnect delay grows with each closed stream of a peering,
- * to 64 s from the sixth on. The delay resets when it sees the peering change while it has no stream. Every write of the addresses counts
- * as a change, even if they are the same, and with several writes one lands after the stream has closed.
+ * How many times the server addresses are sent to a Consul dialer that is redirected. The repetition resets the dialer's reconnect delay,
+ * which grows with each closed stream of a peering, to 64 s from the sixth on. Consul resets the delay when it sees the peering change
+ * while it has no stream. It counts every write of the addresses as a change, even if they are the same, and one of several writes lands
+ * after the stream has closed.
  */
 const timesToldConsul = 6
 
@@ -126,8 +127,8 @@ export class Acceptor implements PeerStreamHandlers {
   }
 
   /**
-   * Whether to accept a stream that was held during an election. Even the new leader redirects a Consul dialer once, to reset its reconnect
-   * delay.
+   * Whether to accept a stream that waited for the end of a leader election. Only an isthmus dialer's stream is accepted: even the new
+   * leader redirects a Consul dialer once, to reset its reconnect delay.
    */
   #takesWaiting({ Payload: payload }: ReplicationMessage): boolean {
     return this.#options.leads() && payload?.$case === 'open' && isMarked(payload.value)
@@ -191,7 +192,8 @@ export class Acceptor implements PeerStreamHandlers {
     }
     const { peering, anew, open } = judgement
     const term = termOf(open)
-    // The caller that redeemed the newest token replaces the previous peer, whose stream ends.
+    // Refuse a second stream, unless its dialer has just redeemed the newest peering token. That dialer replaces the previous peer, whose
+    // stream is closed.
     if (!anew && isBusy(peering.id, term)) {
       const text = `failed to register stream: there is an active stream for the given PeerID "${peering.id}"`
       stream.close({ code: grpcCodes.unknown, message: text })

@@ -8,7 +8,10 @@ import { defaultPartition } from '../../mesh/names/partition-name.ts'
 
 /** Limit of the address list, which is also the most that isthmus accepts as a dialer. */
 const maxServers = 64
-/** While fewer servers run, stopped ones are listed too. A peer that knows fewer addresses may lose contact when all of them are replaced. */
+/**
+ * If fewer servers than this are running, the address list also includes stopped ones. A peer that knows fewer addresses may lose contact
+ * when all of those servers are replaced.
+ */
 const fewestServers = 3
 
 export interface PeeringServersOptions {
@@ -61,9 +64,9 @@ function addressesInDefault(options: PeeringServersOptions): Reading<string[]> &
 }
 
 /**
- * Orders the addresses of several servers for a dialer. The leader lists itself last: the dialer needs the list once that stream has
- * closed, which usually means that the leader is gone, and Consul's dialer waits up to 64 s after an unresponsive address. A follower lists
- * the leader first, because the dialer is looking for it.
+ * Orders the addresses of several servers for a dialer. A follower lists the leader first, because the dialer is looking for the leader.
+ * The leader lists itself last: the dialer uses the list only after its stream has closed, which usually means that the leader is gone, and
+ * Consul's dialer waits up to 64 s after an unresponsive address.
  */
 function inOrder(living: readonly ServerRecord[], known: readonly string[], { addresses, servers }: PeeringServersOptions): string[] {
   const { own, leader } = servers!

@@ -1,6 +1,7 @@
 /**
- * Buffers ACKs and NACKs while the transport is full, so that reading never waits for them. Beyond `maxOwed`, the oldest are dropped. That
- * is safe because exporters keep no state by nonce, so a later answer replaces earlier ones.
+ * Buffers ACKs and NACKs while the transport is full, so that reading from the peer never waits for them to be sent. If more than `maxOwed`
+ * are buffered, the oldest are dropped. That is safe because exporters keep no state by nonce, so a later ACK or NACK replaces earlier
+ * ones.
  */
 import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
 

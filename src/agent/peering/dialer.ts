@@ -18,13 +18,13 @@ import type { PeerTransport, Target } from './transport.ts'
 export interface DialerOptions {
   transport: PeerTransport
   clock: Clock
-  /** 0..1, for jitter. */
+  /** Returns a number between 0 and 1, for jitter. */
   random: () => number
   logger: Logger
   peer: string
   /** Addresses in the order to dial them, read before every attempt. */
   targets: () => Target[]
-  /** This server's leadership term. Nothing is dialled unless it holds. */
+  /** This server's leadership term. The dialer dials only while the term lasts. */
   term: Pick<Term, 'holds'>
   /** Called when a stream is up; returns the handler of its messages. */
   begin: (link: Link) => StreamHandler
@@ -54,9 +54,9 @@ const connectMs = 3000
 /** Delay before moving to a newly listed address, so that the initial data has been exchanged and the address list has settled. */
 const moveAfterMs = 30_000
 /**
- * When to renew a stream after the peer reported a duplicate. Consul keeps the stream of a vanished dialer for 50 s. It refuses the first
- * new stream, accepts the second, and shows the peering as FAILING once the old one has closed. Another stream after that time fixes the
- * state.
+ * Delay after which a stream is reopened if the peer has reported a duplicate stream. Consul keeps the stream of a vanished dialer for 50
+ * s. It refuses the first new stream and accepts the second, but shows the peering as FAILING once the old stream has closed. Opening
+ * another stream after that time corrects the state.
  */
 const doubledMs = 60_000
 
@@ -97,7 +97,7 @@ export class Dialer {
     if (!this.#stopped) this.#dial()
   }
 
-  /** Stops dialling. A running stream continues until it ends, or with `cancel` ends now. */
+  /** Stops dialling. A running stream is closed at once if `cancel` is set, and otherwise continues until it ends. */
   async stop({ cancel }: { cancel: boolean }): Promise<void> {
     this.#stopped = true
     this.#timer?.cancel()
@@ -125,7 +125,7 @@ export class Dialer {
     if (this.#stopped || this.#current?.link !== link) return
     this.#isDoubled = false
     this.#attempt -= 1
-    // The server has to notice the end of this stream before the next one arrives.
+    // Back off before dialling again, because the peer's server has to notice the end of this stream before the next one arrives.
     this.#reopening = 'ordinary'
     link.close({ code: grpcCodes.cancelled, message: 'the peer had two streams' })
   }
@@ -172,7 +172,8 @@ export class Dialer {
         if (!answered && !isTurnedAway) {
           this.#outage.over(target.address)
           onAnswer?.(target)
-          // An isthmus peer starts with a heartbeat that announces digest support, and needs no renewal.
+          // Only a Consul peer needs the stream to be reopened (`doubledMs`). An isthmus peer starts with a heartbeat that announces digest
+          // support.
           if (readHeartbeat(message)?.marked) this.#isDoubled = false
           if (this.#isDoubled) this.#doubledTimer = this.#options.clock.after(doubledMs, () => this.#renew(link))
         }

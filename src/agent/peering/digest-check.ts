@@ -1,8 +1,9 @@
 /**
- * Checks the peer's digests and tracks when each imported service was last confirmed, and by which evidence (mesh/peering/freshness.ts). A
- * digest has one hash per bucket of resources. It covers what was received before it on the same stream, so it is compared at once. It
- * confirms a service only once that service is stored, and as of the time of the digest request, so that network delay never makes data
- * look fresher. A bucket that differs is requested again, and resources that then arrive changed count as repairs.
+ * Checks the peer's digests, and tracks when and by which evidence each imported service was last confirmed (mesh/peering/freshness.ts). A
+ * digest has one hash for each bucket of exported resources. It covers the resources that were received before it on the same stream, so it
+ * is compared at once. It confirms a service only once that service is stored. The confirmation is dated at the digest request, so that
+ * network delay never makes data look fresher. A bucket whose hash differs is requested again, and resources that then arrive changed count
+ * as repairs.
  */
 import { freshnessLimits, type Confirmed, type Evidence } from '../../mesh/peering/freshness.ts'
 import { buckets } from '../../wire/freshness.ts'
@@ -27,8 +28,8 @@ import type { Now } from './session-state.ts'
 const firstAskMs = 10_000
 const maxAskMs = 16 * 60_000
 /**
- * Limit of the names, including those without instances, that a peer may send before its service list drops some. It exceeds twice the
- * number of services that a peer may export.
+ * Limit of the service names, including those without instances, that a peer may send before it must drop some through its service list.
+ * The limit is more than twice the number of services that a peer may export.
  */
 const maxNames = 32_768
 
@@ -48,11 +49,11 @@ export interface DigestCheck {
   resourceDigest: ResourceDigest
   /** Buckets that differed at least once on this stream. */
   buckets: Map<number, BucketState>
-  /** When the last compared digest was requested. It confirmed every bucket that is not in `buckets`. */
+  /** When the last compared digest was requested. That digest confirmed every bucket that is not in `buckets`. */
   comparedMs: number
   /**
-   * Monotonic times of the latest digest requests, by request number. The next fields are the last number, and when the next request is
-   * due.
+   * Monotonic times of the latest digest requests, by request number. `digestRequest` is the last number used, and `nextRequestMs` is when
+   * the next request is due.
    */
   requests: Map<number, number>
   digestRequest: number
@@ -126,7 +127,7 @@ export function nextDigestRequest(digestCheck: DigestCheck, now: Now): number | 
 /** When the stored state of a service was last confirmed by the peer. */
 export function confirmedOf(digestCheck: DigestCheck, id: string): Confirmed | undefined {
   const known = digestCheck.services.get(foldId(id))
-  // A digest covers the newest state, which is not stored yet.
+  // While a newer state of the service waits to be stored, digests cover that newer state and do not confirm the stored one.
   if (known === undefined || digestCheck.pending.has(foldId(id))) return known
   const agreedMs = digestCheck.buckets.get(bucketOf(typeUrls.service, id))?.agreedMs ?? digestCheck.comparedMs
   if (agreedMs < known.atMs) return known
@@ -153,7 +154,7 @@ export function taken(digestCheck: DigestCheck, item: Item, value: Uint8Array, n
   const { change, url, id } = item
   const asked = digestCheck.buckets.get(bucketOf(url, id))?.asked === true
   if (change.kind === 'service') {
-    // Earlier digests confirmed the state that is stored now. Keep that until the new state replaces it.
+    // Earlier digests confirmed the state that is stored now. Keep that confirmation until the new state is stored.
     const known = confirmedOf(digestCheck, id)
     if (known) services.set(foldId(id), known)
     pending.add(foldId(id))
@@ -167,7 +168,7 @@ export function taken(digestCheck: DigestCheck, item: Item, value: Uint8Array, n
   for (const key of services.keys()) if (!keep(key)) services.delete(key)
 }
 
-/** Records that a resource was stored, or with `ok` false that it was not. `more` means that a newer state of it is queued. */
+/** Records the outcome of storing a resource. `ok` is false if it was not stored, and `more` is true if a newer state of it is queued. */
 export function settled(digestCheck: DigestCheck, { change, url, id, freshness }: Item, ok: boolean, more: boolean): void {
   const { resourceDigest, services, pending } = digestCheck
   if (change.kind === 'service' && !more) pending.delete(foldId(id))
@@ -176,18 +177,18 @@ export function settled(digestCheck: DigestCheck, { change, url, id, freshness }
     return
   }
   if (!ok) {
-    // Drop its hash, so that the digests differ and the peer sends it again.
+    // Drop the hash of the resource that was not stored, so that the digests differ and the peer sends it again.
     if (entryOf(resourceDigest, url, id)?.hash.equals(freshness.hash)) forget(resourceDigest, url, id)
     digestCheck.agreedMs = undefined
     return
   }
   if (freshness.repairs) digestCheck.repairs += 1
   const confirmed = { atMs: freshness.takenMs, evidence: freshness.evidence }
-  // A list may have dropped the name in the meantime; then it is about to be deleted.
+  // A newer service list from the peer may have dropped this service, which is then about to be deleted.
   const kept = change.kind === 'service' && entryOf(resourceDigest, url, id) !== undefined
-  // Names from earlier streams count too, until a list drops them.
+  // Names from earlier streams also count towards `maxNames`, until a service list from the peer drops them.
   if (kept && (services.size < maxNames || services.has(foldId(id)))) services.set(foldId(id), confirmed)
-  // Without digests, one resource confirms the whole peering only when nothing else is waiting.
+  // If the peer sends no digests, a stored resource confirms all of the peer's data, but only when no other service waits to be stored.
   if (!digestCheck.confirms && pending.size === 0) digestCheck.whole = confirmed
 }
 
@@ -213,8 +214,9 @@ export function audited(digestCheck: DigestCheck, altered: readonly string[], he
 }
 
 /**
- * Compares the peer's digest with what was accepted here. Returns the buckets to request again, and the services to delete because the peer
- * has none of that name: leftovers of an earlier stream or foreign writes. A digest that answers no request of this stream is ignored.
+ * Compares the peer's digest with the resources that were accepted here. Returns the buckets to request again, and the stored services to
+ * delete because the peer has none of that name. Such services were left by an earlier stream, or written by another writer. A digest that
+ * answers no request of this stream is ignored.
  */
 export function compare(
   digestCheck: DigestCheck,

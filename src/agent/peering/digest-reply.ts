@@ -1,11 +1,15 @@
 /**
- * Decides when to send a digest of what was exported. Digests are sent only when the peer requests one, right after the exports were read
- * again from current tables (so an exporter with stale tables confirms nothing), and only once everything due was sent.
+ * Decides when to send the peer a digest (a set of hashes) of the exported resources. A digest is sent only on the peer's request, and only
+ * once all pending resources were sent. The exports are first read again from up-to-date tables, so that an exporter with stale tables
+ * confirms nothing.
  */
 import type { Now } from './session-state.ts'
 
 export interface DigestReply {
-  /** The number of the peer's latest digest request, and of the request that the running read will answer. */
+  /**
+   * The number of the peer's latest digest request. `answering` is the number of the request that the running read of the exports will
+   * answer.
+   */
   asked: number
   answering: number
   /** When the exports are read next. */
@@ -18,7 +22,7 @@ export interface DigestReply {
   lastResendMs: number
 }
 
-/** Shortest time between two reads. Also the delay after a digest was held back or resources were sent again. */
+/** Shortest time between two reads of the exports. It is also the delay after a digest was withheld or resources were resent. */
 const soonMs = 1000
 /** Minimum time between two resend requests that are honoured, because each may cover a large part of all exports. */
 const resendSpacingMs = 5000

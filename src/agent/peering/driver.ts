@@ -32,7 +32,7 @@ export interface Link {
   monitor?: Pick<SessionMonitor, 'rttMs' | 'sinceDataMs'> | undefined
 }
 
-/** Receives what happens on a stream. */
+/** Receives the events of a stream. */
 export interface StreamHandler {
   /**
    * `marked` is true if the accepted Open announced digest support (wire/freshness.ts). `sendsTerms` is true if it asked for the terms of
@@ -46,7 +46,7 @@ export interface StreamHandler {
 export interface DriverOptions {
   identity: Identity
   link: Link
-  /** This server's leadership term. The stream closes with it, so that a process that was paused does not send outdated data. */
+  /** This server's leadership term. The stream closes when the term ends, so that a process that was paused does not send outdated data. */
   term: Pick<Term, 'holds'>
   tables: Tables
   exporter: Exporter
@@ -61,14 +61,14 @@ export interface DriverOptions {
   onClosed: (status: SessionStatus) => void
 }
 
-/** An audit reads everything that was imported, so it runs at most this often. */
+/** An audit, which checks that the store still holds the imported data, reads all of that data. So it runs at most this often. */
 const auditSpacingMs = 500
 /** Log lines that one stream may cause within `noticeWindowMs`, so that a misbehaving peer cannot fill the disk. */
 const maxNotices = 20
 const noticeWindowMs = 10_000
 /**
- * CPU budget for reading one peer's messages, in ms. Storing them and updating snapshots takes about twice as much again. `perMessage`
- * accounts for the transport. `maxPause` stays far below the heartbeat timeout.
+ * CPU budget for reading one peer's messages, in ms. Storing the messages and updating snapshots takes about twice that time in addition.
+ * `perMessage` accounts for the transport. `maxPause` stays far below the heartbeat timeout.
  */
 const importTime = { burst: 3000, perSecond: 100, perMessage: 0.1, maxPause: 5000 }
 
@@ -77,7 +77,9 @@ export class SessionDriver {
   #state: ReturnType<typeof newSession>
   #timer: Timer | undefined
   #subscription: { close(): void } | undefined
-  /** Topics of the last reading, and the topics that the subscription waits on. */
+  /**
+   * The topics (names of catalog data) that the last read of the exports depended on. `#waitedOn` has those that the subscription watches.
+   */
   #topics: readonly string[] = []
   #waitedOn: readonly string[] = []
   #exported: ExportedResources | undefined
@@ -142,7 +144,7 @@ export class SessionDriver {
   #chargeImport(sinceMs: number): void {
     const { clock } = this.#options
     const nowMs = clock.monotonicMs()
-    // Cap the charge, because the process may have been suspended rather than working.
+    // Cap the time that is charged to the CPU budget, because the process may have been suspended rather than working.
     this.#importTime.charge(nowMs, Math.min(nowMs - sinceMs, importTime.burst) + importTime.perMessage)
     const waitMs = Math.min(this.#importTime.waitMs(nowMs), importTime.maxPause)
     if (waitMs === 0 || this.#throttle || this.#state.phase === 'closed') return

@@ -1,7 +1,7 @@
 /**
- * Computes from the tables what one peer may see of this cluster; services that are not exported to it are never read into it. Encoded
- * resources are reused until a revision touches their inputs. So a health flip costs reading one service and encoding one instance, however
- * many are exported.
+ * Computes from the in-memory tables what one peer may see of this cluster. Services that are not exported to the peer never enter the
+ * result. An encoded resource is reused until its inputs change. So a health change costs reading one service and encoding one instance,
+ * however many are exported.
  */
 import { selfIssued } from '../../lib/tls/self-issued.ts'
 import { limitOfPeer } from '../../mesh/config/quotas.ts'
@@ -81,12 +81,12 @@ export class Exporter {
   #made = new Map<string, Made>()
   #gateways: Reading<readonly CheckServiceNode[]> = { value: [], index: 0, topics: [] }
   readonly #shared = new SharedNodeIds()
-  /** Incremented when a node id becomes shared or stops being shared. */
+  /** Incremented when a node id starts or stops being used by several nodes (shared-node-ids.ts). */
   #sharings = 0
   /** Topics of each part of the last reading, and all of them. */
   #parts: (readonly string[])[] = []
   #topics: readonly string[] = []
-  /** For each topic, the names of the rows that depend on it. Topics that anything besides rows depends on are left out. */
+  /** For each topic, the names of the rows that depend on it. A topic is left out if anything other than rows also depends on it. */
   #rowsOf = new Map<string, string[]>()
   /** Encoded instances by service name. */
   readonly #sets = new Map<string, EncodedSet & { sharings: number }>()
@@ -252,8 +252,9 @@ export class Exporter {
   }
 
   /**
-   * Encodes a service's virtual proxy. It is sent empty if the service is not in the mesh: the list carries only plain names, so it cannot
-   * tell the peer that a proxy disappeared while no stream was up.
+   * Encodes a service's virtual proxy, the `NAME-sidecar-proxy` resource whose instances are the mesh gateways. It is sent empty if the
+   * service is not in the mesh. The service list has no proxy names, so it cannot tell the peer that a proxy disappeared while no stream
+   * was up.
    */
   #virtual(row: Row, into: Map<string, Made>): ExportedResource {
     const { name, mesh, protocol, others } = row

@@ -34,7 +34,10 @@ export function describeCertificate(pem: string): GuestCertificate {
   return descriptions.memo(pem)
 }
 
-/** Returns the stored form, or throws. An expired certificate is accepted only if it is in `stored`, so that it does not block other changes. */
+/**
+ * Validates a guest and returns the form to store, or throws. An expired certificate is accepted only if `stored` already has it, so that
+ * it does not block other changes.
+ */
 export function checkedGuest(given: Guest, stored: Guest | undefined, nowMs: number): Guest {
   const known = new Set([...(stored?.cas ?? []), ...(stored?.callers.flatMap(each => each.certificates) ?? [])])
   const checkDate = (certificate: X509Certificate, what: string) => {
@@ -59,7 +62,7 @@ export function checkedGuest(given: Guest, stored: Guest | undefined, nowMs: num
       throw refused(
         `the caller ${name} is identified by a name, which needs the partner's CA (--ca @FILE). To pin a certificate, write ${name}=@FILE`,
       )
-    // A file with a chain begins with the leaf.
+    // If the file holds a certificate chain, pin its first certificate, the leaf.
     const pins = certificates.map(text => checkDate(checkedPin(parse(text, what)[0]!, what), what))
     return { name, certificates: unique(pins), subjectAltNames: unique(subjectAltNames.map(checkedName)) }
   })

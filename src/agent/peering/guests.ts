@@ -1,4 +1,7 @@
-/** Stores guests. A guest is a peering without secrets, and with a trust bundle without roots, so no sidecar accepts a direct connection from it. */
+/**
+ * Stores guests: partners that call with client certificates and have no peering stream. A guest is stored as a peering without secrets.
+ * Its trust bundle has no roots, so no sidecar accepts a direct connection from it.
+ */
 import { MeshError } from '../../lib/errors.ts'
 import { guestNamePattern, guestTrustDomain } from '../../mesh/names/guest-names.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'

@@ -1,7 +1,7 @@
 /**
- * Checks resources received from a peer, with Consul's rules and error texts, and queues them until they are stored; only then are they
- * acknowledged. A newer state of a resource replaces the queued one, so the queue is never longer than the number of resources. A list
- * waits for everything before it, because it deletes what it does not name.
+ * Validates the resources received from a peer, with Consul's rules and error texts, and queues them until they are stored. A resource is
+ * acknowledged only once it is stored. A newer state of a resource replaces the queued one, so the queue is never longer than the number of
+ * resources. The peer's service list waits for all earlier items, because it deletes the services that it does not name.
  */
 import type { Evidence } from '../../mesh/peering/freshness.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'

@@ -1,6 +1,7 @@
 /**
- * Stores what a peer sends, under that peer only. A refusal is returned as text and sent back to the peer. Each peer has limits on what it
- * may store. Its trust domain and partition are pinned by its first bundle, and can be neither this cluster's nor another peer's.
+ * Stores the resources that a peer sends, under that peer only. If a resource is refused, the reason is returned as text and sent back to
+ * the peer. Each peer has limits on what it may store. The peer's trust domain and partition are pinned by its first trust bundle, and can
+ * be neither this cluster's nor another peer's.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -53,7 +54,7 @@ export class Importer {
   readonly #digests = new Map<string, string>()
   readonly #busy = new Set<Promise<unknown>>()
   #closed = false
-  /** Set when a new token was redeemed: the next bundle may bring another trust domain. */
+  /** Set when a new peering token was redeemed: the next trust bundle may then have another trust domain. */
   mayChangeTrustDomain = false
 
   constructor(options: ImporterOptions) {
@@ -114,7 +115,7 @@ export class Importer {
     const { catalog, peer, clock } = this.#options
     const problem = this.#overLimit(name, instances.length, bytes)
     if (problem !== undefined) return problem
-    // Reserve the room before storing, so that parallel changes do not count on it.
+    // Count the service against the peer's limits before storing it, so that concurrent changes cannot use the same room.
     const before = this.#held.get(name.toLowerCase()) ?? { instances: 0, bytes: 0 }
     this.#hold(name, Math.max(before.instances, instances.length), Math.max(before.bytes, bytes))
     try {
@@ -146,7 +147,7 @@ export class Importer {
 
   async #storeBundle({ trustDomain, rootPems, exportedPartition }: Extract<Change, { kind: 'bundle' }>): Promise<string | undefined> {
     const { tables, records, peer, ownTrustDomain } = this.#options
-    // The trust domain of a guest is only a placeholder, which its conversion replaces.
+    // Ignore the stored trust domain of a guest. It is only a placeholder, which is replaced when the guest is converted to a peer.
     const stored = tables.peering(peer).value?.guest ? undefined : tables.trustBundle(peer).value
     const partition = partitionOf(exportedPartition)
     const problem = bundleProblem(trustDomain, rootPems, {
@@ -158,7 +159,8 @@ export class Importer {
     if (exportedPartition !== '' && partitionNameProblem(exportedPartition)) return `"${clip(exportedPartition)}" is not a partition`
     if (stored && !this.mayChangeTrustDomain && partitionOf(stored.exportedPartition) !== partition)
       return `partition "${partition}" is not "${partitionOf(stored.exportedPartition)}", by which this peer is known; peer again to accept it`
-    // Whoever passes on a token can alter its partition, and operators rely on what the peering shows, so the bundle must match it.
+    // The trust bundle must have the partition that the peering shows, because operators rely on that value, and whoever passes on a
+    // peering token can alter the partition in it.
     const remote = tables.peering(peer).value?.remote
     if ((!stored || this.mayChangeTrustDomain) && (remote?.partition || remote?.datacenter) && partitionOf(remote.partition) !== partition)
       return `it is of the partition "${partition}", but the peering was made with "${clip(partitionOf(remote.partition))}"; peer again with a token as it was generated`
@@ -167,7 +169,7 @@ export class Importer {
     return undefined
   }
 
-  /** Stores the peer's server addresses. A follower sends them without a gateway offer, and the previous offer then stays. */
+  /** Stores the peer's server addresses and its gateway offer (ways.ts). A follower sends no offer, and the previous offer then stays. */
   async #storeAddresses({ addresses, offer }: Extract<Change, { kind: 'addresses' }>): Promise<string | undefined> {
     const bad = addresses.length > maxAddresses ? `${addresses.length} addresses` : addresses.find(address => !isHostPort(address))
     if (bad !== undefined) return `${clip(bad)} is not a valid peering server address`

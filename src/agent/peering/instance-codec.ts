@@ -22,7 +22,7 @@ export function toWire(instance: CheckServiceNode, sharedIds: ReadonlySet<string
       Service: service.service,
       Tags: service.tags,
       Address: service.address,
-      // Consul refuses the whole service if the meta has a key with this prefix.
+      // Leave out meta keys that start with `consul-`, because Consul would refuse the whole service.
       Meta: new Map(Object.entries(service.meta ?? {}).filter(([key]) => !key.startsWith('consul-'))),
       Port: service.port ?? 0,
       Weights: { Passing: service.weights.passing, Warning: service.weights.warning },
@@ -203,7 +203,7 @@ function problemOf(node: wire.Node, service: wire.NodeService, checks: wire.Heal
   return undefined
 }
 
-/** Adds Consul's error prefix, including its misleading wording. */
+/** Adds Consul's error prefix, although its wording is misleading. */
 function register(name: string, message: string): string {
   return `did not increment imported services count for service="${name}": ${message}`
 }

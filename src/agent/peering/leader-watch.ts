@@ -50,7 +50,10 @@ export class LeaderWatch {
     }
   }
 
-  /** Whether another server is the leader. A leader's record outlives it by seconds, so it counts only if the server accepts connections. */
+  /**
+   * Whether another server is the leader. The leader's record in the store outlives the leader by seconds, so the record counts only if
+   * that server accepts connections.
+   */
   async #isElsewhere(): Promise<boolean> {
     const { servers, transport } = this.#options
     const leader = servers?.leader

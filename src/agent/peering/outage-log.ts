@@ -1,6 +1,6 @@
 /**
- * Logs when the stream to a peer ends and when it is up again, once each. While it is down, an attempt is logged only if its address fails
- * for another cause than before.
+ * Logs once when the stream to a peer ends, and once when it is up again. While the stream is down, a failed connection attempt is logged
+ * only if its cause differs from the previous one for that address.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
@@ -10,7 +10,7 @@ import type { Status } from './session-state.ts'
 export class OutageLog {
   readonly #options: { logger: Logger; clock: Clock; peer: string }
   #downSinceMs: number | undefined
-  /** The last cause of each address. */
+  /** The cause of the last failure at each address. */
   readonly #causes = new Map<string, string>()
 
   constructor(options: { logger: Logger; clock: Clock; peer: string }) {
@@ -20,7 +20,7 @@ export class OutageLog {
   ended(address: string, { code, message }: Status): void {
     const { logger, clock, peer } = this.#options
     this.#downSinceMs ??= clock.monotonicMs()
-    // Messages of gRPC contain the time and the local port of the attempt.
+    // Strip the digits before comparing, because gRPC's messages contain the time and the local port of the attempt.
     const cause = `${code} ${message.replaceAll(/\d+/g, '')}`
     const isKnown = this.#causes.get(address) === cause
     this.#causes.set(address, cause)

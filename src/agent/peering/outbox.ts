@@ -53,7 +53,7 @@ export interface Outbox {
 
 /** Resources whose latest state was not sent yet. */
 interface Due {
-  /** Virtual proxies that are no longer exported. They are sent empty before the list. */
+  /** Virtual proxies that are no longer exported. They are sent without instances, before the service list. */
   retracted: Set<string>
   list: boolean
   services: Set<string>
@@ -106,7 +106,7 @@ function findDue(outbox: Outbox): void {
   due.retracted.clear()
   for (const id of sent.keys()) {
     if (exported.services.has(id)) continue
-    // Plain services need no message: the list deletes them.
+    // An ordinary service needs no message of its own, because the peer deletes it when the service list no longer names it.
     if (id.endsWith(sidecarSuffix)) due.retracted.add(id)
     else dropSent(outbox, id)
   }
@@ -136,7 +136,7 @@ export function subscribe(
   const url = request.ResourceURL
   if (!isTypeUrl(url)) return { fatal: `subscription request to unknown resource URL: ${url.slice(0, 256)}` }
   if (outbox.subscribed.has(url)) return 'answered'
-  // The list is sent to subscribers of services whether they asked for it or not. Accept its acknowledgement without a subscription.
+  // The service list is sent to every subscriber of services, so accept its ACK even without a subscription to the list.
   if (url === typeUrls.list && request.ResponseNonce !== '' && outbox.subscribed.has(typeUrls.service)) return 'answered'
   if (request.ResponseNonce !== '') return { fatal: 'initial subscription requests for a resource type must not contain a nonce' }
   if (request.Error) return { fatal: 'initial subscription request for a resource type must not contain an error' }
@@ -148,8 +148,8 @@ export function subscribe(
 }
 
 /**
- * Returns the messages that can be sent now. `listSent` is set when the list of names is among them, `complete` when the peer has then been
- * sent everything exported to it.
+ * Returns the messages that can be sent now. `listSent` is true if the service list is among them. `complete` is true if, with these
+ * messages, the peer has been sent everything that is exported to it.
  */
 export function flush(outbox: Outbox): { messages: ReplicationMessage[]; listSent: boolean; complete: boolean } {
   const messages: ReplicationMessage[] = []
@@ -162,7 +162,8 @@ export function flush(outbox: Outbox): { messages: ReplicationMessage[]; listSen
     if (fits) outbox.oversized.delete(id)
     else outbox.oversized.set(id, resource.value.length)
     sent.set(id, resource.value)
-    // Only a service can be sent empty: that hides its instances and keeps its name. An empty list would delete everything.
+    // An oversized service is sent without instances, which keeps its name. Other oversized resources are not sent at all: an empty service
+    // list would delete all services.
     if (!fits && url !== typeUrls.service) return true
     const value = fits ? resource.value : noInstances.value
     outbox.nonce += 1
@@ -188,8 +189,9 @@ export function flush(outbox: Outbox): { messages: ReplicationMessage[]; listSen
 }
 
 /**
- * Sends the resources in these buckets again, deletions included, because the peer's hashes differ. Services that the peer holds without
- * having been sent them are removed by the list, or, if they are the virtual proxy of a listed name, by sending them empty.
+ * Resends the resources in the `wanted` buckets, deletions included, because the peer's hashes differ. The peer may also hold services that
+ * it was never sent. The service list removes those, except for the virtual proxy of a listed service, which is removed by sending it
+ * empty.
  */
 export function sendAgain(outbox: Outbox, wanted: readonly number[]): void {
   const { sent } = outbox

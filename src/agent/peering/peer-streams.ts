@@ -146,8 +146,9 @@ export class PeerStreams {
   #targets(peering: Peering, secrets: DialerSecrets): Target[] {
     const current = this.#options.tables.peeringById(peering.id) ?? peering
     const { tables } = this.#options
-    // The record has the roots of the token until a trust bundle replaces them, so a root that the peer has dropped verifies no server. A peering
-    // that began in plaintext thus changes to TLS, as in Consul: addresses received later are TLS addresses.
+    // The peering has the CA roots of the peering token until a trust bundle replaces them, so a root that the peer has dropped no longer
+    // verifies its servers. A peering that began in plaintext then changes to TLS, as in Consul: the addresses that arrive later are TLS
+    // addresses.
     const { serverName, addresses } = dialledServers(current)
     const caPems = serverName === '' ? secrets.tokenCa : (current.peerCaPems ?? secrets.tokenCa)
     const { manualServerAddresses: manual = [], formerServerAddresses: former = [] } = current as StoredPeering
@@ -171,7 +172,7 @@ export class PeerStreams {
   }
 }
 
-/** True for the side that redeemed a token. */
+/** True if this cluster redeemed the peering token, and so dials the peer. */
 export function isDialer(peering: Peering): boolean {
   return (peering.peerId ?? '') !== ''
 }

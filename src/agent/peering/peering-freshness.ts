@@ -41,7 +41,7 @@ export function setFreshness(status: SessionStatus | undefined, id: string, nowM
   return judgeFreshness({ ...facts, stream: streamOf(status) }, nowMs)
 }
 
-/** Freshness of each service. The older of the service and its virtual proxies counts. */
+/** Returns the freshness of each service. If a service and its virtual proxies differ in age, the greater age applies. */
 export function importedFreshness(status: SessionStatus | undefined, names: readonly string[], nowMs: number): ImportedFreshness[] {
   return names.map(service => {
     const plain = setFreshness(status, service, nowMs)

@@ -32,13 +32,13 @@ export interface LiveOptions {
 
 /** Facts from a dialer's Open message. */
 export interface OpenedStream {
-  /** Whether this is the first stream after a token was redeemed. */
+  /** Whether this is the first stream after a peering token was redeemed. */
   anew: boolean
   /** The leadership term in the dialer's cluster; 0 if unknown. */
   term: number
 }
 
-/** Show ESTABLISHING for at least this long after an establish, because API clients wait for that state. */
+/** After an establish request, the peering shows ESTABLISHING for at least this long, because API clients wait for that state. */
 const establishingMs = 60
 /** A stream that received nothing for this long may be replaced by a new one of the same dialer. Heartbeats come every 15 s. */
 const presumedDeadMs = 20_000

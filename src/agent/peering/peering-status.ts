@@ -113,7 +113,10 @@ export class PeeringStatus {
     })
   }
 
-  /** Converts a stored peering to its API form. The terms of shares are left out, because they are large and require `mesh:read`. */
+  /**
+   * Converts a stored peering to its API form. The terms (what the peer has reported about its shares with this cluster) are left out,
+   * because they are large and require `mesh:read`.
+   */
   #seen({ terms: _terms, guest, ...peering }: StoredPeering): Peering {
     if (guest)
       return { ...peering, isGuest: true, state: hasEnded(peering) ? peering.state : 'ACTIVE', streamStatus: streamStatusOf(undefined) }

@@ -50,7 +50,7 @@ import { partitionOf } from '../../mesh/names/partition-name.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'
 import { markConverting, putGuest, refuseGuest } from './guests.ts'
 
-/** With `servers`, this server is the leader between `start` and `halt`. Without, it always is. */
+/** If `servers` is set, this server is the leader between the calls of `start` and `halt`. Otherwise it is always the leader. */
 export interface PeeringsOptions extends PeeringServersOptions {
   store: Store
   ca: Pick<CertificateAuthority, 'trustDomain' | 'roots'>
@@ -59,14 +59,14 @@ export interface PeeringsOptions extends PeeringServersOptions {
   locality?: Locality | undefined
   clock: Clock
   logger: Logger
-  /** Set only for the default partition, which also reports the series of all other partitions. */
+  /** Set only for the default partition, which also reports the metrics of all other partitions. */
   metrics?: Registry | undefined
   enabled: PeeringSwitches
   allowPlaintext: boolean
   importLimits?: ImportLimits
   /** Default: gRPC. */
   transport?: PeerTransport
-  /** 0..1, for jitter. */
+  /** Returns a number between 0 and 1, for jitter. */
   random?: () => number
 }
 
@@ -153,7 +153,10 @@ export class Peerings {
     return [...this.#view.conditions(), ...ofOthers]
   }
 
-  /** A single server with a local store is always the leader, in one endless term. Returns undefined if servers share the store. */
+  /**
+   * Creates the streams of a single server with a local store, whose leadership term never ends. Returns undefined if servers share the
+   * store.
+   */
   #streamsWithoutTerm(): PeerStreams | undefined {
     const { servers, store } = this.#options
     return servers ? undefined : this.#streamsOf({ holds: true, number: 0, store })
@@ -258,7 +261,9 @@ export class Peerings {
     await this.#locks.run(name, () => putGuest({ created: newPeering(name, meta), guest, cas, nowMs }, this.#records))
   }
 
-  /** With `convertsGuest`, the name belongs to a guest, which becomes a peer once the token is used. */
+  /**
+   * Generates a peering token. With `convertsGuest`, the peer's name belongs to a guest, which becomes a peer once the token is redeemed.
+   */
   async generateToken(request: GenerateTokenRequest, { convertsGuest = false } = {}): Promise<string> {
     const { tables, ca, datacenter } = this.#options
     checkTokenRequest(request, this.#options.enabled)
@@ -331,7 +336,8 @@ export class Peerings {
     if (existing && !isDialer(existing)) {
       throw invalid(`cannot create peering with name: "${name}"; there is an existing peering expecting to be dialed`)
     }
-    // Store the fields of the token even if its secret is then refused, as Consul does. A running peering is not changed by a bad token.
+    // As in Consul, a new peering is stored with the token's fields even if the peer then refuses the token's secret. An existing peering
+    // is not changed by a bad token.
     const fields = { ...fieldsOf(token), meta: meta ?? existing?.meta }
     const id = existing?.id ?? randomUUID()
     const secrets: DialerSecrets = { role: 'dialer', tokenCa: token.ca.map(withNewline) }
@@ -436,7 +442,8 @@ export class Peerings {
   async #forgetImports(name: string): Promise<void> {
     await this.#streams.catalog.purgeImported(name)
     await this.#records.remove(keys.trustBundle(name))
-    // The trust domain is free again. Peers whose bundle was refused for it must reconnect, because nothing is sent twice on one stream.
+    // The peer's trust domain is free again. Peers whose trust bundle was refused for using it must reconnect, because they do not send a
+    // bundle twice on one stream.
     for (const live of this.#streams.all()) if (live.status?.refusedBundle !== undefined) live.leave()
   }
 

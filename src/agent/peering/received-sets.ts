@@ -54,7 +54,7 @@ export class ReceivedSets {
     }
     const fields = { read: 0 }
     const read = fromWire(decodeBounded(ExportedService, value, maxReads, fields).Nodes, id, peerName)
-    // With duplicates the instances cannot be matched to their offsets, so do not remember the set.
+    // If the message has duplicate instances, they cannot be matched to their offsets, so do not cache this service.
     if (read.ok && ends && read.value.length === ends.length) {
       this.#keep(key, { id, value, ends, instances: read.value, keys: new Set(read.value.map(keyOf)), fields: fields.read })
     }

@@ -13,8 +13,8 @@ export interface ResourceHash {
   id: string
   hash: Buffer
   /**
-   * Whether the resource was sent empty, which deletes it. The entry stays until a list drops the name, so that a lost deletion is noticed,
-   * too.
+   * Whether the resource was sent empty, which deletes it. The entry stays until the service list drops the name, so that a lost deletion
+   * is noticed, too.
    */
   empty: boolean
 }
@@ -85,7 +85,7 @@ export function forget(resourceDigest: ResourceDigest, url: string, id: string):
   resourceDigest.changed.add(bucket)
 }
 
-/** Drops the services that a list does not name. */
+/** Drops the services that the list of exported services does not name. */
 export function applyList(resourceDigest: ResourceDigest, keep: (id: string) => boolean): void {
   for (const [bucket, entries] of resourceDigest.buckets) {
     if (bucket >= serviceBuckets) continue
@@ -98,7 +98,9 @@ export function applyList(resourceDigest: ResourceDigest, keep: (id: string) => 
   }
 }
 
-/** Tests whether a service stays when a list holds these names: under its own name, or as the virtual proxy of one. */
+/**
+ * Returns a test for whether a resource id survives a service list with these names: it must be a listed name, or the virtual proxy of one.
+ */
 export function keptBy(names: readonly string[]): (id: string) => boolean {
   const listed = new Set(names.map(foldId))
   return id => {

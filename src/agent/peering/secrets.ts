@@ -1,7 +1,7 @@
 /**
- * Secrets of a peering and how they change. An acceptor stores only digests: a secret is shown once, in a token or an answer, and only
- * compared afterwards. The active secret stays valid until the new pending one is used, because a Consul dialer that re-established first
- * reconnects with the old one.
+ * The secrets of a peering, and how they change. An acceptor stores only digests: a secret is shown once, in the peering token or in the
+ * response to the secret exchange, and is only compared afterwards. The active secret stays valid until the new pending one is used,
+ * because after a peering is established again, a Consul dialer first reconnects with the old secret.
  */
 import { createHash, randomUUID, timingSafeEqual } from 'node:crypto'
 import * as z from 'zod'

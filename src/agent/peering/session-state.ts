@@ -56,7 +56,7 @@ export interface SessionStatus {
   lastNack: { atMs: number; url: string; message: string } | undefined
   /** The last refusal of a peer's resource; cleared when that resource is accepted. */
   lastRefusal: { atMs: number; url: string; id: string; message: string } | undefined
-  /** Why the peer's trust bundle is refused, while it is. */
+  /** Why the peer's trust bundle is currently refused; undefined if it is not refused. */
   refusedBundle: string | undefined
   /** The last trust bundle of this cluster that the peer has acknowledged, encoded. */
   acknowledgedBundle?: Uint8Array | undefined
@@ -85,7 +85,7 @@ export interface SessionState {
 }
 
 export type Event =
-  /** The stream is up. For acceptors: the Open was accepted, and `marked` if the dialer supports digests. */
+  /** The stream is up. For an acceptor, this means that the Open was accepted; `marked` is then true if the dialer supports digests. */
   | { type: 'opened'; marked?: boolean }
   | { type: 'message'; message: ReplicationMessage }
   /** The exported resources changed. */
@@ -94,7 +94,7 @@ export type Event =
   | { type: 'exports-read'; exported: ExportedResources }
   /**
    * The result of an audit of the store, as lower-case names: `held` are the peer's services in the store, and `altered` those that differ
-   * from what was written. It precedes a message with a digest. Without it, digests are compared with what was written.
+   * from what was written. This event precedes a message with a digest. Without an audit, the digest is compared with what was written.
    */
   | { type: 'audited'; altered: readonly string[]; held: readonly string[] }
   | { type: 'stored'; ticket: number; error?: string }
@@ -183,8 +183,8 @@ export function followClock(status: SessionStatus, { monoMs, wallMs }: Now): voi
 }
 
 /**
- * Estimates the peer's clock skew. The peer read its clock at some time since the request, and the smallest possible skew is used, so that
- * a slow link does not look like skew.
+ * Estimates the peer's clock skew. The peer read its clock at some time between the request and now. The smallest skew that fits this
+ * interval is used, so that a slow link does not look like skew.
  */
 export function compareClocks(status: SessionStatus, peerMs: number | undefined, requestedMs: number | undefined, now: Now): void {
   if (peerMs === undefined || requestedMs === undefined) return

@@ -77,7 +77,7 @@ export function step(state: SessionState, event: Event, now: Now): [SessionState
   }
   state.status.storing = state.phase === 'open' && isBusy(state)
   const holding = isFull(state.importQueue)
-  // The peer's heartbeats were unread while reading was paused.
+  // Restart the silence timeout when reading resumes, because the peer's heartbeats were not read during the pause.
   if (state.holding && !holding) state.silentSinceMs = now.monoMs
   state.holding = holding
   if (state.untakenSinceMs === Infinity && effects.some(effect => effect.type === 'send')) state.untakenSinceMs = now.monoMs
@@ -196,7 +196,7 @@ function receiveRequest(state: SessionState, request: ReplicationMessage_Request
       fields: { resourceUrl: url, nonce: clip(request.ResponseNonce), code: request.Error.code, error: message },
     })
   } else {
-    // An acknowledgement names only the type of its resource. For types with a single resource, that resource is now accepted.
+    // An ACK names only the type of its resource. For types with a single resource, that resource is now accepted.
     if (state.status.lastNack?.url === request.ResourceURL) state.status.lastNack = undefined
     if (request.ResourceURL === typeUrls.bundle && request.ResponseNonce === state.outbox.bundleNonce)
       state.status.acknowledgedBundle = state.outbox.sent[typeUrls.bundle].get(resourceIds.bundle) ?? state.status.acknowledgedBundle

@@ -14,7 +14,7 @@ import { keepWatching } from '../store/keep-watching.ts'
 import type { Store, Watch } from '../store/store.ts'
 import type { Term } from '../store/leader-election.ts'
 
-/** The write interval plus the digest interval must stay below the time for which data counts as fresh. */
+/** This interval plus the digest interval must stay below the age up to which imported data counts as fresh. */
 const writeEveryMs = 10_000
 
 const age = z.number().nonnegative()
@@ -115,7 +115,8 @@ export class SharedFreshness {
     const { clock, store } = this.#options
     const { success, data } = Report.safeParse(JSON.parse(Buffer.from(value).toString()))
     if (!success) return
-    // A server that was cut off from the store gets the record late. Any other difference is the skew of the two clocks.
+    // A server that was cut off from the store gets the record late, by at most the store's lag. Any further difference from `writtenMs` is
+    // skew between the clocks of this server and the leader.
     const lateMs = Math.max(0, Math.min(clock.nowMs() - data.writtenMs, store.lagMs))
     this.#report = { peers: data.peers, atMs: clock.monotonicMs() - lateMs }
   }

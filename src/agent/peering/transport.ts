@@ -107,7 +107,7 @@ export const grpcTransport: PeerTransport = {
     const connecting = target.connectMs === undefined ? undefined : giveUpAfter(target.connectMs)
     client.waitForReady(Infinity, () => {
       connecting?.cancel()
-      // grpc-js reports a connection just before it stores it.
+      // grpc-js reports a connection just before it stores it, so attach the monitor in a microtask.
       queueMicrotask(() => (link.monitor = monitorDialled(client, connecting && failoverMs)))
     })
     const link: Link = {

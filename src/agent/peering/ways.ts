@@ -1,7 +1,7 @@
 /**
- * Tracks whether calls between two clusters go directly, or over reverse sessions that the dialing cluster's gateways open. The gateways of
- * the cluster that generated the token detect this and report it. The peering stores the result, so that it survives an outage of the link
- * or of a gateway. Calls from the dialing cluster are always direct.
+ * Tracks whether calls between two clusters go directly, or over reverse sessions: connections that the dialing cluster's gateways open in
+ * order to receive calls. The gateways of the cluster that generated the peering token detect which way works, and report it. The peering
+ * stores the result, so that it survives an outage of the link or of a gateway. Calls from the dialing cluster are always direct.
  */
 import { hostPort, isLoopbackHost, isPrivateAddress, splitHostPort } from '../../lib/net/address.ts'
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
@@ -19,8 +19,8 @@ export interface WayReport {
 }
 
 /**
- * Stores a gateway's report. While one healthy gateway reaches the peer directly, other gateways cannot switch all sidecars to reverse
- * sessions.
+ * Stores a gateway's report of how it reaches the peer. While one healthy gateway reaches the peer directly, the reports of other gateways
+ * cannot switch all sidecars to reverse sessions.
  */
 export async function noteWay({ peer, way, gateway }: WayReport, records: PeeringRecords, tables: Tables): Promise<void> {
   const serves = (name: string) =>
@@ -63,7 +63,8 @@ export function waysOf({ found, offer }: StoredPeering, tables: Tables): Peering
 /** Returns notes for the operator if the addresses of a token cannot be dialled from another network. */
 export function tokenNotes(addresses: readonly string[]): string[] {
   const hosts = addresses.map(each => splitHostPort(each)?.host ?? '')
-  // Clusters on one host are only for trying things out, and establishing from another host fails with a clear error.
+  // Give no note if all addresses are loopback: such a cluster is only for trying things out, and establishing the peering from another
+  // host fails with a clear error.
   if (hosts.every(isLoopbackHost) || !hosts.every(host => isLoopbackHost(host) || isPrivateAddress(host))) return []
   return [
     `this token has only private addresses (${addresses.join(', ')}), so it works only for a peer that can reach them`,

@@ -43,7 +43,8 @@ export function capturedAddresses(builder: SnapshotBuilder, { tables }: Snapshot
       .filter(each => !isTerminating(each) && hasVerifiedAddress(each))
       .map(each => ({ service, key: addressOfApp(each), isDown: isDown(servingStatus(each)), since: each.service.createIndex })),
   )
-  // The oldest instance keeps an address. Healthy instances win over failed ones, whose address may have been reassigned.
+  // If several instances have the same address, a healthy one wins over a failed one, whose address may have been reassigned. Among equals,
+  // the oldest wins.
   claims.sort((a, b) => Number(b.isDown) - Number(a.isDown) || b.since - a.since)
   for (const { key, service } of claims) captured.set(key, { service })
   // If several entries have the same address, the oldest entry wins.
@@ -84,7 +85,7 @@ export function addCaptured(
     partition: tables.partitionName,
     sni: external ? destinationSni(external, sni) : sni,
     protocol: builder.read(tables.protocol(service)),
-    // Members of a database cluster dial each other before they pass their checks.
+    // Mark all instances as healthy, because the members of a database cluster dial each other before they pass their checks.
     endpoints: external ? endpoints : endpoints.map(each => Object.assign({}, each, { healthy: true })),
   }
   return addDirectUpstream(direct, caller, builder, context)

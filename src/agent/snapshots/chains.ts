@@ -1,7 +1,7 @@
 /**
- * Adds the upstreams in the local cluster to a proxy's snapshot. If the discovery chain leads to a single target without looking at
- * requests, a plain upstream is sent, which is cheapest for the proxy; otherwise the chain and its targets. A service in another partition
- * has the chain of that partition.
+ * Adds the upstreams in the local cluster to a proxy's snapshot. If the discovery chain leads to a single target without inspecting
+ * requests, the proxy gets a plain upstream, which is cheapest for it. Otherwise it gets the chain and its targets. A service in another
+ * partition uses the chain of that partition.
  */
 import type { ChainNode, ChainTarget, DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
 import { names, type ChainResource, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
@@ -27,7 +27,8 @@ export function addLocalUpstream(dialled: Dialled, builder: SnapshotBuilder, con
   const chain = chainOf(dialled, builder, context)
   if (chain !== undefined) addChain(chain, listen, dialled, builder, context)
   else {
-    // If the entries make no valid chain, the upstream has no targets: the app gets an error instead of another service.
+    // If the config entries compile to no valid chain, the upstream has no targets, so the app gets an error and never reaches another
+    // service.
     builder.add('upstream', service, {
       service,
       peer: '',
@@ -98,7 +99,7 @@ function addTargets(
         ...(requestTimeoutMs ? { requestTimeoutMs: Math.max(0, requestTimeoutMs) } : {}),
       })
     }
-    // A name that leads to a peer has no listener until it is imported, like an upstream of that peer.
+    // If the chain leads to a peer's service, it has no listener until that service is imported, like an upstream that names the peer.
     return
   }
   const targets: Record<string, string> = {}

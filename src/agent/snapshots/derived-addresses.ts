@@ -37,7 +37,7 @@ export function derivedOwner(address: string, builder: SnapshotBuilder, { tables
       .filter(name => addressOf(name) === address && isCallable(name.service))
   })
   if (owners.length === 1) return owners[0]
-  // Only an address without an owner is searched again after each change of the catalog.
+  // The snapshot depends on the whole catalog scan only if the address has no single owner. It is then searched again after each change.
   builder.read(scan.finish())
   return undefined
 }

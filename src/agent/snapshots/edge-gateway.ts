@@ -59,7 +59,8 @@ export function addEdgeGateway(instance: CheckServiceNode, builder: SnapshotBuil
 }
 
 function listenersOfIngress(entry: IngressGateway, builder: SnapshotBuilder, { tables }: SnapshotContext): EdgeListener[] {
-  // A separate part avoids a full rebuild: every new instance touches the list of services, but few change the names in it.
+  // Build the names in a separate snapshot part, to avoid a full rebuild: every new instance touches the list of services, but few change
+  // the names in it.
   const services = () =>
     builder.part(part => [...part.read(tables.services()).keys()].filter(name => part.read(tables.connectInstances(name)).length > 0))
   return ingressListeners(entry, { ...edgeSources(tables, builder), services })

@@ -69,8 +69,8 @@ export function peerRoutesOf(service: string, builder: SnapshotBuilder, context:
 }
 
 /**
- * Describes the exports to each peer or partition that the service's intentions name, but to which the service is not exported under its
- * own name. The exported names are sent to the sidecar only as digests.
+ * Considers each peer or partition that the service's intentions name, but to which the service is not exported under its own name. Returns
+ * the names that are exported to each of them. The sidecar gets these names only as digests.
  */
 export function sidecarExports(service: string, builder: SnapshotBuilder, context: SnapshotContext): Self['consumerExports'] {
   const { tables } = context

@@ -87,7 +87,8 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
     expose: [],
     defaultAction: 'deny',
     inboundPeers: [],
-    // Only maintenance drains. A gateway starts critical, until its own check has seen it listen, and nothing else could take over.
+    // A gateway drains only in maintenance mode, not when it is critical: it starts critical, until its own check has seen it listen, and
+    // nothing else could take over.
     draining: aggregateStatus(instance.checks) === 'maintenance',
     maxInboundConnections: 0,
     ...(peerLimits && { peerLimits }),
@@ -149,7 +150,7 @@ function addOwnServices(instance: CheckServiceNode, builder: SnapshotBuilder, co
 
 function addInternal(service: string, sni: string, builder: SnapshotBuilder, { tables }: SnapshotContext): void {
   const { instances } = nameOwner(builder.read(tables.connectInstances(service)))
-  // Serve a name only while it has mesh instances.
+  // The gateway serves a service's SNI only while the service has mesh instances.
   if (instances.length === 0) return
   const endpoints = names.upstream(service, '')
   builder.add('endpoints', endpoints, lanEndpoints(instances))
@@ -183,8 +184,8 @@ function addExported(
       context,
     )
   }
-  // A gateway always terminates the TLS of guests (partners that call with client certificates). Asking whether a guest is among the
-  // consumers would read every peering.
+  // A gateway always terminates the TLS of guests (partners that call with client certificates). So add the routing whenever the mesh entry
+  // configures guests: checking whether a guest consumes this service would read every peering.
   if (isHttpLike(chain.protocol) && builder.read(tables.configEntry('mesh', 'mesh'))?.guests) addRouting()
   if (!readsRequests(chain) && !(isHttpLike(chain.protocol) && isAsked(instance))) {
     const endpoints = passedEndpoints(chain, builder, context)
@@ -240,7 +241,7 @@ function addImported(peer: string, services: readonly string[], builder: Snapsho
   const { tables } = context
   for (const service of services) builder.part(part => addImportedService(service, peer, part, context))
   builder.part(part => {
-    // Each service in the mesh of a peer lists all of its gateways.
+    // Any mesh service of the peer lists all of the peer's gateways, so the first one is enough.
     const first = services.find(service => part.read(tables.connectInstances(service, peer)).length > 0)
     const gateways = first === undefined ? [] : wanEndpoints(tables.connectInstances(first, peer).value).endpoints
     const peering = part.read(tables.peering(peer))
@@ -255,7 +256,7 @@ function addImportedService(service: string, peer: string, builder: SnapshotBuil
   const endpoints = names.upstream(service, peer)
   const theirs = wanEndpoints(instances)
   builder.add('endpoints', endpoints, hasNoInstance(service, peer, builder, context) ? allDown(theirs) : theirs)
-  // Named after the service, so that the plan sees two services that claim the same SNI and refuses both.
+  // Name the resource after the service and not the SNI, so that the gateway notices two services that claim the same SNI and refuses both.
   builder.add('imported', endpoints, { sni: meta.sni[0]!, service, peer, endpoints, ...requestsOf(meta) })
 }
 

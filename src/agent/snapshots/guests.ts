@@ -1,4 +1,7 @@
-/** The resources with which a mesh gateway serves guests. Sidecars get only a guest's trust domain, which has no roots. */
+/**
+ * The resources with which a mesh gateway serves guests (partners that call with client certificates). Sidecars get only a guest's trust
+ * domain, which has no roots.
+ */
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import { guestTrustDomain } from '../../mesh/names/guest-names.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
@@ -21,6 +24,6 @@ export function guestSettingsOf(builder: SnapshotBuilder, { tables, ca }: Snapsh
       ? { guests: { domain, certificate: { source: 'files', name, certFile: entry.certificate, keyFile: entry.privateKey } } }
       : {}
   }
-  // A gateway must not get a certificate that passes for that of a server.
+  // Serve no guests if the wildcard name would match a server's name, because the gateway could then impersonate a server.
   return ca.namesServer?.(`*.${domain}`) ? {} : { guests: { domain, certificate: { source: 'mesh' } }, dnsNames: [`*.${domain}`] }
 }

@@ -1,7 +1,8 @@
 /**
- * Collects the host names of imported services that a sidecar resolves. In a pod, local Kubernetes Services win over patterns, whether or
- * not they have a ready pod: two clusters often have the same pod host names, and a local broker that restarts must not be replaced by the
- * peer's. A Service of the type ExternalName is a further host of the mesh name or imported host that it leads to.
+ * Collects the host names of imported services that a sidecar resolves. In a pod, the name of a local Kubernetes Service takes precedence
+ * over an imported host pattern, even if the Service has no ready pod. Two clusters often have the same pod host names, and calls to a
+ * local broker that restarts must not go to the peer's broker. A Service of the type ExternalName becomes an alias of the mesh name or
+ * imported host that it points to.
  */
 import { domainOf, serviceOfHost, type ImportedHost } from '../../mesh/names/imported-hosts.ts'
 import { importedHosts } from '../../mesh/authorization/imports.ts'
@@ -18,7 +19,7 @@ export function hostNamesOf(sidecar: Pick<NodeService, 'meta' | 'proxy'>, reads:
   const aliases = sidecar.meta?.[podMeta.uid] ? reads.read(tables.externalNames()).flatMap(each => aliasesOf(each, sidecar, imported)) : []
   if (aliases.length === 0) return imported
   const localHosts = imported.localHosts?.filter(host => !aliases.some(each => each.host === host))
-  // The first exact host wins, so a namespace cannot redirect a host that the operator has imported.
+  // List the ExternalName aliases last. The first exact match wins, so an alias cannot redirect a host that the operator has imported.
   return { importedHosts: [...(imported.importedHosts ?? []), ...aliases], ...(localHosts?.length && { localHosts }) }
 }
 
@@ -43,7 +44,7 @@ function importedNames(meta: NodeService['meta'], reads: ReadSet, tables: Source
   if (all.length === 0) return {}
   if (!meta?.[podMeta.uid] || all.every(each => domainOf(each) === each.host)) return { importedHosts: all }
   const local = new Set(reads.read(tables.clusterIps()).flatMap(each => each.hosts))
-  // The pods of a Service are named one label below it.
+  // Drop a pattern whose domain is a local Service, because the host names of that Service's pods are one label below its name.
   const hosts = all.filter(each => domainOf(each) === each.host || !local.has(domainOf(each)))
   const localHosts = [...local].filter(host => serviceOfHost(hosts, host)?.isPattern).sort()
   return { importedHosts: hosts, ...(localHosts.length > 0 && { localHosts }) }

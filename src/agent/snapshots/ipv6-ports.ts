@@ -5,14 +5,14 @@
 import type { CheckServiceNode, NodeService } from '../../mesh/catalog/service.ts'
 import type { SnapshotContext } from './snapshot-builder.ts'
 
-/** The owner is the id of an app, or empty for the port of an upstream. */
+/** A port and its owner. The owner is the service id of an app, or empty for the port of an upstream. */
 type Claim = [port: number | undefined, owner: string]
 
 const claimsByList = new WeakMap<readonly NodeService[], Claim[]>()
 
 /**
- * This read is deliberately not recorded as a dependency, or each registration would wake all sidecars of its node. The result matters only
- * while the app is down, and a change of the app's health rebuilds the sidecar's `self` resource anyway.
+ * The read of the node's services is deliberately not recorded as a dependency, or each registration would wake all sidecars of its node.
+ * The result matters only while the app is down, and a change of the app's health rebuilds the sidecar's `self` resource anyway.
  */
 export function ipv6PortsOfOthers({ node, service }: CheckServiceNode, ports: number[], tables: SnapshotContext['tables']): number[] {
   const services = tables.nodeServices(node.node).value?.services ?? []

@@ -1,6 +1,6 @@
 /**
- * Collects the ACL rules that a proxy's token lacks, and for lack of which data is left out of its snapshot. The proxy gets the rules in
- * its `self` resource, and warns about them.
+ * Collects the ACL rules that a proxy's token lacks, if their absence leaves data out of its snapshot. The proxy gets these rules in its
+ * `self` resource, and warns about them.
  */
 import { hash } from 'node:crypto'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'

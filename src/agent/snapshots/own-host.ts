@@ -72,7 +72,8 @@ export class OwnHost {
     const draining = isSidecar
       ? isDraining(instance, self.service, new SnapshotBuilder(), this.#tables)
       : aggregateStatus(instance.checks) === 'maintenance'
-    // A proxy of this host may still be running for an earlier registration of the id.
+    // Keep the app's address if the id is now registered for a proxy on another host. A proxy of this host may still be running for an
+    // earlier registration of that id.
     const app = isSidecar && !instance.service.runsElsewhere ? appOf(instance.service, self.app?.sourceAddress) : self.app
     const refusesCallers = isSidecar && draining && this.#isFailing(self.serviceId)
     const isSame = draining === self.draining && !refusesCallers && !self.deregistered && JSON.stringify(app) === JSON.stringify(self.app)
@@ -84,7 +85,10 @@ export class OwnHost {
     return isSame ? self : { ...registered, ...health }
   }
 
-  /** Maintenance is no failure: the app can still serve callers that have not heard of it. */
+  /**
+   * Whether a check of the instance is critical. Maintenance mode does not count, because the app can still serve callers that have not
+   * learned of it yet.
+   */
   #isFailing(serviceId: string): boolean {
     return this.#instanceOf(serviceId)?.checks.some(each => aggregateStatus([each]) === 'critical') === true
   }

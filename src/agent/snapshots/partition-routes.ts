@@ -19,7 +19,7 @@ import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './sn
 
 type TargetTables = Pick<ForeignTables, 'connectInstances' | 'protocol'>
 
-/** The names of the other partitions. Only for decisions: a snapshot must not show them. */
+/** Returns the names of the other partitions. Use them only for decisions: a snapshot must not reveal them. */
 export function otherPartitions(builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
   const all = builder.read(tables.foreign(defaultPartition).read(each => each.partitions())).map(({ name }) => name)
   return [defaultPartition, ...all].filter(name => name !== tables.partitionName)

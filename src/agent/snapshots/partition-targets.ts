@@ -20,13 +20,19 @@ export type PartitionTarget = Pick<
   'service' | 'peer' | 'partition' | 'throughGateways' | 'sni' | 'spiffeIds' | 'endpoints'
 >
 
-/** A target without endpoints. It is the same whether the service is not exported, or it or its partition does not exist. */
+/**
+ * Returns a target without endpoints. The result is the same for a service that is not exported, and for a service or partition that does
+ * not exist.
+ */
 export function closedTarget(service: string, partition: string, { datacenter, ca: { trustDomain } }: SnapshotContext): PartitionTarget {
   const spiffeIds = [serviceId(trustDomain, datacenter, service, partition)]
   return { service, peer: '', partition, sni: internalSni(service, datacenter, trustDomain, partition), spiffeIds, endpoints: '' }
 }
 
-/** The target to which the resolver of the other partition leads a name. Routers and splitters there do not apply. */
+/**
+ * Returns the target that the other partition's service-resolver selects for a service. That partition's routers and splitters do not
+ * apply.
+ */
 export function resolvedTarget(
   service: string,
   partition: string,

@@ -43,7 +43,8 @@ export interface ClusterAddresses {
 
 const noAddresses: ClusterAddresses = { ports: new Map(), podRanges: [], captured: { addresses: [] } }
 /**
- * Cache by the tables of a partition, then by namespace for sidecars that get host names. All transparent sidecars use the key `undefined`.
+ * Cached addresses, keyed by the tables of a partition, and then by namespace for sidecars that get host names. All transparent sidecars
+ * use the key `undefined`.
  */
 const sharedAddresses = new WeakMap<object, Map<string | undefined, Reading<ClusterAddresses>>>()
 

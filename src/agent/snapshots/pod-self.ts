@@ -29,8 +29,8 @@ export function withPod(self: Self, instance: CheckServiceNode, reads: ReadSet, 
   const registered = self.app!
   const port = own.port ?? 0
   const loopback = { address: ipv4Loopback, sourceAddress: registered.sourceAddress ?? podSourceAddress }
-  // If the pod has a `mode`, the sidecar connects to the app as a caller without the mesh would, so that the app's rules for loopback do
-  // not apply.
+  // These settings apply if the pod has a `mode`. The sidecar then connects to the app as a caller without the mesh would, so that the
+  // app's rules for loopback clients do not apply.
   const adopted = isCaptured ? { address, port, fallback: loopback } : { ...loopback, port }
   return {
     ...self,

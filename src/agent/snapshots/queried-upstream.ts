@@ -20,19 +20,22 @@ export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: 
   const { upstream, client, locality } = dialled
   const query = findQuery(builder.read(context.tables.preparedQueries()), upstream.destinationName)
   const found = query && bestTarget(query, dialled, builder, context)
-  // Without a result, the app gets an error.
+  // If the query finds no instance, the upstream has no endpoints, and the app gets an error.
   const target = found ?? localTarget(query?.service.service ?? upstream.destinationName, '', context)
   const protocol = upstream.config?.['protocol']
   builder.add('upstream', names.queried(upstream.destinationName), {
     ...target,
-    // No discovery chain applies, and so no protocol of the service, as in Consul.
+    // As in Consul, no discovery chain applies to a prepared query, so the service's configured protocol is ignored.
     protocol: typeof protocol === 'string' ? protocol.toLowerCase() : 'tcp',
     listen: listenOf(upstream),
     ...trafficOf({ upstream, client, resolver: undefined, peered: target.peer !== '' || target.throughGateways === true, locality }),
   })
 }
 
-/** A peer's service that is not imported for the caller counts only if nothing else is found: the app then learns why its calls fail. */
+/**
+ * Returns the first target in which the query finds instances. A peer's service that the caller may not import is returned only if nothing
+ * else is found, so that the app learns why its calls fail.
+ */
 function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
   const { service } = query.service
   const { tables, datacenter } = context
@@ -48,7 +51,8 @@ function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBui
       continue
     }
     if (peer !== '') {
-      // The proxies that a peer sends stand for its gateways: they have neither the tags nor the health of the instances.
+      // Apply the query to the peer's ordinary instances. The proxies that a peer sends stand for its gateways, and have neither the tags
+      // nor the health of the instances.
       const isFound = chosenBy(query, builder.read(tables.instances(service, peer))).length > 0
       const target = isFound ? peerTarget(service, peer, dialled, builder, context) : undefined
       if (target && target.spiffeIds.length > 0) return target

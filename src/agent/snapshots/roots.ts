@@ -39,8 +39,8 @@ export function rootsOfLivePeer(peer: string, builder: SnapshotBuilder, context:
 }
 
 /**
- * Keeps the roots of peers that a proxy has called in its snapshot stream, until their peering ends. A proxy closes its connections when it loses
- * their roots, and a changed route must not cause that.
+ * Keeps the CA roots of each peer that a proxy has called in the proxy's snapshot, until the peering ends. A proxy closes its connections
+ * to a peer when it loses that peer's roots, and a changed route must not cause that.
  */
 export class CalledPeers {
   readonly #peers = new Set<string>()

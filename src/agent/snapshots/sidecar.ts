@@ -54,7 +54,10 @@ export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder,
   addUpstreams(instance, builder, context)
 }
 
-/** Makes up the instance for a client-only sidecar, which has no app and no registration (mesh/catalog/client-only.ts). */
+/**
+ * Builds a synthetic instance for a client-only sidecar, which only makes calls and has no app and no registration
+ * (mesh/catalog/client-only.ts).
+ */
 export function clientOnlyInstance(service: string, builder: SnapshotBuilder, { tables, node }: SnapshotContext): CheckServiceNode {
   const id = clientOnlyId(service)
   return {
@@ -65,8 +68,8 @@ export function clientOnlyInstance(service: string, builder: SnapshotBuilder, { 
 }
 
 /**
- * Builds the snapshot of a client-only sidecar. It opens none of the ports in proxy-defaults, which the host's registered sidecars use, and
- * leaves the standard output to the program that it runs.
+ * Builds the snapshot of a client-only sidecar. Such a sidecar opens none of the ports in proxy-defaults, because the host's registered
+ * sidecars use them. It also leaves the standard output to the program that it runs.
  */
 export function addClientOnly(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const service = instance.service.proxy.destinationServiceName!
@@ -102,7 +105,7 @@ function sidecarSelf(
   const unreachable = unreachableBy(builder.read(tables.connectInstances(service))).filter(each => each.service === service)
   const setting = (name: string, central?: number) =>
     positive(proxy.config?.[name]) ?? positive(central) ?? positive(global?.config?.[name])
-  // In a Config, 0 disables a timeout; in a field of an entry, it means that none is set.
+  // In a proxy's Config, 0 disables a timeout. In a field of a config entry, 0 means that the timeout is not set.
   const timeout = (name: string, central?: number) =>
     numberOf(proxy.config?.[name]) ?? positive(central) ?? numberOf(global?.config?.[name])
   const metrics = metricsSettings(proxy.config, global?.config)

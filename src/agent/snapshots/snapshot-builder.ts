@@ -1,6 +1,7 @@
 /**
  * Builds the resources of one proxy and records the topics (names of catalog data) that they depend on. The version of a resource is a hash
- * of its content, so equal content has the same version, even after a restart. After a change, `amend` builds only the parts that read it.
+ * of its content, so equal content has the same version, even after a restart. A snapshot is built in parts, and after a change `amend`
+ * rebuilds only the parts that read the changed data.
  */
 import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
@@ -60,7 +61,7 @@ export interface SnapshotContext {
   mayWrite?: (service: string) => Reading<boolean>
   /** The names that the sidecar has subscribed to. */
   names?: Iterable<string> | undefined
-  /** The proxy runs on the host of its agent, so it must not follow a registration that `runsElsewhere`. */
+  /** True if the proxy runs on its agent's host. Such a proxy must not use a registration that is marked `runsElsewhere`. */
   isLocalProxy?: boolean | undefined
   /** True if the cluster does not persist its data. */
   isTemporary?: boolean
@@ -76,7 +77,7 @@ export const snapshotLimits = { maxUpstreams: 4096, maxEndpoints: 1024, maxImpor
 const maxEndpointsLength = 8 * 1024 * 1024
 
 interface Part {
-  /** Builds the part again. Absent for the part that holds a group's reads and resources outside of its `part` calls. */
+  /** Builds the part again. Absent for the part that collects what a group reads and adds outside of its `part` calls. */
   build?: ((builder: SnapshotBuilder) => unknown) | undefined
   result: unknown
   resources: readonly Resource[]
@@ -89,7 +90,10 @@ interface Part {
   isSummary?: true
 }
 
-/** A group of parts for each key, such as a peer or a subscribed name. Only `summary` depends on the groups, so `amend` can add, replace and remove them. */
+/**
+ * A family has one group of parts for each key, such as a peer or a subscribed name. Only `summary` depends on the groups, so `amend` can
+ * add, replace and remove them.
+ */
 interface Family {
   build: (key: string, builder: SnapshotBuilder) => boolean | void
   groups: Map<string, { result: boolean | void; parts: Part[] }>
@@ -222,7 +226,8 @@ export class SnapshotBuilder extends ReadSet {
       if (family.summary) summaries.add(family.summary)
     }
     for (const part of summaries) if (!this.#rebuild(part, amendment)) return undefined
-    // Removed roots need a full rebuild, because a called peer's roots must stay after its upstreams are gone (`CalledPeers` in roots.ts).
+    // Removing roots needs a full rebuild, because the roots of a peer that the proxy has called must stay after its upstreams are gone
+    // (`CalledPeers` in roots.ts).
     return amendment.resources.some(({ kind, value }) => kind === 'roots' && value === null) ? undefined : amendment
   }
 
@@ -243,7 +248,9 @@ export class SnapshotBuilder extends ReadSet {
     for (const part of added) for (const topic of part.topics) amendment.topics.push(topic)
   }
 
-  /** Whether the snapshot has this part's copy of a resource. If several parts build the same resource, it has the copy of the first. */
+  /**
+   * Whether the snapshot uses this copy of a resource. If several parts build the same resource, the snapshot uses the first part's copy.
+   */
   #isInUse(resource: Resource): boolean {
     return this.#resources.get(resourceKey(resource)) === resource
   }

@@ -1,6 +1,6 @@
 /**
- * The snapshot stream of one proxy. It sends all resources and a `sync`, then only changed resources, each set ended by a `sync`. Sets are never split, and a
- * `sync` is sent regularly when nothing changes.
+ * The snapshot stream of one proxy. It first sends all resources, and then only sets of changed resources. Each set ends with a `sync` line
+ * and is never split. A `sync` line is also sent regularly when nothing changes.
  */
 import { randomUUID } from 'node:crypto'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -24,7 +24,10 @@ import type { Amendment } from './snapshot-builder.ts'
 /** Changes within this time are sent as one set, so that a flapping check causes few updates in a proxy. */
 export const coalesceMs = 20
 
-/** Each change of names adds a subscription. At this number they are merged, which also ends the watch on topics that are no longer read. */
+/**
+ * Each change of the proxy's subscribed names adds a subscription to the tables. At this number, the subscriptions are merged into one,
+ * which also stops watching topics that are no longer read.
+ */
 const maxSubscriptions = 64
 
 interface StreamParts {
@@ -136,7 +139,7 @@ export class SnapshotStream {
   #tell(needsSync = false, change?: NameChange): void {
     this.#changed = false
     try {
-      // A set shows one revision, so it includes changes that were not reported yet.
+      // A set of changes must show a single revision, so include the changes that the subscriptions have not delivered yet.
       for (const each of this.#subscriptions) this.#note(each.takePending())
       const amendment = this.#stale && this.#parts.amend(this.#stale, change)
       const lines = amendment ? this.#amended(amendment) : this.#rebuild()

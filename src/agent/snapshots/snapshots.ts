@@ -24,7 +24,10 @@ import { CalledPeers } from './roots.ts'
 
 export { coalesceMs } from './snapshot-stream.ts'
 
-/** All resources of a proxy from the current tables. `found` is false if no such proxy is registered on the node; the resources are then those for `former`, its last instance. */
+/**
+ * Builds all resources of a proxy from the current tables. `found` is false if no such proxy is registered on the node. The resources are
+ * then built for `former`, the proxy's last registration.
+ */
 export function resourcesFor(
   proxyId: string,
   context: SnapshotContext,
@@ -94,7 +97,7 @@ export class Snapshots {
     return instance?.service.kind === 'terminating-gateway' ? linkedBy(instance, name, builder, context)?.service : undefined
   }
 
-  /** The question of `why`, with names in their registered spelling. */
+  /** Returns the question of the `why` command with its service names in their registered spelling. */
   asRegistered(question: Question): Question {
     return asRegistered(question, this.#context)
   }
@@ -174,7 +177,8 @@ function seenBy(
 ): SnapshotContext {
   const { node, tables } = context
   const proxy = tables.nodeServices(node).value?.services.find(each => each.id === proxyId) ?? former?.service
-  // Missing rules are collected only if the view has `onHidden`. An unknown token has none, and its stream is closed.
+  // Missing ACL rules are collected only if the view has `onHidden`. The view of an unknown token lacks it, and that token's stream is
+  // closed.
   const onHidden: TokenView['onHidden'] =
     view.onHidden &&
     (permissions => {

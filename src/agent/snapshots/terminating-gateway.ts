@@ -41,7 +41,7 @@ function candidates(gateway: CheckServiceNode, builder: SnapshotBuilder, { table
   return [...new Set(all.map(nameKey))].slice(0, snapshotLimits.maxUpstreams)
 }
 
-/** The link of a gateway for a name, with the spelling that callers expect in the certificate. */
+/** Returns the gateway's link to the service `name`, with the spelling that callers expect in the certificate. */
 export function linkedBy(
   gateway: CheckServiceNode,
   name: string,
@@ -89,7 +89,8 @@ function asSidecarOf(
   addSidecar({ ...gateway, service: { ...gateway.service, proxy } }, sidecar, context)
   const resources = builder.read(sidecar.finish())
   const { app: _, ...self } = resources.find(each => each.kind === 'self')!.value!
-  // Only maintenance drains: a service without a healthy instance has none behind the other gateways, either.
+  // The gateway drains only in maintenance mode. If a service has no healthy instance, draining would not help, because the other gateways
+  // have none either.
   const draining = aggregateStatus(gateway.checks) === 'maintenance'
   return {
     self: { ...self, kind: 'terminating-gateway', expose: [], exposedChecks: undefined, draining },

@@ -36,7 +36,7 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
   }
   return {
     partitionName: tables.partitionName,
-    // The token of a proxy may write a service, and so may read what is imported (`allowsImported`).
+    // Other partitions' exports are not filtered. A proxy's token may write a service, and so may read all imports (`allowsImported`).
     foreign: name => tables.foreign(name),
     partitions: () => tables.partitions(),
     nodeServices: node => tables.nodeServices(node),

@@ -21,7 +21,7 @@ export interface TrafficSources {
   client: ServiceDefaults | undefined
   /** Settings of the resolver; local upstreams only. */
   resolver: Pick<ServiceResolver, 'loadBalancer' | 'connectTimeoutMs' | 'requestTimeoutMs'> | undefined
-  /** The endpoints are gateways, as for an upstream in a peer. */
+  /** True if the endpoints are gateways, as they are for an upstream in a peer. */
   peered: boolean
   /** Locality of the caller, if known. */
   locality: Locality | undefined
@@ -93,7 +93,7 @@ function outlierOf(check: PassiveHealthCheck, peered: boolean): OutlierLimits {
   if (check.intervalMs) given.intervalMs = check.intervalMs
   if (check.maxFailures) given.maxFailures = check.maxFailures
   if (check.enforcingConsecutive5xx !== undefined) given.enforcingPercent = check.enforcingConsecutive5xx
-  // Consul sets 100 for peers, since a single gateway could otherwise never be ejected. The proxy never ejects the last endpoint.
+  // Consul sets 100 for peers, because a single gateway could otherwise never be ejected. The isthmus proxy never ejects the last endpoint.
   if (peered) given.maxEjectionPercent = 100
   else if (check.maxEjectionPercent !== undefined) given.maxEjectionPercent = check.maxEjectionPercent
   if (check.baseEjectionTimeMs) given.baseEjectionMs = check.baseEjectionTimeMs

@@ -84,7 +84,7 @@ export function peerTarget(
   if (refused !== undefined)
     return { service, peer, protocol: meta.protocol, sni: meta.sni[0]!, spiffeIds: [], endpoints: '', refusedCaller: refused }
   const isChosenLocal = gatewayMode(dialled, builder, context) === 'local'
-  // Two upstreams may lead to this service in different modes.
+  // Two upstreams may lead to this service with different mesh gateway modes, and then need different resource names.
   const name = names.upstream(service, peer) + (isChosenLocal && hasOtherModes(dialled, builder, context) ? '&gateways=local' : '')
   // Unless calls pass a local gateway, the endpoints are the peer's gateways, with the WAN addresses and health of the virtual proxies that
   // it sent.
@@ -98,7 +98,7 @@ export function peerTarget(
   return { service, peer, protocol: meta.protocol, sni: meta.sni[0]!, spiffeIds: meta.spiffeId, endpoints: name, ...shareEnd }
 }
 
-/** Whether an upstream of the proxy has another mode than `local`. */
+/** Whether any upstream of the proxy has a mesh gateway mode other than `local`. */
 function hasOtherModes({ proxy, client }: Dialled, builder: SnapshotBuilder, { tables }: SnapshotContext): boolean {
   const global = builder.read(tables.configEntry('proxy-defaults', 'global'))
   return (proxy.proxy.upstreams ?? []).some(each => chosenGatewayMode(client, global, each, proxy.proxy) !== 'local')

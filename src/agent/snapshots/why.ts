@@ -135,7 +135,7 @@ function chainOrProblem(service: string, chain: DiscoveryChain | undefined): Com
   return chain ? { ok: true, chain } : { ok: false, problem: `the config entries of ${service} do not form a valid discovery chain` }
 }
 
-/** Compiles the plan of a made-up sidecar whose only upstream is the service's chain, as other partitions get it. */
+/** Compiles the plan of a synthetic sidecar whose only upstream is the service's discovery chain, in the form that other partitions get. */
 function exportedPlan(service: string, context: SnapshotContext): ReturnType<WhyScene['exportedPlan']> {
   const chain = exportedChain(context.tables, service, clusterOf(context)).value
   const proxy = NodeService.parse({ id: 'caller', service: 'caller' })
@@ -208,7 +208,7 @@ function compiled(instance: CheckServiceNode, gather: typeof addSidecar, context
   gather(instance, builder, { ...context, node: instance.node.node })
   const resources = builder.finish().value
   const byKey: Resources = new Map(resources.map(each => [resourceKey(each), each]))
-  // `self` exists, because the instance was just built.
+  // `compile` returns a plan, because the snapshot that was just built has a `self` resource.
   return { plan: compile(byKey)!, resources }
 }
 

@@ -6,7 +6,7 @@ import type { HeardProxies } from '../../wire/traffic-report.ts'
 import type { Found } from './problems.ts'
 
 export function* clockProblems(heard: readonly HeardProxies[], nowMs: number, by: Authorizer): Generator<Found> {
-  // A proxy's report is more recent than its node's clock reading, so it overrides that reading.
+  // A proxy's traffic report is more recent than the time that its node reported, so the proxy's time overrides the node's.
   const clocks = new Map(heard.flatMap(each => each.nodeClocks ?? []))
   for (const { clock, reports } of heard) {
     for (const { proxy, report, ageMs } of reports) if (report.nowMs !== undefined) clocks.set(proxy.split('\n')[0]!, report.nowMs + ageMs)

@@ -10,7 +10,10 @@ import type { ConcernedProxies, ProxyStream } from '../../wire/server-link.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
 
 export const confirmationLimits = {
-  /** A proxy is overdue after this time. If another proxy has answered within `quietMs`, the server is still busy, and `longestMs` applies. */
+  /**
+   * A proxy that has not confirmed is overdue after this time. If another proxy has answered within `quietMs`, the server is still busy,
+   * and `longestMs` applies instead.
+   */
   patienceMs: 5000,
   quietMs: 1000,
   longestMs: 20_000,

@@ -1,4 +1,7 @@
-/** Reports why guests cannot call now, or soon will not. A guest has no peer stream and no agent, so nothing else would notice the failure. */
+/**
+ * Reports why guests (partners that call with client certificates) cannot call now, or soon will be unable to. A guest has no peering
+ * stream and no agent, so nothing else would notice the failure.
+ */
 import { X509Certificate } from 'node:crypto'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
@@ -17,7 +20,7 @@ import type { TrafficScene } from './traffic-rows.ts'
 const warnsMs = 30 * 86_400_000
 const maxRefusals = 64
 
-/** `namesServer` says whether a certificate for a name would pass for that of a server. */
+/** `namesServer` returns true if a certificate for the given name could impersonate a server. */
 export function* guestProblems(scene: TrafficScene, by: Authorizer, namesServer: (name: string) => boolean): Generator<Found> {
   const { tables, nowMs } = scene
   const guests = new Map(by.allows('peering', 'read') ? guestsOf(tables).map(each => [each.name, each]) : [])
@@ -75,8 +78,8 @@ function* ofCredentials(peering: GuestPeering, nowMs: number): Generator<Found> 
 }
 
 /**
- * The server cannot tell which root a guest trusts, so the operator cannot clear this warning. It is therefore given only for the last days of the former
- * root's cross-certificate, which lasts for over a year.
+ * Warns that guests need the new CA root. The server cannot tell which root a guest trusts, so the operator cannot clear this warning. It
+ * is therefore given only while a root is staged, and in the last days of the former root's cross-certificate, which lasts for over a year.
  */
 function* ofRoots(tables: Tables, nowMs: number): Generator<Found> {
   const names = guestsTrustingRoots(tables)

@@ -37,7 +37,7 @@ export const problemLimits = {
 } as const
 
 export interface ClusterFacts {
-  /** Services with sidecars are exported, and no gateway is registered. */
+  /** True if services with sidecars are exported, but no mesh gateway is registered. */
   lacksGateway: boolean
 }
 
@@ -270,7 +270,7 @@ function* ofUpstreams(
     const { requests, connections } = each
     const known = failures.upstreams.get(destination)!
     const { only, denials, failovers } = known.targets
-    // Proxies of earlier releases name no target.
+    // Proxies of earlier releases report no target, so fall back to the upstream's own peer or partition.
     const owner = only ?? { partition: each.partition, peer: each.partition ? '' : each.peer || (redirects.get(each.service) ?? '') }
     const { peer, partition } = owner
     const calls =

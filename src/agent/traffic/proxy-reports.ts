@@ -119,7 +119,8 @@ export class ProxyReports {
       ask: { everyMs, round: this.#watch?.ask.round ?? randomUUID().slice(0, 8) },
       end: this.#clock.after(keptReportLimits.watchMs, () => this.close()),
     }
-    // The request reaches a proxy with the next heartbeat. If reports are spread over an interval, the first one may take that much longer.
+    // The request for reports reaches a proxy with the next heartbeat. If reports are spread over an interval, the first report may take
+    // that much longer.
     const beginMs = everyMs > 1000 ? everyMs + snapshotHeartbeatMs : snapshotHeartbeatMs
     const complete = this.#streams.size === 0 || nowMs - sinceMs >= beginMs
     const limited = (isOutdated: boolean) => [...this.#limited].flatMap(each => (each.isOutdated === isOutdated ? each.proxy : []))

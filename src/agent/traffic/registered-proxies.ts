@@ -11,7 +11,7 @@ import { otherListenerIn } from '../../lib/dial/other-listener.ts'
 
 export function registeredProxies(tables: Pick<Tables, 'services' | 'instances'>): CheckServiceNode[] {
   return [...tables.services().value.keys()].flatMap(name =>
-    // Names that differ only in case have the same instances.
+    // Compare the exact spelling, or an instance would be listed twice: service names that differ only in case have the same instances.
     tables.instances(name).value.filter(({ service }) => service.service === name && isProxy(service.kind)),
   )
 }

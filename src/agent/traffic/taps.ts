@@ -1,7 +1,8 @@
 /**
- * Holds the open taps (`isthmus tap`) of one partition, in memory only. The leader has the taps' readers and receives the proxies' reports.
- * While a tap is open, the leader periodically sends the list of taps to the other servers, which forget it when the updates stop. Each
- * server passes a service's taps to that service's proxies in their snapshot streams.
+ * Holds the open taps of one partition, in memory only. A tap (`isthmus tap`) streams a service's requests to a reader. The readers are
+ * connected to the leader, which also receives the proxies' reports. While a tap is open, the leader periodically sends the list of taps to
+ * the other servers, which forget the list when the updates stop. Each server passes a service's taps to that service's proxies in their
+ * snapshot streams.
  */
 import { randomUUID } from 'node:crypto'
 import type { Clock, Timer } from '../../lib/clock.ts'

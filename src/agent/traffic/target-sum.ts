@@ -3,7 +3,7 @@ import { shown } from '../../mesh/names/service-name.ts'
 import type { Target, UpstreamCounts } from '../../wire/traffic-report.ts'
 
 export class TargetSum {
-  /** The service of a peer or of another partition to which a proxy sends all calls. */
+  /** Set if a proxy sends all calls of this upstream to one service of a peer or of another partition. */
   only: Target | undefined
   /** Denied requests per second, keyed by the qualified name of the target. */
   readonly denials = new Map<string, { target: Target; rate: number }>()

@@ -157,8 +157,9 @@ function proxyRow(
   const follows = known?.follows === true || (silentServers.length > 0 && !isRefused)
   const state = instance === undefined || isProxyDown(instance) ? 'down' : follows ? 'up' : 'detached'
   const reportedMs = least(reports.map(({ report, ageMs }) => (report.certificateMs === null ? null : report.certificateMs - ageMs)))
-  // A proxy that reaches no server can neither report nor renew, so it holds the certificate that was signed last. Its stream may still look
-  // open. For an open stream, trust the record only with a single server: another one may have signed a later certificate and then restarted.
+  // Decides whether the proxy holds the last certificate that was signed for it. That is true of a proxy that reaches no server, because it
+  // can neither report nor renew. Its stream may still look open. For an open stream, assume it only in a cluster with a single server:
+  // another server may have signed a later certificate and then restarted.
   const hasLastSigned = isRefused || state === 'detached' || (state === 'up' && heard.length + silentServers.length === 1)
   const leftMs = reportedMs ?? (hasLastSigned && known?.signedUntilMs !== undefined ? known.signedUntilMs - nowMs : null)
   const pod = instance && unreadyPod(instance)

@@ -108,7 +108,7 @@ export class Traffic {
     this.refusals = new RefusedProxies(options.clock)
   }
 
-  /** The largest lag behind this server's clock among the peers and the nodes that report to this server. */
+  /** How far the slowest clock is behind this server's, among the peers and the nodes that report to this server. */
   get clockLagMs(): number {
     const { peerings, clock } = this.#options
     const lags = [...peerings.clocks().map(({ skewMs = 0 }) => -skewMs), ...this.clocks.list().map(([, nowMs]) => clock.nowMs() - nowMs)]

@@ -1,4 +1,7 @@
-/** Stored restrictions that no proxy enforces: written by an earlier release, restored from a backup, or left behind by a deletion. */
+/**
+ * Reports stored restrictions that no proxy enforces. They were written by an earlier release, restored from a backup, or left behind by a
+ * deletion.
+ */
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { configEntryName } from '../../mesh/validation/config-entry-check.ts'

@@ -1,6 +1,6 @@
 /**
- * Follows an Envoy's snapshot and renews its certificate, as a built-in proxy does for itself: through the same API calls, with the Envoy's
- * token. The same authorization therefore applies, and a client agent can serve the Envoy while no server is reachable.
+ * Acts as a proxy on an Envoy's behalf: follows its snapshot and renews its certificate. It makes the same API calls as a built-in proxy,
+ * with the Envoy's token. The same authorization therefore applies, and a client agent can serve the Envoy while no server is reachable.
  */
 import { hash } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
@@ -42,7 +42,10 @@ export interface EnvoyPlanOptions {
   onFailure(error: MeshError): void
 }
 
-/** How often the agent resolves the host names of Destinations, because an Envoy cannot do so when a connection arrives. */
+/**
+ * How often the agent resolves the host names of Destinations. The agent does this because an Envoy cannot resolve them when a connection
+ * arrives.
+ */
 const resolveEveryMs = 10_000
 
 /** Cache of parsed JSON from the operator's configuration, which each change of a plan would otherwise parse again. */
@@ -76,13 +79,16 @@ export class EnvoyPlan {
   #resolving: NodeJS.Timeout | undefined
   #isClosed = false
   readonly #revocations = new RevocationWatch(() => this.#translate())
-  /** The versions of the route tables from an earlier stream, until they are compared. */
+  /**
+   * The versions of the route tables that the Envoy received on an earlier stream. They are kept until they are compared with the current
+   * ones.
+   */
   #formerRoutes: Readonly<Record<string, string>> = {}
 
   constructor(options: EnvoyPlanOptions) {
     const { agent, proxyId, logger } = (this.#options = options)
     this.#refused = new RefusedSettings(logger)
-    // The certificates of a terminating gateway arrive together.
+    // Defer the translation, so that it runs once for the certificates of a terminating gateway, which arrive together.
     const onChange = () => void (this.#soon ??= setImmediate(() => this.#translate()))
     if (options.grpcProviders === undefined) this.#keyring = new Keyring({ agent, proxyId, logger, onChange })
     this.#snapshots = new SnapshotClient({
@@ -95,7 +101,7 @@ export class EnvoyPlan {
       onServersReturned: () => this.#keyring?.serversReturned(),
       onRefused: error => options.onFailure(error),
       validUntil: () => this.#configuration && {},
-      // A gRPC client enforces no rules.
+      // A proxyless gRPC client enforces no rules, so a snapshot always counts as applied for it.
       isApplied: () => options.grpcProviders !== undefined || (this.#translated?.plan === this.#plan && options.isApplied()),
     })
     this.#snapshots.start()
@@ -193,7 +199,10 @@ export class EnvoyPlan {
     }
   }
 
-  /** Treats route tables that changed between two streams as a revocation, because it is unknown what changed. Returns true in that case. */
+  /**
+   * Returns true if the route tables changed between two xDS streams. Such a change is treated as a revocation of access, because it is
+   * unknown what changed.
+   */
   #hasMissedChange({ routes }: Resources): boolean {
     const former = this.#formerRoutes
     this.#formerRoutes = {}

@@ -16,8 +16,8 @@ export const exchangeLimits = {
   /** Longest wait for the ACK of one step. Envoy withholds it while a cluster is warming, and new intentions must not wait long. */
   stepMs: 2000,
   /**
-   * Longest wait for the cluster ACK before sending resources without intentions. Calls fail on a route whose cluster is still warming,
-   * which Envoy allows to take 15 s.
+   * Longest wait for the ACK of the clusters before resources that carry no intentions are sent. Calls fail on a route whose cluster is
+   * still warming, and Envoy allows warming to take 15 s.
    */
   warmingMs: 20_000,
   /**
@@ -54,7 +54,9 @@ class Subscription {
   readonly sent = new Map<string, readonly Sent[]>()
   /** Names of the resources in a rejected response, until a response with them is accepted. */
   readonly refused = new Set<string>()
-  /** Closes resources whose outdated access rules the Envoy would keep. Set only for listeners and route tables. */
+  /**
+   * Removes a listener or empties a route table if the Envoy would otherwise keep its outdated access rules. Set only for these two types.
+   */
   guards: StaleGuards | undefined
 }
 
@@ -115,7 +117,10 @@ export class Exchange {
     return [...this.#subscriptions].reduce((sum, each) => sum + present(...each), 0)
   }
 
-  /** Whether the client has accepted the current listeners, route tables and endpoints. A rejected one counts once it has been closed. */
+  /**
+   * Whether the client has accepted the current listeners, route tables and endpoints. A rejected listener or route table counts once
+   * `StaleGuards` has removed or emptied it.
+   */
   get isApplied(): boolean {
     const resources = this.#resources
     const isApplied = (type: ResourceType) => {

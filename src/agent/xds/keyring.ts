@@ -76,8 +76,8 @@ export class Keyring {
   readonly #told = new WeakMap<Leaf, readonly unknown[]>()
 
   /**
-   * Whether the identity facts of a leaf have changed. `setIdentity` verifies the chain on every call, which would dominate the cost of a
-   * health change.
+   * Whether `facts` (the proxy's `self` resource and the roots) have changed for this leaf certificate. This avoids needless calls of
+   * `setIdentity`, which verifies the chain each time and would dominate the cost of a health change.
    */
   #isNew(leaf: Leaf, ...facts: unknown[]): boolean {
     const before = this.#told.get(leaf)

@@ -17,8 +17,8 @@ export class RefusedSettings {
   #logs: string | undefined
   #publicListener: string | undefined
   /**
-   * The `envoy_public_listener_json` that the Envoy has accepted; undefined for the generated listener. It is unknown before the first ACK,
-   * so the initial value closes the port.
+   * The `envoy_public_listener_json` that the Envoy has accepted; undefined for the generated listener. Before the first ACK it is unknown
+   * what the Envoy has, so the initial value is `refusedText`, which closes the port.
    */
   #accepted: string | undefined = refusedText
   #usable: { of: Self; self: Self } | undefined

@@ -1,4 +1,7 @@
-/** Detects the revocations in the plans of one Envoy, and holds each long enough for the Envoy to close its connections (mesh/envoy/revocations.ts). */
+/**
+ * Detects when a new plan (compiled snapshot) of an Envoy revokes access. Each revocation stays in effect long enough for the Envoy to
+ * close its connections (mesh/envoy/revocations.ts).
+ */
 import { revokes, servedBy, type Revoked } from '../../mesh/envoy/revocations.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'
 
@@ -20,7 +23,7 @@ export class RevocationWatch {
 
   revoke(services: readonly string[]): void {
     if (services.length === 0) return
-    // The Envoy may not have acted on the previous revocation yet.
+    // Keep the services of the previous revocation, because the Envoy may not have acted on it yet.
     this.current = { services: new Set([...(this.current?.services ?? []), ...services]), serial: Math.random() }
     this.close()
     this.#timer = setTimeout(() => {

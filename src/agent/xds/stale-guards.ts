@@ -1,6 +1,7 @@
 /**
- * An Envoy that rejects a listener or a route table keeps the previous one. If the two differ in whom they admit, the previous one must not
- * stay. This class then closes it, by removing the listener or emptying the table, until there is a new version to try.
+ * An Envoy that rejects a listener or a route table keeps the previous version. If the two versions admit different callers, the previous
+ * one must not stay in use. This class then closes the resource, by removing the listener or emptying the route table, until there is a new
+ * version to try.
  */
 import { isDeepStrictEqual } from 'node:util'
 import { passThrough } from '../../mesh/envoy/capture.ts'
@@ -15,7 +16,7 @@ export class StaleGuards {
   readonly #closed = new Map<string, string>()
   readonly #emptyTable: ((name: string) => Versioned) | undefined
 
-  /** Without `emptyTable`, the resources are listeners. */
+  /** Pass `emptyTable` to guard route tables. Without it, the guarded resources are listeners. */
   constructor(held: Readonly<Record<string, string>>, emptyTable?: (name: string) => Versioned) {
     for (const [name, version] of Object.entries(held)) this.#active.set(name, { version })
     this.#emptyTable = emptyTable

@@ -1,4 +1,7 @@
-/** Starts an agent: loads its configuration, has server-agent.ts or client-agent.ts wire its parts, and starts its listeners. Each role loads only its own file. */
+/**
+ * Starts an agent: loads its configuration, lets server-agent.ts or client-agent.ts create its components, and starts its listeners. Only
+ * the module for the agent's role is imported.
+ */
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import type { Clock } from '../lib/clock.ts'
 import { Closing } from '../lib/closing.ts'
@@ -54,7 +57,7 @@ export interface Agent {
   readonly left: Promise<void>
   /** Reads the configuration again and applies what can change at run time. If it is invalid, this fails and changes nothing. */
   reload(): Promise<void>
-  /** Takes the node of a client agent out of its cluster, then resolves `left`. */
+  /** Removes a client agent's node from its cluster, then resolves `left`. */
   leave(): void
   close(): Promise<void>
 }
@@ -71,7 +74,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
   warnOf(config, logger)
   if (consulData !== undefined) logger.warn(consulData)
   const closing = new Closing()
-  // Registered first, so that it is closed last: other parts log while they close.
+  // The log is registered first, so that it is closed last: other components log while they close.
   if (log) closing.keep(log)
   let listeners: Listeners | undefined
   const reread = async () => {

@@ -93,7 +93,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const tables = closing.keep(await Tables.open(store, (topics: Topics) => [(clusterAcl = new KeptClusterAcl(topics))]))
   const { data, id } = await openLocalNode(store, tables, given)
 
-  // A reload replaces the addresses.
+  // The join settings at startup. A reload replaces them, including the server addresses.
   const joinMeans = { ...means, trustsAnyone: given.allowUnauthenticatedClients }
   const mistaken = hasJoined(dataDir) ? undefined : mistakenFile(means)
   if (mistaken !== undefined) logger.warn(mistaken)
@@ -144,7 +144,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const { downPolicy } = config.acl.remote
   const onDisk = dataDir ? closing.keep(new TokenCache(join(dataDir, clientDirectory, 'tokens.json'), secret, logger)) : undefined
   const keptTokens = extendsTokens(downPolicy) ? onDisk : undefined
-  // Clear the file: it is not updated under this `down_policy`, so its stale tokens must not apply if the policy changes back.
+  // Clear the token cache file, which is not updated under this `down_policy`. Its stale tokens must not apply if the policy changes back.
   if (!keptTokens) onDisk?.save([])
   const acl = closing.keep(
     new ClientAccess({
@@ -205,7 +205,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     const followsWan = given.advertiseAddrWan === given.advertiseAddr
     const derive = () => advertisedAddress(hostAddresses(readHostNetwork()), advertisesFor).address
     const move = async (address: string) => {
-      // Update `given` too, because a reload compares the new configuration with it.
+      // Update `given` as well as `config`, because a reload compares the new configuration with `given`.
       for (const each of [given, config]) Object.assign(each, { advertiseAddr: address }, followsWan && { advertiseAddrWan: address })
       facts.advertiseAddr = address
       await localAgent.moveNode(ownNode(config, node.id))
@@ -230,7 +230,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       return { refused: refusedOf(localAgent, reporter?.refused ?? {}), notes }
     },
     leave({ mayReturn = false } = {}) {
-      // A later report would register the node again.
+      // Stop reporting this node's services first, because a later report would register the node again.
       reporter?.close()
       void connection
         .call(nodeApi.leave, Buffer.from(JSON.stringify({ mayReturn })), { timeoutMs: leaveTimeoutMs })
@@ -303,7 +303,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     reporter?.changed()
   })
   const relayRequest: RelayRequest = (request, response, origin) => {
-    // Only a server may authorize a request that came through another proxy.
+    // A request that came through an HTTP proxy is always relayed, because only a server may authorize it.
     if (!isForwarded(request.headers) && snapshots.serve(request, response, !isFromThisHost(origin, request.headers))) return 'stream'
     return reads.relay(request, response)
   }
@@ -313,7 +313,9 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
 const leaveTimeoutMs = 5000
 const serverPatienceMs = 1000
 
-/** Builds the node's report. It omits the node's liveness check, which the server maintains itself. */
+/**
+ * Builds the report of this node's services and checks for a server. It omits the node's liveness check, which the server maintains itself.
+ */
 function setOf(agent: LocalAgent, node: Node, tokenOf: (serviceId: string) => string): Omit<NodeSet, 'epoch' | 'sequence'> {
   const services = [...agent.services().values()].map(service => ({ service, token: tokenOf(service.id) }))
   return { node, services, checks: [...agent.checks().values()] }
@@ -331,10 +333,13 @@ function refusedOf(agent: LocalAgent, refused: Readonly<Record<string, string>>)
   )
 }
 
-/** Each start of the agent gets a higher number, so that a server can tell an older set of records from a newer one. */
+/**
+ * Returns this start's epoch, a number that increases with each start of the agent. A server uses it to tell an older report of the node's
+ * services from a newer one.
+ */
 async function nextEpoch(store: Store, clock: Clock): Promise<number> {
   const entry = await store.get(keys.localEpoch())
-  // The date keeps the number from falling when the store was removed, or replaced by an earlier copy.
+  // The current time is a lower bound, so that the epoch does not decrease when the store was removed or replaced by an earlier copy.
   const epoch = Math.max(entry ? Number(Buffer.from(entry.value).toString()) + 1 : 1, Math.floor(clock.nowMs() / 1000))
   await store.txn({ ops: [{ op: 'put', key: keys.localEpoch(), value: Buffer.from(String(epoch)) }] })
   return epoch

@@ -1,6 +1,7 @@
 /**
- * Opens the ports on which an agent serves xDS to Envoys. A server shares its TLS port with its peers. Other clusters reach that port, and
- * through a mesh gateway they look like local programs, so it serves Envoys only while the ACLs deny by default.
+ * Opens the ports on which an agent serves xDS to Envoys. A server's gRPC TLS port also serves its peers. Other clusters can therefore
+ * reach that port, and through a mesh gateway they look like local programs. So that port serves Envoys only while the ACLs deny by
+ * default.
  */
 import type { Closing } from '../lib/closing.ts'
 import { messageOf } from '../lib/errors.ts'

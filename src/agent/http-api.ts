@@ -46,8 +46,8 @@ export async function startHttpApi(
     closing.keep(certificates)
     closing.keep(watchExpiry(certificates, { logger, clock, metrics: parts.metrics }))
   }
-  // A server refuses to start with an exposed address and open ACLs. A client agent checks each request instead, because it does not
-  // control the cluster's ACLs, which may change while it runs.
+  // If the API listens beyond loopback and the ACLs do not deny by default, a server refuses to start. A client agent checks each request
+  // instead, because it does not control the cluster's ACLs, which may change while it runs.
   const closedToOthers = () =>
     config.needsAcls === undefined || parts.resolver.deniesByDefault
       ? undefined
@@ -103,8 +103,8 @@ export function httpOptions(config: AgentConfig): Pick<HttpServerOptions, 'confi
 }
 
 /**
- * Returns this host's own names, and its names in the cluster's DNS. They are safe as Host headers, because nobody else can point them
- * here.
+ * Returns this host's own names, and its names in the cluster's DNS. They are safe as Host headers, because nobody else can make them
+ * resolve to this host.
  */
 function namesInDns({ nodeName, datacenter, domain, altDomain }: AgentConfig): string[] {
   const names = ['consul.service', `consul.service.${datacenter}`, `${nodeName}.node`, `${nodeName}.node.${datacenter}`]

@@ -1,7 +1,7 @@
 /**
  * Stops a server with a mistyped datacenter from starting a second cluster next to the one that it should join. Each datacenter has its own
- * prefix in the shared store, so such a server would find an empty store. It therefore checks the datacenter of the servers in its
- * configuration.
+ * prefix in the shared store, so such a server would find an empty store. A starting server therefore compares its datacenter with that of
+ * the servers which its configuration names.
  */
 import { abortAfter } from '../lib/time/abort.ts'
 import { hostPort } from '../lib/net/address.ts'

@@ -52,7 +52,10 @@ export async function restoreOffline(sources: ConfigSources, archive: Buffer): P
   }
 }
 
-/** Moves a damaged store aside for a restore. If that fails, the store is put back, so that the next start finds no empty cluster. */
+/**
+ * Moves a damaged store aside and runs `restore`. If the restore fails, the damaged store is moved back, so that the next start does not
+ * find an empty cluster.
+ */
 async function inPlaceOfDamaged(dataDir: string, restore: () => Promise<string[]>): Promise<string[]> {
   const aside = mkdtempSync(join(dataDir, 'store-damaged-'))
   const paths = [join(dataDir, 'store'), commitCountFileOf(dataDir)]
@@ -72,7 +75,7 @@ async function withBackup<T>(config: AgentConfig, work: (backup: Backup, parts: 
   if (config.join) throw new MeshError('invalid', 'a client agent has no data of the cluster; run this on a server')
   judgeConsulData(config.dataDir, 'server')
   const log = openAgentLog(config)
-  // Timers and sockets of the parts do not keep the process alive.
+  // Keep the process alive during `work`: the agent's own timers and sockets do not.
   const alive = setInterval(() => {}, 2 ** 30)
   try {
     const { parts, closing } = await wireAgent(config, { logger: log.logger })

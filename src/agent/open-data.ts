@@ -1,4 +1,7 @@
-/** Opens the store of a server, alone or with others, and creates its tables and everything that writes to it. */
+/**
+ * Opens a server's store, which is either local or shared with other servers. Also creates the tables (the in-memory copy of the stored
+ * data) and the components that write to the store.
+ */
 import type { Clock } from '../lib/clock.ts'
 import type { Closing } from '../lib/closing.ts'
 import { MeshError } from '../lib/errors.ts'
@@ -185,8 +188,8 @@ function refuseOtherCluster(tables: Tables, servers: ServerTable, datacenter: st
 }
 
 /**
- * Guards against an accidental rename of the datacenter, as by a forgotten flag. The name is in the certificates by which hosts and peers
- * verify the server.
+ * Guards against an accidental rename of the datacenter, for example by a forgotten flag. The datacenter's name is in the certificates by
+ * which hosts and peers verify the server.
  */
 function checkDatacenter(
   tables: Tables,

@@ -52,7 +52,7 @@ export async function openEtcd(settings: EtcdSettings, { logger, clock, signal }
       }
       if (isFinal(error.cause)) throw error
       logger.warn({ error: error.message }, 'this server cannot start without its store; trying again')
-      // Timers of the clock do not keep the process alive.
+      // Wait with `sleep`, because the timers of `clock` do not keep the process alive.
       await Promise.race([sleep(retryMs), stopped])
     }
   }
@@ -72,8 +72,8 @@ async function ifWritable(store: Store): Promise<Store> {
 }
 
 /**
- * Returns when the certificate in `cert_file` expires, in wall-clock ms. Returns undefined if it cannot be read, which the connection
- * reports.
+ * Returns when the certificate in `cert_file` expires, in wall-clock ms. Returns undefined if the file cannot be read; the connection to
+ * etcd reports that error.
  */
 function certificateEndMs(settings: EtcdSettings): number | undefined {
   try {

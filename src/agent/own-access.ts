@@ -1,6 +1,6 @@
 /**
- * Access to the agent for the OS user who runs it. With `secure = true`, the agent stores a management token in its data_dir. It also
- * writes what programs of that user need to connect into the user's home directory (lib/host/own-agents.ts).
+ * Gives the OS user who runs the agent access to it. With `secure = true`, the agent stores a management token in its data_dir. It also
+ * writes the connection details for that user's programs into the user's home directory (lib/host/own-agents.ts).
  */
 import { randomUUID } from 'node:crypto'
 import { existsSync, readFileSync } from 'node:fs'

@@ -7,7 +7,6 @@ import { defaultPartition } from '../mesh/names/partition-name.ts'
 import type { AgentConfig } from './config/load.ts'
 import { consulVersion, type AgentFacts } from './http/parts.ts'
 
-/** The facts about this agent that its API returns. */
 export function factsOf(config: AgentConfig, node: Node, grpcTlsPort: number | undefined, clock: Clock): AgentFacts {
   return {
     datacenter: config.datacenter,

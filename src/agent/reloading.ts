@@ -52,7 +52,7 @@ function settingsThatNeedRestart(before: AgentConfig, next: AgentConfig): string
 
 /** Logs which changes were not applied, and how to apply them. Returns the same messages, for the response to the reload request. */
 export function warnOfRestartSettings(before: AgentConfig, next: AgentConfig, logger: Logger): string[] {
-  // A reload applies the agent's tokens.
+  // Leave the agent's ACL tokens out of the comparison, because a reload applies them.
   const { tokens } = next.acl
   const keys = settingsThatNeedRestart({ ...before, acl: { ...before.acl, tokens } }, next)
   const needRestart = 'changed settings need a restart of the agent'

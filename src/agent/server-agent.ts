@@ -1,6 +1,7 @@
 /**
- * Wires the control plane of a server: creates each part once, in the order of their dependencies, and closes them in reverse order. No other file
- * creates parts of a server, except partitions/partition-services.ts for all admin partitions, and partition-parts.ts for those beside the default one.
+ * Wires the control plane of a server: creates each component once, in the order of their dependencies, and closes them in reverse order.
+ * Only two other files create components of a server: partitions/partition-services.ts, for all admin partitions, and partition-parts.ts,
+ * for the non-default ones.
  */
 import { hostPort } from '../lib/net/address.ts'
 import { systemClock } from '../lib/clock.ts'
@@ -104,7 +105,7 @@ interface WiringOptions extends AgentOptions {
   logger: Logger
   /** The logger's output, which API clients can stream. */
   logs?: LogTap
-  /** Reads the configuration again. Without it, a reload registers the current configuration once more. */
+  /** Reads the configuration again. If this function is absent, a reload registers the current configuration once more. */
   reread?: () => Promise<AgentConfig>
   /** The resources that are already open. They are closed after the parts that are created here. */
   closing?: Closing

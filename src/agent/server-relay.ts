@@ -1,6 +1,6 @@
 /**
- * Queries the other servers of the cluster for what only they know, and forwards to the leader the requests that only it can answer. If a
- * new leader is elected meanwhile, a request is retried there, provided that this is safe.
+ * Queries the other servers of the cluster for their in-memory state, and forwards to the leader the requests that only the leader can
+ * answer. If a new leader is elected meanwhile, a request is retried at the new leader, provided that a retry is safe.
  */
 import { setMaxListeners } from 'node:events'
 import { request as sendRequest, type IncomingMessage } from 'node:http'
@@ -31,7 +31,7 @@ export interface ServerRelayOptions {
   servers: Servers
   links: Pick<ServerLinks, 'to'>
   tables: Pick<Tables, 'subscribe'>
-  /** Empty if the agent has none. */
+  /** Returns the agent's default ACL token; empty if it has none. */
   defaultToken: () => string
   clock: Clock
   logger: Logger
@@ -41,10 +41,13 @@ export interface ServerRelayOptions {
 const holdMs = 7000
 /** How long requests wait if the leader is unreachable. This is longer, because its lease must expire before an election. */
 const electionMs = sharedLeaseMs + 4000
-/** Polling interval while waiting for a leader. A newly elected server may not know it yet, and sends no event when it does. */
+/**
+ * Polling interval while waiting for a leader. Polling is needed because a newly elected server may not know yet that it is the leader, and
+ * sends no event when it finds out.
+ */
 const retryMs = 100
 const askMs = 1000
-/** An unreachable leader is reported as a problem only after this time, within which a stopped leader is replaced. */
+/** An unreachable leader is reported as a problem only after this time, which is long enough for a stopped leader to be replaced. */
 const unreachedMs = 5000
 /** Headers that are generated again for the request to the leader. */
 const ownHeaders = new Set(['content-length', askedNodeHeader.toLowerCase(), fromHeader.toLowerCase()])
@@ -89,7 +92,7 @@ export class ServerRelay implements OtherServers {
       const reply = link && (await this.#askLeader(link, leader!.id, passed))
       if (reply) return reply
       const nowMs = clock.monotonicMs()
-      // A blocking query that was interrupted gets a new hold time.
+      // A blocking query that was interrupted may wait another `holdMs` for a leader.
       if (passed.request.method === 'GET' && nowMs - askedMs > holdMs) untilMs = nowMs + holdMs
       if (leader && !link) untilMs = Math.max(untilMs, beganMs + electionMs)
       if (nowMs >= untilMs) break

@@ -134,13 +134,13 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     }
   }
 
-  /** The commands that lead from the present mode to `enforce`. */
+  /** The commands that change the current ACL mode to `enforce`, as text for error messages. */
   get #stepsToEnforce(): string {
     const report = this.mode === 'off' ? '"isthmus acl mode report", ' : ''
     return `${this.isBootstrapped ? '' : `${report}"isthmus acl bootstrap", `}"isthmus acl mode enforce"`
   }
 
-  /** Explicit settings override `secure`: together with `acl.enabled = false`, it no longer requires the mode `enforce`. */
+  /** True if `secure = true` requires the mode `enforce`. An explicit `acl.enabled = false` overrides that. */
   get #mustEnforce(): boolean {
     return this.#options.secure === true && this.settings.enabled === true
   }

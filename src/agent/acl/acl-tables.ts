@@ -1,6 +1,6 @@
 /**
- * The ACL records in memory. Only `agent/acl` has these tables, so that no other part can read a secret. A token is found by a keyed digest of its
- * secret, so that the time of a lookup does not depend on how much of a guessed secret is right.
+ * The ACL records in memory. Only `agent/acl` has these tables, so that no other module can read a token's secret. A token is found by a
+ * keyed digest of its secret, so that the time of a lookup does not depend on how much of a guessed secret is right.
  */
 import { createHash, hash, randomBytes } from 'node:crypto'
 import * as z from 'zod'
@@ -23,7 +23,7 @@ const maxFound = 4096
 /** Topic that changes with the ACL mode. Every result that depends on permissions must depend on this topic. */
 export const aclModeTopic = 'acl-mode'
 
-/** `hasExpired` is only stored: the API does not show such a token. */
+/** Adds `hasExpired`, which exists only in the store: the API does not show expired tokens. */
 const StoredToken = AclToken.extend({ hasExpired: z.boolean().optional() })
 export type StoredToken = z.infer<typeof StoredToken>
 
@@ -45,8 +45,9 @@ export class AclTables {
   readonly #accessorsElsewhere = new Map<string, AclTables>()
   readonly #bySecret = new Map<string, string>()
   /**
-   * Cache of tokens by their secrets, cleared when a token changes: the digest costs more than the rest of a decision. Unknown secrets are not
-   * cached, and Map hashes texts with a random seed of the process, so that the time of a lookup reveals nothing here either.
+   * Cache of tokens by their secrets, because the digest costs more than the rest of an authorization. It is cleared when a token changes.
+   * A lookup is safe from timing attacks here, too: unknown secrets are not cached, and Map hashes strings with a random seed of the
+   * process.
    */
   readonly #found = new Map<string, AclToken>()
   /** When tokens expire (wall clock, ms), by accessor. Has only tokens that expire. */
@@ -55,7 +56,7 @@ export class AclTables {
   readonly expired = new Map<string, number>()
   /** Undefined in a cluster whose mode was never set. */
   mode: AclMode | undefined
-  /** The default policy, stored with the mode so that a configuration without an `acl` block does not open the cluster. */
+  /** The default policy. It is stored with the mode, so that a configuration without an `acl` block does not fall back to `allow`. */
   defaultPolicy: DefaultPolicy | undefined
   /** Increases with each change of policies, roles and the mode. Authorizers that were compiled before may be outdated. */
   rulesVersion = 0
@@ -155,7 +156,7 @@ export class AclTables {
   }
 
   #applyMode({ value }: Change): void {
-    // A record that cannot be read must not open the cluster.
+    // Fail closed: an unreadable record means the mode `enforce` and the default policy `deny`.
     const { mode, defaultPolicy } = (value ?? {}) as { mode?: unknown; defaultPolicy?: unknown }
     const known = aclModes.find(each => each === mode)
     this.mode = value === undefined ? undefined : (known ?? 'enforce')

@@ -1,6 +1,7 @@
 /**
- * The tokens of the agent itself (`acl.tokens`): for requests without a token, for its own registrations, and for recovery when all others are
- * lost. Tokens that are set over the API replace the configured ones. With `enable_token_persistence`, a file keeps them for the next start.
+ * The tokens of the agent itself (`acl.tokens`): for requests without a token, for its own registrations, and for recovery when all other
+ * tokens are lost. Tokens that are set over the API replace the configured ones. With `enable_token_persistence`, a file keeps them for the
+ * next start.
  */
 import { timingSafeEqual } from 'node:crypto'
 import { existsSync, readFileSync } from 'node:fs'
@@ -35,7 +36,7 @@ export class AgentTokens {
   /** Tokens that were set over the API. */
   #given: Secrets
   readonly #file: string | undefined
-  /** Seals the file like a record of the store. */
+  /** Encrypts the token file with the cluster key, like a secret record of the store. */
   readonly #seal: Seal
   readonly #listeners = new Set<() => void>()
 
@@ -59,7 +60,7 @@ export class AgentTokens {
     return this.get('dns') || this.get('default')
   }
 
-  /** Names of configured tokens that are replaced by others from the API. */
+  /** Names of the configured tokens that are overridden by a different token set through the API. */
   get replaced(): AgentTokenName[] {
     const kept = Object.keys(this.#given) as AgentTokenName[]
     return kept.filter(name => (this.#configured[name] ?? this.#given[name]) !== this.#given[name])
@@ -90,7 +91,7 @@ export class AgentTokens {
     this.#tell()
   }
 
-  /** Writes the file again if a former cluster key has sealed it. */
+  /** Rewrites the token file if a previous cluster key encrypted it. */
   sealAgain(): void {
     if (this.#file === undefined || !existsSync(this.#file)) return
     const isCurrent = keyIdsOf(readFileSync(this.#file), 'all').every(id => id === this.#seal.keyId)

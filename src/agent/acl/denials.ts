@@ -1,6 +1,7 @@
 /**
- * Records denials, and in the mode `report` what would be denied: each distinct one once, with a count. If a caller lacks a permission for more
- * than `limits.names` names, they become one entry for all names, so that lists read without permissions cannot fill the memory.
+ * Records ACL denials, including the requests that the mode `report` lets pass but would deny. Each distinct denial is stored once, with a
+ * count. If a caller lacks one permission for more than `limits.names` names, those entries merge into one for all names, so that reading
+ * long lists without permission cannot fill the memory.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { RecentMap } from '../../lib/collections/recent-map.ts'
@@ -144,8 +145,8 @@ export class Denials {
   }
 
   /**
-   * Clears the recorded denials if the ACL mode has changed. `note` and `noteCall` call this first: a change of the mode also authorizes
-   * open streams again, and their denials may arrive before any other call of this method.
+   * Clears the recorded denials if the ACL mode has changed. `note` and `noteCall` call this first, because a change of the mode
+   * reauthorizes open streams, whose denials may arrive before the change is otherwise noticed.
    */
   followMode(): void {
     const mode = this.#mode?.()
@@ -156,7 +157,7 @@ export class Denials {
     this.#counts.clear()
   }
 
-  /** Returns false if the key has reached the limit. */
+  /** Increments the count of a key. Returns false, without incrementing, if the count has reached the limit. */
   #count(key: string, limit: number): boolean {
     const count = this.#counts.get(key) ?? 0
     if (count < limit) this.#counts.set(key, count + 1)

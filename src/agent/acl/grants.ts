@@ -1,4 +1,6 @@
-/** Links and identities of tokens and roles: checks them and converts them to the stored form. */
+/**
+ * Validates what tokens and roles grant (links to policies and roles, identities, templated policies), and converts it to the stored form.
+ */
 import { createHash } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
 import { isIdentityName } from '../../mesh/acl/names.ts'

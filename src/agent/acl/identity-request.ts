@@ -1,4 +1,7 @@
-/** Requests that verify a login: for the keys of an identity provider, or a token review by Kubernetes. Time and size are limited. */
+/**
+ * The HTTP requests that verify a login: fetching the keys of an identity provider, or a Kubernetes token review. Their time and size are
+ * limited.
+ */
 import type { IncomingMessage } from 'node:http'
 import { abortAfter } from '../../lib/time/abort.ts'
 import { egressRequest, type EgressOptions } from '../../lib/dial/egress-request.ts'
@@ -76,7 +79,7 @@ async function jsonOf(response: IncomingMessage): Promise<unknown> {
   try {
     return JSON.parse(new TextDecoder().decode(bytes))
   } catch {
-    // The parser's message quotes the response, and anyone may try a login.
+    // Do not pass on the parser's message: it quotes the response, and anyone may attempt a login and see the error.
     throw new Error('the response is not JSON')
   }
 }

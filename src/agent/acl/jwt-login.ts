@@ -1,6 +1,7 @@
 /**
- * Logins with a JSON web token. It must be signed by a key of the auth method and be valid now, for its issuer and one of its audiences. The
- * keys determine the algorithm, not the token. Claims become text for selectors and names.
+ * Logins with a JSON web token. The JWT must be signed by a key of the auth method, be valid now, and match the method's issuer and one of
+ * its audiences. The key, not the JWT, determines the algorithm. Claims are converted to strings for the selectors and names of binding
+ * rules.
  */
 import * as z from 'zod'
 import { MeshError } from '../../lib/errors.ts'

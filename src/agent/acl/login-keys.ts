@@ -21,7 +21,10 @@ interface LoginKeysOptions extends LoginContext {
 }
 
 const refreshMs = 60_000
-/** Interval between fetches for tokens with an unknown key. It is shorter than in proxies, because a login waits for the fetch. */
+/**
+ * Minimum interval between fetches that a JWT with an unknown key triggers. It is shorter than in proxies, because a login waits for the
+ * fetch.
+ */
 const unknownKeyMs = 1000
 
 export class LoginKeys {

@@ -53,7 +53,10 @@ export interface LoginsOptions {
   logger: Logger
 }
 
-/** The error for an unknown auth method. An unknown partition gets the same error, because anyone may try a login. */
+/**
+ * The error for an unknown auth method. An unknown partition gets the same error, so that an unauthenticated caller cannot learn which
+ * partitions exist.
+ */
 export function unknownLogin(): MeshError {
   return new MeshError('permission-denied', 'ACL not found: auth method not found in this partition')
 }
@@ -164,7 +167,7 @@ export class Logins {
     if (!method) throw new MeshError('permission-denied', `ACL not found: auth method ${JSON.stringify(authMethod)} not found`)
     const authenticator = this.#authenticator(method)
     const identity = await authenticator.identify(bearerToken.trim(), given)
-    // The login may have waited for keys that the method no longer trusts.
+    // The auth method may have changed while the login waited for keys, and may no longer trust those keys.
     if (!this.#isCurrent(method)) throw new MeshError('permission-denied', 'Permission denied: the auth method has changed; log in again')
     const bound = bindingsOf(this.rules(method.name).value, authenticator, identity)
     // The response does not reveal the binding rules. The log names the reason for the operator.

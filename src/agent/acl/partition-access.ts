@@ -67,7 +67,7 @@ export class PartitionAccess {
     return this.resolver.mode
   }
 
-  /** True once the cluster has had a management token. Until then, it is managed from its own machine. */
+  /** True once the cluster has had a management token. Until then, only callers on the agent's own machine may manage the ACL mode. */
   get isBootstrapped(): boolean {
     return this.#options.records.cluster.bootstrapped() !== undefined
   }

@@ -11,8 +11,8 @@ export interface Resolved {
   /** Names the token in denials, logs and metrics. Never the secret. */
   accessorId: string
   /**
-   * Topics of the token, its roles and policies, and the mode. Blocking queries and streams wait on these, too, and resolve the token again when
-   * they change. So they end when the token is revoked or expires.
+   * The topics (change notifications) of the token, its roles and policies, and the ACL mode. Blocking queries and streams also wait on
+   * these topics, and resolve the token again after a change. That ends them when the token is revoked or expires.
    */
   topics: readonly string[]
   /** The partition of the token. Absent for the default partition, and on client agents. */

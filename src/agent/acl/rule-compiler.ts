@@ -8,7 +8,7 @@ import { parseRules, type ParsedRules } from '../../mesh/acl/rules.ts'
 export interface RuleSource {
   key: string
   text: string
-  /** Parses the text, unless that was done before. */
+  /** Returns the parsed rules, which may be cached. */
   rules: () => ParsedRules
 }
 

@@ -180,7 +180,10 @@ export class TokenResolver implements Resolver {
     return home === home.cluster ? { ...resolved, ...(reaches && { reaches }) } : { ...resolved, partition: home.partition }
   }
 
-  /** Only tokens of the default partition have rights outside of their own. */
+  /**
+   * Collects the rules of a token that apply in this partition. `home` is the token's own partition. Only tokens of the default partition
+   * can have permissions in another one.
+   */
   #rulesOf(token: AclToken, home: AclTables): TokenRules | MeshError {
     const { records } = this.#options
     const isHome = home === records
@@ -193,7 +196,8 @@ export class TokenResolver implements Resolver {
     for (const { value: policy } of policies) {
       if (policy === undefined || !this.#counts(policy.datacenters)) continue
       const parsed = this.#parse(policy)
-      // The policy may contain denials. Without them the token would have too many permissions.
+      // Refuse the token instead of skipping the policy: the policy may contain denials, without which the token would have too many
+      // permissions.
       if (!parsed.ok) return new MeshError('permission-denied', `Permission denied: policy ${policy.id} cannot be read: ${parsed.problem}`)
       const isBuiltin = policy.id.startsWith(reservedIds)
       const key = `${policy.id}@${policy.modifyIndex}`

@@ -38,7 +38,7 @@ export interface TokensOptions {
 /** Limits of a token's TTL. The maximum is Consul's longest duration, about 292 years. */
 export const tokenTtl = { minMs: 60_000, maxMs: 9_223_372_036_854 } as const
 const retryMs = 15_000
-/** Number of expired tokens to retain; those that expired first are deleted beyond it. The clock alone never deletes them. */
+/** Number of expired tokens to retain. Beyond this number, those that expired first are deleted. Age alone never deletes them. */
 const maxExpired = 1000
 /** Tokens per transaction. Each token needs one condition and up to two writes. */
 const batchTokens = Math.floor(storeLimits.batchOps / 3)

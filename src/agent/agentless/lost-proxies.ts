@@ -1,6 +1,7 @@
 /**
- * Agentless proxies whose node was removed because they were silent. Such a proxy may only be cut off, and then serves by its last rules until its
- * certificate expires. Revocations name it until then, or until it returns or the operator dismisses it.
+ * Agentless proxies whose node was removed because they were silent. Such a proxy may only be cut off from the servers, and then keeps
+ * serving with its last configuration until its certificate expires. Commands that revoke access list the proxy until then, or until it
+ * returns or an operator dismisses it.
  */
 import * as z from 'zod'
 import type { HealthCheck } from '../../mesh/catalog/check.ts'

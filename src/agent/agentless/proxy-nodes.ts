@@ -1,8 +1,8 @@
 /**
  * Nodes of proxies that have no agent on their host: a container, or a single program. Such a proxy reports its node itself, with all
  * services and checks, and repeats the report every few seconds. The server considers it lost when its snapshot stream has ended, or it has
- * been silent for too long. The node's health check then turns critical, and later the node is removed. With several servers, the one where
- * the node was registered decides, and the others forward what they hear from the proxy.
+ * been silent for too long. The node's health check then turns critical, and later the node is removed. With several servers, the server at
+ * which the node was registered decides whether it is lost, and the others forward what they hear from the proxy.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
@@ -120,8 +120,8 @@ export class ProxyNodes {
    */
   readonly #idPrefix: string
   /**
-   * While a sweep is scheduled, the time by which some timer must fire. This detects a pause, since after the host has slept, a new timer
-   * can fire before the overdue sweep.
+   * Monotonic time by which the next timer must fire while a sweep is scheduled. A timer that fires much later reveals a pause of this
+   * process. Its own due time is not enough: after the host has slept, a new timer can fire before the overdue sweep.
    */
   #tickDueMs = Infinity
   /** After a pause, no proxy counts as lost before this time. */
@@ -142,7 +142,7 @@ export class ProxyNodes {
   }
 
   /**
-   * If a report repeats the node's previous one and the catalog is unchanged, returns the permissions that the previous one needed. The
+   * If a report repeats the node's previous one and the catalog is unchanged, returns the permissions that the previous report needed. The
    * caller must check them, and then call `heard`.
    */
   repeated(node: string, digest: string): readonly Permission[] | undefined {

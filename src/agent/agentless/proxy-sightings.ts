@@ -1,7 +1,8 @@
 /**
  * Exchanges the liveness of agentless proxies between the servers of a cluster. Behind a load balancer, a proxy's snapshot stream and its
- * reports may reach different servers, and only one server decides whether it is alive. Each server has one small record for this. It
- * writes the record only for proxies that another server is responsible for, and when a stream ends.
+ * reports may reach different servers, and only one server decides whether it is alive. Each server publishes its updates in one small
+ * record of the store. It writes that record only when it hears from a proxy that another server is responsible for, and when a stream
+ * ends.
  */
 import * as z from 'zod'
 import type { Clock, Timer } from '../../lib/clock.ts'

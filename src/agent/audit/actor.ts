@@ -1,4 +1,7 @@
-/** Carries the cause of a write down to the store: what was done, and by whom. Work that outlives the request, such as a peer stream that it started, has no caller. */
+/**
+ * Carries the cause of a write (the actor) down to the store for the audit log: what was done, and by whom. Work that outlives a request,
+ * such as a peer stream that the request started, has no actor.
+ */
 import { AsyncLocalStorage } from 'node:async_hooks'
 
 export interface Actor {

@@ -37,7 +37,10 @@ export const auditLimits = {
 } as const
 
 const maxNameLength = 128
-/** This many unchanged intention sources exceed `wholeBytes`, so `fitted` omits them all. Further ones need not be encoded and redacted. */
+/**
+ * This many unchanged intention sources already exceed `wholeBytes`, which makes `fitted` omit all unchanged ones. So any further unchanged
+ * sources need not be encoded and redacted.
+ */
 const unchangedSources = auditLimits.wholeBytes / 64
 
 export interface AuditWriterOptions {
@@ -98,8 +101,8 @@ export class AuditWriter {
     for (;;) {
       const guards = await this.#revisions(unguarded)
       const changes = (await Promise.all(ops.map(op => this.#changeOf(op, ops)))).filter(each => each !== undefined)
-      // Only deleting an auth method with over a thousand binding rules leaves no room for all records. The method's own record comes
-      // first.
+      // Audit records beyond the transaction's limit are dropped. That happens only when an auth method with over a thousand binding rules
+      // is deleted, and the record of the method itself comes first.
       const records = this.#records(changes.slice(0, storeLimits.maxOps - txn.ops.length), cause, txn, actor)
       const result = await write({ ...txn, compare: [...compare, ...guards], ops: [...txn.ops, ...records] })
       if (result.ok) actor?.changes?.push(...changes.map(each => each.stored))

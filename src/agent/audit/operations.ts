@@ -1,4 +1,7 @@
-/** Names the operation of a request for the audit log. A route needs a row only if its path does not spell its command. */
+/**
+ * Names the operation of an HTTP request for the audit log. A route needs a row here only if `operationOf` cannot derive its CLI command
+ * from the path.
+ */
 
 export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'PUT /v1/isthmus/shares': 'share',

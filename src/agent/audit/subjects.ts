@@ -1,4 +1,7 @@
-/** Which stored records are audited, and how. A write that leaves `value` the same is not recorded. Secrets in it are hidden later (redact.ts). */
+/**
+ * Lists which stored records are audited, and how. A write is not audited if the row's `value` function returns the same result before and
+ * after it. Secrets in that result are hidden later (redact.ts).
+ */
 import { hash, X509Certificate } from 'node:crypto'
 import { isObject, wireName } from '../../lib/shape.ts'
 import { configEntryKinds, type ConfigEntry } from '../../mesh/config/config-entry.ts'
@@ -15,7 +18,10 @@ export interface Subject {
   group: string
   /** Selects the records that this row covers. Default: all records under the prefix. */
   applies?: (stored: Stored) => boolean
-  /** True for a record that is only kept until its data is removed. Marking it is recorded as the deletion, and its removal not at all. */
+  /**
+   * True for a record that is only marked as deleted until its data is removed. Setting the mark is audited as the deletion; the later
+   * removal is not audited.
+   */
   isDeleted?: (stored: Stored) => boolean
   value: (stored: Stored) => object
 }

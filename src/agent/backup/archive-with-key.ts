@@ -1,6 +1,6 @@
 /**
- * Adds the cluster key to an archive and decrypts its secrets, so that every release can restore it, and an agent on another host learns
- * the key. CLI commands use this when their user can read the key.
+ * Adds the cluster key to a snapshot archive and decrypts the archive's secrets. Every release can restore the result, and an agent on
+ * another host gets the key from it. CLI commands use this when their user can read the key.
  */
 import { buffer } from 'node:stream/consumers'
 import { formatKeys, type ClusterKey } from '../store/cluster-key.ts'

@@ -38,8 +38,8 @@ export interface BackupOptions {
   /** Limits the unpacked size of an archive, in bytes. */
   maxUnpackedBytes: number
   /**
-   * Reads the archive's records of the agent itself and refuses malformed ones before anything is changed. The returned function is called
-   * after the restore, to update everything in memory that depends on the store.
+   * Validates the archive's `local/` records, which are the saved agent's own services and checks, before anything is changed. The returned
+   * function is called after the restore, to update everything in memory that depends on the store.
    */
   prepareRestore: (local: readonly Saved[]) => () => Promise<void>
   /** The data migrations. Default: the migrations of this build. */
@@ -59,8 +59,8 @@ export interface RestoreAccess {
 const noAccess: RestoreAccess = { keyProof: '', isManagement: false }
 
 /**
- * The form of the secrets in a backup. `sealed` is at the caller's request. `withheld` is sealed because the caller may not read the
- * secrets, which makes the backup partial.
+ * The form of the secrets in a backup. `opened`: decrypted. `sealed`: encrypted, at the caller's request. `withheld`: encrypted because the
+ * caller may not read them, which makes the backup partial.
  */
 export type SavedSecrets = 'opened' | 'sealed' | 'withheld'
 
@@ -156,8 +156,8 @@ export class Backup {
   }
 
   /**
-   * Completes a restore that a crash of this server interrupted; call it at startup. If that is impossible, the server starts anyway,
-   * because the operator may repeat the restore through its API, or the restore may be running at another server.
+   * Completes a restore that a crash of this server interrupted; call it at startup. If the restore cannot be completed, the server starts
+   * anyway, because the operator may repeat the restore through its API, or the restore may be running at another server.
    */
   async completeRestore({ isAlone }: { isAlone: boolean }): Promise<void> {
     const { clock, logger } = this.#options
@@ -196,7 +196,7 @@ export class Backup {
     }
   }
 
-  /** `resumedMs` is the start of the interrupted restore whose archive this is. */
+  /** `resumedMs` is set when this completes an interrupted restore, and is the time at which that restore started. */
   async #restore(
     archive: AsyncIterable<Buffer> | Iterable<Buffer>,
     provesKey: (digest: Buffer) => boolean,
@@ -295,7 +295,8 @@ export class Backup {
     const former = [saved.find(({ key }) => key === keys.generation()), present.get(keys.generation())].map(generationIn)
     const generation = Buffer.from(String(nextGeneration(former, clock.nowMs())))
     const takeover: Op[] = isTakeover ? [{ op: 'put', key: keys.generation(), value: generation }] : []
-    // Write all records of the CA in one transaction, together with the generation that tells hosts that this server has taken over.
+    // Write all records of the CA in one transaction, together with the new generation, which tells client agents that this server has
+    // taken over.
     await this.#write([...takeover, ...ofCa])
     await this.#write(others)
     // Write the partition records after their contents, so that a partition appears only when complete, and disappears only when empty.

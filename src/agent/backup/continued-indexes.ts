@@ -1,6 +1,7 @@
 /**
  * After a restore, indexes must be higher than those of both the saved cluster and this one, because clients of either may be in a blocking
- * query. So a restore raises the floor (the minimum index) of every topic, and does not restore the floors of the archive.
+ * query. So a restore raises the minimum index of all queries (`baseFloor`), and does not restore the archive's own floors, which record
+ * the revisions of deletions.
  */
 import { floorPrefix, floorValue, type Store } from '../store/store.ts'
 import { baseFloor } from '../catalog/floors.ts'

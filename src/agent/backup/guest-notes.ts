@@ -1,4 +1,7 @@
-/** Describes what a restore changes for guests. A removed certificate may have leaked, and a partner does not learn that its new one has stopped working. */
+/**
+ * Describes what a restore changes for guests, the partners that call with client certificates. A restore can bring back a certificate that
+ * was removed because it leaked. It can also remove a newer certificate, and the partner is not notified of that.
+ */
 import { X509Certificate } from 'node:crypto'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'

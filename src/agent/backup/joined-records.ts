@@ -1,6 +1,7 @@
 /**
- * The records of joined nodes, which a restore leaves unchanged. These nodes have certificates of this cluster's CA and report their
- * services themselves, and a node that was removed or a join token that was used up since the backup must not come back.
+ * The records of joined nodes, which a restore leaves unchanged. These nodes have certificates of this cluster's CA, and report their
+ * services themselves. Restoring their records would also bring back nodes that were removed, and join tokens that were used up, since the
+ * backup.
  */
 import type { Node } from '../../mesh/catalog/node.ts'
 import { keys } from '../catalog/keys.ts'
@@ -19,7 +20,7 @@ type Stored = { key: string; value: Uint8Array }
  */
 export function joinedRecords(entries: Iterable<Stored>, nodes: Iterable<Stored> = []): (key: string) => boolean {
   const isOfNodes = recordsOfNodes(entries, keys.member(''), 'name')
-  // A proxy that enrolled after the backup keeps running, and revocations must still name it.
+  // An agentless proxy that enrolled after the backup keeps running. Keep its node, so that commands that revoke access can still list it.
   const isOfProxies = recordsOfNodes([...nodes].filter(isOfProxyNode), keys.node(''), 'node')
   return key => isOfJoining(keyInPartition(key)) || isOfNodes(key) || isOfProxies(key)
 }
@@ -34,7 +35,10 @@ export function recordsOfServers(present: Iterable<Stored>): (key: string) => bo
   return recordsOfNodes(present, keys.server(''), 'node')
 }
 
-/** Returns a predicate for the catalog records of the nodes that the entries under `prefix` name in their field `member`. */
+/**
+ * Returns a predicate for the catalog records of some nodes. Each entry under `prefix` has one node's name in the field that `member`
+ * selects.
+ */
 function recordsOfNodes(entries: Iterable<Stored>, prefix: string, member: string): (key: string) => boolean {
   const nodes = new Set<string>()
   for (const { key, value } of entries) {

@@ -32,9 +32,9 @@ export interface RestoreRequest {
 export interface RestorePlan {
   /** Whether the restore changes the record at a key. False for current records that stay, and for saved ones that are not restored. */
   replaces: (key: string) => boolean
-  /** False for saved records that are not restored, although the current record at their key is deleted. */
+  /** False for a record of the archive that is not restored, although the current record with its key is deleted. */
   takes: (key: string) => boolean
-  /** True if this server replaces the saved one, which may still be running. */
+  /** True if this server takes over the cluster from the server that made the backup, which may still be running. */
   isTakeover: boolean
   /** Notes for the caller on what was not restored, and what to do about it. */
   notes: string[]
@@ -52,7 +52,7 @@ const isPeeringSecret = (key: string) => keyInPartition(key).startsWith(keys.pee
 const maxNamedTokens = 20
 const onlyWithKey = 'the caller has neither a management token nor the cluster key'
 
-/** Most records are of these kinds, and no decision depends on them. */
+/** The key prefixes of most records. The plan does not depend on the contents of these records, so they are filtered out first. */
 const bulk = /^(?:audit|kv|node|service|check|config|session|session-locks|floor|virtual-ip|imported|imported-data)\//
 
 export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
@@ -71,7 +71,8 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
   // A server with an older data_dir of the same cluster may be given the backup of the server that replaced it. That is a takeover, too.
   const isTakeover = takesCa || (sameCluster && generationIn(saves) > generationIn(present.get(keys.generation())))
   const lostTokens = [...closed.keys()].filter(key => isToken(key) && !present.has(key))
-  // Without their tokens, restored policies would lock out every operator.
+  // Keep the current ACL records if the caller may not replace them, or if tokens of the archive cannot be decrypted: restored policies
+  // without their tokens would lock out every operator.
   const keepsAcl = !isTrusted || lostTokens.length > 0
   const savedMode = modeOf(saved.find(({ key }) => key === keys.aclMode()))
   // Only a new cluster adopts the saved ACL mode: it has none, and would otherwise expose data that ACLs protected. Later, only `isthmus
@@ -330,14 +331,17 @@ function parse(value: Uint8Array): unknown {
   return JSON.parse(Buffer.from(value).toString())
 }
 
-/** Records of pods and Services are derived from Kubernetes, and not restored. An old one could reopen a pod whose namespace has since left the mode `observe`. */
+/**
+ * Records of pods and Services are derived from Kubernetes, and not restored. An old record could put a pod back into the permissive mode
+ * `observe` after its namespace has left that mode.
+ */
 function isOfKubernetes(key: string): boolean {
   return /^(?:cluster-ip|service-route|pod|pod-ranges|external-name)\//.test(keyInPartition(key))
 }
 
 /**
- * True for records that restrict Kubernetes resources. The resources are not in the archive; without these records, they would share with a
- * suspended peer again, or start a new share period.
+ * True for records that restrict Kubernetes resources: suspensions of a peer, and the periods of shares. The resources are not in the
+ * archive. If a restore deleted these records, the resources would share with a suspended peer again, or restart the period of a share.
  */
 function limitsResources(key: string): boolean {
   return /^(?:suspension|share-period)\//.test(keyInPartition(key))

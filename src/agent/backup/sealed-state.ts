@@ -6,8 +6,9 @@ import type { Entry } from '../store/store.ts'
 import type { Saved } from './saved-state.ts'
 
 /**
- * A marker entry in each archive with sealed secrets. Agents that cannot decrypt them would mistake the ciphertext for the keys of the CA.
- * No table can parse this key, which makes those agents refuse the archive before they change anything.
+ * A marker entry in each archive whose secrets are encrypted. An agent that does not support encrypted secrets would mistake the ciphertext
+ * for the keys of the CA. This key has an invalid percent-encoding, so such an agent fails to load it, and refuses the archive before it
+ * changes anything.
  */
 export const sealedMark: Entry = { key: 'node/%sealed', value: Buffer.from('{}'), createRevision: 1, modRevision: 1 }
 
@@ -15,7 +16,7 @@ export interface OpenedState {
   saved: Saved[]
   /** The records that cannot be decrypted, with the ids of their cluster keys. */
   closed: Map<string, string>
-  /** Ids of the missing cluster keys because of which records in `saved` lost their secret fields. */
+  /** Ids of missing cluster keys. Records in `saved` lack the secret fields that these keys had encrypted. */
   strippedBy: Set<string>
 }
 

@@ -53,7 +53,7 @@ interface Signing extends Pick<CaCondition, 'anchor' | 'lastThirdMs'> {
   endMs: number
 }
 
-/** A leaf expires this much before its lifetime is over, as in Consul. */
+/** A leaf's validity ends this much earlier than its TTL implies, as in Consul. */
 const shorteningMs = 60_000
 
 export class CertificateAuthority {
@@ -263,8 +263,8 @@ export class CertificateAuthority {
   // ---- signing
 
   /**
-   * Applies `CSRMaxPerSecond`, with a burst of one second's worth of signatures; 0 means no limit. An identity without a signature in the
-   * last second may exceed the limit by a tenth, so that one service cannot keep the others from renewing.
+   * Applies `CSRMaxPerSecond`, with a burst of one second's worth of signatures; 0 means no limit. An identity that got no certificate in
+   * the last second may exceed the limit by a tenth, so that one service cannot keep the others from renewing.
    */
   #limitRate(partition: string, uri: string): void {
     const [own, perSecond] = [this.#of(partition), this.#state.settings.csrMaxPerSecond]
@@ -316,7 +316,7 @@ export class CertificateAuthority {
     // The issuer may have expired while the server was down, or may come from a restored backup. Try to renew it first.
     if (hasExpired()) await this.#keeper.issuer.look()
     const { root, signer, endMs } = this.#signing
-    // A server needs its certificate to start, even an invalid one.
+    // Sign the server's own certificate even with an expired CA, because the server cannot start without one.
     if (hasExpired() && request.spiffeId !== serverId(this.trustDomain, this.#datacenter))
       throw new MeshError(
         'unavailable',

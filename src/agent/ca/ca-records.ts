@@ -36,7 +36,8 @@ export function isSupplied({ configuration: { provider, config }, staged }: Pick
 }
 
 export async function readState(store: Store): Promise<CaState> {
-  // The records are read one by one, so another server may change them in between. Every change also writes the configuration.
+  // The records are read one by one, so another server may change them in between. Every change also writes the configuration record, so
+  // retry if that record has changed.
   for (;;) {
     const configuration = await readConfigurationRecord(store)
     const roots = await readRoots(store)

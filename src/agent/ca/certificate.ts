@@ -55,7 +55,7 @@ export interface Validity {
 export interface Signer {
   commonName: string
   key: KeyObject
-  /** Subject and key identifier copied from a certificate that was made elsewhere. */
+  /** The CA's subject and key identifier, copied from its certificate if another program created that certificate. */
   written?: WrittenName
 }
 

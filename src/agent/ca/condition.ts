@@ -8,7 +8,7 @@ export interface CaCondition {
   signingEndMs: number
   lastThirdMs: number
   leafTtlMs: number
-  /** Why the issuer cannot be renewed. Only the leading server knows it. */
+  /** Why the issuer (the intermediate CA that signs leaves) cannot be renewed. Only the leader knows this. */
   sourceProblem: string | undefined
   /** The peers, hosts and proxies that lack the staged root. */
   awaited: readonly string[]

@@ -84,7 +84,7 @@ async function createCluster(options: FirstRootOptions): Promise<{ revision: num
   return { revision, isNew: ok }
 }
 
-/** The root that a configuration of the agent supplies or describes. */
+/** Returns the root that the agent's configuration supplies or names a source for, or else a new root with its settings. */
 async function configuredRoot(
   options: FirstRootOptions,
   given: GivenConfiguration,
@@ -102,8 +102,8 @@ async function configuredRoot(
 }
 
 /**
- * Recovers from a lost cluster key, which had sealed the root's key. The cluster keeps its id. It keeps its root only if the agent's
- * configuration supplies that root.
+ * Replaces a root whose private key is unreadable because the cluster key that encrypted it was lost. The cluster keeps its id. It keeps
+ * its root only if the agent's configuration supplies that root.
  */
 async function replaceRoot(options: FirstRootOptions, stored: StoredConfiguration, active: CaRoot): Promise<number> {
   const { store, logger } = options

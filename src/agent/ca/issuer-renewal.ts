@@ -1,6 +1,7 @@
 /**
- * Renews the issuer from a company's CA, on the leader. The renewal time depends only on the stored issuer, so a leader election causes no
- * renewal. A failure leaves the current issuer in place, and is reported until the source works again.
+ * Renews the issuer, the intermediate CA that signs leaves, from a company's own CA (the source). The leader polls for this. The renewal
+ * time depends only on the stored issuer, so a leader election causes no renewal. A failure leaves the current issuer in place, and is
+ * reported until the source works again.
  */
 import { Backoff } from '../../lib/time/backoff.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
@@ -16,7 +17,7 @@ const loginEveryMs = 86_400_000
 
 interface RenewalParts {
   source: () => IssuerSource | undefined
-  /** True if the source must be asked now. */
+  /** True if the issuer is due for renewal. */
   isDue: () => boolean
   renew: (source: IssuerSource) => Promise<void>
   isLeading: () => boolean
@@ -74,7 +75,7 @@ export class IssuerRenewal {
     const before = this.problem
     try {
       const source = this.#parts.source()
-      // A sealed or unreachable source fails here, without a backoff that would delay the renewal after its return.
+      // A sealed Vault or an unreachable source fails here. That starts no backoff, which would delay the renewal once the source is back.
       await source?.probe?.(false)
       if (source) await this.#use(source)
       this.problem = source && this.#failure

@@ -1,6 +1,7 @@
 /**
- * An issuer from the company's PKI: the key and certificate that sign leaves, below a long-lived anchor that peers trust. Nothing is stored before a
- * trial leaf has passed a real TLS handshake, which catches path lengths, name constraints and key usages.
+ * An issuer is an intermediate CA from the company's PKI: the key and certificate that sign leaves. It chains to a long-lived root (the
+ * anchor), which peers trust. An issuer is stored only after a trial leaf has passed a real TLS handshake, which catches problems with path
+ * lengths, name constraints and key usages.
  */
 import { createPublicKey, X509Certificate, type KeyObject } from 'node:crypto'
 import { once } from 'node:events'

@@ -1,7 +1,7 @@
 /**
- * Cache of leaves for GET /v1/agent/connect/ca/leaf, one for each service until it is due for renewal. That is at a random point between 60
- * and 90 % of its lifetime, or within 30 seconds after the active root changed, so that a cluster does not renew everything at once. The
- * size is limited, because any name can be requested.
+ * Cache of leaf certificates for GET /v1/agent/connect/ca/leaf, one for each service. A leaf is renewed at a random point between 60 and 90
+ * % of its lifetime, or within 30 seconds after the active root changed, so that a cluster does not renew everything at once. The size is
+ * limited, because any name can be requested.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { lookEveryMs, renewalTime, untilRenewal } from '../../lib/time/validity.ts'

@@ -1,4 +1,7 @@
-/** Activates a staged root once all peers, hosts and proxies have it. This runs on the leader, which holds the peer streams. */
+/**
+ * Activates a staged root (one that is in the trust bundle but does not sign yet) once all peers, client agents and proxies have it. This
+ * runs on the leader, which holds the peer streams.
+ */
 import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'

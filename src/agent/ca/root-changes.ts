@@ -62,8 +62,8 @@ export function cancelStaging({ staged }: CaState): Op[] {
 }
 
 /**
- * Makes `kept` the only root, without cross-certificates. Former roots are always dropped together: whoever has the key of one could use
- * its public cross-certificate to be trusted under the root before it.
+ * Makes `kept` the only root, without cross-certificates. Former roots are always dropped together: an attacker with the key of one root
+ * could use that root's public cross-certificate to be trusted through the root before it.
  */
 export function dropRoots({ roots }: CaState, kept: CaRoot): { ops: Op[]; dropped: CaRoot[] } {
   const dropped = roots.filter(({ id }) => id !== kept.id)

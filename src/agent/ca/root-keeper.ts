@@ -52,7 +52,7 @@ export interface RootKeeperOptions extends FirstRootOptions {
 /** Undefined if nothing has to change. */
 type Change = { ops: Op[]; configuration?: StoredConfiguration } | undefined
 
-/** Settings that decide which CA of Vault signs. */
+/** The settings that identify which CA in Vault signs the issuer. */
 const vaultPlace = ['Address', 'RootPKIPath', 'Namespace', 'RootPKINamespace']
 
 export class RootKeeper {
@@ -100,7 +100,7 @@ export class RootKeeper {
     return this.#change(async state => {
       const { provider, forceWithoutCrossSigning: isForced } = given.configuration
       const { clusterId, droppedRootIds } = state.configuration
-      // The flag applies to this change only, or a configuration that is read and written back would skip the next cross-signing too.
+      // Do not store `ForceWithoutCrossSigning`: a configuration that is read and written back would then skip the next cross-signing, too.
       const wanted = { ...given.configuration, forceWithoutCrossSigning: false, implied: given.implied, clusterId, droppedRootIds }
       if (this.#own || provider === 'files') return this.#changeLifetimes(state, wanted, isForced)
       return provider === 'vault' ? this.#useVault(state, wanted, given, isForced) : this.#useRoot(state, wanted, given, isForced)
@@ -254,8 +254,8 @@ export class RootKeeper {
   }
 
   /**
-   * Whether to postpone a new issuer. Other PKIs do not backdate, so the issuer waits until it is also valid for clocks that are behind,
-   * provided that the current one lasts that long.
+   * Whether to postpone the use of a new issuer. Other PKIs do not backdate certificates, so the new issuer is not yet valid on hosts whose
+   * clock is behind. It is postponed until it is valid there, provided that the current issuer lasts that long.
    */
   #isTooNew(next: CaRoot, current: CaRoot): boolean {
     const { clock, clockLagMs = () => 0 } = this.#options
@@ -295,7 +295,10 @@ export class RootKeeper {
 
   // ---- the store
 
-  /** Runs one change. It always writes the configuration, whose revision thus guards all records. Resolves when this process has applied it. */
+  /**
+   * Runs one change of the CA. Every change rewrites the configuration record, so one condition on that record detects any concurrent
+   * change. Resolves when this process has applied the change.
+   */
   #change(prepare: (state: CaState) => Change | Promise<Change>, store = this.#options.store): Promise<void> {
     const run = this.#changes.then(async () => {
       const state = this.#state

@@ -22,7 +22,10 @@ interface PruningParts {
 }
 
 export function pruneRoots({ store, leaderStore, isLeading, leafTtlMs, clock, logger }: PruningParts): Timer {
-  /** When this process first saw each former root (monotonic). The wall clock alone deletes nothing, because it may be ahead. */
+  /**
+   * When this process first saw each former root, in monotonic ms. Deleting a root also requires monotonic time to pass, because the wall
+   * clock may be ahead.
+   */
   let seenMs = new Map<string, number>()
   let timer: Timer
   let isOver = false

@@ -16,7 +16,10 @@ import {
 import type { CaSettings } from './configuration.ts'
 import { kindOfKey, type ImportedRoot } from './imported-root.ts'
 
-/** Roots are valid from this date or earlier, so that one which was created by a clock that is ahead works once the clock is corrected. */
+/**
+ * A new root is valid from this date or earlier. A root that was created while the clock was ahead thus still works once the clock is
+ * corrected.
+ */
 const latestStartMs = Date.UTC(2026, 0, 1)
 
 /** A root with the key that signs its leaves: the root's own key, or its issuer's. */
@@ -57,7 +60,7 @@ export function rootOf(rootCert: string, key: KeyObject, clusterId: string): CaR
   return {
     id: certificateId(rootCert),
     name: 'Consul CA Primary Cert',
-    // Foreign serial numbers have up to 160 bits. Consul shows the last 64; a JavaScript number holds 53.
+    // Serial numbers of other CAs have up to 160 bits. Consul shows the last 64; a JavaScript number holds 53.
     serialNumber: Number(BigInt.asUintN(53, BigInt(`0x${serialNumber}`))),
     signingKeyId: colonHex(writtenName(rootCert).keyId ?? keyId(publicKey)),
     externalTrustDomain: clusterId,

@@ -98,7 +98,8 @@ export function vaultSource(config: Record<string, unknown>, origin: 'agent' | '
       }
       let backdatedMs = backdateMs
       const response = await sign({ ...request, not_before_duration: `${backdateMs / 1000}s` }).catch((error: unknown) => {
-        // Vault refuses to backdate beyond the start of a CA that is new itself, and has no error code for that.
+        // Vault refuses to backdate a certificate to before its own CA's start, which happens with a new CA. There is no error code for
+        // that.
         if (!messageOf(error).includes("notBefore before signer's")) throw error
         backdatedMs = vaultBackdateMs
         return sign(request)

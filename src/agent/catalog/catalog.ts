@@ -114,7 +114,10 @@ export class Catalog {
     }
   }
 
-  /** Writes a change in several transactions. The caller's own records are put before the catalog changes, and deleted afterwards. */
+  /**
+   * Writes a change in several transactions. The caller's puts come first, then the registrations and deregistrations, and the caller's
+   * deletions last.
+   */
   async #changeInParts({ register = [], deregister = [], ops = [] }: CatalogChange): Promise<void> {
     const isPut = (op: Op) => op.op === 'put'
     for (const batch of batches(ops.filter(isPut))) await this.#store.txn({ ops: batch })
@@ -159,12 +162,14 @@ export class Catalog {
     }
   }
 
-  /** Replaces the imported set of a peer's service and returns the digest of the new one. An empty set deletes the service. */
+  /** Replaces the instances that were imported for a peer's service, and returns their digest. An empty list deletes the service. */
   replaceImported(peer: string, service: string, instances: CheckServiceNode[], receivedAtMs: number): Promise<string | undefined> {
     return this.#imports.replace(peer, service, instances, receivedAtMs)
   }
 
-  /** Deletes the peer's imported services that `keep` rejects, and outdated generations. */
+  /**
+   * Deletes the peer's imported services for which `keep` returns false, and the rows of outdated versions (generations) of its services.
+   */
   sweepImported(peer: string, keep: (service: string) => boolean): Promise<void> {
     return this.#imports.sweep(peer, keep)
   }

@@ -56,7 +56,7 @@ class TableEntries implements ChainEntries {
 const maxRemembered = 4096
 const remembered = new WeakMap<ChainTables, Map<string, Reading<CompiledChain>>>()
 
-/** Returns the same object until one of its entries changes, so a health flip compiles no chain. */
+/** Returns the compiled chain. It is cached until one of its config entries changes, so a change of health does not recompile it. */
 export function readChain(tables: ChainTables, request: ChainRequest): Reading<CompiledChain> {
   let known = remembered.get(tables)
   if (known === undefined || known.size >= maxRemembered) remembered.set(tables, (known = new Map()))
@@ -134,7 +134,7 @@ function exportedNames(tables: Tables, change: Change): Set<string> {
   return new Set(toPeers.map(({ name }) => nameKey(name)))
 }
 
-/** The names whose chains may change. */
+/** Returns the names of the services whose chains the change may affect. */
 function concerned(tables: Tables, { kind, name }: Change, exported: ReadonlySet<string>): Iterable<string> {
   if (kind === 'exported-services') return exported
   if (kind === 'proxy-defaults') return new Set(chainKinds.flatMap(each => tables.configEntries(each).value.map(entry => entry.name)))
@@ -170,7 +170,10 @@ function namesIn(entry: EntryOf<(typeof chainKinds)[number]>): string[] {
   }
 }
 
-/** The part of a chain that leads to another datacenter or partition, where callers of a peer cannot follow. */
+/**
+ * Describes the part of a chain that leads to another datacenter or partition, which a peer's callers cannot reach. Undefined if there is
+ * none.
+ */
 function crossingOf({ nodes, targets, datacenter, partition }: DiscoveryChain): string | undefined {
   const elsewhere = (id: string) => targets[id]?.datacenter !== undefined && targets[id].datacenter !== datacenter
   for (const { resolver } of Object.values(nodes)) {

@@ -15,8 +15,8 @@ const maxAttempts = 20
 const attemptsBeside = 4
 
 /**
- * Locks, keyed by the first record that a write depends on. A write that had a conflict waits for the lock, and later ones queue behind it.
- * Without this, many writers of one record would conflict again and again.
+ * Locks, keyed by the first record that a write depends on. After a conflict, a write retries under that record's lock, and later writes of
+ * the record queue behind it. Without the lock, many writers of one record would conflict again and again.
  */
 const contended = new WeakMap<Tables, KeyedMutex>()
 const gates = new WeakMap<Tables, WriteGate>()
@@ -53,8 +53,8 @@ export async function commitAt<T>(store: Store, tables: Tables, propose: () => P
 }
 
 /**
- * Calls `propose`. The store does not verify a refusal or a proposal without operations, and the tables may lack another server's write. So
- * in those cases `propose` is called again once the tables have caught up.
+ * Calls `propose`. If it throws a `MeshError` or returns no operations, no transaction verifies that result, although the in-memory tables
+ * may lack another server's write. So in those cases `propose` is called again once the tables have caught up with the store.
  */
 function proposed<T>(tables: Tables, propose: () => Proposal<T>): Proposal<T> | Promise<Proposal<T>> {
   let found: Proposal<T> | undefined

@@ -1,7 +1,7 @@
 /**
  * Keeps the number of conditions of a large write within the store's limit. Conditions on neighbouring keys become one condition on a
  * range: no key in it was written since the in-memory tables were read. Deletions are detected through floors, the keys that store the
- * revision of the last deletion. Such a write also conflicts with a change between its keys, and is then retried.
+ * revision of the last deletion. The write then also conflicts with a change of an unrelated key inside a range, and is retried.
  */
 import { compareUtf8 } from '../../lib/collections/order.ts'
 import { earlyFloor, floorPrefix, storeLimits, type Compare, type CompareRange } from '../store/store.ts'
@@ -13,8 +13,8 @@ type Condition = Compare | CompareRange
 export const maxConditions = storeLimits.maxCompares - 4
 
 /**
- * Maps each kind of record that a write may have many conditions on to the floor that a deletion raises, or to the prefix of such floors.
- * Conditions on other kinds are not merged, because they may come from an earlier read of the tables.
+ * The kinds of records whose conditions can be merged into ranges. Each maps to the floor that a deletion of such a record raises, or to
+ * the prefix of those floors. Conditions on other kinds are not merged, because they may come from an earlier read of the tables.
  */
 const floorsByKind: Readonly<Record<string, string>> = {
   kv: 'kv',

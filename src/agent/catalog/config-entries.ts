@@ -29,7 +29,10 @@ import { VirtualIps } from './virtual-ips.ts'
 import { newerFieldProblem } from './newer-fields.ts'
 import { refuseUnenforced } from './enforced-entries.ts'
 
-/** Marks stored service-defaults without a protocol that mean tcp, to tell them from those of earlier releases. No API shows it. */
+/**
+ * Marks a stored service-defaults entry whose missing protocol means tcp. In entries of earlier releases, it meant the protocol of
+ * proxy-defaults (see `keepProtocols`). No API shows the mark.
+ */
 const saysTcp = { saysTcp: true }
 
 export class ConfigEntries {
@@ -80,8 +83,8 @@ export class ConfigEntries {
 
   /**
    * Changes shares (exports to a peer plus intentions for its callers): stores the entries that `compute` returns, in one transaction, and
-   * returns the entries that differ. The same transaction stores the suspensions that `suspends` returns, and the change may then override
-   * the Kubernetes resources that share with the suspended peers.
+   * returns the entries that differ. The same transaction stores the suspensions that `suspends` returns. A suspension stops Kubernetes
+   * resources from exporting to a peer, so the change may override those resources for a suspended peer.
    */
   async changeShares(
     compute: (entries: ShareEntries) => ShareEntry[],
@@ -93,7 +96,7 @@ export class ConfigEntries {
       const peers = suspensions.map(each => each.peer)
       const entries = compute(view).map(entry => {
         const { kind, name } = entry
-        // The Meta of an entry survives its last export.
+        // An exported-services entry that has Meta is not deleted with its last export.
         const isEmpty =
           kind === 'service-intentions'
             ? entry.sources.length === 0
@@ -287,7 +290,10 @@ export class ConfigEntries {
     if (problem !== undefined) throw new MeshError('invalid', problem)
   }
 
-  /** The certificate that the mesh entry names for guests must exist. `next` is undefined if the certificate `name` is being deleted. */
+  /**
+   * Checks that the certificate in `Guests.Certificate` of the mesh entry exists after the change. `next` is undefined if the certificate
+   * `name` is being deleted.
+   */
   #checkGuestCertificate(name: string, next: ConfigEntry | undefined): Compare[] {
     if (next?.kind !== 'mesh') {
       const mesh = this.#tables.configEntry('mesh', 'mesh').value

@@ -16,7 +16,7 @@ import { isSameName } from '../../mesh/names/service-name.ts'
 import { ReadSet } from './read-set.ts'
 import type { Tables } from './tables.ts'
 
-/** Limited, because all warnings for an entry are sent in one HTTP header. */
+/** Maximum number of warnings for an entry. They are all sent in one HTTP header. */
 const maxNotes = 5
 
 type EntryTables = Pick<Tables, 'configEntry' | 'configEntries' | 'protocol'>

@@ -14,7 +14,10 @@ export function refuseUnenforced(next: ConfigEntry, tables: Tables): void {
   if (next.kind === 'api-gateway') refuseUnbinding(next, tables)
 }
 
-/** A route that is unbound already does not block other changes of its gateway. Routes written before any gateway are checked with the first one. */
+/**
+ * Throws if the change of a gateway would detach an HTTP route that requires a JWT, because other routes would then get its requests. A
+ * route that is already detached does not block the change. When the first gateway is written, all existing routes are checked against it.
+ */
 function refuseUnbinding(next: ApiGateway, tables: Tables): void {
   const current = tables.configEntry('api-gateway', next.name).value
   const isFirst = tables.configEntries('api-gateway').value.length === 0

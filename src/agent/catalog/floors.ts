@@ -19,7 +19,7 @@ type StoredCheck = { serviceId: string }
 
 const decoder = new TextDecoder()
 
-/** The floors of a partition have its prefix in their names, like its keys. */
+/** Applies the floor rules within each partition. The names of a partition's floors start with the partition's prefix, as its keys do. */
 export const catalogFloors: FloorRule = {
   raisedBy(change, read) {
     const place = placeOf(change.key)

@@ -1,4 +1,7 @@
-/** Lists the guests of a partition, for problems, metrics and the reports of the CA. */
+/**
+ * Lists the guests of a partition, for problem reports, metrics and the reports of the CA. A guest is a partner that runs no mesh, and
+ * calls shared services over HTTPS with client certificates.
+ */
 import type { Guest } from '../../mesh/peering/guest.ts'
 import { hasEnded, type StoredPeering } from '../../mesh/peering/peering.ts'
 import type { Tables } from './tables.ts'
@@ -11,7 +14,10 @@ export function guestsOf(tables: Tables): GuestPeering[] {
   return tables.peerings().value.filter((each): each is GuestPeering => each.guest !== undefined && !hasEnded(each))
 }
 
-/** The names of the guests that verify the gateways by a root of the cluster's CA. Only the operator can send them a new one. */
+/**
+ * Returns the names of the guests that verify the mesh gateways with a root of the cluster's CA. A guest gets a new root only if the
+ * operator sends it one.
+ */
 export function guestsTrustingRoots(tables: Tables): string[] {
   return tables.configEntry('mesh', 'mesh').value?.guests?.certificate ? [] : guestsOf(tables).map(each => each.name)
 }

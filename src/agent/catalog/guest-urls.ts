@@ -1,4 +1,4 @@
-/** The URLs at which guests call shared services. */
+/** The URLs at which guests call shared services. A guest is a partner that runs no mesh, and calls over HTTPS with client certificates. */
 import { wanAddress } from '../../mesh/catalog/service.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { guestHost, guestHostProblem } from '../../mesh/names/guest-names.ts'

@@ -22,7 +22,7 @@ export interface WrittenSet {
   rows: Map<string, string>
 }
 
-/** The peer and service of the instances, and the virtual address of their proxies. */
+/** The peer that the instances are imported from, and the local virtual address of their proxies. */
 interface Owner {
   peer: string
   virtualAddress: string | undefined

@@ -14,7 +14,7 @@ interface ImportedSet {
   record: ImportedService
   /** Instances, sorted by node name and service id. */
   instances: CheckServiceNode[]
-  /** All chunks that the record counts exist and are unchanged since it was written. */
+  /** True if the number of chunks matches the record, and no chunk has changed since the record was written. */
   whole: boolean
   /** Chunks changed since the record was applied, by name: their former contents, and the revision of the change. */
   altered: Map<string, { before: readonly CheckServiceNode[]; revision: number }>
@@ -38,7 +38,7 @@ export class ImportedTable {
     this.#chunks.clear()
   }
 
-  /** Chunks of a revision are applied before its records. */
+  /** Applies the change of one chunk. Within a revision, call this for all chunks before `applyRecord`. */
   applyChunk(change: Change): void {
     const [peer, service, generation, chunk] = change.path as [string, string, string, string]
     const current = this.#sets.get(peer)?.get(service)
@@ -117,7 +117,7 @@ export class ImportedTable {
     return new Set([...this.#sets.keys(), ...this.#chunks.keys()])
   }
 
-  /** Generations that no record names: replaced ones, or remains of a crash. */
+  /** Returns the generations whose chunks are stored but unused: they were replaced, or a crash interrupted their write. */
   staleGenerations(peer: string, service?: string): { service: string; generation: string }[] {
     const ofPeer = this.#chunks.get(peer)
     const names = service === undefined ? [...(ofPeer?.keys() ?? [])] : [nameKey(service)]

@@ -72,7 +72,7 @@ export class Imports {
     for (const turn of this.#written.keys()) if (turn.startsWith(`${peer}/`)) this.#written.delete(turn)
     const addresses = this.#tables.virtualIps(peer).map(each => keys.virtualAddress(each.address))
     const [services, data, virtualIps] = keys.importedPrefixes(peer).map((prefix): Op => ({ op: 'delete-prefix', prefix }))
-    // The records that name the addresses go last, so that a purge after a crash still finds the reservations.
+    // Delete the `virtual-ip` records last: after a crash, the next purge needs them to find the reserved addresses.
     await this.#write([services!, data!, ...addresses.map((key): Op => ({ op: 'delete', key })), virtualIps!])
   }
 
@@ -147,7 +147,7 @@ export class Imports {
     ])
   }
 
-  /** Deletes generations that no record names, except those of running writes. */
+  /** Deletes the rows of unused generations, except for services that are being written. */
   async #collect(peer: string): Promise<void> {
     const stale = this.#tables.staleGenerations(peer).filter(each => !this.#locks.isLocked(lockKey(peer, each.service)))
     await this.#write(

@@ -18,8 +18,8 @@ interface InstanceEntry {
   node: string
   service: NodeService
   /**
-   * Cached join of node, service and checks; cleared when one of them changes. So a change in a large service creates only one new object,
-   * and readers can detect it by identity.
+   * Cached join of node, service and checks; cleared when one of them changes. A change of one instance thus leaves the objects of the
+   * other instances as they are, and readers can find the changed one by identity.
    */
   instance: CheckServiceNode | undefined
 }
@@ -383,7 +383,7 @@ function drop<T>(map: Map<string, ById<T>>, key: string, id: string): void {
   if (inner?.size === 0) map.delete(key)
 }
 
-/** Names may contain any character, so the length of the first part separates the two. */
+/** Names may contain any character, so the key starts with the length of the node name to stay unambiguous. */
 function instanceKey(node: string, serviceId: string): string {
   return `${node.length}/${node}/${serviceId}`
 }

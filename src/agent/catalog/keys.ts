@@ -22,7 +22,7 @@ export const keys = {
   configEntry: (kind: string, name: string) => `config/${kind}/${part(nameKey(name))}`,
   /** -> KvRecord. The user's key, unchanged. */
   kv: (key: string) => `kv/${key}`,
-  /** -> {}, with a lease: the key cannot be locked yet. Hashed, because the user's key may be as long as a key can be. */
+  /** -> {}, with a lease: the KV key is in its lock delay. The KV key is hashed, because it may already have the maximum key length. */
   lockDelay: (key: string) => `lock-delay/${hash('sha256', key, 'base64url')}`,
   /** -> Session. */
   session: (id: string) => `session/${part(id)}`,
@@ -43,7 +43,10 @@ export const keys = {
   peeringSecrets: (peeringId: string) => `peering-secret/${part(peeringId)}`,
   /** -> TrustBundle. */
   trustBundle: (peer: string) => `trust-bundle/${peer}`,
-  /** -> ImportedService: names the current generation. Written last, so that readers switch at once. */
+  /**
+   * -> ImportedService: points to the current version (generation) of the service's instances. Written last, so that readers switch
+   * atomically.
+   */
   imported: (peer: string, service: string) => `imported/${peer}/${part(nameKey(service))}`,
   /** -> CheckServiceNode[], a part of one generation of an imported service. */
   importedChunk: (peer: string, service: string, generation: string, chunk: string) =>
@@ -79,7 +82,7 @@ export const keys = {
   caConfiguration: () => 'ca/configuration',
   /** -> CaRoot (public part). */
   caRoot: (id: string) => `ca/root/${part(id)}`,
-  /** -> the last serial number of the CA, and until when each root is needed. */
+  /** -> the last serial number that the CA has issued, and for each root the time until which it is needed. */
   caLedger: () => 'ca/ledger',
   /** -> the CA's private key. Never read by an API. */
   caKey: (id: string) => `ca-key/${part(id)}`,
@@ -147,7 +150,7 @@ export const keys = {
   aclBootstrap: () => 'acl/bootstrap/done',
   /** -> { mode: AclMode }. A restore keeps the current mode: an archive must not switch access control lists off. */
   aclMode: () => 'acl/mode/cluster',
-  /** -> AuditRecord, by `GROUP/ID`. No table reads it, and a restore removes none. */
+  /** -> AuditRecord, by `GROUP/ID`. No table reads these records, and a restore does not remove them. */
   audit: (path: string) => `audit/${path}`,
   /** Prefix of the keys above that belong to one agent. A backup contains them for the restored agent. */
   localAll: () => 'local/',

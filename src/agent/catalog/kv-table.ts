@@ -88,8 +88,8 @@ export class KvTable {
   }
 
   /**
-   * Wakes the readers of each prefix of a key. Readers may wait on ten thousand prefixes, and a key may have a thousand, so this iterates
-   * over the smaller set.
+   * Wakes the readers of each prefix of a key. Readers may wait on ten thousand prefixes, and a long key has a thousand prefixes, so this
+   * iterates over the smaller set.
    */
   #touchPrefixes(longest: string): void {
     const waited = this.#topics.waited('kv-prefix')

@@ -47,7 +47,7 @@ export function exportedOutput(checks: readonly HealthCheck[]): string {
   return others.length < checks.length && ['passing', 'warning'].includes(aggregateStatus(others)) ? lost.output : ''
 }
 
-/** How many instances get calls, and how many of these are on a node whose agent no server hears. */
+/** Counts the instances that receive traffic (`healthy`), and how many of those are on a node whose agent no server can reach (`lost`). */
 export function servingInstances(instances: readonly CheckServiceNode[]): { healthy: number; lost: number } {
   const isUp = (checks: readonly HealthCheck[]) => ['passing', 'warning'].includes(aggregateStatus(checks))
   const serving = instances.filter(({ node, checks }) => isUp(checks.filter(each => !isOfLostAgent(each, Boolean(node.peerName)))))

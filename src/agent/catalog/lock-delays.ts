@@ -1,6 +1,7 @@
 /**
- * Keys that cannot be locked yet, because the session that held them has ended. A delay is a record with a lease: it is written in the
- * transaction that releases the key, and taking a lock compares that there is none. So a restart does not forget it.
+ * Keys that cannot be locked yet, because the session that held them has ended. A lock delay is a stored record with a lease, so it
+ * survives a restart. The transaction that releases the key writes the record, and acquiring the lock requires that the record does not
+ * exist.
  */
 import type { Compare, Lease, Op, Store } from '../store/store.ts'
 import { keys } from './keys.ts'

@@ -27,7 +27,7 @@ export function nameOwner(instances: readonly CheckServiceNode[]): NameOwner {
 
 const linked = new WeakMap<CheckServiceNode, string>()
 
-/** An instance of a terminating gateway as a mesh endpoint of the service with this spelling. */
+/** Returns a copy of a terminating gateway's instance that `nameOwner` counts as an endpoint of the service named `spelling`. */
 export function linkedAs(spelling: string, gateway: CheckServiceNode): CheckServiceNode {
   const instance = { ...gateway }
   linked.set(instance, spelling)

@@ -29,7 +29,7 @@ export const migrations: readonly Migration[] = [
     // Before format 3, each topic's index was at least the revision of the last start. This floor keeps those indexes from decreasing.
     adds: [{ key: `${floorPrefix}${baseFloor}`, value: floorValue }],
   },
-  // Earlier builds would take an intention for a service of another partition as one for their own.
+  // Earlier builds would apply an intention that names a service of another partition to their own service of that name.
   { format: partitionsFormat, about: 'admin partitions', entry: entry => entry },
   // Earlier builds would ignore `IgnoreCase` in a denial.
   { format: newerMembersFormat, about: 'members of Consul 1.17 to 1.22', entry: entry => entry },

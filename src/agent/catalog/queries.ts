@@ -49,7 +49,7 @@ interface Names {
   templates: readonly PreparedQuery[]
 }
 
-/** Limited, because templates are searched one by one. */
+/** Maximum number of prepared queries. It is limited because templates are searched one by one. */
 const maxQueries = 10_000
 const idLength = 36
 

@@ -65,8 +65,9 @@ export interface Change {
 }
 
 /**
- * Each new lock of a session rewrites this record, and destroying the session compares it, so that no locked key is missed. If the keys do
- * not fit into the transaction that destroys the session, `ended` tells whichever process continues what to do with the remaining keys.
+ * Each new lock of a session rewrites this record. Destroying the session is conditional on the record's revision, so that no locked key is
+ * missed. If the keys do not all fit into that transaction, `ended` records how to treat the remaining keys, for whichever process finishes
+ * the work.
  */
 export interface SessionLocks {
   ended?: { behavior: string; lockDelayMs: number }

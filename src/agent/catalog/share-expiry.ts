@@ -17,7 +17,7 @@ import type { Tables } from './tables.ts'
 
 /** Delay before a failed write is retried. */
 const recheckMs = 15_000
-/** Changes of intentions within this time cost one scan. */
+/** Delay of the scan for expired shares after a change of intentions. All changes within this time share one scan. */
 const settleMs = 500
 
 interface ShareExpiryOptions {
@@ -34,7 +34,9 @@ export class ShareExpiry {
   #timer: Timer | undefined
   #nextExpiry: Timer | undefined
   #dueMs = Infinity
-  /** By service, the index of the entry whose lost terms were looked up in the audit log. */
+  /**
+   * For each service, the modify index at which its intentions were last searched for in the audit log, so that the search is not repeated.
+   */
   readonly #searched = new Map<string, number>()
 
   constructor(options: ShareExpiryOptions) {
@@ -90,7 +92,7 @@ export class ShareExpiry {
     let history: RecordedChange[] | undefined
     for (const { name, sources, meta, modifyIndex } of tables.configEntries('service-intentions').value) {
       if (this.#subscription === undefined || !sources.some(hasLostTerms) || this.#searched.get(name) === modifyIndex) continue
-      // The controller has the terms in the resource, and would undo this write.
+      // Skip entries from Kubernetes: the resource still has the paths and methods, and the controller would undo this write.
       if (meta?.[sourceMeta] !== undefined) continue
       try {
         const changes = (history ??= await audit.history('service-intentions'))

@@ -127,7 +127,10 @@ function isTcp(service: string, tables: Tables): boolean {
   return !isHttpLike(tables.protocol(service).value)
 }
 
-/** True if every sidecar of the service connects from another address than 127.0.0.1. `check` reports those that cannot. */
+/**
+ * True if every sidecar of the service connects to its app from an address other than 127.0.0.1. `isthmus check` reports sidecars that
+ * cannot.
+ */
 function hasSourceAddress(service: string, tables: Tables): boolean {
   const sidecars = tables.connectInstances(service).value
   const ofService = tables.configEntry('service-defaults', service).value?.meta?.[sourceAddressMeta]

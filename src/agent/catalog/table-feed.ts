@@ -13,7 +13,7 @@ export const cutOffMs = 7000
 /** The part of the store that the tables need. `catchUp` and `lagMs` are optional, because a backup archive never changes. */
 export type Source = Pick<Store, 'revision' | 'list' | 'watch'> & Partial<Pick<Store, 'catchUp' | 'lagMs'>>
 
-/** The tables of one partition, as the feed updates them. Event keys come without the partition's prefix. */
+/** The interface through which the feed updates the tables of one partition. Event keys come without the partition's prefix. */
 export interface Fed<T> {
   readonly tables: T
   apply(events: readonly WatchEvent[]): void
@@ -107,7 +107,7 @@ export class TableFeed<T> {
     }
     const changed = new Set([this.#default])
     let rest = events
-    // Shortcuts for large deletions: a dropped partition needs no events, and a tree of keys is removed as a whole.
+    // Shortcuts for large deletions: skip the events of a dropped partition, and remove a deleted KV prefix in one step.
     for (const prefix of deletedPrefixes) {
       const place = placeOf(prefix)
       const [fed, key] = place ? [this.#others.get(place.partition), place.key] : [this.#default, prefix]

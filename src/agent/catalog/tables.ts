@@ -45,7 +45,9 @@ interface Subject {
   isWhole?: boolean
 }
 
-/** A table that not every reader may see. It is passed to the tables when they are opened, and shares their topics. */
+/**
+ * A table that `Tables` does not expose to its readers, such as the ACL tokens. It is passed to `Tables.open`, and uses the same topics.
+ */
 export interface PrivateTable {
   readonly prefix: string
   apply(change: Change): void
@@ -150,7 +152,10 @@ export class Tables {
     for (const table of this.#private) this.#subjects.push({ prefix: table.prefix, apply: change => table.apply(change) })
   }
 
-  /** Returns the tables of the default partition. `ofOthers` is called for each other one, when its first record is read. */
+  /**
+   * Loads the store and returns the tables of the default partition. `ownTables` creates its private tables. `ofOthers` creates those of
+   * each other partition, when that partition's first record is read.
+   */
   static async open(store: Source, ownTables: OwnTables = () => [], ofOthers: OwnTables = () => []): Promise<Tables> {
     const feed = new TableFeed<Tables>(
       store,
@@ -214,7 +219,7 @@ export class Tables {
     return this.#feed.store.catchUp?.()?.then(() => this.current())
   }
 
-  /** Milliseconds since it was last certain that the tables have every write. */
+  /** Milliseconds since the store last confirmed that this process has seen every write. */
   get lagMs(): number {
     return this.#feed.store.lagMs ?? 0
   }
@@ -283,8 +288,8 @@ export class Tables {
   }
 
   /**
-   * Returns the random IDs that mesh gateways register after a hot restart. A proxy drains its connections through gateways when a new one
-   * appears.
+   * Returns the random IDs that mesh gateways register after a hot restart. When a new ID appears, a proxy drains its connections through
+   * the gateways.
    */
   gatewayRestarts(): Reading<string[]> {
     const reading = this.gateways()
@@ -303,7 +308,7 @@ export class Tables {
     return this.#catalog.checksOfService(service)
   }
 
-  /** `any` returns every state. */
+  /** The state `any` matches all checks. */
   checksInState(state: string): Reading<HealthCheck[]> {
     return this.#catalog.checksInState(state)
   }
@@ -375,7 +380,7 @@ export class Tables {
     return this.#imported.services(peer)
   }
 
-  /** The record of an imported set, for its writer. */
+  /** Returns the record that describes an imported service's instances, without topics. Meant for the code that writes imports. */
   importedService(peer: string, service: string): ImportedService | undefined {
     return this.#imported.record(peer, service)
   }
@@ -395,7 +400,7 @@ export class Tables {
     return this.#imported.peers()
   }
 
-  /** Outdated generations of imported sets, to be deleted. */
+  /** Returns the stored versions (generations) of imported services that are no longer used, and can be deleted. */
   staleGenerations(peer: string, service?: string): { service: string; generation: string }[] {
     return this.#imported.staleGenerations(peer, service)
   }
@@ -577,7 +582,8 @@ export class Tables {
     const bySubject = new Map<Subject, WatchEvent[]>()
     let last: Subject | undefined
     for (const event of events) {
-      // Events are in key order, and no prefix of a subject starts with that of another.
+      // The previous event's handler usually matches, because events are in key order. A match is final: no handler's prefix starts with
+      // another's.
       if (!last || !event.key.startsWith(last.prefix)) last = this.#subjects.find(each => event.key.startsWith(each.prefix))
       if (!last) continue
       const known = bySubject.get(last)
@@ -611,7 +617,7 @@ export class Tables {
   #applyVirtualIp(change: Change): void {
     const [peer, service] = change.path as [string, string]
     const before = this.#virtualIps.get(peer, service).value
-    // A restore may give the address to another service before it takes it from this one.
+    // A restore may already have assigned the address to another service, so delete it only if this service still holds it.
     const holder = before && this.#addresses.get(before.address)
     if (holder?.peer === peer && holder.service === service) this.#addresses.delete(holder.address)
     this.#virtualIps.apply(change)

@@ -91,7 +91,7 @@ export class Topics {
   #base = 1
   #early = 1
   #everything = false
-  /** Number of floors at the last count, excluding the floors that were due to be merged. */
+  /** Number of floors at the last scan of `surplusFloors`, excluding those that it chose to merge. */
   #counted = 0
 
   readonly #partition: string

@@ -51,8 +51,8 @@ export type ReadTables = Pick<
 export interface Viewer {
   readonly authorizer: Authorizer
   /**
-   * Called with the missing permissions when a read leaves something out, or would if `overlooks` were false. `isTold` is false where
-   * Consul's response does not say that results were filtered.
+   * Called with the missing permissions when a read hides a record, or would hide it if `overlooks` were false. `isTold` is false for reads
+   * whose response in Consul does not report that results were filtered.
    */
   onHidden(missing: readonly Permission[], isTold?: boolean): void
   /** If true, missing permissions are only reported, and nothing is left out. */
@@ -62,7 +62,7 @@ export interface Viewer {
 /** Asks the authorizer `by` for every permission that would make a hidden record visible. `own` is the caller's real authorizer. */
 type Needs<T> = (record: T, by: Authorizer, own: Authorizer) => unknown
 
-/** Maximum number of hidden records whose missing permissions are listed. The report merges that many names into one rule anyway. */
+/** Maximum number of hidden records whose missing permissions are listed. The ACL report merges that many names into one entry anyway. */
 export const maxNamed = 101
 
 /** The missing permissions for hidden records, without duplicates. */
@@ -192,7 +192,7 @@ export class VisibleTables implements ReadTables {
     return this.#list(this.#tables.configEntries(kind), (each, by) => seesEntry(by, each))
   }
 
-  /** Not filtered: it only tells the protocol of a name that the caller already knows. */
+  /** Not filtered: it reveals only the protocol of a service whose name the caller already knows. */
   protocol(service: string): Reading<string> {
     return this.#tables.protocol(service)
   }

@@ -1,6 +1,6 @@
 /**
- * Changes that a transaction has made to some records, on top of the tables, which it does not modify. It records what was read, so that
- * the write can be made conditional on it. Keys are those of the store.
+ * The uncommitted changes of a transaction, on top of the in-memory tables, which stay unmodified. The overlay records what was read, so
+ * that the write can be conditional on it. Its keys are store keys.
  */
 import type { Compare, Op } from '../store/store.ts'
 import { isSameRecord, putRecord, unchanged } from '../catalog/commit.ts'

@@ -39,7 +39,7 @@ const maxBytesAtOnce = 700 * 1024
 const abandonedMs = 10_000
 /** Delay after the store refused a write. */
 const retryMs = 1000
-/** The deletion of a node touches the topic of its checks, too. */
+/** The topics that can end a session. Nodes need no topic of their own here: deleting a node also touches its `checks-node` topic. */
 const watched = [everyOf('checks-node'), everyOf('session')]
 
 export class Sessions {
@@ -147,7 +147,7 @@ export class Sessions {
     return compare
   }
 
-  /** Starts the session's timer. Without renewal a session may live between one and two TTLs; like Consul, this uses two. */
+  /** Starts the session's timer. Without renewal a session may live between one and two TTLs; like Consul, this server waits two. */
   #arm(session: Session): void {
     const ttlMs = parseDuration(session.ttl) ?? 0
     if (ttlMs <= 0 || !this.#isEnding) return

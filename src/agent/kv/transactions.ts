@@ -233,7 +233,8 @@ class Attempt {
   }
 
   /**
-   * Implements `check-session`. The keys of an ended session may be released in several steps; meanwhile it counts as holding none of them.
+   * Implements `check-session`. The keys of an ended session may be released in several transactions; meanwhile the session counts as
+   * holding none of them.
    */
   #checkHolder({ key, session: id }: KvRecord, expected: string): void {
     const holder = id ? this.#tables.session(id).value : undefined

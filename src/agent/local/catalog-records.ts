@@ -31,7 +31,10 @@ interface CatalogRecordsOptions {
   logger: Logger
 }
 
-/** Services and checks that the catalog has for a node and its agent does not know, except those that every agent registers for itself. */
+/**
+ * Returns the services and checks that the catalog has for a node but its agent does not know. Omits the `consul` service and the
+ * `serfHealth` check, which the agent registers for itself.
+ */
 export function catalogRecords(tables: Tables, { names, known, nodeAddress, logger }: CatalogRecordsOptions): StoredLocal {
   const services = names
     .flatMap(name => tables.nodeServices(name).value?.services ?? [])
@@ -56,7 +59,7 @@ export function catalogRecords(tables: Tables, { names, known, nodeAddress, logg
   return { services: news.services, checks: made }
 }
 
-/** Services unknown to an agent, with their checks, and unknown checks of the node. */
+/** Returns the services that the agent does not know, with their checks, and the node-level checks that it does not know. */
 export function unknownTo(known: Known, { services, checks }: StoredLocal): StoredLocal {
   const news = services.filter(({ id }) => !known.services.has(id))
   const ids = new Set(['', ...news.map(({ id }) => id)])

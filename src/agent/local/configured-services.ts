@@ -1,6 +1,6 @@
 /**
- * Registers services and checks from configuration files, at start and on reload, and removes what the files no longer name, even if the
- * agent was not running when that changed. For that, the store records what came from files.
+ * Registers services and checks from configuration files, at start and on reload. Removes those that the files no longer define, even if
+ * the files changed while the agent was stopped. For that, the store records which ids came from files.
  */
 import type { CheckDefinition } from '../../mesh/catalog/check.ts'
 import { definedChecks, serviceCheckId } from '../../mesh/catalog/registration.ts'

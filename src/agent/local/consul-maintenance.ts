@@ -1,6 +1,7 @@
 /**
- * Continues the maintenance modes that a Consul client left in the data directory, so that a drained instance gets no traffic when its host
- * moves. It happens once, before the node is first reported. Consul's files are not changed.
+ * Continues the maintenance modes that a Consul client left in the data directory, so that a drained instance still gets no traffic after
+ * its host migrates from Consul to isthmus. The import happens once, before the agent first reports its services to a server. Consul's
+ * files are not changed.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -36,7 +36,8 @@ export class ExposedChecks {
 
   isWanted({ checkId, serviceId }: HealthCheck, definition: CheckDefinition | undefined): boolean {
     const sidecar = definition && exposableUrl(definition) && this.#sidecarOf(serviceId)
-    // A confined check, which another host registered without authority over this node, must neither open a port on this host nor dial one.
+    // A confined check is one that another host registered without authority over this node. It must neither open a port on this host nor
+    // dial one.
     if (sidecar && definition.confinedTo !== undefined && !sidecar.runsElsewhere) return false
     return sidecar ? (this.wanted.get(sidecar.id) ?? Boolean(this.#options.checks.get(checkId)?.exposedPort)) : false
   }

@@ -52,7 +52,10 @@ export interface LocalAgentOptions {
   node: Node
   /** Id of the data directory. */
   data?: string
-  /** True for data of a release without local records. The catalog's records of this node must then be adopted, not removed. */
+  /**
+   * True if the data come from a release that stored no local records. The agent must then adopt the catalog's services and checks of this
+   * node, instead of removing them.
+   */
   trustsCatalog?: boolean
   /** The other servers that have nodes in the same catalog. Absent for a single server. */
   others?: { isAlive(nodeId: string): boolean }
@@ -298,7 +301,7 @@ export class LocalAgent {
     this.#checks.limitOutput(rule)
   }
 
-  /** `enable_script_checks`: checks that are registered over the API may run programs. */
+  /** Applies `enable_script_checks`, which lets checks that are registered over the API run programs. */
   runApiPrograms(enabled: boolean): void {
     this.#checks.runsApiPrograms = enabled
   }
@@ -389,8 +392,8 @@ export class LocalAgent {
   }
 
   /**
-   * Runs the new checks of a healthy service once before they are added, so that it does not turn critical only because they have not run
-   * yet.
+   * Runs each new check of a healthy service once before it is added. Otherwise the service would turn critical until the check's first
+   * run.
    */
   async #withFirstResults(checks: readonly StoredCheck[], scripts: ScriptSource): Promise<StoredCheck[]> {
     return Promise.all(
@@ -405,7 +408,7 @@ export class LocalAgent {
 
   /**
    * Changes services and checks in memory, then writes their records and the catalog in one transaction. If the store refuses that, the
-   * change in memory is rolled back, so that all three agree and the call can be repeated.
+   * change in memory is rolled back, so that memory, local records and catalog agree and the call can be repeated.
    */
   async #write({ added = [], removed: { services = [], checks = [] } = {}, scripts, authorize }: LocalChange): Promise<void> {
     authorize?.()

@@ -17,7 +17,7 @@ import type { Tables } from '../catalog/tables.ts'
 import { compareText } from '../../lib/collections/order.ts'
 
 const retryMs = 5000
-/** With `keepsReports`, a TTL update is acknowledged when the catalog has it, or after this time. */
+/** With `keepsReports`, a TTL update is acknowledged when the catalog has it, or at the latest after this time. */
 const reportWaitMs = 2000
 
 interface LocalCheck extends CheckEntry {

@@ -1,6 +1,6 @@
 /**
  * The identity of this agent's node. The id is stored with the data, so a renamed agent is still the same node, and its former names are
- * removed. A single server is the only agent with a node in its cluster, so any other agent's node there is this node before a rename or
+ * removed. In a cluster with a single server, any other server node in the catalog is this node under its name from before a rename or
  * restore.
  */
 import { randomUUID } from 'node:crypto'
@@ -41,9 +41,9 @@ export function readLocalNode(value: Uint8Array): LocalNode | undefined {
 }
 
 /**
- * Returns the other names under which the catalog has this node. With `anyAgent`, every node of an agent counts: that is for restored data,
- * and for data of releases that gave a renamed node a new id. Otherwise an agent's node with another id was registered on purpose, as a
- * mirror of another cluster.
+ * Returns the other names under which the catalog has this node. With `anyAgent`, every node for which `isAgent` is true counts, whatever
+ * its id. Use that for restored data, and for data of releases that gave a renamed node a new id. Otherwise such a node with another id was
+ * registered on purpose, to mirror another cluster.
  */
 export function formerNodes(tables: Tables, own: { id: string; node: string }, anyAgent: boolean): string[] {
   return tables
@@ -54,7 +54,7 @@ export function formerNodes(tables: Tables, own: { id: string; node: string }, a
     .map(({ node }) => node)
 }
 
-/** True for a node that an agent registered for itself: only those have a server, a liveness check and a version. */
+/** True for a node that a server registered for itself: only such a node has the `consul` service, a liveness check and a version. */
 export function isAgent(tables: Tables, name: string): boolean {
   const meta = tables.node(name).value?.meta ?? {}
   return (

@@ -31,7 +31,10 @@ export class RegistrationTokens {
     return this.#secrets.get(serviceId) ?? ''
   }
 
-  /** Calls `listener` when the service is registered with another token. The proxy's `own` token counts as none. */
+  /**
+   * Calls `listener` when the service is registered with another token. A registration with the proxy's own token (`own`) counts as one
+   * without a token.
+   */
   onReplaced(serviceId: string, own: string, listener: () => void): { close(): void } {
     const added = () => (this.of(serviceId) === own ? '' : this.of(serviceId))
     const present = added()

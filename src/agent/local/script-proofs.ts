@@ -1,6 +1,6 @@
 /**
- * Proves that this agent itself has stored a check that runs a program. Stored records may come from a backup or from the data of another
- * agent, and must not run a program here. The proof is a MAC with a key beside the store, which no archive contains.
+ * Proves that this agent itself stored a script check. Stored records may come from a backup or from another agent's data, and such a
+ * record must not run a program here. The proof is a MAC whose key is in a file beside the store, which no backup contains.
  */
 import { createHmac, randomBytes, timingSafeEqual } from 'node:crypto'
 import { readFileSync } from 'node:fs'

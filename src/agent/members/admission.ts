@@ -1,6 +1,7 @@
 /**
- * Decides which client agents become nodes of this cluster, and signs their certificates. A node's id is bound to the key with which it was
- * admitted, for as long as its record exists. So an agent can safely retry after a lost response, and no other key ever gets the id.
+ * Decides which client agents become nodes of this cluster, and signs their certificates. A node's id is bound to the public key with which
+ * it joined, for as long as its member record exists. So an agent can safely retry after a lost response, and no other key ever gets the
+ * id.
  */
 import { hash } from 'node:crypto'
 import { isIP } from 'node:net'
@@ -62,8 +63,8 @@ export class Admission {
   readonly #certificates: AttemptLimiter
   readonly #attempts: Counter<'proof' | 'result'>
   /**
-   * Locks by node name, so that the second of two new nodes with one name is refused, and by join token, because each use changes its
-   * record.
+   * Two kinds of locks. The lock of a node name ensures that the second of two new nodes with that name is refused. The lock of a join
+   * token serializes its uses, because each use changes the token's record.
    */
   readonly #locks = new KeyedMutex()
 
@@ -75,7 +76,7 @@ export class Admission {
     this.#attempts = joinMetrics(options.metrics)
   }
 
-  /** The server's own proof, for agents that do not know the roots of the cluster. */
+  /** Returns the server's proof that it has the `encrypt` key, for agents that do not know the cluster's CA roots yet. */
   prove(channel: JoinChannel): ServerProof {
     return this.#proofs.own(channel)
   }
@@ -152,7 +153,7 @@ export class Admission {
   async #admit(place: PartitionMembers, request: JoinRequest, keyDigest: string): Promise<string> {
     const { store, tables, members, tokens } = place
     const { proof, node, version } = request
-    // Another server may have just admitted the node, and its response was lost.
+    // Another server may have just admitted this node, and the agent retries here because that server's response was lost.
     await tables.catchUp()
     for (let tried = 0; tried < maxConflicts; tried += 1) {
       const known = members.withKey(keyDigest)
@@ -190,7 +191,7 @@ export class Admission {
 
   /** Throws if the name is taken. A live node keeps its name. */
   #checkFree({ tables, members }: PartitionMembers, name: string, id: string | undefined): void {
-    // A node that has not reported yet is not in the catalog.
+    // A node that has joined is in the catalog only after its agent first reports its services, so check the members, too.
     const isExpected = members.named(name).some(each => each.id !== id && each.state === 'alive')
     const reserved =
       nameProblem(tables, name, id) ?? (isExpected ? `another node has just joined as ${name}; set another node_name` : undefined)
@@ -246,8 +247,8 @@ function placeInLog({ partition = defaultPartition }: JoinRequest): { partition?
 }
 
 /**
- * Accepts IP addresses and names without a dot. An agent may call its node `server.dc1.consul`, and must not get a certificate for that
- * name.
+ * Whether a name may go into a node's certificate: only IP addresses and names without a dot. An agent may call its node
+ * `server.dc1.consul`, and must not get a certificate for that name.
  */
 const isHost = (text: string) => isIP(text) !== 0 || /^[A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?$/.test(text)
 

@@ -27,7 +27,7 @@ export function partsOf({ register, deregister }: NodeChange): NodeChange[] {
   for (const each of deregister) if (isNode(each)) partFor(1, 0).deregister.push(each)
   for (const { service, checks = [], ...about } of register) {
     for (let i = 0; i === 0 || i < checks.length; i += limits.checks) {
-      // Further checks refer to the service, which is in the catalog only after its own part.
+      // Put further checks into a later transaction: they refer to the service, which is in the catalog only after its own transaction.
       if (i > 0) next()
       const request: RegisterRequest = { ...about, ...(i === 0 && { service }), checks: checks.slice(i, i + limits.checks) }
       partFor(1 + request.checks!.length, JSON.stringify(request).length).register.push(request)

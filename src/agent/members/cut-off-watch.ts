@@ -1,7 +1,7 @@
 /**
- * Sends a server's client agents to other servers while it is cut off from the shared store or from the leader. Without the store it would
- * serve stale data and accept no reports; without the leader it could not renew sessions. If the other servers are cut off as well, or do
- * not respond, the agents stay, because stale data are better than none.
+ * Sends a server's client agents to other servers while it is cut off from the shared store or from the leader. Without the store, the
+ * server would serve stale data and could not write the agents' registrations; without the leader, it could not renew sessions. If the
+ * other servers are cut off as well, or do not respond, the agents stay, because stale data are better than none.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -53,7 +53,7 @@ export class CutOffWatch {
     const { isOtherBetter, refuse, logger } = this.#options
     const problem = this.#problem()
     const isCutOff = problem !== undefined
-    // Require two beats in a row: at the first beat after a process pause, the store has had no time to respond.
+    // Act only after two failed checks in a row: at the first check after a process pause, the store has had no time to respond.
     const isSure = isCutOff && this.#wasCutOff
     this.#wasCutOff = isCutOff
     if (isCutOff ? !isSure || this.#isRefusing : !this.#isRefusing) return

@@ -1,7 +1,7 @@
 /**
  * Detects two agents that use the certificate of one node, because a data_dir was stolen or copied, for instance with a machine image. Each
- * would overwrite the other's reports, so only the first to connect is accepted. If the two are connected to different servers, `Liveness`
- * detects the second.
+ * would overwrite the other's services and checks in the catalog, so only the first to connect is accepted. If the two are connected to
+ * different servers, `Liveness` detects the second.
  */
 import type { ServerHttp2Session } from 'node:http2'
 import type { Clock } from '../../lib/clock.ts'

@@ -1,7 +1,7 @@
 /**
- * Closes silent connections, because a host that vanishes does not close its own. One timer counts the silence of all connections in steps,
- * so that a pause of this process is not mistaken for silence of the other ends. During a burst of new connections, as after a restart of
- * this server, the timeout is longer: closed connections would only reconnect and delay the others.
+ * Closes silent connections, because a host that vanishes does not close its own. One timer adds a step of silence to all connections every
+ * second, so that a pause of this process counts as only one step. During a burst of new connections, as after a restart of this server,
+ * the timeout is longer: agents whose connections were closed would only reconnect and delay the others.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 

@@ -38,10 +38,13 @@ export const joinTokenRules = { defaultTtlMs: 3_600_000, maxTtlMs: 365 * 86_400_
 
 /** How long an expired token is still listed, and its users are told why it is refused. */
 const rememberedMs = 86_400_000
-/** Number of older expired tokens with uses left that are still stored, because the clock may be wrong. */
+/** Number of tokens with uses left that stay stored after `rememberedMs`, in case they expired only because the clock is wrong. */
 const maxForgotten = 100
 const retryMs = 15_000
-/** The `node` of a token for workloads. No agent can have this name, so a server of an earlier release admits none with it. */
+/**
+ * The value of `node` in a join token for workloads. No agent can have this name, so a server of an earlier release, which ignores
+ * `services`, admits no agent with such a token.
+ */
 const noNode = '<workload>'.padEnd(300)
 const makeAnother = 'create another on a server with "isthmus join-token create"'
 
@@ -165,7 +168,10 @@ export class JoinTokens {
     this.#timer?.cancel()
   }
 
-  /** Makes a token that expired early valid again, until its original expiry time. `authorize` may throw to refuse. */
+  /**
+   * Makes a token valid again, until its original expiry time, after it expired because a server's clock was ahead. `authorize` may throw
+   * to refuse.
+   */
   async reinstate(id: string, authorize: (token: JoinToken) => void): Promise<JoinToken> {
     const entry = await this.#options.store.get(keys.joinToken(id))
     const stored = entry && read(entry)

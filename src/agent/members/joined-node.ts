@@ -4,7 +4,7 @@ export interface JoinedNode {
   readonly id: string
   /** The node's partition, also from the certificate. Absent for the default partition. */
   readonly partition?: string
-  /** The name under which the node is registered; empty until its first report. */
+  /** The name under which the node is registered; empty until its agent first reports its services and checks. */
   readonly name: string
   /** The remote address of the connection. */
   readonly address: string
@@ -12,5 +12,7 @@ export interface JoinedNode {
   readonly process?: string | undefined
 }
 
-/** One of the calls of `nodeApi`. It may take as long as it needs; `signal` is aborted when the agent gives up or its connection ends. */
+/**
+ * The handler of one call of `nodeApi`. It has no time limit; `signal` is aborted when the agent cancels the call or its connection closes.
+ */
 export type NodeCall = (body: Buffer, from: JoinedNode, signal: AbortSignal) => Promise<Uint8Array>

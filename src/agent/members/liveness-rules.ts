@@ -1,6 +1,7 @@
 /**
- * Decides which nodes count as lost, and which are removed. The rules are pure: the caller says how much time has passed. They count only
- * the time in which this process could hear from nodes, so that a sleeping host or a blocked event loop does not declare nodes lost.
+ * Decides which nodes count as lost, and which are removed. The rules have no timers: the caller calls `beat` periodically, with the time
+ * that has passed. They count only the time in which this process could hear from nodes, so that a server whose host slept or whose event
+ * loop was blocked does not declare nodes lost.
  */
 import { isPause, isStall, reconnectGraceMs } from '../../lib/time/process-pause.ts'
 import type { Member } from './members.ts'
@@ -22,7 +23,7 @@ export const livenessTimes = {
    */
   limitShare: 0.1,
   limitMs: 60_000,
-  /** A node is removed only after this server has been without it for this long, whatever the wall clock says. */
+  /** A node is removed only after this server has itself seen it lost or left for this long, even if the wall clock says that it is due. */
   rememberMs: 3_600_000,
 } as const
 
@@ -35,7 +36,7 @@ interface Missing {
   isDeclared: boolean
 }
 
-/** The state changes that a beat requests, as node ids. Each is repeated in later beats until the member records show it. */
+/** The state changes that one call of `beat` requests, as node ids. Later calls repeat each change until the member records show it. */
 export interface Verdicts {
   alive: string[]
   lost: string[]
@@ -137,7 +138,8 @@ export class LivenessRules {
       } else if (server === 'other') this.#missing.delete(id)
       else {
         away += 1
-        // A node without an entry has not connected since this server started, its own server stopped, or it was restored from an archive.
+        // A node has no entry in `#missing` yet if this server has just started, if the node's server has stopped, or if the node was
+        // restored from a backup.
         const missing = this.#missing.get(id) ?? this.#miss(id, lastMs + reconnectGraceMs)
         if (missing.lostAtMs <= this.#nowMs && (server === 'own' || view.isLeading)) due.push({ id, missing })
       }

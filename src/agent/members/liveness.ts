@@ -1,7 +1,8 @@
 /**
  * Keeps the recorded state of each node in line with its connection: alive, lost, left, or removed after `reconnect_timeout`. The rules in
- * liveness-rules.ts decide the changes, which are written one by one; a write that the store refuses is retried at the next beat. With
- * several servers, each one tracks the nodes that are connected to it, and the leader also tracks the nodes of stopped servers.
+ * liveness-rules.ts decide the changes, which are written one by one; a write that the store refuses is retried at the next periodic
+ * evaluation (a beat). With several servers, each one tracks the nodes that are connected to it, and the leader also tracks the nodes of
+ * stopped servers.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
@@ -37,8 +38,8 @@ export interface LivenessOptions {
 
 const defaultReconnectTimeoutMs = 72 * 3_600_000
 /**
- * Number of beats for which a record may name another server while the node's connection to this one is open, before this server reclaims
- * it.
+ * A node may be connected to this server while its member record names another server. After this many beats, this server records itself
+ * there.
  */
 const doubtAfterBeats = 3
 
@@ -98,7 +99,8 @@ export class Liveness {
     this.#addresses.set(id, address)
     this.#rules.connected(id, connection)
     this.#connected.set(id, connection)
-    // Write the state before any report of this connection, because a report is refused while the node's state is `left`.
+    // Write the state before the agent reports its services on this connection, because that report is refused while the node's state is
+    // `left`.
     void this.#try(id, () => this.#options.records.setState(id, 'alive', { from: node }))
     return {
       close: silentMs => {
@@ -116,10 +118,10 @@ export class Liveness {
     return member?.state === 'alive' && this.#view.serverOf(member) === 'other'
   }
 
-  /** True if nothing was heard from the node for ten seconds. After a server start, its services may count as healthy for longer. */
+  /** True if nothing was heard from the node for ten seconds. After a server start, the node's services may still count as healthy then. */
   isSilent(id: string): boolean {
     const member = this.#options.members.get(id)
-    // The rules notice with their next beat that a node has gone to another server.
+    // Check the member record, too: the rules learn only at their next beat that a node has moved to another server.
     return this.#rules.isSilent(id) && (member === undefined || this.#view.serverOf(member) !== 'other')
   }
 
@@ -177,7 +179,8 @@ export class Liveness {
   /** Evaluates the liveness of all nodes. It must run every `livenessTimes.beatMs`. */
   beat(): void {
     const { members, records, disconnect, logger, clock } = this.#options
-    // Skip the beat while cut off. The next one treats the gap as a pause, because nodes may have moved to other servers.
+    // Skip the beat while this server is cut off from the store. The next beat treats the gap as a process pause, which gives nodes a grace
+    // period, because they may have moved to other servers.
     if (this.#view.isCutOff) return
     const nowMs = this.#clock.monotonicMs()
     const elapsedMs = nowMs - this.#beatAtMs
@@ -221,8 +224,8 @@ export class Liveness {
   }
 
   /**
-   * Reclaims a connected node whose record names another server. That happens after a late call on an old connection, or if two agents use
-   * its certificate.
+   * Records this server in the member record of a node that is connected here although the record names another server. That happens after
+   * a late call on an old connection, or if two agents use the node's certificate.
    */
   #compare(connection: Connected): void {
     const { members, records, logger } = this.#options
@@ -244,7 +247,7 @@ export class Liveness {
     })
   }
 
-  /** Runs `work`, unless an earlier write for the node is in flight. The next beat then requests it again. */
+  /** Runs `work`, unless an earlier write for the node is in flight. Skipped work is requested again by the next beat. */
   async #once(id: string, work: () => Promise<void>): Promise<void> {
     if (this.#busy.has(id)) return
     this.#busy.add(id)

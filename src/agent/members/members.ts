@@ -1,6 +1,7 @@
 /**
  * The nodes whose agents joined this cluster. A member is identified by the id in its certificate; its name may change. The catalog has the
- * node's services and checks. The member record has the rest: the key that it joined with, its last report, and whether it is connected.
+ * node's services and checks. The member record has the rest: the key that it joined with, the position of its agent's last report of
+ * services and checks, and whether it is connected.
  */
 import * as z from 'zod'
 import { nameKey } from '../../mesh/names/service-name.ts'
@@ -30,7 +31,7 @@ export const Member = z.object({
   /** Epoch and sequence number of the last report (`NodeSet`) that was written to the catalog; 0 before the first. */
   epoch: z.number().default(0),
   sequence: z.number().default(0),
-  /** A node is alive from its admission on. It fails if it does not connect. */
+  /** A node starts as `alive` when it is admitted, and becomes `failed` if its agent does not connect. */
   state: z.enum(memberStates).default('alive'),
   /** When the node entered this state, in wall-clock ms. */
   changedAt: z.number().default(0),
@@ -66,7 +67,7 @@ export class MemberTable implements PrivateTable {
   readonly #records: RecordTable<Member>
   /** Ids by lower-case name. A node that joined again after a loss has another id, so a name may have several. */
   readonly #byName = new Map<string, Set<string>>()
-  /** Absent members by id. Only `absent` and `absentNodes` return them. */
+  /** Members that were removed after `reconnect_timeout` (`isAbsent`), by id. Only `absent` and `absentNodes` return them. */
   readonly #absent = new Map<string, Member>()
 
   constructor(topics: Topics) {

@@ -1,6 +1,6 @@
 /**
  * Rebalances client agents across the servers. A restarted server has none, because agents stay at the server they failed over to. Each
- * agent asks its server once a minute, and a server with more than its fair part tells some of them to move.
+ * agent asks its server once a minute, and a server with more than the average number of agents tells some of them to move.
  */
 import type { Clock } from '../../lib/clock.ts'
 import type { Servers } from '../servers/servers.ts'
@@ -13,7 +13,7 @@ export interface NodeBalanceOptions {
   random?: () => number
 }
 
-/** The surplus that is tolerated: a tenth of a server's fair part, plus a few nodes. */
+/** The surplus that is tolerated: a tenth of the average number of nodes per server, plus a few nodes. */
 const tolerance = { share: 0.1, nodes: 5 } as const
 /** The fraction of the surplus nodes that is told to move each minute. They choose their next server themselves. */
 const pace = 0.5

@@ -16,15 +16,15 @@ export interface NodeHandlers {
    * Returns why a node with a valid certificate may not connect, for instance because it was removed. The node's calls wait for the result.
    */
   problemOf: (id: string, certificate: X509Certificate) => string | undefined | Promise<string | undefined>
-  /** Returns the current name of a node; empty before its first report. */
+  /** Returns the current name of a node; empty until its agent first reports its services and checks. */
   nameOf: (id: string) => string
   /** Called with the wall clock of a node's agent, about once a minute. */
   noteClock?: ((node: string, nowMs: number) => void) | undefined
   /** Returns the address of another agent, at any server, that connected first with the same node's certificate. */
   otherAgentOf?: ((node: JoinedNode) => string | undefined) | undefined
   /**
-   * Called when a node connects; `answers` pings its agent. The result is closed when the connection ends, with the time for which the node
-   * had been silent.
+   * Called when a node connects; `answers` pings its agent. When the connection ends, `close` is called on the result with the time for
+   * which the node had been silent.
    */
   connected: (node: JoinedNode, answers: () => Promise<boolean>) => { close(silentMs?: number): void }
 }

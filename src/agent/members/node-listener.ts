@@ -1,6 +1,7 @@
 /**
- * Opens the one node port that all partitions share, and routes each agent to its partition. The port is opened on demand: if
- * `ports.server` or `encrypt` is set, if nodes have joined, with the first join token, and always if there may be other servers.
+ * Opens the listener for client agents (the node port), which all partitions share, and routes each agent to its partition. The port is
+ * opened on demand: if `ports.server` or `encrypt` is set, if nodes have joined, with the first join token, and always if there may be
+ * other servers.
  */
 import type { Duplex } from 'node:stream'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -135,7 +136,10 @@ export class NodeListener {
       : new MeshError('unauthorized', `the partition ${name} of this node was deleted; stop this agent, or let it join another partition`)
   }
 
-  /** Reads the cluster's generation. While the store is unavailable, returns the last known value. */
+  /**
+   * Reads the cluster's generation, which rises when a restored server takes over. While the store is unavailable, returns the last known
+   * value.
+   */
   async #readGeneration(): Promise<number> {
     const { store, isCutOff } = this.#options
     if (isCutOff?.() !== true) this.#generation = await readGeneration(store).catch(() => this.#generation)

@@ -6,7 +6,10 @@ import { MeshError } from '../../lib/errors.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
 
-/** Why the node `id` may not be called `name`; undefined if it may. The name of a lost node is free, and what the catalog has under it is replaced. */
+/**
+ * Returns why the node `id` may not use `name`; undefined if it may. The name of a lost node is free, and its new holder replaces the
+ * catalog's records under that name.
+ */
 export function nameProblem(tables: Pick<Tables, 'node' | 'checkOf'>, name: string, id: string | undefined): string | undefined {
   const holder = tables.node(name).value
   if (!holder || holder.id === id) return undefined

@@ -9,7 +9,7 @@ export const nodePortLimits = {
   unauthenticated: 2000,
   /** A connection that is silent for this long is closed, because a vanished host does not close it. Agents ping every two seconds. */
   silentMs: 5000,
-  /** Connections from before a root was dropped are closed after this time. */
+  /** When a CA root is dropped as compromised, the connections that are open then are closed after this time. */
   droppedRootGraceMs: 15_000,
   /** Maximum number of concurrent requests and tunnels of one agent. */
   streams: 1024,

@@ -31,7 +31,10 @@ export interface NodePortOptions extends NodeSessionsOptions {
   port: number
   ca: Pick<CertificateAuthority, 'issueServerCertificate' | 'onRootsChanged' | 'roots' | 'trustDomain'> &
     Partial<Pick<CertificateAuthority, 'droppedRoots'>>
-  /** The operator's certificate, for agents that join by `ca_file`. It is read again for each of them. */
+  /**
+   * Returns the server certificate that the operator configured, for agents that verify the server with `ca_file`. Called for each such
+   * agent.
+   */
   ownCertificate?: () => { cert: string; key: string } | undefined
   /** Default: `nodePortLimits.unauthenticated`. */
   maxUnauthenticated?: number
@@ -144,10 +147,10 @@ function createListener(options: NodePortOptions, context: () => SecureContextOp
     // An agent without a certificate may ask to join.
     rejectUnauthorized: false,
     SNICallback: (name, done) => {
-      // Agents that have joined ask for the server by the trust domain of the cluster.
+      // An agent that has joined sends an SNI name in the cluster's trust domain, and gets the certificate from the cluster's CA.
       try {
         const own = name.endsWith(`.${ca.trustDomain}`) ? undefined : options.ownCertificate?.()
-        // The CAs of this context verify the client.
+        // Include `context()` for its CA roots: the context that SNI selects also verifies the client.
         done(null, own && createSecureContext({ ...context(), ...own }))
       } catch (error) {
         logger.error(

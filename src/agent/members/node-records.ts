@@ -1,7 +1,8 @@
 /**
- * Writes the reports of client agents to the catalog. Only the difference to the catalog is written, by one writer at a time for each node.
- * The liveness of a node is written here, too, so that a late report cannot bring back a node that has left. Another server may write the
- * same node concurrently, so each write is conditional on the member's record, and is recomputed if that has changed.
+ * Writes the reports of client agents to the catalog. A report (`NodeSet`) has all services and checks of a node. Only the difference to
+ * the catalog is written, by one writer at a time for each node. The liveness of a node is written here, too, so that a late report cannot
+ * bring back a node that has left. Another server may write the same node concurrently, so each write is conditional on the member's
+ * record, and is recomputed if that has changed.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { Clock } from '../../lib/clock.ts'
@@ -52,7 +53,10 @@ export class NodeRecords {
   readonly #difference: SetDifference
   /** One lock per node. */
   readonly #locks = new KeyedMutex()
-  /** The position of each node's newest report. It is stored only with a change, so that unchanged reports cause no writes. */
+  /**
+   * The epoch and sequence number of each node's newest report. They are written to the store only with a change, so that unchanged reports
+   * cause no writes.
+   */
   readonly #newest = new Map<string, Position>()
   readonly #updates: MemberUpdates
 
@@ -72,7 +76,7 @@ export class NodeRecords {
       const node = describe(set, from)
       checkName(node.node)
       const { tables } = this.#options
-      // Earlier builds let a registration over the API erase the id.
+      // Earlier builds let a catalog registration over the API erase the node's id. Such a node still belongs to this member.
       const isErased =
         member.name === node.node && tables.node(node.node).value?.id === '' && tables.checkOf(node.node, livenessId) !== undefined
       const reserved = boundProblem(member, node.node) ?? (isErased ? undefined : nameProblem(tables, node.node, from.id))
@@ -124,8 +128,8 @@ export class NodeRecords {
   }
 
   /**
-   * Records that a node is connected to this server, not to another one. `refused` is a process at the other server that uses its
-   * certificate.
+   * Records that a node is connected to this server, not to another one. `refused` is the id of an agent process at the other server that
+   * uses a copy of the node's certificate.
    */
   claim(from: JoinedNode, refused?: string): Promise<void> {
     return this.#judge(from.id, async member => {
@@ -225,7 +229,7 @@ export class NodeRecords {
 
   async #write(member: Member, next: Member, change: NodeChange): Promise<void> {
     const operation = auditedOperation(member, next)
-    // An audited change gets its own transaction, because a batched one has a single actor.
+    // An audited change gets its own transaction, because the audit log attributes a whole transaction to one actor.
     if (operation) return actingAs(currentActor() ?? { operation, name: `node ${next.name}` }, () => this.#writeParts(member, next, change))
     if (change.register.length > 0 || change.deregister.length > 0) return this.#writeParts(member, next, change)
     if (!(await this.#updates.put(next, member))) throw new Outdated()
@@ -294,7 +298,7 @@ function boundProblem({ id, onlyName }: Member, name: string): string | undefine
   return `this node was admitted as ${onlyName} only; to call it ${name}, run "isthmus force-leave --prune ${id}" and have it join again`
 }
 
-/** The registration of the node itself. Its id is that of the certificate, whatever the set says. */
+/** Returns the registration of the node itself. The node id comes from the certificate, never from the agent's report. */
 function describe({ node }: NodeSet, from: JoinedNode): RegisterRequest {
   return {
     node: node.node,

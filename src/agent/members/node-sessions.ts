@@ -200,7 +200,8 @@ export class NodeSessions {
     this.#silence.heard(session, () => {
       stepsWithoutPing += 1
       if (session.destroyed || !hasProgress()) return false
-      // The agent's PINGs queue behind its upload, so it receives no ACKs. A PING from the server shows the agent that its upload arrives.
+      // The agent's PINGs queue behind the data that it is uploading, so it receives no ACKs. Send a PING, to show the agent that the
+      // connection works.
       if (stepsWithoutPing > 2) session.ping(() => undefined)
       return true
     })

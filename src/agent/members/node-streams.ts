@@ -56,7 +56,10 @@ export class NodeStreams {
     this.#options = options
   }
 
-  /** Sends an agent the generation of this server. An agent that has seen a higher one goes on to another server. */
+  /**
+   * Sends an agent this server's generation, which rises when a restored server takes over. An agent that has seen a higher one tries
+   * another server.
+   */
   greet(stream: ServerHttp2Stream, node: ConnectedNode | undefined): void {
     void this.#answer(stream, async () => {
       const { generation: seen, nowMs } = parsed(Generations, await readLimited(stream, nodePortLimits.joinBytes))
@@ -73,7 +76,10 @@ export class NodeStreams {
     })
   }
 
-  /** Sends a refused agent the reason and the other servers. Calls `endSession` for an agent of a release that cannot read the reason there. */
+  /**
+   * Sends a refused agent the reason and the addresses of the other servers. An agent of an earlier release cannot read the reason in this
+   * response, so `endSession` is called for it, which sends the reason in a GOAWAY.
+   */
   greetRefused(stream: ServerHttp2Stream, reason: string, endSession: () => void): void {
     void this.#answer(stream, async () => {
       const { readsRefusal } = parsed(Generations, await readLimited(stream, nodePortLimits.joinBytes))

@@ -1,6 +1,7 @@
 /**
- * Verifies an agent's proof that it may join. A wrong proof costs the server a digest or a signature verification, never a signature of its
- * own. Every refusal says what the operator of the new host can do, and none reveals to a host without a proof whether a partition exists.
+ * Verifies an agent's proof that it may join. A wrong proof costs the server only a digest or a signature verification; the server signs
+ * nothing for it. Every refusal says what the operator of the new host can do. No refusal reveals whether a partition exists to a host
+ * without a valid proof.
  */
 import { hash, type KeyObject } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
@@ -76,7 +77,7 @@ export class Proofs {
     return secret === undefined ? undefined : this.#checkAcl(secret, request, place)
   }
 
-  /** The name that the node has to keep, because its ACL token may not write every node; empty for any. */
+  /** Returns the only name that the node may use, if the ACL token that admits it cannot write every node. Empty if any name is allowed. */
   onlyNameOf(request: JoinRequest, { resolver }: PartitionProofs): string {
     const secret = this.#aclSecretOf(request)
     if (secret === undefined) return ''

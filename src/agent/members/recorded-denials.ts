@@ -1,4 +1,7 @@
-/** The format in which servers exchange their ACL denials, actual or reported. Each server records only the requests that reach it. */
+/**
+ * The format in which servers exchange their ACL denials, including requests that the mode `report` let pass. Each server records only the
+ * requests that reach it.
+ */
 import type { RecordedDenials } from '../../wire/server-link.ts'
 import type { Denials } from '../acl/denials.ts'
 

@@ -48,7 +48,8 @@ export class ReturningNodes {
     if ((await readGeneration(store)) === 0) return removed
     const keyDigest = keyDigestOf(certificate.publicKey)
     if (members.withKey(keyDigest)) return removed
-    // The credential that admitted the node is lost, and may have been limited to this name.
+    // The credential that admitted the node is unknown here, and may have been limited to one name. So allow only the name in the
+    // certificate.
     const onlyName = nameIn(certificate)
     const nowMs = clock.nowMs()
     const member = Member.parse({ id, onlyName, keyDigest, joinedAt: nowMs, changedAt: nowMs })

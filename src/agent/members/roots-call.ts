@@ -1,4 +1,7 @@
-/** Announces changes of the CA's roots to the agents of other hosts, and records which roots each has. A staged root waits for these records. */
+/**
+ * Announces changes of the CA's roots to client agents, and records which roots each agent has. A staged root is activated only after these
+ * records show that the agents have it.
+ */
 import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { KnownRoots, rootsDigest, rootsWaitMs } from '../../wire/node-link.ts'

@@ -30,8 +30,8 @@ export interface ServerNodesOptions {
 
 const beatMs = 1000
 /**
- * Beats until a missing server counts as lost. A restart fits into this time, so the sessions of its host survive. Client agents get as
- * long.
+ * Number of beats (periodic checks) until a missing server counts as lost. A restart fits into this time, so the sessions of the server's
+ * node survive it. Client agents get the same time to restart.
  */
 const lostAfterBeats = 15
 const leaveTimeoutMs = 5000
@@ -39,8 +39,8 @@ const leaveTimeoutMs = 5000
 const unnoticedMs = sharedLeaseMs + 2 * beatMs
 
 /**
- * Returns the time after which a joining server counts as the replacement of this lost one. Servers that started together with it do not
- * count.
+ * A server that joins after the returned time counts as the replacement of this lost server. Servers that started together with the lost
+ * one do not count.
  */
 function replacedFrom({ joinedAt, changedAt }: Member): number {
   const graceMs = lostAfterBeats * beatMs

@@ -1,6 +1,6 @@
 /**
- * This server's view of the others that share the store, and of which server tracks the liveness of a node. A server tracks the nodes that
- * are, or were last, connected to it. The leader also tracks the nodes of stopped servers.
+ * This server's view of the other servers that share the store, and of which server tracks each node's liveness. A server tracks the nodes
+ * that are, or were last, connected to it. The leader also tracks the nodes of stopped servers.
  */
 import { nameKey } from '../../mesh/names/service-name.ts'
 import type { Servers } from '../servers/servers.ts'

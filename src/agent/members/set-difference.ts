@@ -1,7 +1,7 @@
 /**
- * Compares a node's reported services and checks with the catalog. A node's certificate authorizes only the node itself: to register or
- * change a service, the token that came with that service needs the permission. An unchanged record costs only a digest, not a comparison
- * of its contents.
+ * Compares a node's reported services and checks with the catalog. A node's certificate authorizes only the node itself. Registering or
+ * changing a service is authorized by the ACL token that was sent with that service. An unchanged record is recognized by a digest, without
+ * comparing its contents.
  */
 import { hash } from 'node:crypto'
 import { MeshError } from '../../lib/errors.ts'
@@ -40,7 +40,7 @@ const maxServiceLength = 256 * 1024
 
 export class SetDifference {
   readonly #options: SetDifferenceOptions
-  /** For each catalog record, a digest of the node's report of it. */
+  /** For each catalog record, a digest of the service or check as the node last reported it. */
   readonly #given = new WeakMap<object, string>()
 
   constructor(options: SetDifferenceOptions) {

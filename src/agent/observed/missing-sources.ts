@@ -40,7 +40,8 @@ export function missingSources(
         Next: `add a permission for them; to see them: isthmus tap ${shellWord(service)}`,
       })
     else if (source) continue
-    // Skip a caller whose intention was deleted since: it may have denied the call, or its deletion was meant to stop the calls.
+    // Without `withDenied`, suggest only a caller that the default policy allowed. If an intention matched the call and was deleted since,
+    // that intention may have denied the call, or its deletion was meant to stop the calls.
     else if (withDenied || (!latest.isRefused && !latest.hasIntention)) callers.push(caller)
     else
       notes.push({

@@ -21,7 +21,7 @@ const Call = z.object({
   hasIntention: z.boolean(),
   /** True if the default policy denied the latest call. */
   isRefused: z.boolean(),
-  /** The namespace of the called pod; absent on a host. */
+  /** The namespace of the called pod; absent outside Kubernetes. */
   namespace: z.string().optional(),
   lastMs: z.number(),
 })
@@ -54,7 +54,10 @@ export type ObservedService = z.infer<typeof ObservedService>
 
 export const observedLimits = { services: 5000, call: 500, plaintext: 100, 'lost-drain': 10, nameLength: 256 } as const
 
-/** A repeated observation is written no more often than this. `check` needs a recent time only for failures and plaintext. */
+/**
+ * A repeated observation is written no more often than this. `isthmus check` needs a recent time only for failures and plaintext
+ * connections.
+ */
 const refreshMs = { allowedCall: 3_600_000, other: 60_000 } as const
 const maxAttempts = 5
 
@@ -98,7 +101,10 @@ export class Observations {
     })
   }
 
-  /** Above the limit, deletes the oldest records of services that have no sidecar. The size of the catalog bounds the number of the others. */
+  /**
+   * When there are more than `observedLimits.services` records, deletes the oldest ones of services that have no sidecar. The records of
+   * the other services are bounded by the size of the catalog.
+   */
   async #prune(): Promise<void> {
     const { entries } = await this.#store.list(keys.observed(''))
     if (entries.length <= observedLimits.services) return

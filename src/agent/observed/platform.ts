@@ -4,7 +4,10 @@ import type { Found } from '../traffic/problems.ts'
 import type { ObservedService } from './observations.ts'
 
 export interface Platform {
-  /** Stores the sightings of a pod's sidecar, and returns the positions of those that it must repeat. Callers are local service names. */
+  /**
+   * Stores what a pod's sidecar has observed. Returns the indexes of the sightings that the sidecar must send again. Callers in the
+   * sightings are local service names.
+   */
   report(service: string, meta: Readonly<Record<string, string>>, sightings: readonly Sighting[]): Promise<number[]>
   /** Returns the problems found on the platform. The caller must filter them by the permissions of the request's token. */
   problems(): Promise<Found[]>

@@ -62,7 +62,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   closing.keep(acl.logins)
   const peerings: Peerings = cluster.parts.peerings.ofPartition({ store: servers.isAlone ? leaderStore : store, tables, logger })
   closing.keep(peerings)
-  // No node of the partition is this agent's own.
+  // The node name is empty, because this agent's own node is in the default partition.
   const facts = { ...cluster.parts.config, partition, nodeName: '' }
   const services = partitionServices(config, { node: '', tables, leaderStore, writers, acl, ca, peerings, clock, logger }, closing)
   const { snapshots, names } = services

@@ -33,7 +33,7 @@ interface Open {
 }
 
 const retryMs = 1000
-/** How long a deletion waits to notify the partition's peers. A peer that is not reached learns of it when it dials again. */
+/** How long a deletion waits to notify the partition's peers. A peer that is not reached learns of the deletion when it dials again. */
 const farewellMs = 10_000
 
 export class Partitions implements PartitionList, Duty {

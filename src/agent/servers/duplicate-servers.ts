@@ -1,6 +1,6 @@
 /**
- * Prevents two servers from being the same node. A second server with the name of the first gets its id, and a copied data_dir contains it.
- * Both servers would write the same records, and count as one in elections.
+ * Prevents two servers from being the same node. A second server gets the node id of the first if it has the same name, or a copy of its
+ * data_dir. Both servers would write the same records, and count as one in elections.
  */
 import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'

@@ -18,7 +18,10 @@ export interface FormatChangeOptions {
 const checkMs = 5000
 /** How long all servers must have been able to read the new format, so that an older server can restart without being locked out. */
 const graceMs = 60_000
-/** Wait after raising the format. It outlasts any write that a server began before it saw the new format. */
+/**
+ * Minimum time between raising the format and finishing the migration. It outlasts any write that a server began before it saw the new
+ * format.
+ */
 const lateWriteMs = 10_000
 
 export class FormatChange {

@@ -48,7 +48,7 @@ export class ServerTable implements PrivateTable {
 
   apply(change: Change): void {
     const parsed = ServerRecord.safeParse(change.value)
-    // Treat a record that this version cannot parse as deleted, because that server could not be contacted.
+    // Treat a record that this version cannot parse as deleted: without its address, that server cannot be contacted anyway.
     this.#records.apply(parsed.success ? { ...change, value: parsed.data } : { ...change, value: undefined })
   }
 

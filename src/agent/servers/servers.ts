@@ -87,7 +87,7 @@ export class Servers {
     return ok
   }
 
-  /** True for a server that has a record now. */
+  /** True for this server, and for another server whose leased record exists. */
   isAlive(id: string): boolean {
     return id === this.own.id || (!this.isAlone && this.#options.table.get(id) !== undefined)
   }

@@ -52,7 +52,8 @@ export class StoreHealth implements Duty {
 
   #compare(members: readonly StoreMember[]): void {
     const { logger } = this.#options
-    // An endpoint that is no member is listed only while it is stray. The list is empty if the store did not answer.
+    // Forget failed members that are no longer listed: an endpoint of another etcd cluster is listed only while it responds as such. An
+    // empty list means that the store did not answer.
     if (members.length > 0) for (const name of this.#failed.keys()) if (!members.some(each => each.name === name)) this.#failed.delete(name)
     for (const { name, address, isHealthy, stray, problem = stray ? 'stray' : '', reason } of members) {
       const known = this.#failed.get(name)

@@ -21,7 +21,7 @@ const prefix = 'isthmus-key-1:'
 const head = `# Opens the secrets in this cluster's store and backups. Keep a copy, and keep it apart from them.\n`
 
 export function keyFileOf(dataDir: string): string {
-  // Absolute, because commands that run in another directory are told this path.
+  // The path is absolute, because it is passed to commands that run in another directory.
   return resolve(dataDir, 'cluster-key')
 }
 
@@ -34,8 +34,8 @@ export function rotationMarkOf(keyFile: string): string {
 }
 
 /**
- * Path of the rotation marker of builds before format 6. If such a build finds its marker, it copies the store before it refuses the
- * format, so this marker must not exist beside a store with checksums.
+ * Path of the rotation marker that builds before data format 6 use. Such a build copies the store when it finds this marker, and only then
+ * refuses a newer format. So this marker must not exist beside a store with checksums (format 6 or later).
  */
 export function formerRotationMarkOf(keyFile: string): string {
   return `${keyFile}-rotated`
@@ -102,7 +102,10 @@ export function writeKeyFile(path: string, keys: readonly ClusterKey[]): void {
   if (isNew && process.getuid?.() === 0) chownSync(path, uid, gid)
 }
 
-/** Appends keys to the file, for opening only; the sealing key stays the same. If there was no file, the first added key seals. */
+/**
+ * Appends keys to the file. They only decrypt, and the first key of the file still encrypts. If there was no file, the first added key
+ * encrypts.
+ */
 export function addToKeyFile(path: string, added: readonly ClusterKey[]): void {
   change(path, present => {
     const missing = added.filter(({ id }, i) => [...present, ...added.slice(0, i)].every(each => each.id !== id))
@@ -110,14 +113,14 @@ export function addToKeyFile(path: string, added: readonly ClusterKey[]): void {
   })
 }
 
-/** Adds a new key, which seals from then on. The former ones still open what they have sealed. */
+/** Adds a new key, which encrypts from then on. The previous keys stay in the file, to decrypt the values that they encrypted. */
 export function addNewKey(path: string): ClusterKey {
   const key = newClusterKey()
   change(path, present => [key, ...present])
   return key
 }
 
-/** Puts these keys before the others of the file. */
+/** Moves or adds these keys to the front of the file, so that the first of them encrypts. */
 export function putKeysFirst(path: string, keys: readonly ClusterKey[]): void {
   change(path, present => [...keys, ...present.filter(({ id }) => keys.every(each => each.id !== id))])
 }

@@ -38,7 +38,7 @@ const attempts = 5
 const heartbeatMs = 2000
 /** A holder from another boot or pid namespace counts as dead when its heartbeat is older than this. */
 const silenceMs = 10_000
-/** How long a starting agent waits for a holder in its own pid namespace to exit. */
+/** How long a starting agent waits for the lock's holder to exit, if both are in the same pid namespace. */
 const endingMs = 1000
 
 /** Locks `dir`, which must exist. Throws `conflict` while a process (including this one) holds it. */
@@ -132,8 +132,8 @@ function keep(path: string, text: string): DataDirLock {
 }
 
 /**
- * Removes a stale lock. Two starting processes may both have found it stale, and one may already hold a new one. So the file is renamed,
- * checked again, and put back if it is not the one that was found stale.
+ * Removes a stale lock. Two starting processes may both have found it stale, and one may already hold a new lock. So this renames the file,
+ * reads it again, and puts it back if its contents are not the stale ones (`judged`).
  */
 function takeAway(path: string, judged: string): void {
   if (read(path) !== judged) return

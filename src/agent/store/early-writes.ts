@@ -1,6 +1,7 @@
 /**
  * Early writes are writes that watches have seen but that are not on disk yet. Reads must prefer them to stored data. They reach the disk
- * in revision order, so a snapshot of revision n contains all of them up to n, and only later ones are applied on top.
+ * in revision order, so a disk snapshot at revision n contains every early write up to n. A read applies only the later ones on top of the
+ * snapshot.
  */
 import type { StoredRecord } from './record.ts'
 import { Floors } from './floors.ts'
@@ -41,14 +42,14 @@ export class EarlyWrites {
     return event && event.modRevision > disk.revision ? recordOf(event) : disk.record(key)
   }
 
-  /** Keys under a prefix that differ from a snapshot of this revision; undefined for deleted keys. */
+  /** Yields the keys under a prefix that early writes have changed after `revision`. The record is undefined for a deleted key. */
   *under(prefix: string, revision: number): Generator<[string, StoredRecord | undefined]> {
     for (const [key, event] of this.#byKey) if (event.modRevision > revision && key.startsWith(prefix)) yield [key, recordOf(event)]
   }
 
   /** The events that a transaction causes if applied now; undefined if a comparison fails. Early writes cannot use leases. */
   make({ compare = [], ops }: Txn, revision: number, disk: Snapshot): WatchEvent[] | undefined {
-    // `checkTxn` refuses ranges.
+    // There are no range conditions here: `checkTxn` refuses them in an early write.
     const holds = compare.every(each => 'from' in each || (this.record(each.key, disk)?.modRevision ?? 0) === each.modRevision)
     if (!holds) return undefined
     const events = new Map<string, WatchEvent>()

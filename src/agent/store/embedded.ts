@@ -1,8 +1,8 @@
 /**
  * The embedded engine, which keeps the store in an LMDB file. Transactions that arrive while one group is being synced form the next group,
  * so that many writers share each sync. A write is acknowledged, and seen by watches, only after LMDB's commit has synced everything
- * (test/agent/store/durability.test.ts verifies the order with delayed system calls). Watches see an early write at once, unless other
- * writes are in progress, whose revisions come first.
+ * (test/agent/store/durability.test.ts verifies the order with delayed system calls). The exception is an early write (`Txn.early`):
+ * watches see it before the sync, unless ordinary writes are in progress, whose revisions come first.
  */
 import { mkdtempSync, rmSync } from 'node:fs'
 import os from 'node:os'
@@ -149,7 +149,9 @@ class EmbeddedStore implements Store {
   readonly #leases: LeaseTable
   readonly #early: EarlyWrites
   readonly #floorRule: FloorRule | undefined
-  /** The pending floor for early writes that were undone. Readers already see it; the next commit stores it. */
+  /**
+   * A floor (see `FloorRule`) that was raised because early writes may have been lost. Readers already see it; the next commit stores it.
+   */
   #owedFloor: WatchEvent | undefined
   /** Range scans in progress. LMDB must not be closed while their cursors are open. */
   readonly #scans = new Set<Promise<void>>()
@@ -195,7 +197,7 @@ class EmbeddedStore implements Store {
       submit: (run, committed) => this.#submit(run, { committed }),
       deleteAll: (keys, group) => {
         const ops = keys.map((key): Op => ({ op: 'delete', key: key.toString() }))
-        // Without a prefix, there is only one step.
+        // One step runs the whole transaction, because `#apply` yields only while it deletes a prefix.
         this.#apply({ ops }, group).next()
       },
     })
@@ -234,7 +236,8 @@ class EmbeddedStore implements Store {
   async list(prefix: string): Promise<{ entries: Entry[]; revision: number }> {
     while (this.#sliced || !this.#isOpen) await (this.#sliced ?? this.#opened())
     this.#checkOpen()
-    // The cursor opens in this turn and keeps its LMDB snapshot, so both reads use the same one. It may be newer than what watches have seen.
+    // This read and the cursor below use the same LMDB snapshot, because the cursor opens in this turn of the event loop and then keeps its
+    // snapshot. The snapshot may be newer than the revision that watches have seen.
     const stored = this.#reading(() => this.#storedRevision())
     const revision = Math.max(stored, this.#revision)
     const entries: Entry[] = []
@@ -263,7 +266,7 @@ class EmbeddedStore implements Store {
     const compare = [...(txn.compare ?? [])]
     if (!txn.early) return this.#submit(group => this.#apply({ compare, ops, after: txn.after }, group))
     if (!this.#isOpen) await this.#opened()
-    // Keep one revision free for rolling back.
+    // Leave one reserved revision unused: `#refuse` needs it to roll back early writes.
     const shown = this.#ordinary === 0 && this.#revision + 1 < this.#mayShow
     return shown ? this.#show({ compare, ops }) : this.#submit(group => this.#apply({ compare, ops }, group), { early: { shown } })
   }
@@ -326,7 +329,10 @@ class EmbeddedStore implements Store {
     })
   }
 
-  /** Publishes an early write to watches, then writes it with the next group. No other write is in progress that could come before it. */
+  /**
+   * Publishes an early write to watches, then writes it with the next group commit. The caller must ensure that no ordinary write is in
+   * progress.
+   */
   async #show(txn: Txn): Promise<TxnResult> {
     this.#checkOpen()
     const revision = this.#revision + 1
@@ -479,8 +485,8 @@ class EmbeddedStore implements Store {
   }
 
   /**
-   * Raises the early floor: early writes up to the current revision may have been undone, and the indexes of their topics must not
-   * decrease.
+   * Raises `earlyFloor`, a lower bound for the indexes of blocking queries. Early writes up to the current revision may have been lost, and
+   * an index that included them must not decrease.
    */
   #oweFloor(): void {
     if (!this.#floorRule) return

@@ -1,6 +1,6 @@
 /**
- * Collects the floors that one transaction raises (see `FloorRule` in store.ts). Every engine uses it, so that all apply the rule in the
- * same way.
+ * Collects the floors that one transaction raises. A floor is a key that records the revision of a deletion (see `FloorRule` in store.ts).
+ * Every engine uses this class, so that all apply the rule in the same way.
  */
 import { floorPrefix, type FloorRule, type Op } from './store.ts'
 

@@ -2,9 +2,9 @@
  * Elects the leader, the one server that maintains the cluster's data: peerings and their imports, the expiry of sessions, tokens and lost
  * nodes, and new roots of the CA.
  *
- * A key with a lease names the leader, and each transaction of `store` compares that key. So a leader that was replaced without noticing
- * can no longer write. The leader measures its lease from before it requested it, so it also knows, without asking the store, when another
- * server may have been elected.
+ * A key with a lease holds the leader's id, and each transaction of `store` is conditional on that key. So a leader that was replaced
+ * without noticing can no longer write. The leader counts its lease from the moment before it requested the lease, so it also knows,
+ * without asking the store, when another server may have been elected.
  */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -113,7 +113,10 @@ export class LeaderElection {
     this.#listeners.add(listener)
   }
 
-  /** Call this after a failed transaction. Returns true if `fence` no longer holds, after a new attempt to be elected. */
+  /**
+   * Call this after a failed transaction. Returns false if the election key still has the revision in `fence`. Otherwise this server
+   * campaigns again, and the result is true.
+   */
   async wasLost(fence: Compare): Promise<boolean> {
     const entry = await this.#options.store.get(fence.key)
     if (entry?.modRevision === fence.modRevision) return false
@@ -151,7 +154,8 @@ export class LeaderElection {
     if (this.#fence || this.#closed) return
     const { store, key, server, isAlone } = this.#options
     const entry = await store.get(key)
-    // A key that names this server is from a previous process. That process has exited, because this one has locked the data directory.
+    // If the key names this server, a previous process of this server wrote it. That process has exited, because this one has locked the
+    // data directory, so its lease can be ignored.
     if (entry && !isAlone && serverIn(entry.value) !== server) return
     await this.#campaign(entry?.modRevision ?? 0)
   }

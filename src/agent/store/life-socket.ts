@@ -29,7 +29,8 @@ export function openLifeSocket(dir: string, nonce: string): LifeSocket | undefin
     if (fd !== undefined) closeSync(fd)
     fd = undefined
   }
-  // A failed bind is reported here only after `listen` has returned. The check for the file below detects it synchronously.
+  // Node emits a failed bind only after `listen` has returned. Ignore the event: the check for the socket file below detects the failure
+  // synchronously.
   server.on('error', () => {})
   try {
     fd = openSync(dir, 'r')

@@ -10,7 +10,7 @@ import { runInSlices } from '../../lib/time/slices.ts'
 import { rangeOf } from './record.ts'
 import { Rows, type Table, type Tables } from './rows.ts'
 
-/** Read from the tables, and write through `rows`. */
+/** An open LMDB environment. Read from its tables directly, but write only through `rows`, which maintains the checksums. */
 export interface Environment extends Tables {
   root: RootDatabase<Buffer, Buffer>
   rows: Rows
@@ -57,8 +57,8 @@ export function keysUnder(table: Table, prefix: Buffer, limit?: number): Buffer[
 }
 
 /**
- * Runs the rest of an open child transaction. LMDB's writer thread waits for it, and an exiting process waits for that thread,
- * so an exit has to roll it back. lmdb-js has no public method that does so synchronously.
+ * Runs the remaining steps of an open child transaction in time slices. LMDB's writer thread waits for the transaction, and an exiting
+ * process waits for that thread, so the transaction must be rolled back on exit. lmdb-js has no public method that does so synchronously.
  */
 export function continueInSlices<T>({ root }: Environment, steps: Generator<void, T>): Promise<T> {
   const { env } = root as unknown as { env: { abortTxn(): void; resumeWriting(): void } }

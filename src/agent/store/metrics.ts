@@ -29,7 +29,7 @@ export function storeMetrics(registry: Registry, observer?: WriteObserver): (wri
         observer?.succeeded()
       },
       (error: unknown) => {
-        // The other codes are about the request, such as its size.
+        // Other error codes blame the request, such as its size, and not the store.
         if (error instanceof MeshError && error.code !== 'unavailable' && error.code !== 'internal') return
         errors.inc()
         observer?.failed(error)

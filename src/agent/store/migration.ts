@@ -18,14 +18,14 @@ export interface Migration {
    */
   entry(old: StoredValue): StoredValue | undefined
   /**
-   * Converts a new value back to the former format, for as long as some servers of a shared store cannot read the new one. Omit it if the
-   * value is the same.
+   * Converts a value of this step's format back to the previous format. It is applied to writes while some servers of a shared store cannot
+   * read the new format. Omit it if values are the same in both formats.
    */
   back?(next: StoredValue): Uint8Array
   /**
-   * If this is present, servers that share a store write each value with a checksum from this format on (the embedded engine has its own
-   * checksums). Returns true for the keys that get a checksum at once, with a new revision; they must have no lease. Other keys get one
-   * with their next write.
+   * If a step defines this method, servers that share a store write each value with a checksum from this format on (the embedded engine has
+   * its own checksums). It returns true for the keys that the migration rewrites with a checksum, and so with a new revision; they must
+   * have no lease. Other keys get a checksum with their next write.
    */
   checksumsAtOnce?(key: string): boolean
   /** Entries to add, with the newest revision. */

@@ -1,7 +1,7 @@
 /**
  * Opens the store of a data directory with its cluster key. For new data, and for data of releases without a key, it creates the key and
- * seals (encrypts) the stored secrets. If data are sealed with a missing key, the store does not open unless the operator agrees to delete
- * them.
+ * seals (encrypts) the stored secrets. If secrets are sealed with a key that is missing, the store does not open unless the operator agrees
+ * to delete those secrets.
  */
 import { chmodSync, existsSync, rmSync, statSync } from 'node:fs'
 import { MeshError } from '../../lib/errors.ts'

@@ -62,7 +62,8 @@ export async function openSharedStore(options: SharedStoreOptions): Promise<Shar
     const giveUp = (keyId: string) => giveUpSecrets(engine!, keyFile, keyId, secretsOf)
     const key = await SharedKey.open({ ...options, engine, keyFile, giveUp })
     const id = known ?? newServerId(idFile)
-    // The cluster may have moved from this directory's embedded store, and may move back. The old commit count must not apply then.
+    // Remove the embedded store's commit count. The cluster may have moved from this directory's embedded store to etcd, and if it moves
+    // back, the new store must not be checked against the old count.
     rmSync(commitCountFileOf(dir), { force: true })
     const sealed = { engine: new OwnRecords(engine, id), seal: key.seal, secretsOf, keyFile, logger }
     const store = new SharedStore(sealed, { format, key, release, server: { id, file: idFile } })

@@ -1,6 +1,7 @@
 /**
  * In a shared store, each server has its own records: the services and checks that its agent runs. They are stored under `own/SERVER/`.
- * This layer shows a server its own records under their usual keys, which begin with `local`, and hides those of the other servers.
+ * This layer shows a server its own records without that prefix, so that their keys begin with `local`, and hides the records of the other
+ * servers.
  */
 import { filterInSlices } from '../../lib/time/slices.ts'
 import { StoreLayer } from './store-layer.ts'
@@ -10,7 +11,7 @@ import { spanOf } from './watch-hub.ts'
 const ownKeys = 'local'
 const everyServer = 'own/'
 
-/** The key under which the server that owns a record sees it. */
+/** Removes the prefix `own/SERVER/` from a stored key, if it has one. */
 export function ownerKeyOf(key: string): string {
   return key.startsWith(everyServer) ? key.slice(key.indexOf('/', everyServer.length) + 1) : key
 }

@@ -13,7 +13,10 @@ const everyFloor = `${floorPrefix}${everyPartition}`
 /** The record that exists as long as the partition accepts writes. */
 export const existenceKey = 'exists'
 
-/** Returns the stored key for a key of a partition. Floors are a special case, because engines store all of them under one prefix. */
+/**
+ * Returns the stored key for a key of a partition. For a floor (see `FloorRule`), the partition's prefix follows `floor/`, because engines
+ * store all floors under that prefix.
+ */
 export function storedKey(partition: string, key: string): string {
   return key.startsWith(floorPrefix) ? `${everyFloor}${partition}/${key.slice(floorPrefix.length)}` : `${everyPartition}${partition}/${key}`
 }
@@ -28,7 +31,7 @@ export function placeOf(stored: string): { partition: string; key: string } | un
   return { partition: stored.slice(from, slash), key: `${isFloor ? floorPrefix : ''}${stored.slice(slash + 1)}` }
 }
 
-/** A stored key as its partition sees it. */
+/** Removes the partition's prefix from a stored key, if it has one. */
 export function keyInPartition(stored: string): string {
   return placeOf(stored)?.key ?? stored
 }

@@ -28,7 +28,7 @@ export interface Tables {
   leased: Table
 }
 
-/** The rows of these tables are protected by the sum alone. */
+/** The rows of these tables have no checksum of their own. Only the sum in `Summary` protects them. */
 export const plainTables = ['meta', 'leases', 'leased'] as const
 type PlainTable = (typeof plainTables)[number]
 

@@ -52,7 +52,7 @@ export async function sealStored(dataDir: string, seal: Seal, secretsOf: Secrets
   const from = await openEnvironment(join(dataDir, 'store'), false)
   const to = await openEnvironment(workOf(dataDir), false)
   try {
-    // Data without checksums get them from the migration, together with their format.
+    // If the source has no checksums, the copy gets none either: the migration adds them when it raises the data format.
     const summary = from.rows.summary()
     if (summary) commitSync(to, () => to.rows.addChecksums(summary))
     for (const name of plainTables) {
@@ -95,7 +95,7 @@ function copyTable(from: Table, to: Environment, put: (key: Buffer, value: Buffe
 
 function replaceStore(dataDir: string): void {
   try {
-    // The second name lets a later start find and erase the former file if this process is killed.
+    // Add a hard link to the old file, so that a later start can find and erase it if this process is killed.
     linkSync(fileOf(dataDir), formerOf(dataDir))
   } catch {
     // A file system without hard links: the former file is deleted without being overwritten.

@@ -15,7 +15,7 @@ import type { Entry, Op, Store, Txn, TxnResult, Watch, WatchBatch, WatchEvent, W
 const maxCompared = 64
 const repairEveryMs = 5000
 
-/** Backups read `engine`, which has the same records in their sealed form. */
+/** Backups read the inherited `engine` directly, so that they get the records still encrypted. */
 export class SealedStore extends StoreLayer {
   readonly seal: Seal
   readonly secretsOf: SecretsOf
@@ -81,7 +81,7 @@ export class SealedStore extends StoreLayer {
   readKeysAgain(): void {
     try {
       const keys = readKeyFile(this.keyFile)
-      // A new key seals only after `sealAgain`.
+      // Keep the current encryption key first: a new key in the file encrypts only after `sealAgain`.
       if (keys?.some(({ id }) => id === this.seal.keyId)) this.seal.replaceKeys(withFirst(keys, this.seal.keyId))
     } catch (error) {
       this.#logger.warn({ error: messageOf(error) }, 'the cluster key cannot be reloaded; the agent keeps the current one')

@@ -1,7 +1,7 @@
 /**
- * The cluster key of a store that several servers share. Each server has it in the key file of its data directory. The store records which
- * key is current, and distributes it: sealed with `encrypt` for new servers, and after a rotation sealed with the former key for the other
- * servers.
+ * The cluster key, which encrypts (seals) the secrets of a store that several servers share. Each server has it in the key file of its data
+ * directory. The store records which key is current, and distributes it in two ways. New servers get a copy that is encrypted with the
+ * `encrypt` setting. After a rotation, the other servers get a copy that is encrypted with the previous cluster key.
  */
 import { createHash } from 'node:crypto'
 import { rmSync } from 'node:fs'
@@ -19,8 +19,8 @@ export interface SharedKeyOptions {
   /** The record that names the cluster key. A rotation also writes a record with this name plus `-handover`. */
   keyRecord: string
   /**
-   * Called for a key that this server cannot obtain, before a new one is created. Returns false unless the operator has declared the key
-   * lost.
+   * Called if this server cannot obtain the key with this id. Returns true if the operator has declared the key lost; a new cluster key is
+   * then recorded.
    */
   giveUp: (keyId: string) => Promise<boolean>
   logger: Logger
@@ -65,7 +65,7 @@ export class SharedKey {
     return key
   }
 
-  /** True if the key file has a new key that the other servers do not know yet: an operator put it there, and no server has taken it over. */
+  /** True if an operator has put a new key first in the key file, and no server has published it to the others yet. */
   async hasNewKey(): Promise<boolean> {
     return (await this.#newKeys()) !== undefined
   }

@@ -1,7 +1,8 @@
 /**
  * Verifies LMDB's file with ordinary reads. LMDB maps the file into memory and trusts every page, so damage would end the process with a
- * signal and no message, or hide records. This file follows all pages in use from the newer meta page. It knows the layout of the LMDB in
- * lmdb-js, on 64-bit little-endian hosts; test/agent/store/damage.test.ts fails if an update changes that layout.
+ * signal and no message, or hide records. The verification starts at the newer of the two meta pages, and visits every page in use. It
+ * knows the layout of the LMDB in lmdb-js, on 64-bit little-endian hosts; test/agent/store/damage.test.ts fails if an update changes that
+ * layout.
  */
 import { fstatSync, readSync } from 'node:fs'
 import { Damage } from './damage.ts'
@@ -120,7 +121,7 @@ class Pages {
     if (this.#pageSize < 512 || this.#pageSize > 65_536 || this.#pageSize % 512 !== 0) throw notAStore()
     const second = metaAt(file, this.#pageSize)
     const [even, odd] = [numberAt(first, meta.transaction), numberAt(second, meta.transaction)]
-    // Commits alternate between the two pages.
+    // Commits alternate between the two meta pages, so their transaction ids must be consecutive.
     const isAlternating = even % 2 === 0 && (Math.abs(even - odd) === 1 || even + odd === 0)
     if (!isAlternating || second.readUInt32LE(meta.pageSize) !== this.#pageSize) throw notAStore()
     const newer = even >= odd ? first : second
@@ -257,7 +258,7 @@ function treeAt(bytes: Buffer, at: number, flags: number): Tree {
   return { depth, root, rows: numberAt(bytes, at + tree.rows) }
 }
 
-// Each start runs the following functions for every record, so they allocate nothing and call no native code for a node.
+// The functions from here on run for every record at each start, so they must not allocate or call native code per node.
 
 function nodeAt(words: Uint16Array, index: number): number {
   return header.end + words[(header.end >> 1) + index]!

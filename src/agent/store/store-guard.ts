@@ -110,7 +110,7 @@ export class StoreGuard {
     try {
       if (commits !== undefined) this.#count.write(commits)
     } catch {
-      // A lower count is still true, and `problem` repairs it.
+      // Ignore the failure: the count in the file is still a valid lower bound, and `problem()` repairs it.
     }
     return undefined
   }

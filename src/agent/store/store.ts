@@ -1,7 +1,7 @@
 /**
- * The store: a durable key-value map with revisions, ordered prefixes, compare-and-set transactions and watches from a revision. Its limits
- * allow for a second, distributed engine; one compliance suite tests every engine. All state of the control plane is in it; the tables of
- * agent/catalog are an index of it.
+ * The interface of the store: a durable key-value map with revisions, ordered prefixes, compare-and-set transactions and watches from a
+ * revision. Its engines are LMDB (embedded) and etcd; the same limits and one compliance suite apply to both. The store holds all state of
+ * the control plane, and the in-memory tables of agent/catalog are an index of it.
  */
 
 export interface Entry {
@@ -19,8 +19,9 @@ export interface Compare {
 }
 
 /**
- * A condition on all keys from `from` to `to`, both included, in byte order: none was written after the revision `notAfter`. It does not see
- * deletions. A transaction that needs more than `maxCompares` conditions on keys compares ranges instead, and the floors that deletions raise.
+ * A condition on all keys from `from` to `to`, both included, in byte order: none was written after the revision `notAfter`. The condition
+ * does not detect deletions. A transaction that needs more than `maxCompares` conditions on keys uses ranges instead, and detects deletions
+ * with further conditions on floors (see `FloorRule`).
  */
 export interface CompareRange {
   from: string
@@ -57,9 +58,9 @@ export interface ValueChange {
 }
 
 /**
- * A floor stores the revision of a deletion, so that the index of a response can be computed from the existing entries and never decreases.
- * It is an entry `floor/NAME` with the value `{}`; only its revision matters. The engine raises a floor by putting it in the transaction
- * that made the change.
+ * A floor stores the revision of a deletion. The index of a blocking query is the newest revision among the entries and floors that it
+ * covers, so the index does not decrease when an entry is deleted. It is an entry `floor/NAME` with the value `{}`; only its revision
+ * matters. The engine raises a floor by putting it in the transaction that made the change.
  */
 export interface FloorRule {
   /**
@@ -75,8 +76,8 @@ export const floorPrefix = 'floor/'
 /** The floor that the engine raises when a crash or a failure may have undone early writes that readers have seen. */
 export const earlyFloor = 'early'
 /**
- * The floor of every topic. It is raised when indexes must continue above earlier ones: for data without floors, and after a restore from
- * another store's backup or of etcd itself.
+ * The floor that applies to every query. It is raised when indexes must continue above earlier ones: when data without floors are migrated,
+ * after a restore from another store's backup, and after a restore of etcd itself.
  */
 export const baseFloor = 'all'
 export const floorValue: Uint8Array = new TextEncoder().encode('{}')

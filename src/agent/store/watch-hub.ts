@@ -76,7 +76,7 @@ export class WatchHub {
     // Copy, so that watches added during the loop are not affected.
     const watchers = Array.from(this.#watchers)
     for (const watcher of watchers) {
-      // A watch that still waits for its replay gets `onCompacted` there.
+      // A watch that has not replayed the history yet gets `onCompacted` from `#replay`.
       if (!watcher.live) watcher.seen = -1
       else if (this.#watchers.delete(watcher)) this.#call(() => watcher.handler.onCompacted(revision))
     }
@@ -125,7 +125,7 @@ export class WatchHub {
       this.#compacted = oldest.batch.revision
       drop += 1
     }
-    // Watches that wait for their replay get `onCompacted` there. Dropping in bulk keeps publishing O(1) on average.
+    // A watch that still needs a dropped batch gets `onCompacted` from `#replay`. Dropping in bulk keeps publishing O(1) on average.
     if (drop > 0) this.#batches.splice(0, drop)
   }
 }

@@ -3,7 +3,10 @@
  * would cancel calls that are about to succeed, and the recovery would add more load.
  */
 
-/** A timeout is `margin` times the usual latency, but at most `most` times its base value: beyond that, a caller would rather fail. */
+/**
+ * A timeout is at least `margin` times the usual latency, but at most `most` times its base value: a caller would rather fail than wait
+ * longer.
+ */
 const margin = 4
 const most = 5
 

@@ -73,7 +73,10 @@ function askAll({ connection, endpoints, keys }: ChoiceOptions): Promise<{ answe
   })
 }
 
-/** Throws if the responding cluster has too few members to include the silent endpoints. Those may be another cluster, which has the store. */
+/**
+ * Throws if the cluster that responded has too few members to include the endpoints that did not respond. Those endpoints may belong to
+ * another cluster, which has the store.
+ */
 async function refuseStray({ connection, endpoints }: ChoiceOptions, answers: readonly Answer[]): Promise<void> {
   const silent = endpoints.filter(url => !answers.some(each => each.url === url))
   if (silent.length === 0) return

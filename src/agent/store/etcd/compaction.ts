@@ -23,7 +23,7 @@ export interface CompactionOptions {
 }
 
 const everyMs = 60_000
-/** The history to retain: `keptRounds` rounds, unless that exceeds `keptBytes`. */
+/** Retain the history of the last `keptRounds` compaction rounds, or of fewer if it exceeds `keptBytes`. */
 const keptRounds = 5
 const keptBytes = 256 * 1024 * 1024
 /** A history older or larger than this shows that etcd does not compact by itself. */

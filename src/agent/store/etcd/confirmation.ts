@@ -31,7 +31,7 @@ const idleMs = 1000
 
 export class Confirmation {
   readonly #options: ConfirmationOptions
-  /** When the newest successful read began. */
+  /** Monotonic ms at which the latest successful confirming read began. */
   #confirmedAt: number
   /** A read that has not begun yet; later callers share it. */
   #next: Promise<void> | undefined

@@ -226,8 +226,8 @@ export class Connection {
       return await call(metadata)
     } catch (error) {
       if (!(error instanceof Refusal) || this.#options.username === undefined) throw error
-      // Without a token, etcd uses the name in the client certificate as the user. A denial then means that authentication was just
-      // enabled.
+      // Without a token, etcd uses the name in the client certificate as the user. So if a call without a token is denied, authentication
+      // was just enabled, and a login is needed.
       const isUnnamed = error.isDenied && metadata.get('token').length === 0
       if (!error.isTokenInvalid && !isUnnamed) throw error
       if (this.#token === token) this.#token = undefined

@@ -10,7 +10,7 @@ import { Revisions } from './revisions.ts'
 
 export interface Contents extends Position {
   revisions: Revisions
-  /** The revision of the store; `seen` is the revision of etcd. */
+  /** The revision in the store's numbering. The inherited field `seen` is in etcd's numbering (revisions.ts). */
   revision: number
 }
 
@@ -48,7 +48,10 @@ export async function readContents(connection: Connection, keys: KeySpace, known
   return { seen, head: headIn(kvs[0]), mirror, revisions, revision: revisions.toStore(newest) }
 }
 
-/** True if the contents have every record of `known`, and those that differ are newer than `revision`. No index can decrease then. */
+/**
+ * True if the contents still have every record of `known`, and each new or changed record is newer than `revision`. In that case no
+ * blocking-query index can decrease.
+ */
 export function onlyAdds({ mirror }: Contents, known: Mirror, revision: number): boolean {
   for (const { key } of known.under('')) if (!mirror.get(key)) return false
   for (const entry of mirror.under('')) if (entry.modRevision <= revision && known.get(entry.key) !== entry) return false

@@ -1,4 +1,7 @@
-/** etcd reports a deleted range key by key. This recovers the prefixes, so that the mirror and the tables can remove each as a whole. */
+/**
+ * etcd reports the deletion of a range as one event per key. This file finds the deleted prefixes in such events, so that the in-memory
+ * copies (the mirror and the catalog's tables) can remove each prefix in one step.
+ */
 import type { WatchEvent } from '../store.ts'
 import { spanOf } from '../watch-hub.ts'
 import type { Mirror } from './mirror.ts'
@@ -15,7 +18,7 @@ export function* findDeletedPrefixes(events: readonly WatchEvent[], mirror: Mirr
     if (group.length < minKeys) continue
     const first = group[0]!.key
     const prefix = first.slice(0, sharedLength(first, group.at(-1)!.key))
-    // The tables have no use for a prefix that spans several kinds of records.
+    // Report only prefixes within one kind of record (`KIND/...`): the catalog's tables cannot use a shorter prefix.
     if (prefix.includes('/') && (yield* deletesAll(group, mirror.under(prefix)))) {
       found.push(prefix)
       continue

@@ -81,7 +81,8 @@ export class Unreachable extends Error {
 
 /** True if a retry cannot help, because the operator has to fix something. */
 export function isFinal(error: unknown): boolean {
-  // Two refusals are worth a retry: after a compaction the next read uses a newer revision, and a full etcd is fixed without this server.
+  // Two refusals are worth a retry: after a compaction the next read uses a newer revision, and space in a full etcd can be freed while
+  // this server keeps running.
   return (error instanceof Refusal && !error.isCompacted && !error.isFull) || (error instanceof Unreachable && error.isHopeless)
 }
 

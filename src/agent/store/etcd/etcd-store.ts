@@ -1,6 +1,7 @@
 /**
- * The engine for several servers, which keeps the store in etcd. Reads are answered from a mirror in memory, which one watch feeds; see `feed.ts`. Writes
- * are computed on the mirror and made on the condition that it was up to date; see `writer.ts`.
+ * The storage engine for several servers, which keeps the store in etcd. Reads are served from an in-memory copy (the mirror), which one
+ * etcd watch updates; see `feed.ts`. A write is computed from the mirror, and etcd applies it only if the records that it depends on are
+ * unchanged; see `writer.ts`.
  */
 import { pause } from '../../../lib/time/abort.ts'
 import { systemClock, type Clock } from '../../../lib/clock.ts'

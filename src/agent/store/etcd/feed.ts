@@ -1,7 +1,8 @@
 /**
- * Feeds the mirror and the watches of this process from one etcd watch over the whole prefix. Each revision is applied atomically, then
- * published. A broken watch resumes where it was, once `history.ts` has shown that etcd still has the same history. Otherwise everything is
- * read again, and the revisions of the store continue above those that readers have seen. Until then nothing is confirmed or written.
+ * Updates the in-memory copy of the store (the mirror) and this process's watches from one etcd watch over the whole prefix. Each revision
+ * is applied atomically, then published. A broken etcd watch resumes where it stopped, once `history.ts` has shown that etcd still has the
+ * same history. Otherwise all records are read again, and the store's revisions continue above those that readers have seen. Until the
+ * watch runs again, no read is confirmed as current and no write is sent.
  */
 import { randomUUID } from 'node:crypto'
 import type { ClientDuplexStream } from '@grpc/grpc-js'
@@ -44,7 +45,10 @@ export interface SeenRevision {
 }
 
 const answerMs = 2000
-/** Interval at which a running watch also compares the history, because etcd may omit deletions from a watch that is behind. */
+/**
+ * Interval at which the mirror is compared with etcd's history while the watch runs, because etcd may omit deletions from a watch that is
+ * behind.
+ */
 const auditMs = 60_000
 const baseFloorKey = `${floorPrefix}${baseFloor}`
 
@@ -55,14 +59,14 @@ export class Feed {
   hub!: WatchHub
   /** The newest published revision of the store. */
   revision = 0
-  /** Every revision of etcd up to this one has been applied, as far as it concerns the store. */
+  /** The etcd revision up to which every change of the store has been applied to the mirror. */
   seen = 0
   head: Head = { revision: 0, id: '' }
   /** Bytes of keys and values that the watch has delivered since this process started. */
   bytes = 0
   /** Number of full reads of the store. Writes that a full read skips over are never reported as events. */
   readings = 0
-  /** Why there is no watch. A `MeshError` if etcd answers, and an operator has to act. */
+  /** The error that prevents the etcd watch from running. It is a `MeshError` if etcd responds but an operator has to act. */
   failure: unknown
   #cluster: bigint | undefined
   #awaited: { etcd: number; resolve: () => void }[] = []
@@ -255,8 +259,8 @@ export class Feed {
     try {
       const reason = await Promise.race([created, ended])
       if (reason !== undefined) return reason
-      // Compare the history only now, because a later restore ends the stream. The comparison has its own timeout, so `reopen` must not cut
-      // it short.
+      // Compare the history only after the stream is open: if etcd is restored after the comparison, the stream ends. The comparison has
+      // its own timeout, so clear `#stream` to keep `reopen` from cancelling the stream meanwhile.
       this.#stream = undefined
       this.#verdict = await judgeHistory(connection, keys, this)
       if (this.#verdict !== 'same' || hasEnded || this.#closed || !member || member !== connection.member) return this.#verdict
@@ -316,7 +320,7 @@ export class Feed {
         .catch(() => undefined)
         .then(verdict => {
           if (this.#stream !== stream || !this.#followed || this.#closed) return
-          // The next watch compares again, and reads everything.
+          // The reopened watch compares the history again, which triggers a full resync.
           if (verdict === 'replaced') this.reopen()
           else this.#auditLater(stream)
         })

@@ -19,7 +19,7 @@ export interface Ticket {
   readonly id: string
   /** The key that must not exist. */
   readonly fence: Buffer
-  /** Resolves when the watches have the write. */
+  /** Resolves once the write has been published to this process's watches. */
   readonly seen: Promise<SeenRevision>
 }
 

@@ -7,7 +7,10 @@ export interface Span {
   to?: string
 }
 
-/** Floors always have the same value, so any number of transactions may raise one. */
+/**
+ * How a transaction uses a key. `raised` is a put of a floor (see `FloorRule`). All floors have the same value, so two such puts do not
+ * conflict.
+ */
 type Use = 'read' | 'raised' | 'written'
 
 export class Footprint {

@@ -30,7 +30,10 @@ export type Verdict = 'same' | 'replaced' | 'compacted'
 
 const answerMs = 5000
 
-/** Compares the position with what etcd had at the same revision. The number of records also shows a deletion that the watch has left out. */
+/**
+ * Compares this server's mirror with what etcd had at the revision `seen`. Comparing the number of records also detects a deletion that the
+ * watch omitted.
+ */
 export async function judgeHistory(connection: Connection, keys: KeySpace, { seen, head, mirror }: Position): Promise<Verdict> {
   const { size } = mirror
   const leased = seen > head.revision ? mirror.leasedKeys() : []

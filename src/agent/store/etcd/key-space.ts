@@ -13,7 +13,7 @@ export interface KeyRange {
 export class KeySpace {
   readonly prefix: string
   readonly everything: KeyRange
-  /** The key that each transaction writes with a unique id, so that its revision is that of the newest write. */
+  /** The key into which each transaction writes a unique id. Its revision is therefore the revision of the store's newest write. */
   readonly head: Buffer
   /** The key that maps the revisions of etcd to those of the store (revisions.ts). */
   readonly revisions: Buffer
@@ -30,7 +30,7 @@ export class KeySpace {
     this.#records = Buffer.from(this.#data)
   }
 
-  /** The key of a fence: see `fence.ts` of this folder. */
+  /** The key whose existence blocks a write that may still be in flight (see `fence.ts`). */
   fence(id: string): Buffer {
     return Buffer.from(`${this.prefix}fence/${id}`)
   }

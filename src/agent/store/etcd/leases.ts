@@ -1,6 +1,7 @@
 /**
- * Leases in etcd. The process that holds a lease expires it on time: it deletes the keys and raises their floors in one transaction, then
- * revokes the lease. If the process exits first, etcd deletes the keys itself; its own leases last at least two seconds.
+ * Leases in etcd. The process that holds a lease expires it on time: in one transaction it deletes the lease's keys and records the
+ * deletions in floors (see `FloorRule`), and then it revokes the lease. If the process exits first, etcd deletes the keys itself. The TTL
+ * in etcd is at least two seconds.
  */
 import { pause } from '../../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
@@ -35,7 +36,7 @@ interface LiveLease {
 }
 
 const minTtlMs = 2000
-/** Extra TTL in etcd, so that this process expires a lease first: unlike etcd, it also raises the floors. */
+/** Extra TTL in etcd, so that this process expires a lease before etcd does. etcd would delete the keys without raising their floors. */
 const graceMs = 1000
 const answerMs = 2000
 const attempts = 4

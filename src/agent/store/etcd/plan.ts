@@ -1,6 +1,7 @@
 /**
- * Plans a transaction on the mirror: its changes, and the floors that they raise. The mirror may be stale, so everything that the result
- * depends on becomes a condition, in addition to the caller's. If one of them fails in etcd, the transaction is planned again.
+ * Plans a transaction against the in-memory copy of the store (the mirror): its changes, and the floors that they raise (see `FloorRule`).
+ * The mirror may be stale, so each record that the plan depends on becomes a condition (a guard), in addition to the caller's conditions.
+ * If a guard fails in etcd, the transaction is planned again.
  */
 import { Floors } from '../floors.ts'
 import type { Compare, CompareRange, FloorRule, Op, Txn } from '../store.ts'
@@ -85,7 +86,7 @@ export function planTxn(txn: Txn, { mirror, revision, floors: rule }: Planner): 
         return
       }
       if (rule?.raisedByPrefix(op.prefix)) {
-        // Floors of the whole prefix do not depend on its keys, as long as there are any.
+        // The floors that this deletion raises depend only on whether the prefix has any key, so one key is enough as a guard.
         guard(first.key)
         for (const { key, value } of mirror.under(op.prefix)) {
           if (isChanged(key)) continue
@@ -96,8 +97,8 @@ export function planTxn(txn: Txn, { mirror, revision, floors: rule }: Planner): 
       } else if (rule) {
         const before = [...mirror.under(op.prefix)]
         prefixGuards.push({ prefix: op.prefix, notAfter: revision })
-        // A range condition does not detect deletions, so guard the first keys, too. Beyond those, a floor may be raised for a key that was
-        // just deleted, which is harmless.
+        // A range condition does not detect deletions, so also guard the first `maxKeyGuards` keys. If a later key was just deleted, its
+        // floor is raised needlessly, which is harmless.
         for (const { key } of before.slice(0, maxKeyGuards)) guard(key)
         for (const { key, value } of before) remove(key, value)
       }

@@ -1,6 +1,7 @@
 /**
  * Compiles planned transactions into one etcd transaction. etcd accepts 128 comparisons or operations along each path of nested
- * transactions. A single transaction has its conditions in the outer one; batched transactions are nested, each with its own conditions.
+ * transactions. A transaction that is sent alone puts its conditions into the outer etcd transaction. In a batch, each transaction is
+ * nested, with its own conditions.
  */
 import {
   Compare_Result,
@@ -169,7 +170,8 @@ function operations(change: Change, floors: readonly string[], keys: KeySpace): 
     case 'delete':
       return [deletion(keys.record(change.key))]
     case 'delete-prefix': {
-      // etcd refuses to put a key that it also deletes: leave out the floors that the deletion raises.
+      // etcd refuses a transaction that both puts and deletes a key, so split the deleted range around the floor keys that this transaction
+      // puts.
       const kept = floors.filter(key => key.startsWith(change.prefix)).map(key => keys.record(key))
       const range = keys.records(change.prefix)
       const bounds = kept.sort((a, b) => Buffer.compare(a, b)).flatMap(key => [key, Buffer.concat([key, Buffer.from([0])])])

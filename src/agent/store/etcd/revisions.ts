@@ -5,7 +5,7 @@
  */
 import { randomUUID } from 'node:crypto'
 
-/** From this revision of etcd on, the store's revision is `offset` higher. */
+/** From the revision `etcd` on, the store's revision is etcd's revision plus `offset`. */
 interface Point {
   etcd: number
   offset: number

@@ -56,7 +56,7 @@ type Outcome = { written: boolean[]; seen: SeenRevision | undefined; reach: numb
 const patienceMs = 10_000
 /** Timeout of one call; etcd usually responds in a few ms. After it, the writer determines the outcome of the write. */
 const answerMs = 1000
-/** How many deferred transactions later ones may overtake when a batch is formed. */
+/** When a batch is formed, the scan of the queue stops once this many transactions have been deferred to a later batch. */
 const maxPassed = 32
 const maxBatchBytes = 1024 * 1024
 const retryMs = 100
@@ -268,7 +268,8 @@ export class Writer {
       const written = batch.length === 1 ? [response.succeeded] : batch.map((_, at) => isWritten(response, at))
       if (!writes || !response.succeeded) {
         const reach = headOf(response)
-        // etcd has no `head`: it has another history than this server knows, or none. Give the watch time to detect that.
+        // The key `head` is missing, so etcd has lost the store or has another history than this server knows. Give the watch time to
+        // detect that.
         if (!response.succeeded && reach === 0) await pause(clock, retryMs)
         return { written, seen: undefined, reach }
       }

@@ -33,7 +33,10 @@ export class ListenerCertificates {
   #files: LoadedFiles
   #own: ServerCertificate | undefined
   #renewal: { close(): void } | undefined
-  /** Signatures of the files that were last loaded or reported as unusable, and of the files at the last check. */
+  /**
+   * Fingerprints from `signatureOf`. `#handled` is of the files that were last loaded or reported as unusable; `#seen` is from the last
+   * check.
+   */
   #handled: string
   #seen: string
   #closed = false

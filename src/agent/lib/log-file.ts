@@ -67,7 +67,7 @@ export class LogFile implements LogSink {
     try {
       this.#open()
     } catch {
-      // The write fails, too, and counts its line as lost.
+      // Ignore the error: the write that follows fails, too, and counts its line as lost.
     }
   }
 

@@ -1,6 +1,6 @@
 /**
- * Prevents a deadlock of node:http2, which stops reading while a write is blocked. Two such peers block each other when both send more than
- * the kernel buffers, which their flow-control windows allow. It suffices that one of them keeps reading up to its window.
+ * Prevents a deadlock of node:http2, which stops reading while a write is blocked. Two such peers deadlock when both send more data than
+ * fits into the kernel's buffers, which their flow-control windows allow. It suffices that one of them keeps reading, up to its window.
  */
 import type { Socket } from 'node:net'
 import { Duplex } from 'node:stream'

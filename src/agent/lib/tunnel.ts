@@ -5,7 +5,7 @@
 import { constants, type Http2Stream, type IncomingHttpStatusHeader } from 'node:http2'
 import { Duplex } from 'node:stream'
 
-/** Size of one write. One piece for each tunnel that a session may have must fit into the session's memory limit. */
+/** Size of one write. The session's memory limit must hold one such piece for each tunnel that the session may have. */
 const pieceBytes = 64 * 1024
 /** How long the server gets to close its side of a tunnel before the stream is reset. */
 const leaveMs = 5000
@@ -14,8 +14,8 @@ const maxRefusalLength = 1024
 export class Tunnel extends Duplex {
   readonly #stream: Http2Stream
   /**
-   * Whether a client still holds back data until the response headers. Over a JavaScript stream instead of a socket, node:http2 would emit
-   * data first.
+   * True while the client side pauses the stream until the response headers arrive. If the session runs over a JavaScript stream instead of
+   * a socket, node:http2 would otherwise emit data before the headers.
    */
   #awaitsResponse: boolean
 

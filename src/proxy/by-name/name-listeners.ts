@@ -1,6 +1,6 @@
 /**
- * The ports at which an app calls by name: the HTTP proxy port, and local ports for single names. Whoever connects calls with the sidecar's
- * identity, so they listen on loopback only.
+ * The ports at which an app calls services by name: the HTTP proxy port, and local ports for single names. They listen on loopback only,
+ * because any client that connects makes its calls with the sidecar's identity.
  */
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import { isLoopbackHost, type HostPort } from '../../lib/net/address.ts'
@@ -22,9 +22,9 @@ export interface NameListenerOptions {
   /** A loopback address for an HTTP proxy, through which the app calls any service by name. Port 0 selects a free port. */
   httpProxy?: HostPort | undefined
   /**
-   * Only with `httpProxy`: the HTTP proxy ports by name, each with the proxy to which it forwards requests for hosts outside the mesh.
-   * Ports other than `http proxy` get a free port number. By default there is only `http proxy`, which forwards to the `http_proxy` of this
-   * process.
+   * The HTTP proxy ports to open, by listener name; used only with `httpProxy`. Each value is the app's former proxy, to which that port
+   * forwards requests for hosts outside the mesh. The listener named `http proxy` binds the port of `httpProxy`, and the others bind free
+   * ports. By default only that listener exists, and it forwards to the proxy in the `http_proxy` variable of this process.
    */
   formerProxies?: ReadonlyMap<string, FormerProxy | undefined> | undefined
   /** Ports on 127.0.0.1 for services that the registration does not list, by upstream name (`db?peer=west`). */
@@ -34,7 +34,7 @@ export interface NameListenerOptions {
 export interface ByNameParts {
   resolver: NameResolver
   outbound: Outbound
-  /** Connections to hosts outside the mesh, which MeshDestinationsOnly closes. */
+  /** Connections to hosts outside the mesh, which are closed when the mesh config entry sets MeshDestinationsOnly. */
   outside: RevocableSockets
   logger: Logger
   sockets: ListeningSockets
@@ -106,7 +106,7 @@ export class NameListeners {
   }
 }
 
-/** Hands a connection to the upstream of a name, or resets it. */
+/** Passes a connection to the upstream that `key` names. If the name cannot be resolved, the connection is reset. */
 export async function serveName(socket: ClientSocket, key: string, resolver: NameResolver): Promise<void> {
   const found = resolver.find(key) ?? (await resolver.resolve(key))
   if (!('reason' in found)) return found.adopt(socket, key)

@@ -38,7 +38,9 @@ export class NameResolver {
     return this.#control.plan?.self
   }
 
-  /** Returns the key of a real (not virtual) address, if connections to it lead into the mesh. */
+  /**
+   * Returns the resolver key (`host:port`) of a real, not virtual, address. Undefined unless the plan routes that address into the mesh.
+   */
   capturedKey({ host, port }: HostPort): string | undefined {
     const { plan } = this.#control
     const key = hostPort(host.toLowerCase(), port)
@@ -51,7 +53,7 @@ export class NameResolver {
     return plan?.kind === 'sidecar' && plan.mayBePod(host, port) ? hostPort(host, port) : undefined
   }
 
-  /** The upstream, if the current plan has it. */
+  /** Returns the upstream for `key` if the current plan has it, without waiting for the agent. */
   find(key: string): UpstreamPort | undefined {
     return this.#find(key, false) as UpstreamPort | undefined
   }
@@ -72,8 +74,8 @@ export class NameResolver {
     const backend = usable && this.#choice.pick(key, usable, name!.affinityMs, each => !each.upstream || portOf(each)?.reaches() === true)
     const plaintext = backend?.plaintext && { host: backend.plaintext.address, port: backend.plaintext.port }
     const upstream = plaintext ? undefined : backend ? portOf(backend) : this.#outbound.named(key)
-    // The plan may have the name without a subscription, because a client agent also sends the names that other processes of this proxy
-    // asked for.
+    // Subscribe even though the plan has the name. It may be there only because another process of this proxy asked the client agent for
+    // it.
     if ((backend || upstream?.isOnDemand) && this.#control.subscriptions.use(key)) void this.#control.resubscribe()
     return plaintext ?? upstream
   }
@@ -107,7 +109,10 @@ export class NameResolver {
     return { refusal: { ...found.refusal, text: `${found.refusal.text}; see: isthmus why ${why}` } }
   }
 
-  /** Subscribes to a name, and repeats that if it was left out: at the limit of names, one request has room for only some of the new ones. */
+  /**
+   * Subscribes to a name, and tries again if the request left it out. At the limit on subscribed names, a request has room for only some
+   * new ones.
+   */
   async #subscribe(key: string, signal: AbortSignal): Promise<void> {
     const control = this.#control
     await control.resubscribe()

@@ -1,4 +1,7 @@
-/** Dials hosts outside the mesh for the HTTP proxy port: directly, or through the proxy that the app would have used without it. */
+/**
+ * Dials hosts outside the mesh for the HTTP proxy port: directly, or through the proxy that the app would have used without isthmus (its
+ * former proxy).
+ */
 import { once } from 'node:events'
 import { connect, isIP, type Socket } from 'node:net'
 import { hostPort, type HostPort } from '../../lib/net/address.ts'

@@ -60,7 +60,7 @@ export class ProxyRequests implements RequestHandler {
   #resolved: UpstreamPort | NameRefusal | undefined
   #current: RequestHandler | undefined
 
-  /** `isHidden`: `isthmus run` has set this proxy, so the client does not expect one. */
+  /** `isHidden` is true if `isthmus run` has configured this HTTP proxy for the app, so the client does not know that it uses a proxy. */
   constructor(
     socket: ClientSocket,
     resolver: NameResolver,
@@ -95,7 +95,8 @@ export class ProxyRequests implements RequestHandler {
     const resolved = this.#resolved
     this.#resolved = this.#current = undefined
     const [address, scheme] = [this.#address, this.#scheme]
-    // Accept origin-form only for mesh names: a web page can send it to a loopback port, under any name whose DNS it controls.
+    // Accept an origin-form target (a bare path) only for mesh names. A web page can send such a request to a loopback port, under any host
+    // name whose DNS it controls.
     if (address === undefined || (scheme === '' && !parseMeshName(address.host))) return notForProxy
     if (resolved === undefined) return this.#pass(address, head, startedMs)
     if ('reason' in resolved) {
@@ -178,8 +179,8 @@ export class ProxyRequests implements RequestHandler {
   }
 
   /**
-   * Restores the Host header that the client sent, which the parser has replaced by the host of the URL. The exception is a Host that names
-   * this proxy port, as a client sends when it addresses the proxy by hand.
+   * Restores the Host header that the client sent, which the parser has replaced by the host of the URL. A Host with the port of this proxy
+   * is not restored: a client sends that when it addresses the proxy by hand.
    */
   #restoreHost(head: RequestHead): void {
     const sent = /\r\nhost:([^\r\n]*)/i.exec(head.text)?.[1]?.trim()

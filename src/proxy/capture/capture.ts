@@ -42,7 +42,10 @@ export class Capture {
   readonly #relay: DnsRelay
   /** Connections of callers without mTLS. */
   readonly #plaintext: RevocableSockets
-  /** The local port and destination of this sidecar's own connections to hosts outside the mesh. They reveal a redirect loop. */
+  /**
+   * The local port and destination of each connection that this sidecar has opened to a host outside the mesh. If such a connection arrives
+   * at the capture port, the firewall rules redirect the sidecar's own traffic in a loop.
+   */
   readonly #ownFlows = new Set<string>()
   #listeners: Listener[] = []
   #udp: UdpSocket[] = []
@@ -68,7 +71,8 @@ export class Capture {
   /** Resolves after the first attempt to bind each port. */
   async update({ self, captured }: SidecarPlan): Promise<void> {
     this.#destinations.follow(captured)
-    // When the mode `observe` ends, close the plaintext connections: it allowed them to ports other than the service's.
+    // When the pod leaves `observe` mode, close the plaintext connections, because that mode also allowed them to ports other than the
+    // service's.
     if (this.#self?.pod?.mode === 'observe' && self.pod?.mode !== 'observe') this.#plaintext.permit(false)
     const { transparent, service } = (this.#self = self)
     this.#plaintext.permit(transparent?.isPermissive === true)
@@ -89,8 +93,8 @@ export class Capture {
   }
 
   /**
-   * Takes over a connection of the public port if it was originally made to a port of the app that accepts callers without mTLS. Returns
-   * true if so.
+   * Takes over a connection that arrived at the public port, if its original destination is a port of the app that accepts callers without
+   * mTLS. Returns true if it took the connection over.
    */
   takesPlaintext(socket: Socket): boolean {
     const isTaken = this.#forwardsPlaintext(socket)
@@ -103,7 +107,7 @@ export class Capture {
     const { transparent, app, pod, localConnectTimeoutMs = 0 } = this.#self ?? {}
     const to = transparent?.isPermissive ? originalDestination(socket) : undefined
     if (app === undefined || to === undefined) return false
-    // The app is dialled where the caller has tried to reach it, so a port that listens only on loopback stays private.
+    // In `observe` mode, the app is dialled at the address that the caller dialled, so a port that listens only on loopback stays private.
     const isObserved = pod?.mode === 'observe' && to.host === socket.localAddress?.replace(/^::ffff:/, '')
     if (!isObserved && to.port !== app.port) return false
     this.#parts.outbound.track(socket)
@@ -136,7 +140,7 @@ export class Capture {
     return listener
   }
 
-  /** Serves a port whose queries do not say which name server they were sent to. */
+  /** Serves DNS on a port where the sidecar cannot tell which name server a query was originally sent to. */
   #serveDns(at: HostPort): void {
     const isStubZone = at.port === capturePorts.stubZone
     const respond = (message: Buffer, transport: Transport) => this.#guarded(this.#dns.respond(message, transport, isStubZone))
@@ -225,7 +229,7 @@ export class Capture {
     peekHost(socket, (host, bytes) => void this.#serveByHost(socket, to, host, bytes))
   }
 
-  /** Routes a connection by `host`, the name that the client has sent. Without a name, the destination address decides. */
+  /** Routes a connection by the host name from its ClientHello or Host header. If the client sent none, the destination address is used. */
   async #serveByHost(socket: Socket, to: HostPort, host: string, bytes: Buffer): Promise<void> {
     const { resolver } = this.#parts
     const isUnnamed = host === '' || isIP(host) !== 0

@@ -20,7 +20,9 @@ export class DnsRelay {
   readonly #onLoop: () => void
   /** Functions that cancel the queries and connections in flight, oldest first. */
   readonly #inFlight = new Set<() => void>()
-  /** The relay's own queries and connections. They are redirected back to it if the firewall rules name the wrong user. */
+  /**
+   * The relay's own queries and connections. They are redirected back to it if the firewall rules exempt a user other than the sidecar's.
+   */
   readonly #ownFlows = new Set<string>()
 
   constructor(answer: OwnAnswer, onLoop: () => void) {
@@ -96,7 +98,7 @@ export class DnsRelay {
       }
       const timer = setTimeout(finish, limits.timeoutMs).unref()
       this.#admit(finish)
-      // An ICMP error cannot be passed on. SERVFAIL also makes the app try its next server at once.
+      // An ICMP error cannot be passed on to the app, so answer SERVFAIL, which likewise makes the app try its next server at once.
       socket.on('error', () => finish(serverFailure(message)))
       socket.on('message', response => response.subarray(0, 2).equals(message.subarray(0, 2)) && finish(response))
       socket.once('connect', () => {

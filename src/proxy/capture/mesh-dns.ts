@@ -32,8 +32,8 @@ export class MeshDns {
   }
 
   /**
-   * Answers a query for a mesh name, and forwards any other. `isStubZone`: the query comes from the host's resolver, so it must not go back
-   * there. systemd-resolved also sends names outside `.consul`.
+   * Answers a query for a mesh name, and forwards any other. `isStubZone` is true if the query comes from the host's resolver, so it must
+   * not be forwarded back to that resolver. Such a query is not always for a `.consul` name: systemd-resolved sends others too.
    */
   async respond(message: Buffer, transport: Transport, isStubZone: boolean): Promise<Buffer | undefined> {
     const read = readQuery(message)
@@ -69,8 +69,8 @@ export class MeshDns {
   }
 
   /**
-   * Returns the servers for a query that the host's resolver sent here. It routes whole domains here, so names that share a domain with an
-   * imported host go on to the servers that it would have used.
+   * Returns the name servers to forward to, for a query that the host's resolver sent here. That resolver routes whole domains to the
+   * sidecar, so a name that only shares its domain with an imported host is forwarded to the resolver's own upstream servers.
    */
   #serversOfZone(name: string): string[] {
     if (isInDomain(name, 'consul')) return [agentDns]

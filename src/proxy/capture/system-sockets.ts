@@ -48,8 +48,8 @@ export function originalDestination(socket: ClientSocket): HostPort | undefined 
 }
 
 /**
- * Binds a UDP port that workers and successors can bind, too, but no other user: with Node's `reuseAddr`, anyone could take the queries over. `host` is an
- * IPv4 address or ::1.
+ * Binds a UDP port that other workers and the new process of a hot restart can also bind, but other users cannot. With Node's `reuseAddr`,
+ * any user could take over the queries. `host` is an IPv4 address or ::1.
  */
 export function bindSharedUdp({ host, port }: HostPort): UdpSocket {
   const system = loadSystemCalls()
@@ -68,7 +68,8 @@ export function bindSharedUdp({ host, port }: HostPort): UdpSocket {
   const socket = createSocket(isIpv6 ? 'udp6' : 'udp4').bind({ fd, exclusive: true })
   // Clear SO_REUSEADDR, which libuv has set while binding.
   set(options.reuseAddress, 0)
-  // The rules give a query the address of its name server as the source. Linux sends from 127/8 to such an address only through the loopback interface.
+  // The firewall rules set a query's source address to that of the name server it was sent to, so the reply goes to that address. Linux
+  // sends from 127/8 to such an address only through the loopback interface.
   if (!isIpv6) system.setsockopt(fd, levels.ip, options.unicastInterface, loopbackInterface, 4)
   return socket
 }

@@ -1,5 +1,5 @@
 /**
- * Detects quickly when an agent that was down listens again, because its proxies miss every revocation until they reconnect. A refused
+ * Detects quickly that an agent is back after an outage, because its proxies miss every revocation until they reconnect. A refused
  * connection costs little, but a process may have hundreds of sidecars, so only one of them retries often, and wakes the others.
  */
 const retryMs = 400

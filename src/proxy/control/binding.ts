@@ -1,6 +1,6 @@
 /**
- * A plan with the certificate that goes with it. Requests read it through one reference, which a new plan or
- * certificate replaces as a whole.
+ * A binding is a sidecar's plan together with its certificate. Requests read both through one reference, and a new plan or certificate
+ * replaces the whole binding.
  */
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import { JwtVerifier, type LoadedKeys } from '../../wire/jwt-verifier.ts'

@@ -88,7 +88,8 @@ export class ProxyCache {
       for (const each of saved.resources) {
         const resource = decodeResource(each)
         if (resource === undefined) continue
-        // Marks resources that another version saved, so that the agent's own ones replace them: this version may read more of them.
+        // If another release of isthmus saved the resource, change its version string so that the agent's copy replaces it. This release
+        // may read fields that the other one dropped.
         if (saved.by !== version) resource.version = `${resource.version} by ${saved.by}`
         resources.set(resourceKey(resource), resource)
       }

@@ -1,7 +1,7 @@
 /**
- * The certificates that an edge gateway presents to clients, with their keys. They come from three sources: its own leaf certificate,
- * inline-certificate entries, whose keys it requests from its agent, and files, which it reads again every few seconds. If a pair cannot be
- * loaded, or its key does not match, the previous pair stays in use.
+ * The certificates that an edge gateway presents to clients, with their keys. There are three sources: the gateway's own leaf certificate;
+ * inline-certificate entries, whose keys the gateway requests from its agent; and files, which are read again every few seconds. If a
+ * certificate and key cannot be loaded, or do not match, the previous pair stays in use.
  */
 import { createPrivateKey, X509Certificate } from 'node:crypto'
 import { readFile, stat } from 'node:fs/promises'

@@ -39,7 +39,7 @@ export interface ControlOptions {
   cacheDir?: string | undefined
   logger: Logger
   metrics: ProxyMetrics
-  /** Changes the proxy's own settings before they are compiled, for options of its process. */
+  /** Applies the options of this process to the proxy's own settings (`Self`) before the snapshot is compiled. */
   adapt?: (self: Self) => Self
   /** Called for each `sync` line. */
   onAsks?: (asks: Asks | undefined) => void
@@ -126,7 +126,7 @@ export class Control {
     return this.#plan
   }
 
-  /** Returns a lower bound for the current time. A certificate that ends before it has expired, even if the clock of this host was set back. */
+  /** Returns a lower bound for the current time. A certificate whose expiry is earlier has expired, even if the host clock was set back. */
   earliestMs(): number {
     return this.#client.clusterClock.earliestMs()
   }
@@ -158,7 +158,10 @@ export class Control {
     return this.#client.problem
   }
 
-  /** An error that waiting does not resolve, while there is no plan: the proxy is not registered, or as another kind. */
+  /**
+   * The error that keeps the proxy from getting its first plan and that waiting does not resolve: for example, the proxy is not registered,
+   * or is registered as another kind.
+   */
   get permanentError(): Failure | undefined {
     return this.#plan ? undefined : (this.#rejection ?? this.#client.permanentError)
   }
@@ -208,7 +211,8 @@ export class Control {
   }
 
   /**
-   * Tells the agent that the proxy is ready. Resolves when callers know, or after a timeout; the agent then finds out by its next check.
+   * Tells the agent that the proxy is ready. Resolves when the proxy's callers have learned that, or after a timeout. After a timeout, the
+   * agent finds out by its next health check.
    */
   async announceReady(): Promise<void> {
     const { proxyId, logger } = this.#options
@@ -255,11 +259,11 @@ export class Control {
   }
 
   /**
-   * Returns a problem if the agent has come back with another trust domain or partition: started with the wrong data, it has none of the
-   * intentions. Three cases are accepted:
-   * - a restore, which changes the trust domain on an open connection;
-   * - any agent while the plan is from disk, because the proxy was restarted;
-   * - any agent after one that stored nothing.
+   * Returns a problem if the agent has come back with another trust domain or partition. An agent that was started with the wrong data has
+   * none of this proxy's intentions. The change is accepted in three cases:
+   * - a backup was restored, which changes the trust domain on an open connection;
+   * - the current plan was loaded from disk, because the proxy was restarted;
+   * - the previous cluster did not persist its data, so each start of its agent creates a new trust domain.
    */
   #otherCluster(resources: ReadonlyMap<string, Resource>): string | undefined {
     const own = this.#plan?.self
@@ -317,7 +321,8 @@ export class Control {
       return
     }
     this.#rejection = undefined
-    // The default cache is specific to an agent, and only the first snapshot makes it certain which agent this proxy has.
+    // The default certificate cache has a directory for each agent, so read it only now: the first snapshot confirms which agent this proxy
+    // uses.
     const kept = this.#plan ? undefined : this.#ownCache?.loadLeaf()
     if (kept) this.#leaf.restore(kept)
     if (plan.self.deregistered && !this.#plan?.self.deregistered) {
@@ -352,7 +357,7 @@ export class Control {
 
   /**
    * Turns expired intentions into denials. If any intention has an expiry, the cluster's time is cached, so that a restart with an earlier
-   * clock does not undo it.
+   * clock does not revive an expired intention.
    */
   #withExpired(received: ReadonlyMap<string, Resource>): ReadonlyMap<string, Resource> {
     const { clusterClock } = this.#client
@@ -373,7 +378,7 @@ export class Control {
 
   #rejectSnapshot(code: ErrorCode, problem: string): void {
     this.#rejection = { error: new MeshError(code, problem), beganMs: performance.now() }
-    // The last plan stays in force, so its expiries are the ones to watch.
+    // The last plan stays in force, so keep watching for the expiry of its intentions.
     this.#withExpired(this.#received)
   }
 
@@ -388,7 +393,9 @@ export class Control {
     if (this.#plan) this.#options.onChange(this.#plan, this.#usableIdentity(this.#plan))
   }
 
-  /** The certificate, unless it is for another SPIFFE id because the proxy was registered for another service. */
+  /**
+   * Returns the certificate. Undefined if it is for another SPIFFE id, as happens when the proxy is registered anew for another service.
+   */
   #usableIdentity(plan: Plan): ProxyIdentity | undefined {
     const identity = this.#leaf.identity
     return identity?.uri === plan.self.spiffeId ? identity : undefined

@@ -1,6 +1,6 @@
 /**
- * Reports callers that no intention matches, if the agent asks for it, so that operators can write the missing intentions. Callers that continue are
- * reported again every 30 s, because the agent loses the reports when it restarts.
+ * Reports to the agent, if it asks, the callers that no intention matches, so that operators can write the missing intentions. A caller
+ * that keeps calling is reported again every 30 s, because the agent loses the reports when it restarts.
  */
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'

@@ -1,7 +1,7 @@
 /**
- * The addresses behind the host names of Destinations. A connection that names no host, such as one to a database, is recognized by them,
- * and would otherwise bypass the Destination's intentions. Earlier addresses are kept, because DNS may give the app other addresses of the
- * same pool.
+ * Tracks the IP addresses that the host names of Destinations resolve to. A connection that sends no host name, such as one to a database,
+ * is matched by its IP address; otherwise it would bypass the Destination's intentions. Earlier addresses are kept, because DNS may give
+ * the app other addresses of the same pool.
  */
 import { lookup } from 'node:dns/promises'
 import { isIP } from 'node:net'
@@ -34,7 +34,10 @@ export class DestinationAddresses {
     return false
   }
 
-  /** Resolves the names of this port, or all. Returns true if one has a new address. A name that cannot be resolved keeps its addresses. */
+  /**
+   * Resolves the tracked names with this port, or all names without `port`. Returns true if any has a new address. A name that cannot be
+   * resolved keeps its addresses.
+   */
   async resolve(port?: number): Promise<boolean> {
     const names = [...this.#names.values()].filter(each => (port ?? each.port) === each.port)
     return (await Promise.all(names.map(name => (name.lookup ??= lookUp(name))))).includes(true)

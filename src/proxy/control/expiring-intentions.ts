@@ -18,7 +18,10 @@ export class ExpiringIntentions {
     return this.#timer !== undefined
   }
 
-  /** Returns the resources to compile. Calls `onOutdated` once, when they must be compiled again; the next call cancels that. */
+  /**
+   * Returns the resources to compile. Calls `onOutdated` once, when they must be compiled again because an intention has expired or a clock
+   * has moved. The next `apply` cancels the pending callback.
+   */
   apply(received: Resources, clock: ClusterClock, onOutdated: () => void): Resources {
     this.close()
     const nowMs = clock.nowMs()

@@ -158,8 +158,8 @@ export class Leaf {
   async #renew(): Promise<void> {
     this.#dueMs = Infinity
     if (this.#isUsable() && !this.#renewalWanted) {
-      // The certificate has become valid: it was not valid yet, or the clock was corrected. Its renewal timer ended when it was invalid, so
-      // start it again.
+      // The certificate has become valid, because its start time has come or the clock was corrected. Its renewal timer stopped while it
+      // was invalid, so start the timer again.
       this.#watchUntil(this.#identity!, this.#renewAtMs)
       return this.#backoff.reset()
     }
@@ -186,8 +186,8 @@ export class Leaf {
   }
 
   /**
-   * Uses a new certificate if it is valid. One that is not valid yet, because the agent's clock is ahead, is used only if the current one
-   * is unusable and this one becomes valid sooner.
+   * Uses a new certificate if it is valid. If the agent's clock is ahead, the new certificate may not be valid yet. It is then used only if
+   * the current certificate is unusable and would not become valid sooner.
    */
   #useIfBetter(identity: ProxyIdentity): void {
     const nowMs = this.#clock.nowMs()

@@ -1,7 +1,7 @@
 /**
- * Detects a snapshot whose rules are older than the proxy's. A client agent that restarts while no server answers sends the snapshot on its
- * disk, and accepting an older one would undo a restriction. Only the health fields that the agent updates by itself may differ, so a new
- * field is protected by default.
+ * Detects a snapshot whose rules are older than those that the proxy already has. A client agent that restarts while no server answers
+ * sends the snapshot from its disk, and accepting that could undo a restriction. Every field counts as a rule, except the health fields
+ * that the agent updates by itself, so a field that is added later is protected by default.
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { hostHealthFields, type Resource, type SyncMarker } from '../../mesh/snapshot/snapshot.ts'

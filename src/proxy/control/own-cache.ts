@@ -13,8 +13,8 @@ import { ProxyCache } from './cache.ts'
 export interface OwnCacheOptions {
   proxyId: string
   /**
-   * Returns the address of the agent, which selects the directory: proxies of several agents may have the same id and the same user. The
-   * address changes when a secure agent starts after its proxy.
+   * Returns the address of the agent, which selects the cache directory: proxies of several agents may have the same id and the same user.
+   * It is a function because the address changes when an agent with `secure = true` starts after its proxy.
    */
   agent: () => string
   logger: Logger

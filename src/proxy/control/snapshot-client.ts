@@ -59,7 +59,7 @@ export interface SnapshotClientOptions {
 /** A shorter outage of the servers is not logged. */
 const outageLogMs = 10_000
 
-/** Explains an error response. Consul's agents answer this path like any unknown one. */
+/** Explains an error response to the snapshot request. A Consul agent is recognized by its 404 for an unknown path. */
 function refusal(status: number | undefined, text: string, proxyId: string): { problem: string; code?: ErrorCode } {
   if (status === 403) {
     const problem = `the agent refuses the token of this proxy, which needs service:write for its service: ${text.trim().slice(0, 300)}`
@@ -90,7 +90,10 @@ export class SnapshotClient {
   readonly #wait = new AgentWait(() => this.retryNow())
   readonly #process = randomUUID().slice(0, 13)
   readonly #abort = new AbortController()
-  /** Confirmation requests of the agent: the unanswered `asks.confirm` of the last `sync`, and the one whose answer is in flight. */
+  /**
+   * The agent asks the proxy to confirm that a snapshot is in force. `#ask` is the unanswered `asks.confirm` of the last `sync` line, and
+   * `#answering` is the request whose confirmation is in flight.
+   */
   #ask: string | undefined
   #answering: string | undefined
   #request: ClientRequest | undefined
@@ -103,7 +106,10 @@ export class SnapshotClient {
   #names: ReadonlySet<string> = new Set()
   /** The agent's key for changing the names of the current stream. Undefined while the stream accepts no change. */
   #namesKey: string | undefined
-  /** Resolves when the current request has brought its first snapshot or the current change of names is complete, or either has failed. */
+  /**
+   * Resolves when the current attempt has succeeded or failed. An attempt is a new stream up to its first snapshot, or a change of the
+   * subscribed names.
+   */
   #attempt: Promise<void> = Promise.resolve()
   #settleAttempt: (() => void) | undefined
   #resubscribed: Promise<void> | undefined
@@ -249,7 +255,8 @@ export class SnapshotClient {
   #lost(problem: string, isDown: boolean): void {
     clearTimeout(this.#silence)
     if (this.#closed) return
-    // The backoff has grown during the outage. An agent that answers again may refuse the proxy only until it has registered anew.
+    // Reset the backoff, which has grown during the outage. The agent answers again, and may refuse the proxy only until the proxy is
+    // registered again.
     if (this.#wasDown && !isDown) this.#backoff.reset()
     this.#wasDown = isDown
     if (!isDown) this.#wait.end()

@@ -46,7 +46,8 @@ export class Subscriptions {
       ...all.filter(name => known.has(name) && !known.get(name)!.refusal),
       ...fresh,
       ...recent.filter(wasRefused).slice(0, maxRefused),
-      // Keep the addresses that are outside the mesh: calls to them work, and need that answer during an outage of the control plane.
+      // Keep the addresses that the agent has reported as outside the mesh. Calls to them are forwarded only with that answer, which cannot
+      // be requested again during a control-plane outage.
       ...all.filter(isOutside),
     ])
     const isKept = new Set(kept)

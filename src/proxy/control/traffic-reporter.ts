@@ -1,7 +1,7 @@
 /**
  * Reports the traffic of this process while the agent asks for it. It has no timer: the `sync` lines of the snapshot stream drive it. While
- * nothing is asked it sends nothing and keeps a few samples, so that the first report already covers a whole window. The warnings about
- * upstreams come from the same samples.
+ * the agent asks for no reports, it only keeps a few samples of the counters, so that the first report already covers a whole window. The
+ * warnings about upstreams come from the same samples.
  */
 import { randomUUID } from 'node:crypto'
 import type { AgentAddress } from '../../lib/net/agent-address.ts'
@@ -47,7 +47,7 @@ export class TrafficReporter {
     const { agent, metrics, signal } = options
     this.#options = options
     this.#warnings = new UpstreamWarnings(options.logger)
-    // A keep-alive connection saves a TLS handshake for each report. Proxies on the agent's own host do without, because it would count
+    // A keep-alive connection saves a TLS handshake for each report. Proxies on the agent's own host do not use one, because it would count
     // against the connection limit that they share.
     this.#agent = new InternalClient(agent, { keepAlive: agent.node !== undefined && agent.url.startsWith('https:') })
     signal.addEventListener('abort', () => this.#agent.close(), { once: true })

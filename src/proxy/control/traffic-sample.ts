@@ -28,7 +28,7 @@ const inbound = ''
 export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: TrafficSample): TrafficSample {
   const counts = new Map<string, Counts>()
   const row = (name: string) => counts.get(name) ?? counts.set(name, noCounts()).get(name)!
-  // A request that a gateway receives is also one to its upstream.
+  // A gateway's request counts twice: as an inbound request, and as a request to its upstream.
   const rows = (door = '', upstream = '') => (door === 'gateway' && upstream !== '' ? [row(inbound), row(upstream)] : [row(upstream)])
   for (const [{ door, upstream, class: status }, count] of metrics.counted('isthmus_proxy_requests_total')) {
     for (const each of rows(door, upstream)) {

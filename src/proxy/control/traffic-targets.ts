@@ -7,7 +7,7 @@ import type { Plan } from '../../mesh/plan/plan.ts'
 import { names, type UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import { reportLimits, type Target, type UpstreamCounts } from '../../wire/traffic-report.ts'
 
-/** Returns the `target` member for a service of a peer or another partition, and an empty object for one of the own partition. */
+/** Returns the `target` member for a service of a peer or another partition, and an empty object for a service of this partition. */
 export function remoteTarget(to: Target | undefined): { target?: Target } {
   if (!to?.peer && !to?.partition) return {}
   return { target: { ...namesOf(names.of(to)), ...(to.throughGateways && { throughGateways: true }) } }
@@ -33,7 +33,7 @@ export function targetsInUse(
   }
 }
 
-/** Returns the preferred target of a resolver if the plan has no upstream for it, because its peer has reported no address for it. */
+/** Returns a resolver's preferred target if the plan has no upstream for that target, because the target's peer has reported no address. */
 export function missingTarget(upstream: string, plan: Plan | undefined): { target?: Target } {
   const chain = plan?.chains.get(upstream)
   const id = chain?.routing.resolvers.map(({ targets }) => targets[0] ?? '').find(each => !chain.resource.targets[each])

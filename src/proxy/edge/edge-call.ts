@@ -1,7 +1,7 @@
 /**
- * Admits a request from outside the mesh: finds its rule and target, edits it, and adds where it came from. After that it is handled like a
- * request from an app to its sidecar (outbound/outbound-request.ts). An HTTP/1.1 connection has one object for all its requests, and HTTP/2
- * one for each.
+ * Admits a request from outside the mesh: finds its rule and target, edits the request, and adds the client's address to it. After that the
+ * request is handled like a request from an app to its sidecar (outbound/outbound-request.ts). An HTTP/1.1 connection reuses one `EdgeCall`
+ * for all its requests; HTTP/2 creates one for each request.
  */
 import type { Logger } from '../../lib/log.ts'
 import type { JwtRequirement } from '../../mesh/config/intention-entry.ts'

@@ -1,6 +1,6 @@
 /**
- * One open port of an edge gateway and its connections. New routes apply to the next request. When its protocol changes or it gains or loses TLS, the
- * port stays open and the connections of the former kind are drained.
+ * One open port of an edge gateway and its connections. New routes apply to the next request. When its protocol changes or it gains or
+ * loses TLS, the port stays open and the connections that were accepted before the change are drained.
  */
 import type { Socket } from 'node:net'
 import type { Logger } from '../../lib/log.ts'
@@ -161,8 +161,8 @@ export class OpenPort implements EdgePort {
     raw.allowHalfOpen = false
     const timer = setTimeout(() => raw.destroy(), this.#owner.limits.handshakeMs).unref()
     raw.once('close', () => clearTimeout(timer))
-    // Read the ClientHello before starting TLS, to save memory. Node never frees the first read buffer of a TLS socket: it has 64 KiB if
-    // Node reads the hello itself, and only the size of the hello if that was read before.
+    // Read the ClientHello before starting TLS, to save memory. Node never frees the first read buffer of a TLS socket: that buffer has 64
+    // KiB if the TLS socket reads the ClientHello itself, but only the size of the ClientHello if it was read beforehand.
     raw.once('readable', () => {
       if (raw.destroyed || raw.readableLength === 0) return void raw.destroy()
       const first = raw.read() as Buffer
@@ -191,7 +191,7 @@ export class OpenPort implements EdgePort {
     if (socket.destroyed) return
     useSharedBuffer(socket)
     const served = plan.protocol === 'tcp' ? this.#serveTcp(socket) : this.#serveHttp(socket, client)
-    // On a tcp listener, a PROXY protocol header may be meant for the app, so it is not diagnosed.
+    // On a tcp listener, a PROXY protocol header may be meant for the app, so no warning about an unexpected header is logged.
     if (plan.protocol !== 'tcp') socket.prependOnceListener('data', (first: Buffer) => this.#owner.balancers.diagnose(socket, first))
     this.#connections.add(socket, served)
     if (this.#owner.isDraining()) served?.drain()

@@ -1,7 +1,8 @@
 /**
  * Forwards TLS connections between clusters. Reads the server name from the ClientHello, looks it up in the table of the address that was
- * dialed, and forwards the bytes unchanged, so that TLS is end to end. Where routing needs requests, TLS ends here (terminator.ts), as it does for guests. Any other
- * name that is not in the table gets a TCP reset before any TLS byte, so a caller cannot tell unexported names from nonexistent ones.
+ * dialed, and forwards the bytes unchanged, so that TLS is end to end. The gateway terminates TLS only for services that need L7 routing
+ * (terminator.ts), and for guests: partners that call with client certificates and have no peering stream. Any other name that is not in
+ * the table gets a TCP reset before any TLS byte, so a caller cannot tell unexported names from nonexistent ones.
  */
 import type { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
@@ -142,7 +143,8 @@ export class Gateway {
   #onListening = () => {}
   #hasStoppedAccepting = false
   /**
-   * The WAN address, if it is not one of this machine (NAT). WAN callers then arrive at the LAN address, which serves the shared table.
+   * The WAN address, if it is only advertised and not bound, as behind NAT. WAN callers then arrive at the LAN address, which uses the
+   * route table `plan.shared`.
    */
   #remoteWanAddress = ''
 
@@ -224,7 +226,7 @@ export class Gateway {
 
   close(): void {
     for (const listener of Object.values(this.#listeners)) listener.close()
-    // Tunnels first, because they reset both sides.
+    // Destroy the tunnels first, because a tunnel resets both of its connections.
     for (const { tunnel } of this.#forwarded) tunnel.destroy()
     this.#terminator.close()
     this.#guests.close()
@@ -354,7 +356,8 @@ export class Gateway {
     const { firstWorker } = this.#options
     if (firstWorker === undefined || this.#hasStoppedAccepting) return false
     if (this.#reverse.serves(sni)) return !firstWorker.isThisProcess
-    // Without a session, even the first worker passes the connection on: the supervisor holds it until a hot restart is complete.
+    // If the peer has no reverse session, even the first worker passes the connection on, because the supervisor holds it until a hot
+    // restart is complete.
     return this.#lacksSession(table, sni)
   }
 
@@ -380,7 +383,8 @@ export class Gateway {
     if (guest !== undefined) return this.#acceptGuest(socket, guest, hello, sni)
     if (!this.#reverse.serves(sni)) return void this.#forward(socket, name => this.#table(table).get(name), hello, sni)
     socket.unshift(hello)
-    // A drain must not wait for the session itself, so it is untracked. Each call on the session is tracked separately.
+    // Stop tracking the connection once it becomes a reverse session, so that a drain does not wait for it. Each call on the session is
+    // tracked separately.
     this.#reverse.accept(socket, () => this.#forget(socket))
   }
 
@@ -456,7 +460,7 @@ export class Gateway {
 
   /** Returns the stream on which to terminate TLS, with the ClientHello pushed back onto it. */
   #streamForTls(client: Client, party: Party, hello: Buffer): Socket {
-    // A stream of a reverse session is verified already.
+    // A stream of a reverse session needs no verifier, because its peer is already authenticated.
     if (!(client instanceof MuxStream)) {
       const key = remoteOf(client)
       this.#verifiers.set(key, () => this.#quotas.verify(party, client))

@@ -23,7 +23,10 @@ interface Connected {
   endpoint: Endpoint
 }
 
-/** How many instances may close a connection before the handshake, and how long the dialer waits for each to do so. */
+/**
+ * An instance may close a connection before the TLS handshake. The dialer then tries up to `max` other instances, and waits up to `waitMs`
+ * to see whether each one closes.
+ */
 const refusals = { max: 8, waitMs: 1000 } as const
 
 export class RouteDialer {
@@ -47,13 +50,14 @@ export class RouteDialer {
   }
 
   update(routes: readonly GatewayRoute[]): void {
-    // The routes of a service for all its peers share one list.
+    // A service has one route for each peer, and these routes share one endpoint list, so deduplicate the lists.
     const endpoints = [...new Set(routes.map(route => route.endpoints))].flat()
     const addresses = new Set(endpoints.map(addressOf))
     this.#outlier.update(undefined, addresses)
     this.#distances.keep(addresses)
     const healthy = new Set(endpoints.filter(endpoint => endpoint.healthy).map(addressOf))
-    // Ends the ejection of an instance that is healthy again. Ejections from its restart would delay its first connections.
+    // Ends the ejection of an instance that is healthy again. It may have been ejected while it restarted, which would delay its first
+    // connections.
     for (const address of healthy) if (!this.#healthy.has(address)) this.#outlier.reached(address)
     this.#healthy = healthy
   }

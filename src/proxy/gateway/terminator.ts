@@ -40,7 +40,9 @@ interface ExportedService {
 }
 
 interface GatewayCaller extends Caller {
-  /** The service that the server name was for when the connection began. When the name leads to another one, the connection is drained. */
+  /**
+   * The service that the server name selected when the connection began. The connection is drained when the name selects another service.
+   */
   service: ExportedService
 }
 
@@ -123,7 +125,7 @@ export class Terminator {
     this.#tlsServer.accept(socket)
   }
 
-  /** Moves the callers to new connections, because only those can get a bandwidth limit. */
+  /** Drains the open connections. Call it when a bandwidth limit is added, because the limit applies only to new connections. */
   retireConnections(): void {
     for (const { socket, served } of this.#tlsServer.callers) retire(socket, served)
   }
@@ -186,7 +188,7 @@ export class Terminator {
     this.#services.set(name, { name, protocol, http2, requests })
   }
 
-  /** Exported services are in the table for WAN callers. */
+  /** Looks up a server name in the WAN route table, which has the exported services. */
   #routeOf(servername: string): GatewayRoute | undefined {
     return this.#plan?.wan.get(servername)
   }

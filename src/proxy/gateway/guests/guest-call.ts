@@ -1,6 +1,7 @@
 /**
- * Admits a request of a guest at a mesh gateway. From there on it is routed like a request of a peer (outbound/outbound-request.ts), and the sidecar of
- * the service authorizes it by the caller in X-Forwarded-Client-Cert. An HTTP/1.1 connection has one object for all its requests, and HTTP/2 one for each.
+ * Admits a request at a mesh gateway from a guest: a partner that calls with client certificates and has no peering stream. The request is
+ * then routed like a request of a peer (outbound/outbound-request.ts), and the sidecar of the service authorizes it by the caller in
+ * X-Forwarded-Client-Cert. An HTTP/1.1 connection reuses one `GuestCall` for all its requests; HTTP/2 creates one for each request.
  */
 import type { Logger } from '../../../lib/log.ts'
 import { isHttp2 } from '../../../mesh/config/protocol.ts'
@@ -23,18 +24,24 @@ export interface SharedService {
 export interface GuestConnection {
   readonly serverName: string
   readonly address: string
-  /** Empty if the client was not identified. */
+  /** The X-Forwarded-Client-Cert element that names the caller. Empty if the client was not identified. */
   readonly xfcc: string
   readonly unrouted: RequestTallies
   readonly failures: FailureLog
   readonly logger: Logger
   /** Returns the service in the present plan, or the response that tells the guest why it is refused. */
   service(): SharedService | Refused
-  /** False once the export is revoked. A service that only leaves the plan lets its requests finish. */
+  /**
+   * False once the service is no longer exported to the guest. If the service leaves the plan but stays exported, its in-flight requests
+   * may finish.
+   */
   isExported(): boolean
 }
 
-/** Apps and proxies trust these headers. CGI and WSGI servers read `_` as `-`. */
+/**
+ * Headers that are removed from a guest's request, because apps and proxies trust them. `_` matches too, because CGI and WSGI servers read
+ * it as `-`.
+ */
 const trustedHeader = /^(?:x[-_](?:isthmus|envoy|forwarded)[-_]|x[-_]real[-_]ip$|forwarded$)/
 
 /** A client with a wildcard certificate may reuse a connection for another host. This status makes it open a new one. */
@@ -98,7 +105,7 @@ export class GuestCall implements OutboundOptions, Admission {
   }
 }
 
-/** HTTP/1.0 needs no Host. */
+/** True if the request's host equals the TLS server name. An empty host is accepted, because HTTP/1.0 needs no Host header. */
 function isHost(authority: string, serverName: string): boolean {
   return authority === '' || authority.toLowerCase().replace(/\.?(?::\d*)?$/, '') === serverName
 }

@@ -1,6 +1,7 @@
 /**
- * Chooses the certificate that a mesh gateway presents to guests: its own leaf, or files. While the configured one cannot be loaded or does not cover the
- * domain, the last one that did stays in use, so a mistyped path locks nobody out.
+ * Chooses the certificate that a mesh gateway presents to guests (partners that call with client certificates): its own leaf, or one from
+ * files. While the configured certificate cannot be loaded or does not cover the guests' domain, the last usable one stays in use, so a
+ * mistyped path locks nobody out.
  */
 import { X509Certificate } from 'node:crypto'
 import type { Self } from '../../../mesh/snapshot/snapshot.ts'

@@ -1,7 +1,8 @@
 /**
- * Identifies the caller of a guest after its TLS handshake, which has proved that the client holds the key of its certificate. A pin is compared by
- * fingerprint. A name counts only if OpenSSL has verified the chain against the guest's CAs, because `isTrustedChain` ignores name constraints, path
- * lengths and critical extensions.
+ * Identifies which caller of a guest has connected. A guest is a partner that calls with client certificates, and it registers each caller
+ * by a pinned certificate (a pin) or by a DNS name or URI. The TLS handshake has already proved that the client holds the key of its
+ * certificate. A pin is compared by fingerprint. A name is accepted only if OpenSSL has verified the chain against the guest's CAs, because
+ * `isTrustedChain` ignores name constraints, path lengths and critical extensions.
  */
 import { generateKeyPairSync, type X509Certificate } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
@@ -18,7 +19,10 @@ export interface GuestIdentity {
   validUntilMs: number
 }
 
-/** The client is told `cause`, so it must not reveal anything about other callers. It comes from a small set of texts. */
+/**
+ * A client that was not identified. `cause` is sent to the client, so it must not reveal anything about other callers. It is one of a small
+ * set of texts.
+ */
 export interface Unidentified {
   cause: string
   leaf: X509Certificate | undefined
@@ -36,7 +40,7 @@ const chainErrors: Readonly<Record<string, string>> = {
 export class GuestCredentials {
   readonly cas: readonly X509Certificate[]
   readonly #pins: readonly X509Certificate[]
-  /** Callers by the fingerprint of a pin, and by a name in the form of `subjectAltName`. */
+  /** Caller names, keyed by the fingerprint of a pinned certificate, or by a SAN as Node formats it (`DNS:…`, `URI:…`). */
   readonly #callers = new Map<string, string>()
 
   constructor({ cas, callers }: Pick<GuestResource, 'cas' | 'callers'>) {
@@ -49,8 +53,9 @@ export class GuestCredentials {
   }
 
   /**
-   * The trust anchors of the handshake. OpenSSL sends their names to the client, and Go and Java present only a certificate from one of those issuers,
-   * unless the list is empty. So pins need no anchor on their own, but beside a CA each needs one with the name of its issuer.
+   * Returns the trust anchors for the handshake. OpenSSL sends their names to the client. If that list is not empty, Go and Java clients
+   * present only a certificate from a listed issuer. So a guest with only pinned certificates needs no anchors, but if it also has a CA,
+   * the issuer of each pinned certificate must be listed too.
    */
   anchors(): string[] {
     if (this.cas.length === 0) return []
@@ -59,7 +64,7 @@ export class GuestCredentials {
     return [...this.cas.map(String), ...[...byIssuer.values()].flatMap(pin => issuerPlaceholder(pin) ?? [])]
   }
 
-  /** False if one of the CAs among these earlier anchors was removed. */
+  /** True if the guest still has every CA among `anchors`, the trust anchors of an earlier handshake. */
   hasCasOf(anchors: readonly string[]): boolean {
     return readBundle(anchors).every(anchor => !anchor.ca || this.cas.some(each => each.fingerprint256 === anchor.fingerprint256))
   }
@@ -97,7 +102,7 @@ function issuerPlaceholder(pin: X509Certificate): string | undefined {
   // RFC 5280, 4.1: an optional version, then serial, signature, issuer, validity, subject and public key.
   const issuer = kindOf(fields[0]) === '[0]' ? 3 : 2
   const { publicKey } = generateKeyPairSync('ec', { namedCurve: 'P-256' })
-  // Without extensions it is not a CA, which tells it from the guest's real ones.
+  // Drop the extensions, so that the placeholder is not a CA. `hasCasOf` tells it from the guest's real CAs by that.
   fields.splice(issuer + 2, Infinity, fields[issuer]!, decode(publicKey.export({ type: 'spki', format: 'der' }))!)
   return pem('CERTIFICATE', encode(certificate))
 }

@@ -1,6 +1,7 @@
 /**
- * Terminates TLS at a mesh gateway for one guest, with a TLS context, connection pools and a CPU budget of its own. It authenticates, and the sidecar of
- * the service authorizes. A client that is not identified gets one response with the cause, because a failed handshake would tell it nothing.
+ * Terminates TLS at a mesh gateway for one guest: a partner that calls with client certificates and has no peering stream. Each guest has
+ * its own TLS context, connection pools and CPU budget. The gateway authenticates the caller, and the service's sidecar authorizes it. A
+ * client that is not identified gets one HTTP response with the cause, because a failed handshake would tell it nothing.
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
@@ -49,21 +50,21 @@ export class GuestTerminator {
   readonly #options: TerminatorOptions
   readonly #tlsServer: TlsServer<GuestCaller>
   readonly #failures: FailureLog
-  /** Refused clients must not use up the budget of the guest whose host name they dial. */
+  /** Refused clients have a separate CPU budget, so that they cannot use up the budget of the guest whose host name they dial. */
   readonly #budgets: { identified: CpuBudget; refused: CpuBudget }
   /** Created for the first identified caller. */
   #upstreams: Upstreams | undefined
-  /** By the name in the host. It holds only exported services, and is cleared with each plan. */
+  /** Cache of exported services, keyed by the service name in the host name that the guest dials. It is cleared with each plan. */
   readonly #services = new Map<string, SharedService>()
   #plan: GatewayPlan
   #identity: ProxyIdentity
   #guest = nobody
   #credentials = new GuestCredentials(nobody)
   #presented: KeyPair | undefined
-  /** Includes the connections whose handshake is in progress. */
+  /** Number of open connections, including those whose handshake is in progress. */
   #connections = 0
 
-  /** For a name that is not that of a guest, every client is refused in the same way as one with an unknown certificate. */
+  /** If no guest has this `name`, every client is refused in the same way as a client with an unknown certificate. */
   constructor(name: string, plan: GatewayPlan, identity: ProxyIdentity, refusedBudget: CpuBudget, options: TerminatorOptions) {
     this.#name = name
     this.#options = options
@@ -110,7 +111,7 @@ export class GuestTerminator {
     releaseOld?.()
   }
 
-  /** Takes over a connection whose ClientHello was put back, and presents `pair` to it. */
+  /** Terminates TLS on a connection, with the certificate and key in `pair`. The ClientHello must have been pushed back onto the socket. */
   accept(socket: Socket, pair: KeyPair): void {
     if (pair !== this.#presented) {
       const credentials = this.#credentials
@@ -123,7 +124,7 @@ export class GuestTerminator {
     this.#tlsServer.accept(socket)
   }
 
-  /** Moves the callers to new connections, because only those can get a bandwidth limit. */
+  /** Drains the open connections. Call it when a bandwidth limit is added, because the limit applies only to new connections. */
   retireConnections(): void {
     for (const { socket, served } of this.#tlsServer.callers) retire(socket, served)
   }
@@ -144,7 +145,7 @@ export class GuestTerminator {
     if (identity && admit?.(socket) === false) return undefined
     const serverName = normalizedServerName(socket.servername)
     const asked = parseGuestHost(serverName, this.#plan.self.guests?.domain ?? '')
-    // A second ClientHello may have another server name than the one that selected this guest.
+    // Check the guest again: a second ClientHello may carry a different server name from the first, which selected this guest.
     if (identity && asked?.guest !== this.#name) return undefined
     const service = asked?.service ?? ''
     const peerUri = identity ? guestCallerId(this.#guest.trustDomain, identity.caller) : ''
@@ -171,7 +172,7 @@ export class GuestTerminator {
     const common = { socket, served, identity, anchors, trustDomain: this.#guest.trustDomain }
     if (!identity) return { ...common, tlsPeer: { validUntilMs: nowMs + guestConnectionLimits.refusedMs } }
     const caller = { ...common, tlsPeer: identity, retireAtMs: identity.validUntilMs - guestConnectionLimits.drainBeforeExpiryMs }
-    // A client can stall its handshake until after a CA was removed.
+    // Check the caller against the current credentials, because a client can stall its handshake until after a CA was removed.
     this.#review(caller)
     return caller
   }
@@ -209,15 +210,16 @@ export class GuestTerminator {
     return { ok: false, status, body: `isthmus: ${cause}\n`, reason }
   }
 
-  /** Closes a connection whose caller would no longer be identified as the same one. */
+  /** Checks an open connection against the guest's current credentials, and closes it if they no longer identify the same caller. */
   #review({ socket, served, identity, trustDomain, anchors }: GuestCaller): void {
-    // The client reconnects, and may be known by then.
+    // Drain a refused client, so that it reconnects: the current credentials may identify it.
     if (identity === undefined) return retire(socket, served)
     const now = this.#credentials.identify(socket, Date.now(), identity.leaf)
     const isSame = trustDomain === this.#guest.trustDomain && 'caller' in now && now.caller === identity.caller
     if (!isSame) return cutConnection(socket, served.isUnframed)
     if (now.isPinned || this.#credentials.hasCasOf(anchors)) return
-    // The handshake does not say which CA verified the chain. If a remaining one has signed it, requests may finish before a new handshake checks the rest.
+    // A CA was removed, and the handshake does not say which CA verified the chain. If a remaining CA has signed the chain, only drain the
+    // connection: its requests may finish, and the client's next handshake checks the chain fully.
     if (isTrustedChain(presentedChain(socket), this.#credentials.cas, Date.now())) retire(socket, served)
     else cutConnection(socket, served.isUnframed)
   }

@@ -39,7 +39,10 @@ export class GuestTerminators {
     return asked && (guests.has(asked.guest) ? asked.guest : unknownGuest)
   }
 
-  /** Closes the terminators without a connection, so that a change costs nothing for guests that are not connected. */
+  /**
+   * Applies a new plan or certificate. Terminators without a connection are closed instead of updated, so that a change costs nothing for
+   * guests that are not connected.
+   */
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
     const before = this.#plan
     this.#plan = plan
@@ -58,8 +61,8 @@ export class GuestTerminators {
   }
 
   /**
-   * Queues the handshake of a connection. In its turn, `open` returns the stream for TLS with the ClientHello put back; `refuse` is called instead if the
-   * gateway cannot serve it.
+   * Queues the TLS handshake of a connection. When its turn comes, `open` is called, and must return the stream for TLS with the
+   * ClientHello pushed back. If the gateway cannot serve the connection, `refuse` is called instead.
    */
   accept(serverName: string, client: Socket, open: () => Socket, refuse: () => void): void {
     this.#handshakes.add(client, () => {

@@ -1,18 +1,21 @@
 /**
- * Schedules the TLS handshakes of guests, which anyone on the internet can cause. Source addresses take turns, so a flood delays mostly its own
- * handshakes. Many turns of the event loop pass between two handshakes, because Node accepts only one connection in each: otherwise a flood would wait in
- * the kernel's queue, ahead of every other client.
+ * Schedules the TLS handshakes of guests, which anyone on the internet can cause. Source addresses take turns, so a flood delays mostly its
+ * own handshakes. Many turns of the event loop pass between two handshakes, because Node accepts only one connection per turn. Without that
+ * pause, a flood would wait in the kernel's accept queue, ahead of every other client.
  */
 import { isIPv6, type Socket } from 'node:net'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { addressBytes } from '../../../lib/net/address-bytes.ts'
 import { tlsServerLimits } from '../../identity/tls-server.ts'
 
-/** The pause between two handshakes ends with whichever limit comes first. The time keeps a busy gateway, whose turns are long, accepting guests. */
+/**
+ * The pause between two handshakes lasts `turns` turns of the event loop, but at most `ms`. The time limit lets a busy gateway, whose turns
+ * are long, still accept guests.
+ */
 const pause = { turns: 20, ms: 20 } as const
 
 export class HandshakeQueue {
-  /** The source that is next comes first. No set is empty. */
+  /** The waiting handshakes by source address, in the order in which the sources are served. No set is empty. */
   readonly #bySource = new Map<string, Set<() => void>>()
   readonly #now: () => number
   #isRunning = false
@@ -21,7 +24,10 @@ export class HandshakeQueue {
     this.#now = now
   }
 
-  /** Calls `begin` in its turn; it must not throw. A connection that waits for longer than the time limit of a handshake is closed. */
+  /**
+   * Calls `begin`, which must not throw, when it is this connection's turn. A connection that waits for longer than the time limit of a
+   * handshake is closed.
+   */
   add(socket: Socket, begin: () => void): void {
     const source = sourceOf(socket.remoteAddress ?? '')
     const waiting = this.#bySource.get(source) ?? new Set()
@@ -60,7 +66,7 @@ export class HandshakeQueue {
   }
 }
 
-/** One IPv6 host usually has a whole /64 network. */
+/** Returns the source that an address counts as. For IPv6 that is the /64 network, because one host usually has all of it. */
 function sourceOf(address: string): string {
   return isIPv6(address) && !address.includes('.') ? addressBytes(address).toString('hex', 0, 8) : address
 }

@@ -119,7 +119,10 @@ export class AcceptedSessions {
   }
 }
 
-/** Near gateways come first, then those that are clearly farther, then those with a silent session. */
+/**
+ * Returns a function that ranks a session by its gateway, lowest first: near gateways, then clearly farther ones, then gateways with a
+ * session whose ping is overdue.
+ */
 function gatewayRanks(sessions: readonly Accepted[]): (accepted: Accepted) => number {
   const silent = new Set(sessions.filter(({ session }) => session.link.isSilent).map(({ gateway }) => gateway))
   const rtts = new Map<string, number>()

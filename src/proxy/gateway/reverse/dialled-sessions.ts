@@ -51,7 +51,7 @@ export class DialledSessions implements Watched {
   #retireAtMs = Infinity
   #dialling = 0
   #dialledMs = -Infinity
-  /** When the current run of failed dials began. */
+  /** When the first of the current consecutive dial failures happened. */
   #troubleSinceMs: number | undefined
   #isRefused = false
   #isClosed = false
@@ -159,7 +159,8 @@ export class DialledSessions implements Watched {
       onClose: () => this.#closed(dialled),
     })
     session.link.ping()
-    // Replace the session late, but before it expires. Each side has renewed its certificate by 90 % of the certificate's lifetime.
+    // Replace the session after 80 % of the time until a certificate of its handshake expires. It is replaced this late because each side
+    // may renew its certificate only at 90 % of the certificate's lifetime.
     const renewAtMs = Date.now() + Math.max(refusedWithinMs, (validUntilMs - Date.now()) * 0.8)
     const dialled: Dialled = { session, number, openedMs: performance.now(), renewAtMs, validUntilMs }
     this.#sessions.add(dialled)

@@ -1,6 +1,7 @@
 /**
  * The TLS handshake between gateways of two clusters. ALPN distinguishes a reverse session from a probe. The server name identifies the
- * session; it is unauthenticated, so it is compared only with other sessions of the peer that the certificate proves.
+ * session. That name is not authenticated, so it is compared only with the names of other sessions of the same peer; the certificate proves
+ * which peer that is.
  */
 import { hash } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'

@@ -22,8 +22,8 @@ export const reverseLimits = {
   /** A session whose ping is overdue for this time gets no new connections, and another one is dialled. */
   silentMs: 1250,
   /**
-   * A session whose frames queue for longer than this gets new connections only if all others are slower, because a TLS handshake pays that
-   * delay several times.
+   * A session whose frames queue for longer than this gets new connections only if all others are slower, because the TLS handshake of a
+   * new connection would incur that delay several times.
    */
   lagMs: 500,
   /** Sessions to a gateway that the peer no longer lists stay open for this time, so that the callers of that gateway can leave first. */

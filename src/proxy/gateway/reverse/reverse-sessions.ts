@@ -64,7 +64,10 @@ export class ReverseSessions {
    * raw socket.
    */
   readonly #handshakes = new Map<string, () => void>()
-  /** Selects the roots for a handshake: the roots of the peers whose tag begins the server name, or of all peers if the tag is unknown. */
+  /**
+   * Selects the roots for a handshake: those of the peers whose `tag` is a prefix of the server name, or those of all peers if no tag
+   * matches.
+   */
   readonly #trust: HandshakeTrust = {
     groupOf: received => {
       const hello = peekServerName(received)
@@ -166,7 +169,7 @@ export class ReverseSessions {
 
   /**
    * Asks peers to open no more streams on the sessions that this gateway dialled. Sessions that peers dialled are needed while this gateway
-   * accepts callers, so the peers are asked to replace those only after it has stopped (`hasStopped`).
+   * accepts callers, so the peers are asked to replace them only after the gateway has stopped accepting (`hasStopped`).
    */
   drain({ hasStopped }: { hasStopped: boolean }): void {
     this.#isDraining = true

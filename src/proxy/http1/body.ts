@@ -1,7 +1,7 @@
 /**
- * Finds the end of a message body by its framing (RFC 9112 6 and 7) and the parts that are forwarded, without copying them. Only checked
- * bytes are forwarded, and nothing after the end of the message. With `keepFraming`, a chunked body is forwarded with its chunk framing
- * but without chunk extensions; otherwise only its data, for receivers of HTTP/1.0.
+ * Finds where a message body ends (RFC 9112 6 and 7) and which of its bytes to forward, without copying them. Only validated bytes are
+ * forwarded, and nothing after the end of the message. With `keepFraming`, a chunked body is forwarded with its chunk framing but without
+ * chunk extensions. Without it, only the chunk data is forwarded, as HTTP/1.0 receivers need.
  */
 import { CR, hexByte, LF, SP, valueEnd } from './chars.ts'
 import type { Framing } from './head.ts'

@@ -57,8 +57,8 @@ const disconnected = 5
 /** Most empty lines accepted before a request line (RFC 9112 2.2). */
 const maxEmptyLines = 4
 /**
- * A connection that has written fewer bytes than this may close without lingering: they leave the send buffer at once, so a reset cannot
- * discard them.
+ * A connection that has written fewer bytes than this may close without the `lingering` phase. So few bytes leave the send buffer at once,
+ * so a TCP reset cannot discard them.
  */
 const unlingeredBytes = 8 * 1024
 
@@ -104,7 +104,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     stream.on('data', (chunk: Buffer) => this.data(chunk))
     stream.on('end', () => this.ended())
     stream.on('drain', () => this.drained())
-    // `close` always follows.
+    // Errors need no handling here, because a `close` event always follows.
     stream.on('error', () => {})
     stream.on('close', () => this.closed())
   }
@@ -404,7 +404,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     if (this.phase === disconnected) return
     const { tunnel } = this
     if (tunnel?.isEnding === true) {
-      // A stream closes once both halves have ended. The tunnel closes when the upstream has accepted the last bytes.
+      // The client's stream has closed because both directions have ended. Keep the tunnel until the upstream has accepted the last bytes.
       this.deadline = this.nowMs() + this.limits.lingerTotalMs
       return
     }
@@ -435,8 +435,8 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     } else if (isIdle) this.exchange.timeout()
     else if (this.halfClosed && this.isAbandoned) this.stream.destroy()
     else {
-      // Probe only after a timer tick without traffic: the probe sends the first byte early, and a prompt response should arrive in one
-      // piece.
+      // Probe a half-closed client only after a timer tick without traffic. The probe sends the first byte of the response early, and a
+      // prompt response should arrive in one piece.
       if (this.halfClosed && nowMs > this.movedAt) this.exchange.probeClient()
       this.exchange.retryIfStranded()
     }

@@ -158,7 +158,10 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     else this.fail(504, 'upstream request timeout', 'upstream', 'timeout')
   }
 
-  /** Repeats a request elsewhere if its connection has stalled and that is safe. Any other request waits for the connection. */
+  /**
+   * Retries the request elsewhere if its upstream connection has stalled and a retry is safe. Otherwise the request keeps waiting on that
+   * connection.
+   */
   retryIfStranded(): void {
     if (this.opened?.attempts.isStranded === true && !this.relay.hasData && this.mayRetry('broken')) this.retry()
   }
@@ -190,7 +193,10 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     return this.owner.nowMs() - this.startedAt > probeAtOnceMs
   }
 
-  /** Makes the stream of a half-closed client fail if that client is gone. The stream is no longer read, so only a write reveals a reset. */
+  /**
+   * Tests whether a half-closed client is still connected, by writing to it. Its stream is no longer read, so only a write reveals a reset.
+   * If the client is gone, the stream fails.
+   */
   probeClient(): void {
     const { stream } = this.owner
     this.relay.probeClient()
@@ -226,7 +232,10 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     }
   }
 
-  /** Returns the private stream if it can carry this request. Otherwise it is closed, and the app asks the client to log in again. */
+  /**
+   * Returns the upstream stream on which this client has authenticated, if it can carry this request. Otherwise closes that stream, and the
+   * app will ask the client to authenticate again.
+   */
   private resumePrivateStream(): UpstreamStream | undefined {
     const { privateStream } = this
     if (privateStream === undefined) return undefined
@@ -386,7 +395,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     return this.request.version === 1 ? '' : 'connection: keep-alive\r\n'
   }
 
-  /** Answers a request without an upstream connection. Tells an isthmus client if no app was reached. */
+  /** Answers a request that got no upstream connection. If the client is an isthmus proxy, the response reports that no app was reached. */
   private connectFailed(status: number, body: string, reason: string): void {
     const told = this.opened!.reportUnreached === true && isAppUnreached(status, reason)
     if (told && this.mayHaveRun) this.breakOff()
@@ -424,7 +433,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
 
   /** The upstream connection ended before the response. */
   private connectionLost(): void {
-    // New streams are retried as well: a gateway on the way may just have failed.
+    // Retry even if the stream was new and not reused, because a gateway on the path may just have failed.
     if (!this.relay.hasData && this.mayRetry('broken')) this.retry()
     else this.fail(503, this.opened?.unansweredBody ?? resetText('connection termination'), 'upstream', 'upstream-reset')
   }

@@ -1,16 +1,16 @@
 /**
  * Parses the field lines of a head or trailer section strictly into a table of offsets, collects the facts about framing and connection,
- * and edits fields. Parsing can continue with more bytes. `headers` and `get` show exactly what `textFrom` writes. Lines that are not
- * dropped are forwarded byte for byte, and no strings are created unless a caller asks for them.
+ * and edits fields. Parsing can continue with more bytes. `headers` and `get` return exactly the fields that are forwarded (`textFrom`).
+ * Lines that are not dropped are forwarded byte for byte, and no strings are created unless a caller asks for them.
  */
 import { COLON, CR, folded, isDigit, LF, nameIs, SP, TAB, token, valueEnd, valueIs } from './chars.ts'
 import type { Http1Limits } from './limits.ts'
 import { bad } from './refusals.ts'
 import { unreachedHeader } from './app-unreached.ts'
 
-/** Longest accepted field name. Limits what is parsed twice when parsing continues. */
+/** Longest accepted field name. An incomplete name is parsed again when more bytes arrive, so this also bounds that repeated work. */
 const nameBytes = 256
-/** Most digits of a Content-Length, below 2^53. */
+/** Maximum number of digits in a Content-Length, which keeps its value below 2^53. */
 const lengthDigits = 15
 
 const timeoutIs = 'timeout='
@@ -21,7 +21,7 @@ export class Fields {
   /** Value of Content-Length, or -1 if absent. */
   contentLength = -1
   chunked = false
-  /** The header of app-unreached.ts was present. It is never forwarded. */
+  /** The message had the header `x-isthmus-app-unreached` (app-unreached.ts). The received header is never forwarded. */
   unreached = false
   /** The Authorization header has a scheme that authenticates the connection, not the request (RFC 4559 6). */
   hasConnectionLogin = false
@@ -123,8 +123,8 @@ export class Fields {
   }
 
   /**
-   * The head as it is forwarded, from an offset on: 0 to include the start line as received, `fieldsAt` to leave it out. `more` contains
-   * further field lines.
+   * Returns the head as it is forwarded, starting at offset `from`: pass 0 to include the start line as received, or `fieldsAt` to leave it
+   * out. `more` contains field lines to append.
    */
   protected textFrom(from: number, more: string): string {
     const { text, table } = this

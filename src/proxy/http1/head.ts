@@ -84,7 +84,7 @@ export class RequestHead extends Fields {
     return { target: this.text.slice(this.targetAt, this.targetEnd), length: this.text.length }
   }
 
-  /** The received bytes equal `forwarded()`. */
+  /** True if the received bytes equal `forwarded()`, so they can be sent unchanged. */
   get verbatim(): boolean {
     return this.isStartLineUnchanged && this.upgrade === '' && this.isUnchanged
   }
@@ -204,7 +204,7 @@ export class ResponseHead extends Fields {
   status = 0
   version: 0 | 1 = 1
   framing: Framing = 'none'
-  /** The upstream keeps the connection, according to this head. */
+  /** True if this head allows the upstream connection to be reused. */
   keepAlive = true
   /** Protocol of a 101 response. */
   upgrade = ''
@@ -244,7 +244,7 @@ export class ResponseHead extends Fields {
     this.reset()
     const at = this.parseStrictly(anew, 0, anew.length, method)
     if (at <= 0) return at === 0 ? bad.bareLf : at
-    // If the app meant another framing, the rest of its bytes must not reach the next request.
+    // Do not reuse the connection. If the app meant another framing, its remaining bytes would be read as the response to the next request.
     if (kept.length < lines.length) this.keepAlive = false
     return base + length
   }

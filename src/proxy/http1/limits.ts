@@ -30,8 +30,8 @@ export interface Http1Limits {
    */
   requestTimeoutMs: number
   /**
-   * Time without progress of a body: the request is incomplete, or a side does not read. A handler may set another value, which then also
-   * limits silence in general.
+   * How long a body may make no progress while the request is incomplete or one side does not read. A handler may set another value for a
+   * request, which then applies to any period without traffic.
    */
   bodyIdleTimeoutMs: number
   /**

@@ -10,7 +10,10 @@ import type { ByteStream } from '../io/byte-stream.ts'
 import type { RequestHead, ResponseHead } from './head.ts'
 
 export interface RequestHandler {
-  /** Called before `open`. If it returns a promise, the request waits for that and is prepared again. The promise must not reject. */
+  /**
+   * Called before `open`. If it returns a promise, the request waits for the promise, and `prepare` is then called again. The promise must
+   * not reject.
+   */
   prepare?(head: RequestHead): Promise<unknown> | undefined
   /**
    * Authorizes and routes a request with the current plan. `head` contains exactly what will be forwarded, without hop-by-hop fields. It
@@ -55,8 +58,8 @@ export interface Opened {
   /** Replaces the body of the 503 for a connection that closes without a response. */
   unansweredBody?: string | undefined
   /**
-   * A failure resets the client's connection instead of sending an error response, which a client that does not know of the proxy would
-   * attribute to the server.
+   * If true, a failure resets the client's connection instead of sending an error response. A client that does not know of the proxy would
+   * attribute such a response to the server.
    */
   resetsOnFailure?: boolean | undefined
 }
@@ -93,13 +96,13 @@ export interface UpstreamStream {
   /** The stream was used before, so it may have been closed in the meantime. */
   reusable: boolean
   /**
-   * Present only if the server is an isthmus proxy. Records that it could not reach its app, and returns true if this connection had not
-   * reported that recently.
+   * Records that the server could not reach its app, and returns true unless this connection had already reported that recently. Present
+   * only if the server is an isthmus proxy.
    */
   appUnreached?(): boolean
   /** Returns the stream for reuse after a complete request and response. `keepAliveSeconds`: how long the server keeps it, if known. */
   release(keepAliveSeconds?: number): void
-  /** Destroys the stream in all other cases. */
+  /** Destroys the stream. Call it whenever `release` does not apply. */
   destroy(): void
 }
 

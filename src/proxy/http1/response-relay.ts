@@ -70,7 +70,7 @@ export class ResponseRelay {
     this.head.begin()
   }
 
-  /** For the client, the end of the connection marks the end of the body. */
+  /** True if only the close of the client's connection marks the end of the body. */
   get endsWithConnection(): boolean {
     return this.request.version === 0 && (this.head.framing === 'until-close' || this.head.framing === 'chunked')
   }

@@ -41,7 +41,7 @@ export class StreamListeners {
       if (this.owner === undefined) stream.destroy()
       else this.owner.upstreamEnd()
     })
-    // `close` always follows.
+    // Errors need no handling here, because a `close` event always follows.
     stream.on('error', () => {})
     stream.on('close', () => {
       this.ended = true

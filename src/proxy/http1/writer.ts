@@ -23,8 +23,8 @@ const phrases: Record<number, string> = {
 }
 
 /**
- * A complete response that the proxy itself sends. `connection` is empty or a `connection: …` line; `headers` contains names and values
- * in turn. `head` leaves out the body.
+ * A complete response that the proxy itself sends. `connection` is empty or a `connection: …` line; `headers` contains names and values in
+ * turn. `head` is true for a HEAD request, whose response has no body.
  */
 export function localReply(status: number, body: string, connection: string, head: boolean, headers?: readonly string[]): string {
   let more = connection

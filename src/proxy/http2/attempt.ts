@@ -17,7 +17,7 @@ export interface AttemptOwner {
 export class Attempt implements StreamOwner {
   readonly closesWindow = true
   readonly channel: Carrier
-  /** The attempt uses a connection that recently reported an unreachable app, because all connections had. */
+  /** True if the attempt's connection recently reported an unreachable app, and was chosen only because all other connections had too. */
   readonly isLastResort: boolean
   /** The upstream stream. Undefined if the connection accepted no more streams, in which case nothing was sent. */
   readonly stream: CarrierStream | undefined

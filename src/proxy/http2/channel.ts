@@ -39,7 +39,7 @@ export class Channel extends PooledConnection<Channel> implements Carrier {
     })
     this.link = this.session.link
     if (limits.probe) this.session.measureLink()
-    // From here on the session reads. It needs no half-open socket: a server that closes its side sends no more responses.
+    // The HTTP/2 session needs no half-open socket, because a server that closes its side sends no more responses.
     if ('allowHalfOpen' in stream) stream.allowHalfOpen = false
   }
 
@@ -70,7 +70,7 @@ export class Channel extends PooledConnection<Channel> implements Carrier {
     this.end()
   }
 
-  /** Records a report of the server that it could not reach the app. Returns false if there was one within `avoidMs`. */
+  /** Records that the server could not reach its app. Returns false if the server had already reported that within `avoidMs`. */
   appUnreached(): boolean {
     return this.avoid()
   }

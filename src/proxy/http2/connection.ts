@@ -1,7 +1,7 @@
 /**
- * Serves an HTTP/2 connection of a client after the TLS handshake. Limits how many streams the client may reset, and drains and closes
- * the connection. Every stream has one exchange, which stays in `exchanges` until the stream is closed; a client that resets streams
- * therefore cannot have more of them in progress than others.
+ * Serves an HTTP/2 connection of a client after the TLS handshake. Limits how many streams the client may reset, and drains and closes the
+ * connection. Every stream has one exchange, which stays in `exchanges` until the stream is closed; a client therefore cannot exceed the
+ * limit on concurrent requests by resetting streams.
  */
 import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
@@ -154,7 +154,7 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
   request(stream: Http2Stream, head: Head, end: boolean): void {
     this.hasServed = true
     const { session, limits } = this
-    // Refused streams whose response was not read yet count as well.
+    // The limit also counts refused streams whose response the client has not read yet.
     if (session!.streams.size > limits.maxConcurrentStreams || session!.backlog > limits.heldBytes + windowBudget.used) {
       stream.reset(errorCode.refusedStream)
       this.countReset()
@@ -243,8 +243,8 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     if (this.exchanges.size > 0) return
     const idleMs = nowMs - this.idleSinceMs
     if (session.closing) {
-      // Responses that the client has not read yet get as much time as any stream without progress. Across a network, they may still be in
-      // the socket's buffer, which a reset would discard.
+      // If the client may not have read all responses yet, wait for `bodyIdleTimeoutMs`, as for a stalled stream. Across a network, the
+      // responses may still be in the socket's buffer, which a reset would discard.
       const mayHaveUnread = session.backlog > 0 || (this.hasServed && (isIsthmus || session.tuner.isLongLink))
       if (idleMs >= (mayHaveUnread ? limits.bodyIdleTimeoutMs : limits.lingerMs)) this.socket.destroy()
     } else if (idleMs >= limits.idleTimeoutMs) session.close()

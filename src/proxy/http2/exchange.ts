@@ -75,7 +75,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
   private answered = false
   /** An app may have received an earlier attempt. */
   private mayHaveRun = false
-  /** The response has a length. One without may be an event stream, which is silent between events. */
+  /** The response has a Content-Length. A response without one may be an event stream, which is silent between events. */
   private hasLength = false
   /** The upstream ended its response before the request ended. Whether it is complete is decided when the stream closes. */
   private responseEnded = false
@@ -258,7 +258,8 @@ export class Exchange implements StreamOwner, AttemptOwner {
     if (this.attempt !== attempt) return
     this.attempt = undefined
     if (this.isFinished) return
-    // A node:http2 session that is over its memory limit rejects every stream in this way, but stays open.
+    // A node:http2 session that is over its memory limit resets every stream with ENHANCE_YOUR_CALM but stays open, so drain the
+    // connection.
     if (code === errorCode.enhanceYourCalm && !this.answered && !attempt.channel.own) attempt.channel.drain?.()
     if (this.responseEnded && code === errorCode.noError) this.endResponse()
     else if (!this.answered)
@@ -431,7 +432,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
     else this.fail(503, resetText('connection termination'), 'upstream', 'upstream-reset', errorCode.internalError)
   }
 
-  /** Answers a request that got no upstream connection. Tells an isthmus client if no app was reached. */
+  /** Answers a request that got no upstream connection. If the client is an isthmus proxy, the response reports that no app was reached. */
   private connectFailed({ status = 503, reset, body = resetText(reset) }: ConnectFailure): void {
     const told = this.handler.reportUnreached === true && isAppUnreached(status, reset)
     if (told && this.mayHaveRun) this.breakOff()

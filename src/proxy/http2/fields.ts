@@ -1,7 +1,7 @@
 /**
- * Reads and writes header lists by RFC 9113 8: names in lower case and values in turn, each character a byte. A protocol violation is
- * `malformed` and ends the stream; what two programs could read differently is refused or dropped. `headers` shows exactly what
- * `outgoing` sends.
+ * Reads and writes header lists according to RFC 9113 8. A list is a flat array of lower-case names and their values, with one character
+ * for each byte. A protocol violation is `malformed` and ends the stream. A field that two programs could read differently is refused or
+ * dropped. `headers` holds exactly the regular fields that `outgoing` sends.
  */
 import type { EditableHead } from '../../mesh/match/header-edit.ts'
 import { methodByte, targetByte } from '../http1/chars.ts'
@@ -199,7 +199,7 @@ export interface ResponseHead {
   sensitive: ReadonlySet<string> | undefined
   /** Content-Length, or -1. */
   length: number
-  /** The header of http1/app-unreached.ts was present. Valid only if the server is an isthmus proxy. */
+  /** The response had the header `x-isthmus-app-unreached` (http1/app-unreached.ts). Trust it only if the server is an isthmus proxy. */
   unreached: boolean
 }
 

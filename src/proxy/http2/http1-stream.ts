@@ -1,7 +1,7 @@
 /**
- * Presents an HTTP/2 stream as an HTTP/1.1 connection, so that HTTP/1.1 clients can call services that speak only HTTP/2. The HTTP/1.1
- * code has already checked the request. Its head and body are converted to frames, and the response back to text; a response with a field
- * that could break its line is discarded.
+ * Presents an HTTP/2 stream as an HTTP/1.1 connection, so that HTTP/1.1 clients can call services that speak only HTTP/2. The HTTP/1.1 code
+ * has already checked the request. Its head and body are converted to frames, and the response back to text; a response is discarded if one
+ * of its fields is not safe in an HTTP/1.1 header line.
  */
 import { Duplex } from 'node:stream'
 import { BodyReader } from '../http1/body.ts'

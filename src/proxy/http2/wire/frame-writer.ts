@@ -1,4 +1,7 @@
-/** Writes the frames of a session. io/frame-batcher.ts decides when they are sent; the end of a stream counts as a message. */
+/**
+ * Writes the frames of a session. io/frame-batcher.ts decides when they are sent; for its count of messages per batch, each end of a stream
+ * is one message.
+ */
 import { FrameBatcher } from '../../io/frame-batcher.ts'
 import { writeUint32 } from '../../io/uint32.ts'
 import { flag, frame, headerBytes, minFrameSize, preface, writeHeader } from './frames.ts'

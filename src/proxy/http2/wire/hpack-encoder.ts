@@ -1,8 +1,8 @@
 /**
- * Encodes the header blocks of a connection (RFC 7541). Huffman coding is not used, because it costs more CPU than it saves. A field
- * enters the table when the same value is sent twice in a row, so values that change with every request do not displace stable ones; of
- * such fields only the name is put into the table. Memory is bounded by the table and by `maxNames`. An entry is in the table exactly if
- * its number is above `evicted`.
+ * Encodes the header blocks of a connection (RFC 7541). Huffman coding is not used, because it costs more CPU than it saves. A field enters
+ * the table when the same value is sent twice in a row, so values that change with every request do not displace stable ones; of such
+ * fields only the name is put into the table. Memory is bounded by the table and by `maxNames`. Entries are numbered in order of insertion,
+ * and an entry is still in the table if and only if its number is above `evicted`.
  */
 import { writeLatin1 } from '../../../lib/node-internals/latin1.ts'
 import { fieldOverhead, firstDynamicIndex, staticNames, type StaticName } from './static-table.ts'
@@ -31,7 +31,7 @@ const neverIndexed: Representation = { flag: 0x10, prefix: 0x0f }
 const sizeUpdate: Representation = { flag: 0x20, prefix: 0x1f }
 const textLength: Representation = { flag: 0x00, prefix: 0x7f }
 
-/** Upper bounds for the size of two table updates, and for half of the overhead of a literal field. */
+/** Upper bounds, in bytes, for two table size updates, and for the overhead of encoding one name or one value. */
 const boundOfUpdates = 8
 const boundOfText = 8
 

@@ -26,12 +26,15 @@ export interface WireLimits extends BatchLimits {
   continuations: number
   /** Parameters in a SETTINGS frame. */
   settingsParameters: number
-  /** Bytes of frames other than DATA that may wait to be sent. A client that requests more without reading is an attacker. */
+  /**
+   * Bytes of frames other than DATA that may wait to be sent. A client that causes more such frames without reading them is treated as an
+   * attacker.
+   */
   untakenBytes: number
   /**
-   * Limit on frames that do nothing for a request: PING, SETTINGS, PRIORITY, empty DATA, unknown types, and late frames of closed
-   * streams. `idleFrameBurst` at once and `idleFramesPerSecond` after that; more close the connection. Each frame of a request or body
-   * allows one more, because clients measure throughput with pings.
+   * Limit on frames that do nothing for a request: PING, SETTINGS, PRIORITY, empty DATA, unknown types, and late frames of closed streams.
+   * A burst of `idleFrameBurst` is allowed, and then `idleFramesPerSecond`; exceeding that closes the connection. Each frame of a request
+   * or body allows one more such frame, because clients measure throughput with pings.
    */
   idleFrameBurst: number
   idleFramesPerSecond: number

@@ -3,7 +3,10 @@
 export const badName = 1
 export const badValue = 2
 
-/** For each octet: badName, badValue, both or neither. A colon is a bad name; callers allow the first one of a pseudo-header field. */
+/**
+ * For each octet: badName, badValue, both or neither. A colon is marked badName, so callers must skip the leading colon of a pseudo-header
+ * field.
+ */
 export const forbidden = new Uint8Array(256)
 
 const tokens = new Set(Buffer.from("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyz"))

@@ -70,7 +70,7 @@ export class Http2Session implements FrameSink {
   private readonly headerBlock: HeaderBlock
   /** Limits frames that do nothing for a request. */
   private readonly idleFrames: TokenBucket
-  /** Id of the next stream opened here, of the last one opened by the client, and of the last one of these that was accepted. */
+  /** Stream ids: the next one that this side opens, the last one that the client opened, and the last one that this side accepted. */
   private nextId = 1
   private lastId = 0
   private lastAcceptedId = 0
@@ -109,7 +109,7 @@ export class Http2Session implements FrameSink {
       this.connectionEnded()
       socket.destroy()
     })
-    // `close` always follows.
+    // Errors need no handling here, because a `close` event always follows.
     socket.on('error', () => {})
     socket.on('close', () => this.connectionEnded())
     if (role === 'client') this.writer.preface()
@@ -143,7 +143,7 @@ export class Http2Session implements FrameSink {
     this.control(frame.goaway, 0, 0, max31, errorCode.noError)
   }
 
-  /** Accepts no more streams, and ends with the last one. */
+  /** Stops accepting streams. The session ends when its last stream has ended. */
   close(): void {
     if (this.closing || this.isClosed) return
     this.startClosing()
@@ -369,7 +369,8 @@ export class Http2Session implements FrameSink {
     if (length > 6 * this.limits.settingsParameters) return this.closeFlooded()
     let maxStreams = this.started ? undefined : Infinity
     this.started = true
-    // Data that a larger window permits is sent after the acknowledgement: until then the other side applies the smaller one.
+    // Pause sending until the SETTINGS are acknowledged. They may enlarge the stream windows, but the other side enforces the old size
+    // until it gets the acknowledgement.
     this.sending.pauseDuring(() => {
       for (let at = start; at < start + length && !this.isClosed; at += 6) {
         const id = bytes[at]! * 256 + bytes[at + 1]!

@@ -42,11 +42,12 @@ export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrus
       if (byPeer.size === 0) return groups.local
       const hello = peekServerName(received)
       if (hello.state !== 'done') return widestGroup()
-      // A sidecar refuses a peer that comes with the server name of another.
+      // Only the roots of the peer in the server name are needed, because a sidecar refuses a peer that uses another peer's server name.
       const peer = peerOfSni(hello.sni, self.trustDomain)
       if (peer !== undefined) return byPeer.has(peer) ? peer : groups.local
       if (isInternalSni(hello.sni, self.trustDomain)) return groups.local
-      // An isthmus proxy calls a peer only by an external name. Other clients of a peer may use a name of their own.
+      // The server name is neither internal nor external. An isthmus proxy of a peer always sends an external name, so a client that offers
+      // an isthmus ALPN protocol is local. Other clients of a peer may send any name.
       return ownProtocols.some(each => received.includes(each)) ? groups.local : widestGroup()
     },
     rootPemsOf(group) {

@@ -34,7 +34,7 @@ export function authenticatePeer(socket: TLSSocket, rootsOf: RootsOf): ReturnTyp
   const known = authenticate(chain, rootsOf, Date.now())
   if (known.ok || known.reason !== 'untrusted' || chains.get(socket)!.isPresented) return known
   const leaf = chain[0]!.fingerprint256
-  // An open connection may be older than the remembered issuers.
+  // This connection may have been opened before the cached intermediates of its leaf changed.
   const isCurrent = String(chain.slice(1)) === String(knownIssuers.get(leaf))
   if (isCurrent && performance.now() < (rejectedUntilMs.get(leaf) ?? 0)) return known
   const presented = presentedChain(socket)

@@ -27,7 +27,10 @@ const maxChecks = 64
 /** Parsed CA certificates by PEM block. Every plan contains the same roots again. */
 const parsed = new LRUCache<string, X509Certificate>({ max: 1024 })
 
-/** The bundles in use, which may have more certificates than `parsed` holds. */
+/**
+ * Parsed certificates of the bundles in use. This second cache is needed because the bundles may have more certificates than `parsed`
+ * holds.
+ */
 const bundles = new WeakMap<readonly string[], readonly X509Certificate[]>()
 
 /** Parses the PEM certificates of a bundle and skips text that is not a certificate. `pems` must not be changed afterwards. */

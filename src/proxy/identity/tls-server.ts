@@ -59,8 +59,9 @@ interface MeshAuthentication<C> {
 
 interface OwnAuthentication<C> {
   /**
-   * Gets every connection whose handshake has completed, with any certificate or none. `socket.authorized` says whether `rootPems`, the roots at the start
-   * of the handshake, verify its chain. Returning undefined closes the connection.
+   * Called for every connection whose handshake has completed, with any client certificate or none. `rootPems` are the roots that applied
+   * when the handshake began, and `socket.authorized` says whether they verify the client's chain. Returning undefined closes the
+   * connection.
    */
   authenticateAndServe(socket: TLSSocket, nowMs: number, rootPems: readonly string[]): C | undefined
 }
@@ -135,7 +136,7 @@ export class TlsServer<C extends Accepted> {
     // A client that half-closes during the handshake is gone. Later, half-open connections are allowed.
     raw.allowHalfOpen = false
     if (this.#options.helloWasRead || raw.readableLength > 0) return this.#beginHandshake(raw)
-    // A health check sends nothing, and is spared the cost of a TLS socket.
+    // Wait for the first bytes before starting TLS, so that a health check, which sends nothing, costs no TLS socket.
     const silence = setTimeout(() => raw.destroy(), tlsServerLimits.handshakeMs).unref()
     raw.once('close', () => clearTimeout(silence))
     raw.once('readable', () => {

@@ -22,7 +22,10 @@ export function xfccElement(by: string, tlsPeer: PeerIdentity): string {
   return `By=${by};Hash=${hashOf(tlsPeer.chain[0]!)};Cert="${pems[0]!}";Chain="${pems.join('')}";Subject="";URI=${tlsPeer.uri}`
 }
 
-/** The element for a caller of a guest. It leaves out the certificate, whose names the partner chooses and an app could mistake for mesh identities. */
+/**
+ * Returns the element that names a caller from a guest (a partner that calls with client certificates). It leaves out the certificate,
+ * because the partner chooses the names in it, and an app could mistake them for mesh identities.
+ */
 export function guestXfccElement(by: string, leaf: X509Certificate, uri: string): string {
   return `By=${by};Hash=${hashOf(leaf)};URI=${uri}`
 }
@@ -31,7 +34,7 @@ function hashOf({ fingerprint256 }: X509Certificate): string {
   return fingerprint256.replaceAll(':', '').toLowerCase()
 }
 
-/** A cross-signed root has another issuer and counts as an intermediate. */
+/** True for a self-issued certificate. A cross-signed root has another issuer, so it counts as an intermediate. */
 function isRoot(certificate: X509Certificate): boolean {
   return certificate.subject === certificate.issuer
 }

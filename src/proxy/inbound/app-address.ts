@@ -1,4 +1,7 @@
-/** Decides the address at which a sidecar connects to its app: the registered one, or ::1 by the rules of lib/dial/loopback.ts; in a pod, also its other address. */
+/**
+ * Chooses the address at which a sidecar connects to its app. That is the registered address, or ::1 in place of 127.0.0.1 (see
+ * lib/dial/loopback.ts). In a pod, the app's `fallback` address is tried if the connection is refused.
+ */
 import type { Socket } from 'node:net'
 import { ipv4Loopback, Loopback } from '../../lib/dial/loopback.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
@@ -33,8 +36,8 @@ export class AppAddress {
   }
 
   /**
-   * True if ::1 may be tried in place of 127.0.0.1. Not with a source address: it is meant to avoid the trust that an app may give to
-   * loopback callers, including ::1.
+   * True if ::1 may be tried in place of 127.0.0.1. False if a source address is configured: its purpose is to keep the app from trusting
+   * mesh calls as loopback calls, and ::1 is loopback too.
    */
   #mayFallBack({ address, port, socketPath, sourceAddress }: App): boolean {
     return address === ipv4Loopback && !socketPath && !sourceAddress && !this.#self?.othersIpv6Ports?.includes(port)

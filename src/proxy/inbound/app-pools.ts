@@ -1,4 +1,7 @@
-/** The connections of a sidecar to its app: one for each HTTP/1.1 request at a time, or a few that carry many requests of HTTP/2. */
+/**
+ * A sidecar's connection pools to its app. HTTP/1.1 needs one connection for each concurrent request; HTTP/2 requests share a few
+ * connections.
+ */
 import type { Socket } from 'node:net'
 import { toRawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { SidecarBinding } from '../control/binding.ts'

@@ -1,4 +1,7 @@
-/** Is told about the callers of a sidecar. The methods run for each request or connection, so they must be cheap and must not throw. */
+/**
+ * Callbacks that observe the callers of a sidecar. The methods run for each request or connection, so they must be cheap and must not
+ * throw.
+ */
 import type { Decision } from '../../mesh/authorization/authorize.ts'
 
 export interface CallerObserver {

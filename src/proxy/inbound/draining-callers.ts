@@ -1,7 +1,7 @@
 /**
- * Lets the requests of former callers drain. These are peers and partitions that reached this service only through a route of another
- * exported service, after that route was removed. No permission was revoked, so their in-flight requests may finish under the current
- * intentions. Removing that export or one of their CA roots ends this at once.
+ * Lets the requests of former callers drain. A former caller is a peer or partition that reached this service only through a route of
+ * another exported service, and that route has been removed. No permission was revoked, so its in-flight requests may finish under the
+ * current intentions. The drain ends at once if that export or one of the caller's CA roots is removed.
  */
 import { compileIntentions, type Authorizer } from '../../mesh/authorization/authorize.ts'
 import { keepsExports, type ConsumerExports } from '../../mesh/snapshot/consumer-exports.ts'

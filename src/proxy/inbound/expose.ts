@@ -166,7 +166,7 @@ export class Expose {
     server.on('request', (request, response) => inTurn(cpuBudget, () => request.destroyed || serve(request, response)))
     const upgrade = (request: IncomingMessage, socket: Duplex, head: Buffer) => {
       if (request.headers.upgrade?.toLowerCase() !== 'websocket') {
-        // Node does not read the body of such a request.
+        // Refuse an upgrade request with a body, because Node does not read that body.
         if (hasBody(request))
           return void socket.end(localReply(501, 'send a body without asking for an upgrade', 'connection: close\r\n', false))
         return serve(request, withoutUpgrade(request, socket as Socket))

@@ -1,4 +1,7 @@
-/** Tells a guest why its request is denied. A peer learns the terms of its shares from its own cluster, but a guest has only the response. */
+/**
+ * Builds the response that tells a guest (a partner that calls with client certificates) why its request is denied. A peer can look up in
+ * its own cluster what is shared with it, but a guest has only the response.
+ */
 import type { Authorizer, Decision, Principal } from '../../mesh/authorization/authorize.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import { hasExpired } from '../../mesh/sharing/shares.ts'

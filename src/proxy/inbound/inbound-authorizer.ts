@@ -1,8 +1,8 @@
 /**
  * Authorizes the requests of one inbound connection, for HTTP/1.1 and HTTP/2, by the head that will be forwarded to the app. If the TLS
- * peer is a mesh gateway of the own partition, X-Forwarded-Client-Cert names the original caller, which is authorized as well. From all
- * other peers this header is removed. The app gets it with an element for the TLS peer at its end, unless the mesh entry
- * forbids that, and the headers by which apps join their logs.
+ * peer is a mesh gateway of this partition, X-Forwarded-Client-Cert names the original caller, which is authorized as well. From all other
+ * peers this header is removed. The app receives the header with an element for the TLS peer appended, unless the mesh config entry forbids
+ * that. The app also receives the headers by which apps correlate their logs.
  */
 import { randomUUID } from 'node:crypto'
 import { forwardedUri, isOwnGateway, toldOf, type Decision, type Principal } from '../../mesh/authorization/authorize.ts'

@@ -1,6 +1,6 @@
 /**
- * Serves an inbound connection of a service without requests (protocol tcp): the intentions allow or deny the connection as a whole. An
- * allowed caller is connected to the app at once, and a denied one is disconnected at once, because either side may speak first.
+ * Serves an inbound connection to a service with protocol tcp: the intentions allow or deny the connection as a whole. An allowed caller is
+ * connected to the app at once, and a denied one is disconnected at once, because either side may speak first.
  */
 import type { TLSSocket } from 'node:tls'
 import type { Decision } from '../../mesh/authorization/authorize.ts'
@@ -43,7 +43,8 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
   let tunnel: Tunnel | undefined
   const dialApp = async () => {
     const { self } = binding()!.plan
-    // Do not use the fallback address for a further port, because a Kubernetes Service cannot reach a port that listens only on loopback.
+    // The app's fallback address is used only for the service's own port. A Kubernetes Service cannot reach another port of the pod that
+    // listens only on loopback, so a mesh caller must not either.
     const app = furtherPort === undefined ? self.app : { ...self.app!, port: furtherPort, fallback: undefined }
     const dialed = await dialer.dial({ app, localConnectTimeoutMs: self.localConnectTimeoutMs }, callerUri)
     if (dialed?.ok) return dialed.stream

@@ -57,8 +57,8 @@ const maxAuditedRules = 1024
 export const maxHandshakes = 1024
 
 /**
- * Delay before connections through the gateway are drained. The gateway needs it to receive the changed routes and the certificate for
- * them.
+ * Delay before connections through the gateway are drained. The gateway needs this time to receive the changed routes, and the certificate
+ * that they require.
  */
 const gatewayChangeMs = 1000
 const healthWatchMs = 1000
@@ -133,13 +133,13 @@ export class Inbound {
   readonly #http2Limits: Http2Limits
   readonly #healthWatch: NodeJS.Timeout | undefined
   #muxSessions = 0
-  /** The binding that was applied last. */
+  /** The plan and certificate that were applied last. */
   #binding: SidecarBinding | undefined
   readonly #former = new DrainingCallers(() => this.#review(true))
   #appAddress = ''
   /** The raw sockets of callers that have chosen this pod by its address. */
   readonly #pinned = new Set<Socket>()
-  /** The group to which pinned connections move. Set once the pod terminates. */
+  /** The connection group to which the sockets in `#pinned` move, so that the drain does not wait for them. Set once the pod terminates. */
   #pinnedGroup: ConnectionSet<Socket> | undefined
   #servesOnlyPinned = false
   #closed = false
@@ -274,8 +274,8 @@ export class Inbound {
   }
 
   /**
-   * True if the caller may use this further port of the pod. Only callers of the own partition may: an export, and a route of a gateway,
-   * cover only the service's own port.
+   * True if the caller may use `furtherPort`, a port of the pod other than the service's own. Only callers from this partition may, because
+   * exports and gateway routes cover only the service's own port.
    */
   #mayUse(furtherPort: number, { uri }: PeerIdentity): boolean {
     const { self, authorizer } = this.#options.binding()!.plan

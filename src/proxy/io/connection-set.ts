@@ -30,8 +30,8 @@ export class ConnectionSet<S extends ByteStream = ByteStream> {
   readonly #open = new Map<S, ServedConnection | undefined>()
 
   /**
-   * A set created without `door` is not awaited by any drain. Use `ConnectionRegistry.group` instead, unless another group has the same
-   * connections.
+   * No drain waits for a set that is created without `door`. Create sets with `ConnectionRegistry.group` instead, unless another group
+   * already tracks the same connections.
    */
   constructor(door = newDoor()) {
     this.#door = door
@@ -80,8 +80,8 @@ export class ConnectionSet<S extends ByteStream = ByteStream> {
   }
 
   /**
-   * Closes all connections at once; unframed ones with a reset (see `cutConnection`). `isUnframed` is the default for connections whose
-   * protocol does not say.
+   * Closes all connections at once. A connection is reset if a normal close could look like the end of its data (see `cutConnection`).
+   * `isUnframed` is the default for connections whose protocol does not say whether that is so.
    */
   cut(isUnframed = false): void {
     for (const [socket, served] of this.#open) cutConnection(socket, served?.isUnframed ?? isUnframed)
@@ -102,7 +102,7 @@ export class ConnectionRegistry {
     return new ConnectionSet(this.#doors[door])
   }
 
-  /** Shows the door in the metric, even before it has a group. */
+  /** Adds this listener direction to the gauge of open connections, even before it has a connection group. */
   report(door: Door): void {
     if (door !== 'expose') this.#gauges?.set(door, () => this.size(door))
   }

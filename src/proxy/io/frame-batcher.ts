@@ -1,8 +1,9 @@
 /**
  * The sending side of a connection with many streams. The frames of one turn of the event loop are collected in a batch and written
- * together, as one TLS record where they fit. If recent batches had several messages, a batch waits for another turn as long as each turn
- * adds messages, because a record costs more than its content. If they had one, a batch for TLS is written as soon as the read that caused it is handled.
- * Only one write runs at a time; the stream below would copy any further one.
+ * together, as one TLS record where they fit. A TLS record costs more than its content, so if recent batches had several messages, a batch
+ * waits for further turns as long as each turn adds messages. If recent batches had only one message, a batch on a TLS connection is
+ * written as soon as the read that caused it has been handled. Only one write is in flight at a time, because the underlying stream would
+ * copy any further write.
  */
 import type { Duplex } from 'node:stream'
 import { DirectWriter } from '../../lib/node-internals/direct-writer.ts'
@@ -17,8 +18,8 @@ export interface BatchLimits {
 }
 
 /**
- * Batches wait if they had at least `fromMessages` messages on average, where the last one has the given `weight`, and for at most
- * `maxTurns` turns.
+ * A batch waits for more messages if recent batches had at least `fromMessages` on average. It waits for at most `maxTurns` turns of the
+ * event loop. `weight` is the weight of the latest batch in the moving average.
  */
 const delay = { fromMessages: 1.3, weight: 1 / 8, maxTurns: 4 } as const
 
@@ -93,8 +94,8 @@ export class FrameBatcher {
   }
 
   /**
-   * Writes a batch right after the read that caused it. It is not counted here: a TLS write completes at the end of the turn, and messages
-   * that arrive until then could have shared the batch, so they are counted with it.
+   * Writes a batch right after the read that caused it. The average of messages per batch is not updated yet: a TLS write completes at the
+   * end of the turn, and messages that arrive until then could have shared the batch, so they are counted with it.
    */
   private readonly flushAlone = (): void => {
     this.scheduled = false

@@ -1,4 +1,4 @@
-/** Aborts a stream of any kind so that the other side can tell it from an ordinary end: a socket with a TCP reset. */
+/** Aborts a stream of any kind, so that the other side can tell the abort from an ordinary end. A socket is aborted with a TCP reset. */
 import { Socket } from 'node:net'
 import { RawSocket } from '../../lib/node-internals/raw-socket.ts'
 import { resetSocket } from '../../lib/node-internals/socket-reset.ts'

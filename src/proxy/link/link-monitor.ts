@@ -8,7 +8,10 @@ export interface LinkTransport {
   /** Byte counts of the connection: `written` were accepted by the socket, `pending` wait for it. */
   readonly writer: { readonly written: number; readonly pending: number }
   ping(): void
-  /** Sends a frame that needs no reply. It shows a sender whose ping is queued behind its own data that the data is arriving. */
+  /**
+   * Sends a frame that needs no reply. The other side's ping may be queued behind its own data, and this frame shows it that the data is
+   * arriving.
+   */
   acknowledge(): void
   /** Called with each measurement. */
   measured(): void
@@ -190,7 +193,10 @@ export class LinkMonitor {
     this.confirmedAtMs = this.pingedAtMs
   }
 
-  /** Called periodically. Pings after `pingAfterMs` of silence; with `measures` also to keep the measurements of an active connection current. */
+  /**
+   * Called periodically. Sends a ping after `pingAfterMs` of silence. If `measures` is true, an active connection is pinged too, to keep
+   * its RTT current.
+   */
   check(nowMs: number, pingAfterMs: number, measures: boolean): void {
     const { written, pending } = this.transport.writer
     const hasProgress = this.hasProgress || written > this.blockedAt
@@ -203,7 +209,7 @@ export class LinkMonitor {
     this.hasProgress = false
     if (this.pendingMs - this.rttMs > linkLimits.congestedMs) this.congestedUntilMs = nowMs + linkLimits.congestedForMs
     const isOutdated = sincePingMs >= linkLimits.measureEveryMs || this.transferred - this.bytesAtPing >= linkLimits.busyBytes
-    // The first measurement often includes the work of setting up the connection.
+    // Measure a second time without waiting, because the first measurement often includes the work of setting up the connection.
     const isDue = isOutdated || this.previousSampleMs === 0
     if (this.silentMs >= pingAfterMs || (measures && hasProgress && isDue)) this.ping()
   }

@@ -9,7 +9,10 @@ import type { WindowTuner } from './window-tuner.ts'
 export const windowLimits = {
   maxBytes: 32 * 1024 * 1024,
   budgetBytes: 128 * 1024 * 1024,
-  /** One stream may take this fraction of the budget that the others have left, so that stalled readers leave some for later streams. */
+  /**
+   * One stream may use this fraction of the budget that other streams have left, so that stalled readers leave some budget for later
+   * streams.
+   */
   budgetFraction: 1 / 4,
   /** On a long link, a window update is due whenever this fraction of the window was consumed. */
   updateFraction: 1 / 4,
@@ -28,8 +31,9 @@ export const windowBudget = { used: 0 }
  */
 const gain = { min: 1.5, max: 4, fall: 0.6, rise: 1.4, recovery: 2.75 } as const
 /**
- * A link is saturated if data queues (a ping takes `queued` RTTs), arrives without a gap (of `gap` RTTs, as after a loss), and at a rate within
- * `steady` of the median of the last `rounds`. If the queue is that of other traffic, a smaller window lowers the rate, and the gain rises again.
+ * A link is saturated if three conditions hold. Data queues: a ping takes more than `queued` RTTs. Data arrives without a pause of `gap`
+ * RTTs, as would follow a packet loss. And the rate differs by at most the fraction `steady` from the median of the last `rounds` round
+ * trips. If other traffic causes the queue, a smaller window lowers the rate, and the gain rises again.
  */
 const saturation = { queued: 1.08, gap: 0.4, steady: 0.12, rounds: 5 } as const
 
@@ -148,8 +152,8 @@ export class StreamWindow {
   }
 
   /**
-   * Stops sending updates and returns the window's growth to the budget, except as far as `buffered` bytes exceed the initial size. May be
-   * called again.
+   * Stops sending window updates, and returns the window's growth to the process-wide budget. If `buffered` bytes exceed the initial
+   * window, the excess stays charged. May be called again.
    */
   close(buffered = 0): void {
     this.isOpen = false

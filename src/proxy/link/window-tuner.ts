@@ -17,9 +17,9 @@ const recentMs = 5000
  */
 const drain = { everyMs: 60_000, marginMs: 20, factor: 16, staleFactor: 2 } as const
 /**
- * The updates of all streams are sent together, about this often per round trip. More would harm uploads: the TCP acknowledgements of the
- * updates queue behind the download, and from nine delayed ones in a round trip, CUBIC (HyStart) ends this side's slow start at about 20
- * packets. A later upload then takes seconds to fill the link.
+ * The updates of all streams are sent together, about this often per round trip. More frequent updates would harm uploads. The TCP
+ * acknowledgements of the updates queue behind the download, and once nine of them are delayed in a round trip, CUBIC (HyStart) ends this
+ * side's slow start at about 20 packets. A later upload then takes seconds to fill the link.
  */
 const updatesPerRtt = 4
 

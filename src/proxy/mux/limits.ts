@@ -18,7 +18,10 @@ export interface MuxLimits {
   unusedPingAfterMs: number
   /** A stream that has sent nothing for this time gives back the window that it was granted beyond the initial one. */
   idleWindowMs: number
-  /** Most frames in one second that transfer nothing: pings, resets, ends, go-aways, tiny window updates and updates for closed streams. */
+  /**
+   * Maximum number per second of frames that transfer no data: pings, resets, stream ends, go-aways, tiny window updates and updates for
+   * closed streams.
+   */
   maxIdleFramesPerSecond: number
   /** Most replies (to pings and refused streams) that may be queued while the other side reads nothing. One more closes the session. */
   maxUntakenFrames: number

@@ -35,9 +35,9 @@ export type MuxFault = 'protocol' | 'window exceeded' | 'flood' | 'silent' | ''
 
 const maxStreamId = 0xffff_fffd
 /**
- * Opaque values of pings. `timed` measures the round-trip time, and `goAway` follows a go-away. Two kinds of pong answer no ping, so other
- * implementations ignore them: a `progress` pong acknowledges data, and a pong with a stream id returns as many bytes of that stream's
- * window as its value says.
+ * Opaque values of pings. `timed` measures the round-trip time, and `goAway` follows a go-away. Two kinds of pong are sent without a ping,
+ * so other yamux implementations ignore them. A `progress` pong acknowledges data. A pong with a stream id gives back unused window of that
+ * stream, and its value is the number of bytes.
  */
 const pingValue = { timed: 0, goAway: 1, progress: 3 } as const
 /** Window updates below this size count as idle frames. */
@@ -50,9 +50,15 @@ export class MuxSession implements Watched {
   fault: MuxFault = ''
   /** Either side has sent a go-away. */
   leaving = false
-  /** Called with the two numbers of a fence frame. If it is unset, such a frame violates the protocol. */
+  /**
+   * Handles a fence frame, by which a client moves its new streams off a silent session (fence.ts). If this is unset, a fence frame
+   * violates the protocol.
+   */
   onFence: ((first: number, second: number) => void) | undefined
-  /** Server only: the highest id of an accepted stream. Once the session is fenced (fence.ts), further streams are ignored. */
+  /**
+   * Server only: the highest id of an accepted stream. Once the client has given up this session as silent (`isFenced`, see fence.ts),
+   * further streams are ignored.
+   */
   lastAcceptedId = 0
   isFenced = false
   /** Both sides know of the go-away: no further streams are opened. */
@@ -76,8 +82,8 @@ export class MuxSession implements Watched {
   /** Frames sent while the other side reads nothing. */
   private unsentReplies = 0
   /**
-   * Numbers of FIN flags sent: in total, before the outstanding ping, and before the last answered ping. The last of these are known to
-   * have arrived.
+   * Counts of the FIN flags sent: in total (`sentEnds`), before the outstanding ping (`sentEndsAtPing`), and before the last answered ping
+   * (`deliveredEnds`). Only the FINs sent before an answered ping are known to have arrived.
    */
   private sentEnds = 0
   private sentEndsAtPing = 0
@@ -116,7 +122,7 @@ export class MuxSession implements Watched {
       this.connectionEnded(options.role === 'server')
       socket.destroy()
     })
-    // `close` always follows.
+    // Errors need no handling here, because a `close` event always follows.
     socket.on('error', () => {})
     socket.on('close', () => this.connectionEnded(true))
     if (socket.destroyed) process.nextTick(() => this.connectionEnded(true))
@@ -389,7 +395,7 @@ export class MuxSession implements Watched {
     this.streams.set(streamId, stream)
     this.options.onStream!(stream)
     if (stream.destroyed) return undefined
-    // Acknowledged at once, because the reference implementation limits unacknowledged streams.
+    // Acknowledged at once, because the reference implementation of yamux limits unacknowledged streams.
     this.announce(stream)
     return stream
   }

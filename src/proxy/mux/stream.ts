@@ -10,7 +10,10 @@ import { StreamWindow } from '../link/stream-window.ts'
 import { flag, initialWindow } from './frames.ts'
 import type { MuxSession } from './session.ts'
 
-/** A stream that has written more than this is a bulk transfer. It is more than a reader that stalls at once can buffer. */
+/**
+ * A stream that has written more than this is a bulk transfer. The value exceeds what can be buffered for a reader that stalls from the
+ * start.
+ */
 const bulkBytes = 4 * initialWindow
 
 export class MuxStream extends EventEmitter implements ByteStream {

@@ -41,7 +41,9 @@ const edgeSettings: TimeSettings = {
 /** Delay of a retry after a broken stream. By then it is known which other connections to the instance broke with it. */
 const retryAfterMs = 10
 
-/** The response to a call that no import allows, or whose share has ended; undefined for other problems. */
+/**
+ * Returns the 403 response for a call that no import allows, or to a service that the peer no longer shares. Undefined for other problems.
+ */
 export function refusalOf(problem: UpstreamProblem | undefined): Refused | undefined {
   return isRefusal(problem) ? { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: problem.code } : undefined
 }
@@ -220,7 +222,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     if (outcome.source !== 'app' && outcome.source !== 'downstream' && outcome.reason === 'timeout')
       record.cause = timeoutCause(this.attempts, admission ? edgeSettings : settings)
     record.end(outcome)
-    // A request that an edge gateway has no rule for is no failure of the mesh.
+    // `name` is empty if no rule of an edge gateway matched the request. That is not a failure of the mesh, so it is not logged.
     if ((outcome.source === 'upstream' || outcome.source === 'internal') && name !== '') {
       failures.report('info', name, failureText(name, outcome, this.attempts, admission ? edgeSettings : settings), record)
     }
@@ -230,8 +232,8 @@ export class OutboundRequest<S extends { stream: unknown }> {
   }
 
   /**
-   * Retries at the preferred target, which may be another one than before: what broke the stream may have made the previous target
-   * unusable.
+   * Retries at the target that the resolver prefers now. That may be a different target, because the failure that broke the stream may also
+   * have made the previous target unusable.
    */
   private retry(): MaybePromise<S> {
     const upstream = this.router!.target(this.routed!.resolver)

@@ -17,7 +17,7 @@ import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
 import { overflow } from '../upstream/upstream-limits.ts'
 import { retireLimits } from '../io/retire.ts'
 
-/** How long a connection that cannot be served is kept for an app that has not sent anything. */
+/** How long to wait for the app's first bytes before resetting a connection that cannot be served. */
 const firstBytesMs = 500
 const upstreamReset: Cause = { reason: 'upstream-reset', detail: '' }
 
@@ -82,7 +82,7 @@ export async function dialForRequests(
   return stream
 }
 
-/** The response for a CONNECT request, if the target of its tunnel is refused. */
+/** Returns the error response for a CONNECT request if calls to the router's target are refused, and otherwise undefined. */
 export function refusedTunnel(router: Router): Refused | undefined {
   const routed = router.route(noRequest)
   return routed && refusalOf(router.target(routed.resolver)?.plan.problem)

@@ -61,7 +61,7 @@ export interface UpstreamPort {
   readonly protocol: string
   /** The upstream is not listed in the registration, and has no port until `bind` is called. */
   readonly isOnDemand: boolean
-  /** Resolves after the first attempt to bind the port, and the spare one. */
+  /** Resolves after the first attempt to bind the port, and to bind a spare address if one is needed. */
   bind(): Promise<void>
   /** The port of `listen`, or the one that the system has chosen. */
   port(): number | undefined
@@ -111,7 +111,7 @@ export class Outbound {
   readonly #options: OutboundOptions
   readonly #upstreams: Upstreams
   readonly #listeners = new Map<string, OpenListener>()
-  /** Closed listeners whose connections may still end by themselves. */
+  /** Closed listeners that still have draining connections. */
   readonly #ending = new Set<OpenListener>()
   /** Connections of the app that belong to no single upstream (see `track`). */
   readonly #shared: ConnectionSet<ClientSocket>
@@ -363,10 +363,11 @@ export class Outbound {
       `${shown(names.parse(name))} closed the connection without a response: ${shareEndOf(router()) ?? 'its intentions deny this caller, a quota is used up, or its app is down'}`
     const unanswered = (socket: ClientSocket) => {
       tally.count += 1
-      // control/upstream-warnings.ts normally warns from the traffic counts, but a short command would exit before that. So on-demand
-      // upstreams and ended shares get their warning here.
+      // control/upstream-warnings.ts normally warns from the traffic counts, but a short command would exit before that. So the warning is
+      // logged here for upstreams that are called by name, and for services that the peer no longer shares.
       if (!isOnDemand && shareEndOf(router()) === undefined) return
-      // This is no denial if another connection is being served: psql cancels a query over a second connection that gets no response.
+      // Do not warn of a denial while another connection to the upstream is being served. psql, for example, cancels a query over a second
+      // connection that gets no response.
       for (const [other] of this.#listeners.get(name)?.connections ?? []) if (other !== socket && other.bytesWritten > 0) return
       failures.report('warn', name, denial())
     }

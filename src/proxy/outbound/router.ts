@@ -1,6 +1,7 @@
 /**
- * Chooses the upstream of each request: the only one of a name, or a target of its discovery chain. A `ChainRouter` keeps for each
- * resolver which target is in use. mesh/balance/failover.ts selects it by the health of the endpoints and by whether they can be reached.
+ * Chooses the upstream for each request: the single upstream of the name that the app called, or a target of that name's discovery chain. A
+ * `ChainRouter` remembers which target each resolver uses. mesh/balance/failover.ts selects that target by the health and reachability of
+ * its endpoints.
  */
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
 import { firstTarget, followHealth, type FailoverState } from '../../mesh/balance/failover.ts'

@@ -128,7 +128,7 @@ export class Upstreams {
   #staysWarm(name: string, wasUsed: boolean): boolean {
     const plan = this.#applied?.plan
     if (!plan?.names?.size) return true
-    // The name of a target begins with that of its chain.
+    // The upstream name of a discovery chain's target starts with the chain's name and a slash.
     const dialled = plan.chains.get(name.split('/', 1)[0]!) ?? plan.upstreams.get(name)
     if (dialled?.resource.listen) return true
     if (wasUsed) this.#recentlyUsed.set(name, true)

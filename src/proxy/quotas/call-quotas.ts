@@ -21,7 +21,7 @@ import { quotaKeyOf, type QuotaKey, type QuotaCounters } from './quota-counters.
  */
 const sharedCapacity = { sockets: Math.min(16_384, connectionsWithinDescriptors()), streams: 65_536 }
 
-/** Callers without in-flight calls are swept only once there are this many entries. */
+/** Entries of `#admitted` without in-flight calls are removed only once the list has at least this many entries. */
 const minSweepSize = 1024
 
 interface Counted {
@@ -98,7 +98,10 @@ export class CallQuotas {
     return limit <= 0 || (this.#connections.total < limit && this.#connections.hasRoom(peer, limit))
   }
 
-  /** Counts a connection or stream until it closes. False if there is no room. `isMultiplexed`: only its calls count as connections. */
+  /**
+   * Counts a connection or stream until it closes. Returns false if a limit is reached. If `isMultiplexed` is true, it does not count
+   * against MaxInboundConnections; each of its calls does instead.
+   */
   admit(peer: string, stream: EventEmitter, isMultiplexed: boolean): boolean {
     const [share, capacity] = stream instanceof Socket ? [this.#sockets, this.#socketCapacity] : [this.#streams, sharedCapacity.streams]
     if (!this.mayConnect(peer) || !share.hasRoom(peer, capacity)) return false

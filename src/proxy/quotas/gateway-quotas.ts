@@ -16,7 +16,10 @@ import { UnverifiedClients } from './unverified-clients.ts'
 const unnamed = '?'
 /** The burst of a bandwidth limit, in seconds of its rate. */
 const burstSeconds = 0.1
-/** Handshakes that began below `MaxConnections` may already carry a call when they finish, so they are reset only at this multiple of it. */
+/**
+ * Connections that were admitted below `MaxConnections` may exceed it when their handshakes finish. They may already carry a call by then,
+ * so they are reset only at this multiple of the limit.
+ */
 const overshoot = 2
 /** The first bytes of a TLS record of application data. */
 const dataRecord = Buffer.from([23, 3, 3])
@@ -79,9 +82,9 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
   }
 
   /**
-   * Verifies a connection when its TLS server sends encrypted data after the handshake. A handshake flight is one write that begins with a
-   * plaintext record. A later write is a session ticket or a response, or else a rejection; the server then closes, and the connection
-   * counts as unverified again.
+   * Counts a forwarded connection for its peer once the TLS server sends encrypted data after the handshake. The server's handshake flight
+   * is one write that begins with a plaintext record. A write that begins with an encrypted record is a session ticket, a response, or a
+   * rejection of the client. After a rejection the server closes, and the connection counts as unverified again.
    */
   verifyBy(server: Pick<ByteStream, 'on'>, route: Party, client: Client & { destroyed: boolean }, refuse: () => void): void {
     if (this.#verified.has(client)) return

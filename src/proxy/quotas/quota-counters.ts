@@ -5,7 +5,10 @@
 import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import type { Siblings, Terms, UsageReport } from '../sockets/siblings.ts'
 
-/** While calls are active, the report is repeated so that new workers get it. The report of a worker that has died expires. */
+/**
+ * A worker reports its usage `reportMs` after a change. While calls are active, it repeats the report every `repeatMs`, so that new workers
+ * get it. A report expires after `expiryMs`, in case its worker has died.
+ */
 const times = { reportMs: 5, repeatMs: 1000, expiryMs: 5000 }
 
 /** Unused counters are swept only once there are this many counters. */
@@ -30,7 +33,7 @@ interface QuotaUsage {
   activeElsewhere: number
 }
 
-/** The counters hold no timer while no quota is in use, and none at all without other workers. */
+/** No timer runs while no quota is in use, or if the proxy has no other workers. */
 export class QuotaCounters {
   readonly #siblings: Siblings | undefined
   readonly #usages = new Map<string, QuotaUsage>()

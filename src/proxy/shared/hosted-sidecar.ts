@@ -59,7 +59,7 @@ export class HostedSidecar {
       .then(this.#settle)
   }
 
-  /** True if the predecessor serves this sidecar but the agent refuses it here, so that it stops serving when the predecessor hands over. */
+  /** True if the old process of a hot restart serves this sidecar but the agent refuses it in this process, so the restart will stop it. */
   get isLostByRestart(): boolean {
     return this.#isInherited && this.sidecar?.isRefused === true
   }
@@ -71,8 +71,8 @@ export class HostedSidecar {
   }
 
   /**
-   * Decides whether this sidecar has to be removed, given a list that lacks it. A token that has lost its permissions, or a server that has
-   * lost its data, does not stop a running sidecar.
+   * Returns true if this sidecar must be removed, given that the agent's list of sidecars lacks it. A running sidecar is kept if it may be
+   * missing only because a token has lost its permissions, or a server has lost its data.
    */
   isRemovedBy({ isComplete, trustDomain }: HostSidecars): boolean {
     const self = this.sidecar?.self
@@ -98,7 +98,8 @@ export class HostedSidecar {
   async #start(): Promise<void> {
     const { tokens, scopes, cacheDir, maxConnections, draining } = this.#parts
     const { proxyId } = this.entry
-    // A removed sidecar releases its ports now, or it would pass the health check of this one. Its open connections keep draining.
+    // Make a removed sidecar with the same id or port release its ports now, or it would answer this sidecar's health check. Its open
+    // connections keep draining.
     for (const other of draining) if (other.#blocks(this.entry)) await other.sidecar?.drain(0)
     // Imported on demand, which keeps the data plane out of the bundle of other commands.
     const loaded = await import('../sidecar.ts')

@@ -20,7 +20,7 @@ export class ServiceTokens {
 
   /**
    * Returns the agent settings for one service. The token file is looked up at each request. The other settings are inherited, not copied,
-   * because the address changes when a secure agent starts later.
+   * because the address changes when an agent with `secure = true` starts after this process.
    */
   agentFor(service: () => string): AgentAddress {
     const get = () => {

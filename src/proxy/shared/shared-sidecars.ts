@@ -1,6 +1,6 @@
 /**
- * `isthmus sidecar --all`: runs an ordinary sidecar for each registration of a host, and presents them as one proxy to the process and its admin
- * server. They share no key, listener, connection pool or quota.
+ * `isthmus sidecar --all`: runs an ordinary sidecar for each registration of a host, and presents them as one proxy to the process and its
+ * admin server. The sidecars share no key, listener, connection pool or quota.
  */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { setFlagsFromString } from 'node:v8'

@@ -18,9 +18,9 @@ export function environmentFor(names: readonly string[]): Record<string, string>
 }
 
 /**
- * Returns the passed descriptors by name and removes their variables from the environment, so that child processes do not see them.
- * Without LISTEN_PID the variables count only if the parent has an IPC channel to this process: a replaced isthmus cannot know the
- * process id beforehand.
+ * Returns the passed descriptors by name and removes their variables from the environment, so that child processes do not see them. In a
+ * hot restart, the old process cannot know the new pid beforehand, and sets no LISTEN_PID. Without LISTEN_PID, the variables are therefore
+ * accepted, but only if the parent has an IPC channel to this process.
  */
 export function takeInherited(env: Environment, pid: number, hasParent: boolean): Map<string, number> {
   const { LISTEN_FDS: count = '', LISTEN_FDNAMES: names = '', LISTEN_PID: meant } = env

@@ -18,7 +18,10 @@ export interface ListenAddress {
   socketMode?: string | undefined
 }
 
-/** `plain`: connections are read directly, not by TLS or HTTP/2. With `raw`, they are raw sockets where possible. */
+/**
+ * Set `plain` if the connections are read directly, not by TLS or HTTP/2. With `plain: 'raw'`, `onConnection` gets a `RawSocket` where
+ * possible.
+ */
 type Accepting =
   | { plain?: boolean; onConnection: (socket: Socket) => void }
   | { plain: 'raw'; onConnection: (socket: ClientSocket) => void }

@@ -226,7 +226,8 @@ function adopt(server: Server, claimed: unknown, at: BindAddress): boolean {
   }
   if (!server.listening) return false
   const address = server.address() as AddressInfo | null
-  // Node does not report the path of an inherited unix socket, so its name has to suffice.
+  // Node does not report the path of an inherited unix socket, so the path is not compared. The socket was claimed by its name (such as
+  // `public`), which has to suffice.
   if (address === null || typeof address === 'string') return at.path !== undefined
   if (at.path !== undefined || (at.port !== 0 && address.port !== at.port)) return false
   const wanted = anyOf(at.address)
@@ -255,8 +256,8 @@ async function bind(server: Server, { address, port, path, mode }: BindAddress):
   if (!(await clearSocketFile(path))) throw Object.assign(new Error(`another process answers on ${path}`), { code: 'EADDRINUSE' })
   // Never replaces a regular file or a device.
   if (inode(path) !== undefined) throw Object.assign(new Error(`${path} exists and is not a socket`), { code: 'EEXIST' })
-  // Binds a temporary name and renames the file. It thus appears with its final mode, and Node, which deletes the name it has bound when
-  // the server closes, does not delete the file of a successor.
+  // Bind a temporary path, then rename the file, so that it appears with its final mode. Node deletes the path that it bound when the
+  // server closes, so this also keeps it from deleting the socket file of the new process in a hot restart.
   const passing = join(dirname(path), `.${randomBytes(4).toString('hex')}`)
   if (!fitsSocketPath(path) || !fitsSocketPath(passing)) throw Object.assign(new Error(`${path}: ${shortenPath}`), { code: 'ENAMETOOLONG' })
   await listening(server, { path: passing })

@@ -1,7 +1,7 @@
 /**
  * Forwards bytes between two streams in both directions, with backpressure. The end of one direction half-closes the other side. An error
- * or early close closes both sides, with a TCP reset where possible, so that a truncated transfer does not look complete. So does the
- * death of this process.
+ * or early close closes both sides, with a TCP reset where possible, so that a truncated transfer does not look complete. Both sides are
+ * also reset if this process dies.
  */
 import { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
@@ -18,7 +18,10 @@ import { MuxStream } from '../mux/stream.ts'
  * written for `quietMs`, but at most for `limitMs` after a side broke.
  */
 const linger = { quietMs: 250, limitMs: 5000 } as const
-/** A shorter piece of a multiplexed TCP connection is most likely a whole message, so it does not wait for others. */
+/**
+ * On a multiplexed TCP connection, a chunk smaller than this is most likely a whole message, so it is written at once instead of waiting
+ * for more.
+ */
 const transferPieceBytes = 4096
 const noBytes = Buffer.alloc(0)
 
@@ -44,7 +47,7 @@ export interface TunnelOptions {
 
 export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelOptions): Tunnel {
   let closed = false
-  /** The side whose counterpart has broken. */
+  /** After one side has broken, the side that is still open. */
   let survivor: ByteStream | undefined
   let lastMs = performance.now()
   let drainEndsMs = Infinity

@@ -17,7 +17,8 @@ import { mayBeDenial, type Cause, type RequestRecord } from './request-record.ts
 
 /**
  * Limits on cached descriptions: in total, and for one endpoint and kind of connection. Each description retains its last log line and
- * request head. Adding one therefore clears a cache older than `ageMs`, so that the entries of departed callers do not accumulate.
+ * request head. The whole cache is therefore cleared when a description is added more than `ageMs` after the last clearing, so that the
+ * entries of departed callers do not accumulate.
  */
 const limits = { all: 1024, alike: 16, ageMs: 60_000 } as const
 
@@ -78,8 +79,8 @@ function protocolOf({ head }: RequestRecord): string {
 }
 
 /**
- * If the destination's sidecar denied the request, returns the rule that it named, and otherwise undefined. A peer or another partition
- * names no rule, so its denial is recognized by the form of the response, and yields an empty string.
+ * Returns the rule that the destination's sidecar named when it denied the request, or undefined if it did not deny the request. A sidecar
+ * of a peer or another partition names no rule. Its denial is recognized by the form of the response, and yields an empty string.
  */
 function toldDenial(record: RequestRecord): string | undefined {
   if (record.connection.door === 'inbound') return undefined

@@ -39,7 +39,9 @@ export class LogWriter {
   #isCut = false
   #closed = false
 
-  /** `collect` is called before each flush, so that the owner can write the lines that it has held back since it called `scheduleFlush`. */
+  /**
+   * `collect` is called before each flush. An owner that holds lines back must call `scheduleFlush`, and `write` the lines in `collect`.
+   */
   constructor(path: string, losses: Losses, collect = () => {}) {
     this.#collect = collect
     this.#path = path

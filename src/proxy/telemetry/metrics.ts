@@ -100,7 +100,10 @@ export class ProxyMetrics {
     pool: { idle: (): number => 0, busy: (): number => 0, sessions: (): number => 0 },
   }
 
-  /** Pass `proxy` if several proxies share the process. Each series then names its proxy and service, and process metrics are left out. */
+  /**
+   * Pass the proxy id as `proxy` if several proxies share the process. Each series is then labelled with its proxy and service, and process
+   * metrics are left out.
+   */
   constructor(component: string, proxy?: string) {
     this.#labels = { component, ...(proxy && { proxy }) }
     this.registry = proxy ? new Registry() : createRegistry(component)

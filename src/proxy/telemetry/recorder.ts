@@ -202,8 +202,8 @@ export class Recorder {
   }
 
   /**
-   * The traffic summary ignores malformed requests as the caller's fault. A protocol mismatch is a configuration error, so it gets its own
-   * reason.
+   * Counts and logs a malformed request. Traffic reports ignore malformed requests as the caller's fault, but a protocol mismatch is a
+   * configuration error, so it is counted under its own reason.
    */
   #noteMalformed(call: CallFacts, record: RequestRecord): void {
     const { upstream } = record.connection

@@ -19,8 +19,8 @@ import type { Losses } from './log-writer.ts'
 export const exporterLimits = {
   flushMs: 1000,
   /**
-   * The flush interval with sampling, which yields few spans, while one export costs as much as a dozen requests. The value is the default
-   * of OpenTelemetry's SDKs.
+   * The flush interval when only some requests are sampled. It is longer because there are few spans, and one export costs as much as a
+   * dozen requests. The value is the default of OpenTelemetry's SDKs.
    */
   sampledFlushMs: 5000,
   batch: 512,

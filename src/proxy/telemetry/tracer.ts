@@ -17,7 +17,7 @@ import type { Losses } from './log-writer.ts'
 import type { RequestRecord } from './request-record.ts'
 import { SpanExporter } from './span-exporter.ts'
 
-/** A caller can mark every request as sampled, so the rate has a limit. */
+/** A caller can mark every request as sampled, so the rate of spans is limited. */
 export const tracerLimits = { spansPerSecond: 1000, textLength: 512 } as const
 
 export interface OpenSpan extends TraceContext {

@@ -65,7 +65,7 @@ export class LinkedService {
       metrics,
       recorder,
       logger,
-      // This set belongs to no drain, because the gateway has already registered the connections.
+      // No drain waits for this set, because the gateway already tracks the same connections.
       connections: new ConnectionSet(),
       quotaCounters: options.quotaCounters,
       earliestMs: options.earliestMs,
@@ -118,7 +118,10 @@ export class LinkedService {
     for (const subset of [...this.subsets.values(), ...this.#removed]) subset.close()
   }
 
-  /** Describes DNS answers or JWT keys that could not be fetched. A predecessor process may still have them from before their source failed. */
+  /**
+   * Describes DNS answers or JWT keys that could not be fetched. In a hot restart, the old process may still have them from before their
+   * source failed.
+   */
   get notFetched(): string | undefined {
     if ([...this.subsets.values()].some(each => each.awaitsDns)) return 'DNS does not answer'
     return this.#keys.missing.map(each => `cannot load ${each}`)[0]
@@ -126,7 +129,7 @@ export class LinkedService {
 
   #bind({ hasOtherKeys = false } = {}): void {
     const { identity } = this.#leaf
-    // Without a certificate for the current SPIFFE id, the previous binding stays.
+    // Until there is a certificate for the current SPIFFE id, the previous plan and certificate stay in use.
     if (this.#plans === undefined || identity?.uri !== this.#plans.linked.plan.self.spiffeId) return
     const { linked, gateway } = this.#plans
     const isChanged = this.#binding?.plan !== linked.plan || this.#binding.identity !== identity

@@ -1,7 +1,7 @@
 /**
  * Opens connections to a service outside the mesh: in plaintext, or by TLS with the files that the gateway's config entry names for it.
- * Replaced files apply to new connections within a second. While they cannot be used, the last usable ones stay in use; without any,
- * nothing is dialled.
+ * Replaced files apply to new connections within a second. While the files are unusable, their last usable contents stay in use. If they
+ * were never usable, nothing is dialled.
  */
 import { X509Certificate } from 'node:crypto'
 import { readFileSync } from 'node:fs'

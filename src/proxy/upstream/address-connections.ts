@@ -100,8 +100,8 @@ export class AddressConnections<Lease> implements ConnectionGroup {
   }
 
   /**
-   * Returns true if the caller has to open a connection now, because none would be usable for the next request. It does so at most once per
-   * `rewarmMs`.
+   * Returns true if the caller must open a connection now, because no open one would be usable for the next request. Returns true at most
+   * once per `rewarmMs`.
    */
   takeRewarm(nowMs: number): boolean {
     if (this.dials.length > 0 || this.expectedRequests === 1 || nowMs < this.#rewarmAtMs) return false
@@ -110,7 +110,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return true
   }
 
-  /** Data arrived from the address within the last `heardMs`. */
+  /** True if data arrived from the address within the last `heardMs`. */
   get isHeard(): boolean {
     for (const { silentForMs, link } of this.all) if (link?.isStalled === false && silentForMs < this.#limits.heardMs) return true
     return false
@@ -221,8 +221,8 @@ export class AddressConnections<Lease> implements ConnectionGroup {
   }
 
   /**
-   * True if another connection may be ejected. Half of the instances must keep getting requests, so that errors at all of them do not put
-   * the whole load on one.
+   * True if outlier detection may eject one more connection to this gateway. Each connection leads to one instance behind the gateway. Half
+   * of the instances must keep getting requests, so that errors at all of them do not put the whole load on one.
    */
   mayEject(instances: number): boolean {
     const all = this.#multiplexed
@@ -294,7 +294,10 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     for (const connection of multiplexed) if (connection.isExpiring) connection.drain()
   }
 
-  /** Replaces one connection, once the successor of the last one is open. A single connection serves until its successor is open. */
+  /**
+   * Replaces one connection that was opened before `beforeMs`, but only after the previous replacement is open. If it is the only
+   * connection, it keeps serving until its own replacement is open.
+   */
   #replaceOne(beforeMs: number): void {
     const current = this.#multiplexed.filter(({ isExpiring, isSilent, isAvoided }) => !isExpiring && !isSilent && !isAvoided)
     if (current.length < this.#minConnections) return

@@ -53,7 +53,10 @@ export interface PoolDialer<Lease, Stream> {
   outageToleranceMs?: () => number | undefined
   /** Undefined unless the endpoints are gateways. */
   gateways?(): PoolGateways | undefined
-  /** False if the connections to gateways are to close when they are idle, like others. `wasUsed`: a request has arrived since the last call. */
+  /**
+   * Returns false if idle connections to gateways should close like any others, instead of being kept open. `wasUsed` is true if a request
+   * has arrived since the last call.
+   */
   staysWarm?: ((wasUsed: boolean) => boolean) | undefined
 }
 
@@ -64,7 +67,7 @@ export interface PoolGateways {
   readonly minConnections: number
   /** How many consecutive requests may stay on one connection. */
   readonly maxRun: number
-  /** True if a request may stay with the gateway `kept` of the previous request, although the load balancer chose `picked`. */
+  /** True if a request may use `kept`, the gateway of the previous request, although the load balancer chose `picked`. */
   isAsGood(kept: Endpoint, picked: Endpoint): boolean
   measured(endpoint: Endpoint, rttMs: number): void
 }
@@ -144,8 +147,8 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   }
 
   /**
-   * A stream for a TCP tunnel; undefined if the caller should open another session. A tunnel may stay with its instance for days, so tunnels share
-   * sessions only once there are enough to reach all `instances`.
+   * Returns a stream for a TCP tunnel, or undefined if the caller should open another session. A gateway pins each session to one instance,
+   * and a tunnel may last for days, so tunnels share sessions only once there are enough sessions to reach all `instances`.
    */
   takeForTunnel(endpoint: Endpoint, instances: number): Lease | undefined {
     const address = this.#addressOf(endpoint)
@@ -168,8 +171,8 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     for (let connection = kept ?? address.choose(fresh); connection !== undefined; connection = address.choose(fresh)) {
       // Even the best connection has reported an unreachable app. A new one may lead to an instance whose app is up.
       if (connection.isAvoided && address.mayGrow) break
-      // The network may be down, and a request sent into an outage cannot be recalled. So it waits for a new connection, or for this one to
-      // respond.
+      // The connection's ping is overdue, so the network may be down, and a request cannot be recalled once it is sent. The request
+      // therefore waits for a new connection, or for this one to respond.
       if (gateways !== undefined && connection.isSilent) {
         if (attempts !== undefined && address.dials.length === 0 && address.mayDial) this.#dial(endpoint, true)
         break
@@ -214,7 +217,8 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
    */
   #dialFor(waiter: Waiter<Lease>): void {
     const address = this.#addressOf(waiter.endpoint)
-    // An extra dial tries no other endpoint, so a request does not wait for one to an address that may be dead.
+    // An extra dial (one that adds to existing connections) does not fall back to another endpoint. So a request waits for one only if the
+    // address has an open connection, and is thus not likely to be dead.
     const hasRoom = ({ waiting, isExtra }: Dial) => waiting < address.expectedRequests && (!isExtra || address.isConnected)
     let dial: Dial | 'later' | ConnectFailure = address.dials.find(hasRoom) ?? 'later'
     if (dial === 'later' && address.mayDial) dial = this.#dial(waiter.endpoint, false, waiter.attempts.hash)
@@ -265,8 +269,8 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   }
 
   /**
-   * Assigns a new endpoint to a waiting request whose own was unreachable. That is `endpoint`, where the dial ended up, unless the
-   * request's hash picks a third one.
+   * Assigns a new endpoint to a waiting request whose endpoint was unreachable. The request gets `endpoint`, to which the dial connected
+   * instead, unless its hash picks another one.
    */
   #redirect(waiter: Waiter<Lease>, endpoint: Endpoint): void {
     const { attempts } = waiter
@@ -455,7 +459,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     connection.isExpiring = isOutdated
     address.add(connection)
     if (isOutdated) connection.expire()
-    // The pool is checked after its sessions, so that it acts on their findings in the same tick.
+    // Move the pool to the end of the timer wheel, so that it is checked after its sessions and acts on their findings in the same tick.
     this.#timers.delete(this)
     this.#timers.add(this)
     return connection

@@ -1,7 +1,7 @@
 /**
- * Opens one connection: plain to the app and to gateway endpoints, mTLS to upstreams. One timeout covers the whole attempt, and a failed attempt closes
- * its socket. A TLS connection is returned only after the identity of the server was checked: its chain against the roots of the upstream, and its URI
- * against the allowed ones, byte for byte.
+ * Opens one connection: plain to the app and to gateway endpoints, mTLS to upstreams. One timeout covers the whole attempt, and a failed
+ * attempt closes its socket. A TLS connection is returned only after the identity of the server was checked: its certificate chain against
+ * the roots of the upstream, and its SPIFFE ID against the allowed IDs, byte for byte.
  */
 import type { X509Certificate } from 'node:crypto'
 import { connect as connectTcp, type Socket } from 'node:net'

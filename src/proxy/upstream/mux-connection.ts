@@ -85,7 +85,7 @@ export class MuxConnection extends PooledSession<UpstreamStream> {
     while (idle.length > 0 && nowMs - idle[0]!.idleSinceMs > this.facts.limits.idleMs) idle.shift()!.stream.destroy()
   }
 
-  /** Records a report of the server that it could not reach the app. Returns false if there was one within `avoidMs`. */
+  /** Records that the server could not reach its app. Returns false if the server had already reported that within `avoidMs`. */
   appUnreached(): boolean {
     return this.avoid()
   }

@@ -49,5 +49,8 @@ export const poolLimits: Readonly<PoolLimits> = {
 
 /** For connections to gateways. Pings keep the entries of a NAT alive, and find a dead connection before a request does. */
 export const gatewayPoolLimits: Readonly<Partial<PoolLimits>> = { idlePingMs: 10_000 }
-/** For sessions that carry TCP connections. A spare one is opened when all are in use, so that a lost packet seldom delays more than one connection. */
+/**
+ * For sessions that carry TCP connections. A spare session is opened when every session is in use, so that a lost packet seldom delays more
+ * than one TCP connection.
+ */
 export const tcpPoolLimits: Readonly<Partial<PoolLimits>> = { busyRequests: 1 }

@@ -1,7 +1,7 @@
 /**
  * Keeps consecutive large requests to a distant gateway on one connection; such a series is a run. TCP shrinks the congestion window of a
- * connection that pauses, so connections that alternate with every request each start slowly, which costs round trips. They alternate with
- * every run instead, which still loads the instances behind them evenly.
+ * connection that pauses, so switching connections for every request would repeat TCP's slow start, which costs round trips. The pool
+ * switches connections after every run instead, which still loads the instances behind them evenly.
  */
 import type { Clock } from '../../lib/clock.ts'
 import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'

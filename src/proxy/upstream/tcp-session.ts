@@ -25,7 +25,10 @@ export class TcpSession extends PooledSession<TcpLease> {
   private readonly siblings: Set<TcpSession>
   private readonly movesStreams: boolean
   private readonly leases = new Set<TcpLease>()
-  /** The sessions over which a fence for this one was requested. */
+  /**
+   * The other sessions over which the server was asked to fence this one: to accept no more streams on it, and to report the last stream
+   * that it accepted.
+   */
   private readonly asked = new WeakSet<TcpSession>()
   private openedStreamAtMs = -Infinity
 
@@ -71,7 +74,8 @@ export class TcpSession extends PooledSession<TcpLease> {
   override check(nowMs: number): void {
     super.check(nowMs)
     if (!this.isSilent || ![...this.leases].some(({ stream }) => stream.isMovable)) return
-    // Request the fence over every usable session, because it is not known which of them lead to the same instance.
+    // This session is silent, so ask its server which streams it has accepted (mux/fence.ts). Ask over every other usable session, because
+    // it is not known which of them lead to the same instance.
     for (const other of this.siblings) {
       if (!other.isUsable || this.asked.has(other)) continue
       this.asked.add(other)
@@ -107,7 +111,10 @@ export class TcpSession extends PooledSession<TcpLease> {
   }
 }
 
-/** Waits until the server accepts a new stream. Otherwise the stream is closed, and the connection can be repeated because it has sent nothing. */
+/**
+ * Waits until the server accepts a new stream. If it does not, the stream is closed, and the TCP connection can be retried safely, because
+ * nothing was sent yet.
+ */
 export function acceptanceOf(stream: MuxStream, timeoutMs: number): Promise<'accepted' | 'closed' | 'timeout'> {
   return new Promise(resolve => {
     const timer = setTimeout(() => {

@@ -34,7 +34,7 @@ const noEndpoint: ConnectFailure = { reset: 'no healthy upstream', status: 503, 
 const allTimedOut: ConnectFailure = { reset: 'connection timeout' }
 /**
  * After a server turns out not to support multiplexing, TCP connections to it are not multiplexed for this time. Behind gateways this
- * applies to all servers, or those that multiplex would get all connections.
+ * applies to all servers of the upstream, because otherwise the servers that do multiplex would get all connections.
  */
 const plainTcpMs = 60_000
 /** A server that terminates mTLS by itself may fail the handshake with this error if it knows none of the offered ALPN protocols. */

@@ -21,7 +21,7 @@ export class UpstreamGateways implements PoolGateways {
   readonly #instances: number
   readonly #hasPolicy: boolean
 
-  /** `before` is the instance for the previous plan. Its RTT measurements are kept. */
+  /** `before` is the `UpstreamGateways` of the previous plan. Its RTT measurements are kept. */
   constructor({ endpoints, picker, instances, resource }: UpstreamPlan, before: UpstreamGateways | undefined) {
     this.distances = before?.distances ?? new Distances()
     this.distances.keep(new Set(endpoints.map(addressOf)))
@@ -35,7 +35,7 @@ export class UpstreamGateways implements PoolGateways {
 
   /**
    * Minimum number of connections to each gateway. A gateway pins each connection to one instance, so the gateways in use need one for each
-   * instance. With few instances, the number is a multiple of theirs, so that each gets equally many.
+   * instance. With few instances, the minimum is a multiple of the instance count, so that each instance gets equally many connections.
    */
   get minConnections(): number {
     const instances = this.#instances

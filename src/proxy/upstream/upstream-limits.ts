@@ -14,7 +14,10 @@ import { resetText } from '../http1/writer.ts'
 import type { CircuitLimit, ProxyMetrics, RetryOutcome, Tally } from '../telemetry/metrics.ts'
 import { EndpointLog } from './endpoint-log.ts'
 
-/** Minimum number of multiplexed connections to a gateway: it pins each of them to one instance, and an importer does not see instances. */
+/**
+ * Minimum number of multiplexed connections to a gateway. Several are needed because the gateway pins each connection to one instance, and
+ * the importing proxy cannot choose the instance.
+ */
 export const minGatewayConnections = 4
 
 /** The failure when a circuit breaker threshold is exceeded. Envoy has the same name for it (response flag UO). */

@@ -155,8 +155,9 @@ export class Upstream {
   }
 
   /**
-   * Replaces all connections when a gateway of the peer shuts down, because only this cluster's gateway knows which connections lead there.
-   * The delay lets that gateway learn of the shutdown too. Connections are also replaced after a hot restart of a gateway of this cluster.
+   * Replaces all connections when one of the peer's gateways shuts down. All are replaced because only the local gateway knows which of
+   * them lead to that one, and the delay lets the local gateway learn of the shutdown too. Connections are also replaced after a hot
+   * restart of a local gateway.
    */
   #leaveGateway(): void {
     for (const ms of leaveAfterMs) setTimeout(() => this.#pool.update(() => 'drain'), ms).unref()
@@ -206,7 +207,10 @@ export class Upstream {
     return this.#http2?.acquire(attempts, fresh) ?? unusable
   }
 
-  /** Begins an attempt on a stream that is private to its client. False if the stream leads elsewhere or accepts no more requests. */
+  /**
+   * Begins an attempt on a stream on which its client has authenticated (NTLM, Negotiate). False if the stream leads to another upstream or
+   * accepts no more requests.
+   */
   resume({ connection }: UpstreamStream, attempts: RequestAttempts): boolean {
     return this.#pool.resume(connection, attempts)
   }
@@ -303,7 +307,8 @@ export class Upstream {
       silent: (address, isSilent) => outlier.silent(address, isSilent),
       replaceBeforeMs: () => this.#redeal.beforeMs,
       drainedByServer: () => this.#redeal.lost(),
-      // A host that is cut off fails its checks, but its database sessions may still resume.
+      // TCP endpoints in this cluster always count as healthy here: a host that is cut off fails its health checks, but its database
+      // sessions may still resume.
       isHealthy: endpoint => this.#isLocalTcp || this.#plan.endpoints.some(each => each.healthy && addressOf(each) === addressOf(endpoint)),
       gateways: () => (this.#tcp === undefined || this.#dialer.multiplexesTcp() ? this.#dialer.gateways : undefined),
     }

@@ -19,7 +19,7 @@ import { adminSocket, type ListeningSockets } from './sockets/listening-sockets.
 export interface AdminSource {
   /** Returns the metrics, with one entry for each process. */
   metrics: (id?: string) => Promise<MetricsJson[]>
-  /** All of `metrics` as text, if the source can render that more cheaply. */
+  /** Returns the same metrics in the Prometheus text format. Set only if the source can render that text more cheaply itself. */
   metricsText?: () => AsyncIterable<string>
   /** Lists the reasons why the proxy is not ready; empty if it is ready. */
   notReady: (id?: string) => string[] | Promise<string[]>
@@ -85,7 +85,7 @@ async function answer(request: IncomingMessage, response: ServerResponse, source
   send(404, 'text/plain', '/ready /metrics /stats/prometheus /plan /certs\n')
 }
 
-/** Allows IP addresses and `localhost`. */
+/** True if the Host header is an IP address or `localhost`. */
 function hostAllowed(host: string | undefined): boolean {
   if (host === undefined) return false
   const name = host.replace(/:\d{1,5}$/, '').replace(/^\[(.*)\]$/, '$1')

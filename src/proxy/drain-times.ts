@@ -10,8 +10,8 @@ export const drainTimes = {
   acceptMs: 5000,
   quietMs: 250,
   /**
-   * Time limit for the old process in a hot restart. It exceeds the lifetime of pooled connections, so that connections through a gateway,
-   * which cannot ask clients to reconnect, close by themselves.
+   * Time limit for the old process in a hot restart. A gateway cannot ask the clients of forwarded connections to reconnect, so the limit
+   * exceeds the lifetime of pooled connections, and they close by themselves.
    */
   handOverMs: 600_000,
 } as const

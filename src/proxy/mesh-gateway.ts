@@ -72,8 +72,8 @@ class MeshGateway extends ProxyBase implements RunningGateway {
 
   protected missing(): string[] {
     if (!this.#gateway.listening) return ['an address is not bound']
-    // A missing guest certificate must not keep the gateway from serving peers, except in a hot restart: the old process may still serve
-    // guests.
+    // The gateway becomes ready for peers even if the certificate for guests cannot be loaded. In a hot restart it waits for that
+    // certificate, because the old process may still be serving guests.
     const isAwaited = !this.#hasTriedCertificate || this.sockets.isSuccessor
     const { missing } = this.#guestCertificate
     if (isAwaited && missing !== undefined) return [`cannot load ${missing} for guests`]

@@ -52,9 +52,9 @@ export interface ProxyOptions {
 
 export interface RunningProxy {
   /**
-   * Resolves when a request through the proxy succeeds: it has a plan and a certificate (sidecars), every port is bound, and the agent
-   * knows it. Rejects with a MeshError at once if the proxy is not registered or a port is in use, and after 3 s if the agent does not
-   * respond. The proxy keeps trying in any case, and `ready()` may be called again.
+   * Resolves when the proxy can serve requests: it has a plan and, if it is a sidecar, a certificate; every port is bound; and it has
+   * reported its readiness to the agent. Rejects with a MeshError at once if the proxy is not registered or a port is in use, and after 3 s
+   * if the agent does not respond. The proxy keeps trying in any case, and `ready()` may be called again.
    */
   ready(): Promise<void>
   /** Resolves when the proxy is ready, however long that takes, and keeps the process alive until then. Rejects if it is closed before. */
@@ -78,7 +78,10 @@ export interface RunningProxy {
 
 /** The interface of a proxy process, which runs either one proxy or all sidecars of a host. */
 export interface ProcessProxy extends Omit<RunningProxy, 'ready'> {
-  /** Set to true while the new process of a hot restart starts, because it would not inherit the sockets of a sidecar added meanwhile. */
+  /**
+   * Call it with true while the new process of a hot restart starts. No sidecar is added during that time, because the new process would
+   * not inherit its sockets.
+   */
   setRestarting?(isRestarting: boolean): void
 }
 
@@ -343,7 +346,7 @@ export abstract class ProxyBase implements RunningProxy {
   /** Lists the reasons why the proxy is not ready, by the same conditions as `ready()`. */
   #notReady(): string[] {
     if (this.#draining) return ['draining']
-    // The successor is ready and about to take over this address.
+    // In a hot restart, still report ready: the new process is ready and about to take over the admin address.
     if (this.#handedOver) return []
     const missing = this.#missingParts()
     return missing.length > 0 || this.#announced ? missing : ['reporting to the agent that the proxy is ready']
@@ -352,8 +355,8 @@ export abstract class ProxyBase implements RunningProxy {
   #missingParts(): string[] {
     if (!this.control.plan) return [this.control.problem || 'no snapshot from the agent yet']
     const { leafProblem } = this.control
-    // A port that cannot be bound delays only the first start. It does not revoke readiness, and does not stop a successor, because its
-    // predecessor lacked the port as well.
+    // A port that cannot be bound delays readiness only at the first start. It does not make a ready proxy unready. Nor does it hold up the
+    // new process of a hot restart, because the old process lacked the port as well.
     const unbound = this.#announced || this.sockets.isSuccessor ? [] : this.sockets.failures
     if (unbound.length > 0) return unbound.map(({ error }) => error.message)
     return leafProblem === undefined ? this.missing() : [`the leaf certificate ${leafProblem}; requesting a new one from the agent`]

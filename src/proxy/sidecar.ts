@@ -238,9 +238,9 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   }
 
   protected async apply(plan: SidecarPlan, identity: ProxyIdentity | undefined): Promise<void> {
-    // Without a certificate for the current SPIFFE id, the previous binding stays.
+    // Until there is a certificate for the current SPIFFE id, the previous plan and certificate stay in use.
     if (!identity) return
-    // A key server may be an upstream, so keys are fetched once the ports of upstreams are bound.
+    // A JWKS server may be an upstream, so JWT keys are fetched only after the ports of upstreams are bound.
     let allowFetch!: () => void
     this.#keys.update(plan.jwtProviders, new Promise<void>(resolve => (allowFetch = resolve)))
     try {
@@ -271,7 +271,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     if (!this.closed) await this.#capture?.update(this.#binding!.plan)
   }
 
-  /** Installs a new binding, which also reauthorizes open tunnels and streams. */
+  /** Switches to a new plan, certificate and JWT keys together, and authorizes open tunnels and streams again. */
   #bind(plan: SidecarPlan, identity: ProxyIdentity): SidecarBinding {
     const binding = bindSidecar(plan, identity, this.#keys.loaded)
     this.#binding = binding

@@ -1,4 +1,4 @@
-/** Closes opened parts in reverse order. Closing again has no effect. */
+/** Closes the registered parts of a program in reverse order of registration. Closing again has no effect. */
 export class Closing {
   readonly #closers: (() => Promise<void> | void)[] = []
 

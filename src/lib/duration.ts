@@ -24,7 +24,7 @@ export function parseDuration(text: string): number | undefined {
 /** The longest delay of a Node timer. With a longer, negative or missing one, it fires at once. */
 export const maxTimerMs = 2 ** 31 - 1
 
-/** Converts a duration for Node's timers and sockets: an integer from 0 to `maxTimerMs`, which also replaces NaN. */
+/** Rounds and clamps a duration to an integer from 0 to `maxTimerMs`, for Node's timers and sockets. NaN becomes `maxTimerMs`. */
 export function timerDelay(ms: number): number {
   return Number.isNaN(ms) ? maxTimerMs : Math.min(maxTimerMs, Math.max(0, Math.ceil(ms)))
 }

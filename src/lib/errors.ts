@@ -31,8 +31,8 @@ export class MeshError extends Error {
 
 /** The message of anything thrown, for logs and for error texts that quote a cause. */
 export function messageOf(error: unknown): string {
-  // If no address of a server answers, such as both of localhost, Node throws an error without a message that holds one error for each
-  // address.
+  // If every address of a host fails, such as both addresses of localhost, Node throws an AggregateError with an empty message and one
+  // error for each address.
   if (error instanceof AggregateError && error.message === '') return error.errors.map(messageOf).join('; ')
   return error instanceof Error ? error.message : String(error)
 }

@@ -6,8 +6,8 @@ import { TokenBucket } from './time/token-bucket.ts'
 const limits = new WeakMap<object, Map<string, { rate: TokenBucket; suppressed: number }>>()
 
 /**
- * `doing` is a constant that continues "internal error while". For each value, three errors are logged at once, and then one every ten
- * seconds.
+ * Logs "internal error while <doing>"; `doing` must be a constant text. For each such text, the first three errors are logged at once, and
+ * then one every ten seconds.
  */
 export function logInternalError(logger: Pick<Logger, 'error'>, error: unknown, doing: string, fields?: object): void {
   const sites = limits.get(logger) ?? limits.set(logger, new Map()).get(logger)!

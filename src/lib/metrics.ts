@@ -22,7 +22,7 @@ const includesInterval = /^nodejs_eventloop_lag_(?:min|max|mean|p\d+)_seconds$/
 /** A registry's metrics as JSON, as workers send them to the process that adds them up. */
 export type MetricsJson = MetricObjectWithValues<MetricValue<string>>[]
 
-/** Upper bounds for the durations of an agent, in seconds. */
+/** Histogram bucket bounds for the latencies that an agent measures, in seconds. */
 export const latencyBuckets = [0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1, 2.5, 10]
 
 /** Content type of the text format. */

@@ -92,8 +92,8 @@ const usesBeforeCompiling = 20
 
 /**
  * Decodes Consul's JSON and reports all problems at once. With `weak`, it accepts what Consul accepts in config entries: text for numbers
- * and booleans and the reverse, a single value for a list, and a list of maps for a map. `blocks` accepts only what HCL leaves ambiguous: a
- * map for a list of maps, and the reverse.
+ * and booleans and the reverse, a single value for a list, and a list of maps for a map. With `blocks`, it tolerates only what HCL leaves
+ * ambiguous: a map for a list of maps, and the reverse.
  */
 export function decode<S extends z.ZodType>(
   schema: S,

@@ -20,8 +20,9 @@ export function changedKeys<T>(
 }
 
 /**
- * Returns `before` with the entries of `keys` built again, or removed if `build` returns undefined. Without keys, it returns the same map. Both maps are sorted by
- * key, so that the result does not depend on the order of the changes.
+ * Returns a copy of `before` in which `build` has rebuilt the entry of each key in `keys`, or removed it by returning undefined. If `keys`
+ * is empty, returns `before` itself. `before` must be sorted by key, and so is the result, which therefore does not depend on the order of
+ * the changes.
  */
 export function patched<T>(
   before: ReadonlyMap<string, T> = new Map(),

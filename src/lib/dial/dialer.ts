@@ -20,7 +20,7 @@ export const dialLimits = {
   attemptDelayMs: 250,
   /** How long an address that failed is tried last. */
   deadMs: 300_000,
-  /** Head start of a direct connection over the proxy, or the reverse. Longer than a WAN round trip. */
+  /** Head start of the preferred route (direct, or through the egress proxy) over the other route. It is longer than a WAN round trip. */
   routeDelayMs: 1000,
   /** While the proxy is in use, a direct connection is probed at most this often. */
   probeEveryMs: 10_000,
@@ -164,7 +164,7 @@ export class Dialer {
       await once(socket, 'connect', { signal })
     } catch (error) {
       socket.destroy()
-      // An address that lost a race is marked too, because one that drops packets fails in no other way.
+      // An address that lost a race is also marked as failed, because an address that drops packets fails in no other way.
       this.#deadUntilMs.set(hostPort(host, port), this.#clock.monotonicMs() + dialLimits.deadMs)
       throw error
     }

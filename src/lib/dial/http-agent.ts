@@ -1,4 +1,4 @@
-/** The HTTP requests that isthmus makes for itself, and agents for them that reach host names through the dialer. */
+/** The HTTP requests that isthmus makes for itself, and the `http.Agent`s for them, which connect to host names through dialer.ts. */
 import { Agent, ClientRequest, type ClientRequestArgs, type IncomingMessage } from 'node:http'
 import type { AgentOptions, RequestOptions } from 'node:https'
 import type { Socket } from 'node:net'
@@ -15,8 +15,8 @@ interface CreatesSockets {
 }
 
 /**
- * Like `http.request`, with the protocol of `options.agent`. An app in this process may have wrapped that function, as OpenTelemetry does: it would trace
- * our requests, and each export of spans would cause the next.
+ * Like `http.request`, with the protocol of `options.agent`. An app in this process may have wrapped `http.request`, as OpenTelemetry does.
+ * The wrapper would trace the requests of isthmus, and each export of spans would cause the next.
  */
 export function ownRequest(options: RequestOptions, onResponse?: (response: IncomingMessage) => void): ClientRequest {
   return new ClientRequest({ ...options, protocol: (options.agent as { protocol?: string } | undefined)?.protocol }, onResponse)

@@ -8,8 +8,8 @@ import { listeningAddresses } from './listeners.ts'
 export const ipv4Loopback = '127.0.0.1'
 
 /**
- * The name of the default check of a service without checks. That check follows the app to ::1, whereas a configured check uses the address
- * that it names.
+ * The name of the health check that a service gets if it defines none. This check falls back to ::1 as the sidecar does, whereas a
+ * configured check uses only its configured address.
  */
 export const appCheckName = 'App Listening'
 
@@ -39,7 +39,7 @@ export class Loopback {
     return second.ok ? second : first
   }
 
-  /** Learns where the app listens before its first call. */
+  /** Records whether the port is open on 127.0.0.1, so that this is known before the first call to the app. */
   async observe(port: number): Promise<void> {
     if (this.#ipv4Ports.has(port)) return
     if ((await listeningAddresses(port)).some(each => each === ipv4Loopback || each === '0.0.0.0')) this.#ipv4Ports.add(port)

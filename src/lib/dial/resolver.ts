@@ -14,7 +14,7 @@ export const resolverLimits = {
   retryMs: 1000,
   /** Stale addresses are served once a lookup has taken this long. */
   staleAfterMs: 250,
-  /** Replaces `staleAfterMs` when the cached addresses do not accept connections. */
+  /** Used instead of `staleAfterMs` when the cached addresses do not accept connections. */
   recheckMs: 1000,
   addresses: 64,
 } as const

@@ -15,7 +15,9 @@ import { replaceFile } from './replace-file.ts'
 
 export interface OwnAgent {
   url: string
-  /** Undefined if the system roots, or those in a directory that the user named, have to verify the agent. */
+  /**
+   * The CA file that verifies the agent. Undefined if the system roots, or a CA directory that the user specified, must be used instead.
+   */
   caFile: string | undefined
   tokenFile: string
   /** Client certificate and key, if the agent verifies its clients. */
@@ -85,9 +87,9 @@ export function ownAgents(home: string | undefined): OwnAgent[] {
 }
 
 /**
- * Returns the agent with the CA that the user named, provided that each certificate in that CA belongs to the agent: it is in the agent's
- * own CA, or it issued the certificate that the agent serves. Otherwise returns undefined, because another server could be trusted at the
- * address, and must not get the token.
+ * Returns `agent` with the CA that the user specified, if every certificate in that CA file or directory belongs to the agent: it is in the
+ * agent's own CA, or it issued the certificate that the agent serves. Otherwise returns undefined, because the user's CA could verify
+ * another server at that address, which must not get the agent's token.
  */
 export function withCaOfUser(agent: OwnAgent, { caFile, caPath }: Pick<ClientTls, 'caFile' | 'caPath'>): OwnAgent | undefined {
   if (caFile === undefined && caPath === undefined) return agent

@@ -17,7 +17,7 @@ export async function readStdin(context: UserStreams): Promise<Buffer> {
   return readLimited(context.stdin, maxInputBytes, { tooLarge })
 }
 
-/** Reads a file that the user named. */
+/** Reads a file. Throws a `UserError` if that fails. */
 export function readFile(path: string): Buffer {
   try {
     return readFileSync(path)

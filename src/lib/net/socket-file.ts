@@ -13,12 +13,13 @@ export function fitsSocketPath(path: string): boolean {
 }
 
 /**
- * Options for a synchronous `stat` of what may be a socket or a pipe. Node keeps the result of the last plain one in a shared array, and its
- * `realpathSync` stops following links while that holds such a file. An app in the same process would not find modules that pnpm has linked.
+ * Options for a synchronous `stat` of what may be a socket or a pipe. Without `bigint`, Node keeps the result of the last `stat` in a
+ * shared array, and `realpathSync` stops following links while that array describes a socket or a pipe. An app in the same process would
+ * then not find modules that pnpm has linked.
  */
 export const unsharedStats = { bigint: true } as const
 
-/** Removes the file if it exists. `rmSync` is avoided because it makes a plain `stat` (see `unsharedStats`). */
+/** Removes the file if it exists. `rmSync` is avoided because it calls `stat` without `bigint` (see `unsharedStats`). */
 export function removeSocketFile(path: string): void {
   try {
     unlinkSync(path)
@@ -27,7 +28,7 @@ export function removeSocketFile(path: string): void {
   }
 }
 
-/** Removes a stale socket file at this path. Returns false if another process answers there, or may. */
+/** Removes a stale socket file at this path. Returns false if another process listens there, or if that cannot be ruled out. */
 export function clearSocketFile(path: string): Promise<boolean> {
   return new Promise(resolve => {
     if (!lstatSync(path, { ...unsharedStats, throwIfNoEntry: false })?.isSocket()) return resolve(true)

@@ -62,7 +62,7 @@ export function resetOnCrash(stream: { readonly writable: boolean }): void {
   }
 }
 
-/** Makes the next close a reset too, unless all data were written. It has an effect only after `resetOnCrash`. */
+/** Makes a deliberate close of the stream send a TCP reset too, unless all data was written. It has an effect only after `resetOnCrash`. */
 export function resetOnClose(stream: object): void {
   const tcp = tcpHandleOf(stream)
   if (tcp) armed.delete(tcp)

@@ -1,6 +1,6 @@
 /**
- * The sending half of a raw socket. Bytes are copied into pooled blocks, because the handle keeps those that the system does not take at once. One
- * write is in flight at a time.
+ * The sending half of a raw socket. Bytes are copied into pooled blocks, because the handle keeps a reference to any bytes that the kernel
+ * does not accept at once. One write is in flight at a time.
  */
 import { Block, blockBytes } from './block-pool.ts'
 import type { StreamHandle } from './handles.ts'
@@ -95,7 +95,8 @@ export class HandleWriter {
   private send(data: string | Block): void {
     const { handle } = this
     const binding = streamBinding!
-    // Nagle's algorithm never delays the first write, which saves most short connections a system call.
+    // Set TCP_NODELAY only at the second write. Nagle's algorithm never delays the first write, so most short connections save a system
+    // call.
     if (this.firstWrites < 2 && ++this.firstWrites === 2) handle.setNoDelay?.(true)
     const request = (spareRequest ??= new binding.WriteWrap())
     const status =

@@ -32,7 +32,10 @@ export function acceptRawSockets(server: Server): void {
   }
 }
 
-/** Takes over the reads and writes of a connected plain socket, which still ends, closes and counts bytes. Returns any other stream as it is. */
+/**
+ * Wraps a connected plain socket in a `RawSocket`, which takes over its reads and writes. The Node socket still ends, closes and counts
+ * bytes. Any other stream is returned unchanged.
+ */
 export function toRawSocket<S extends object>(stream: S): S | RawSocket {
   if (!streamBinding || !(stream instanceof Socket) || 'encrypted' in stream) return stream
   const handle = streamHandleOf(stream)

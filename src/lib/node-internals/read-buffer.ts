@@ -43,7 +43,10 @@ export function endRead(): void {
   task?.()
 }
 
-/** Runs a task when the current read has been handled. False, without effect, if there is no read or it has a task already. */
+/**
+ * Runs `task` after the listeners of the current read have returned. Returns false and does nothing if no read is being handled, or if that
+ * read already has a task.
+ */
 export function afterRead(task: () => void): boolean {
   if (current === undefined || deferred !== undefined) return false
   deferred = task

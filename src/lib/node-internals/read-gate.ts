@@ -22,8 +22,8 @@ export const readGateLimits = {
 type GatedHandle = StreamHandle & { gate: ReadGate }
 
 /**
- * Schedules the reads of `socket` with `share`. The socket must not be passed to `node:tls`, `node:http` or `node:http2` afterwards, which
- * would read past held bytes.
+ * Schedules the reads of `socket` with `scheduler`. The socket must not be passed to `node:tls`, `node:http` or `node:http2` afterwards,
+ * which would bypass the gate and skip the bytes that it holds.
  */
 export function gateReads(socket: object, scheduler: FairScheduler): void {
   // Wait until the socket is connected, because Node may still replace its handle.

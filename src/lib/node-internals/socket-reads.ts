@@ -22,8 +22,8 @@ const slots = onreadSlots()
 export function useSharedBuffer<S extends Socket>(socket: S): S {
   const handle = streamHandleOf(socket)
   if (slots === undefined || typeof handle?.useUserBuffer !== 'function') return socket
-  // TLS over a multiplexed stream cannot use the shared buffer: it decrypts while the session is still reading the rest of its own bytes
-  // from there.
+  // TLS over a multiplexed stream cannot use the shared buffer: it would decrypt into that buffer while the multiplexed session is still
+  // reading its own bytes from it.
   const { _parent: below } = handle
   if (below?.constructor.name === 'JSStream') return socket
   Object.assign(socket, { [slots.kBuffer]: true, [slots.kBufferGen]: () => readBuffer, [slots.kBufferCb]: onRead })

@@ -10,8 +10,8 @@ export interface LogSink {
 }
 
 /**
- * How long to wait for a slow reader before dropping the line. Requests wait, too, so this is short, and once a line was dropped the next
- * ones do not wait until one can be written.
+ * How long to wait for a slow reader before dropping the line. The wait blocks requests too, so it is short. After a line was dropped,
+ * later lines are dropped without a wait until a write succeeds again.
  */
 const patience = { tries: 20, eachMs: 5 } as const
 const sleeper = new Int32Array(new SharedArrayBuffer(4))

@@ -1,6 +1,6 @@
 /**
  * Writes to standard output and error without blocking the process. Their descriptors are shared with other processes, so they can become
- * blocking at any time: Node makes them so when it starts a child, and when a child in Node ends.
+ * blocking at any time: Node makes them blocking when it starts a child process, and when a child process that runs Node exits.
  */
 import { constants, fstatSync, openSync, readFileSync, writeSync } from 'node:fs'
 import { isatty } from 'node:tty'

@@ -7,7 +7,10 @@ import { crc32 } from 'node:zlib'
 const bits = 32
 const [newline, tab, space] = [0x0a, 0x09, 0x20]
 
-/** Appends the checksum line. `boundTo` names where the text is stored, such as its key, if it must not be valid anywhere else. */
+/**
+ * Appends the checksum line. If the text must be valid in only one place, pass that place, such as its storage key, as `boundTo`, which the
+ * checksum then covers.
+ */
 export function withChecksum(json: string | Uint8Array, boundTo = ''): Buffer {
   const body = typeof json === 'string' ? Buffer.from(json) : json
   const bytes = Buffer.allocUnsafe(body.length + 1 + bits)

@@ -1,8 +1,8 @@
 /**
- * Estimates the time of a cluster's servers on another host. Shares and tokens expire by this clock, so a host with a skewed clock expires
- * them neither early nor late. While no server answers, the estimate never goes back, whatever the host's clock does. A server can set it
- * back only as far as the wall clock or the monotonic clock of this host confirms, so no single clock that is set back revives what has
- * expired.
+ * Estimates, on any host of a cluster, the current time of the cluster's servers. Shares and tokens expire by this estimate, so a host with
+ * a skewed clock expires them neither early nor late. While no server answers, the estimate never goes back, whatever the host's clock
+ * does. A server can set the estimate back only as far as this host's wall clock or monotonic clock agrees. So setting back a single clock
+ * revives nothing that has expired.
  */
 import * as z from 'zod'
 import type { Clock } from '../clock.ts'
@@ -62,7 +62,10 @@ export class ClusterClock {
     this.#baseMs = (skewMs < negligibleSkewMs ? hostMs : ms) - monotonicMs
   }
 
-  /** Accepts the estimate of another process, which reaches no server either. */
+  /**
+   * Applies the time estimate of another process that cannot reach a server either. Once a time has been set, this only moves the estimate
+   * forwards.
+   */
   advance(estimateMs: number): void {
     if (this.#reading === undefined) this.set(estimateMs)
     else this.#baseMs = Math.max(this.#baseMs, estimateMs - this.#host.monotonicMs())

@@ -1,6 +1,7 @@
 /**
- * Expiry rules for shares, ACL tokens and join tokens. A server cannot tell a corrected clock from one that was set back. So it records each expiry,
- * which no clock undoes, and keeps the record, from which an operator can restore the access.
+ * Expiry rules for shares, ACL tokens and join tokens. When its clock goes back, a server cannot tell whether the clock was corrected or is
+ * now wrong. So the server records each expiry, and no change of the clock undoes it. The expired share or token stays stored, so that an
+ * operator can restore the access.
  */
 
 /** How often a server compares its wall clock with the next expiry. A clock that is ahead for a shorter time may go unnoticed. */
@@ -10,8 +11,8 @@ export const expiryPollMs = 1000
 const marginMs = 60_000
 
 /**
- * True if something that is recorded as expired has its end in the future. That means that the clock was wrong when it was recorded, or is
- * wrong now.
+ * True if a share or token that is recorded as expired has its expiry time, `endMs`, more than `marginMs` in the future. The clock was then
+ * wrong when the expiry was recorded, or is wrong now.
  */
 export function isEarly(endMs: number, nowMs: number): boolean {
   return endMs - nowMs > marginMs

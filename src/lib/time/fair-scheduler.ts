@@ -13,7 +13,10 @@ export const schedulerLimits = {
    * work.
    */
   maxChargeMs: 5,
-  /** Time is added up across turns until a pause of this length. A quiet group thus never has to observe the end of a turn. */
+  /**
+   * A group's used time accumulates across turns of the event loop, and is reset after a pause of this length. A group with little work
+   * therefore needs no callback at the end of each turn.
+   */
   pauseMs: 5,
 } as const
 

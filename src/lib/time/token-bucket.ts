@@ -24,7 +24,7 @@ export class TokenBucket {
     this.left -= count
   }
 
-  /** Returns a token, to reward useful work. */
+  /** Adds one token to the bucket, up to `burst`. Call it to reward useful work. */
   earn(): void {
     if (this.left < this.burst) this.left += 1
   }

@@ -17,7 +17,7 @@ export const backdateMs = 3_600_000
 /** Certificates are renewed at least this long before they expire, so that machines whose clock is 30 minutes ahead never see them expire. */
 const renewalLeadMs = 35 * 60_000
 const shortestUseMs = 120_000
-/** How long a peer or host may be absent and still return by itself: a year, with time to spare. */
+/** How long a peer or host may be offline and still reconnect without an operator's help: a year, with time to spare. */
 export const absenceLimitMs = 400 * 86_400_000
 
 /** Describes why the certificate is not valid now, such as `expired at 2026-…`, to append to its name. Undefined while it is valid. */

@@ -359,7 +359,7 @@ function isEmpty(value: unknown, map: boolean): boolean {
   return value === '' || value === 0 || value === false || value === null || (Array.isArray(value) && value.length === 0)
 }
 
-function metaOf(schema: z.core.$ZodType): WireMeta {
+export function metaOf(schema: z.core.$ZodType): WireMeta {
   const own = z.globalRegistry.get(schema) as WireMeta | undefined
   return isWrapper(schema) ? { ...metaOf(schema.def.innerType), ...own } : (own ?? {})
 }

@@ -3,7 +3,7 @@
  * `shape.decode` accepts.
  */
 import * as z from 'zod'
-import { publicMembers, wireName } from '../shape.ts'
+import { metaOf, publicMembers, wireName } from '../shape.ts'
 
 export type JsonSchema = { [key: string]: unknown }
 
@@ -60,10 +60,4 @@ function isWrapper(schema: z.core.$ZodType): schema is z.ZodOptional | z.ZodDefa
 function isOptional(schema: z.core.$ZodType): boolean {
   if (schema instanceof z.ZodOptional || schema instanceof z.ZodDefault || schema instanceof z.ZodPrefault) return true
   return schema instanceof z.ZodNullable || schema instanceof z.ZodReadonly ? isOptional(schema.def.innerType) : false
-}
-
-function metaOf(schema: z.core.$ZodType): { wire?: string; duration?: string } {
-  const own = z.globalRegistry.get(schema) as { wire?: string; duration?: string } | undefined
-  if (own) return own
-  return isWrapper(schema) || schema instanceof z.ZodNullable ? metaOf(schema.def.innerType) : {}
 }

@@ -7,7 +7,7 @@ import { wireSchema } from '../../../src/lib/text/wire-schema.ts'
 t.test('members have their wire names, durations are text or nanoseconds, and unknown members are refused', async t => {
   const schema = z.object({
     checkId: z.string(),
-    ttlMs: duration('TTL').optional(),
+    ttlMs: duration('TTL').optional().meta({ keepsZero: true }),
     port: z.number().int().min(0).max(65_535).default(0),
     kind: z.enum(['a', 'b']).nullable().optional(),
     tags: z.array(z.string()).default([]),

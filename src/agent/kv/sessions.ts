@@ -286,7 +286,7 @@ function released({ key: _key, session: _session, ...record }: KvRecord): object
   return record
 }
 
-/** Validates a session by itself, with Consul's error texts. */
+/** Validates a session's own fields, without reading the catalog, and uses Consul's error texts. */
 function checkSession(request: NewSession, minTtlMs: number): Session {
   const refuse = (text: string) => new MeshError('invalid', text)
   const { behavior, ttl } = request

@@ -100,7 +100,7 @@ export function judge(
   const failed = (message: string) => refuse(grpcCodes.internal, upsertError(url, id, message))
   if (!isTypeUrl(url)) return invalid(`received response for unknown resource type "${url}"`)
   if (nonce === '') return invalid(`received response without a nonce for: ${url}:${id}`)
-  // An unknown operation is decoded as its number, whatever the type says.
+  // An unknown operation is decoded as its number, although the generated enum type does not include it.
   if (operation === Operation.OPERATION_UNSPECIFIED) return invalid('unsupported operation: "OPERATION_UNSPECIFIED"')
   if (operation !== Operation.OPERATION_UPSERT) return invalid(`unsupported operation: ${String(operation)}`)
   if (!resource) return invalid('received upsert response with no content')

@@ -269,7 +269,7 @@ export class ReadCache {
   }
 }
 
-/** A watched response needs no new fetch, even during an outage, because its watch is already retrying. */
+/** While a background blocking query watches a response, only the cache's own age limit applies: during an outage, that query already retries. */
 function isFreshEnough(kept: CachedRead, { isWatched, control }: Read): boolean {
   return isWatched ? kept.isWatching && kept.ageMs <= readCacheLimits.ageMs : kept.ageMs <= control.maxAgeMs
 }

@@ -36,7 +36,7 @@ function rowsOfPeer(peer: string, entries: readonly ImportedServices[], tables: 
     const listed = entry?.services.flatMap(({ name, callers }) => (coversService(name, service) ? callers : [])) ?? []
     const item = entry?.name === peer ? entry.services.find(each => nameKey(each.name) === service) : undefined
     const named = [...(own?.grants ?? []), ...(own?.ended ?? [])].map(each => each.caller)
-    // If the peer names the allowed callers, a wildcard import adds no row of its own.
+    // If the peer names the allowed callers, an import for the caller `*` adds no row of its own.
     const callers = new Set([...named, ...listed.filter(each => each !== '*' || named.length === 0)])
     const isKnown = peer !== '*' && (terms ? !terms.isPartial : tables.trustBundle(peer).value !== undefined && !exported.has(service))
     const consentOf = (caller: string): ImportRow['Consent'] => {

@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Test } from 'tap'
 
-const program = process.env['H2SPEC_BIN'] ?? 'h2spec'
+const program = process.env['H2SPEC_BIN'] || 'h2spec'
 export const skip =
   spawnSync(program, ['--version']).status !== 0 && 'neither H2SPEC_BIN nor h2spec on the PATH: HTTP/2 was not tested against h2spec'
 // In a run of many files a skipped test is easily missed.

@@ -44,7 +44,7 @@ t.test('nothing is packed that only the development of isthmus needs', t => {
     [],
   )
   t.ok(paths.includes('dist/bin/isthmus.js') && paths.includes('dist/src/index.d.ts'))
-  t.notOk(paths.includes('dist/src/lib/hcl.d.ts'), 'declarations that no entry point reaches are left out')
+  t.notOk(paths.includes('dist/src/lib/text/hcl.d.ts'), 'declarations that no entry point reaches are left out')
   t.end()
 })
 

@@ -1,6 +1,5 @@
 /** Saves and restores snapshots. The model returns to the backup, and the output of the restore must name all access that returns. */
 import { probeRules } from './changes.ts'
-import { guestName } from './guests.ts'
 import { count, violation } from './journal.ts'
 import { ImportRule, PinRule, storedRulesOf, type Rule, type Terms } from './policy.ts'
 import type { Site } from './site.ts'
@@ -47,7 +46,7 @@ export async function restore(site: Site): Promise<void> {
     const [former, restored] = [before[i], rule.storedAt(Date.now())]
     const isWider = restored && (!former || (former.isLimited && !restored.isLimited) || former.expiresMs < restored.expiresMs)
     if (isWider && rule instanceof ImportRule) expectLine('imports', 'Open again: restrictions', 'imported-services/')
-    else if (isWider && rule instanceof PinRule) expectLine('pins', '', `certificates of the backup again: ${guestName}`)
+    else if (isWider && rule instanceof PinRule) expectLine('pins', 'Open again: a certificate', rule.client.certificate.fingerprint)
     else if (isWider) expectLine(rule.isShare ? 'shares' : 'intentions', `Open again: ${rule.source} may call ${rule.service} `)
   }
   probeRules(rules, 'probes after a restore')

@@ -196,15 +196,14 @@ function addExported(
   return { service, endpoints: names.upstream(service, ''), upstream: service }
 }
 
-/** Adds the external names for a peer, and the services that it exports. Returns false if its peering has ended. */
+/** Adds the external names for a peer, and the services that it exports. Returns false for a guest, and if the peering has ended. */
 function addPeer(peer: string, routes: ReadonlyMap<string, ExportedRoute>, builder: SnapshotBuilder, context: SnapshotContext): boolean {
   const { tables, ca } = context
-  const { isLivePeer, isGuest, services } = builder.part(part => ({
-    isGuest: addGuest(peer, part, context),
+  if (builder.part(part => addGuest(peer, part, context))) return false
+  const { isLivePeer, services } = builder.part(part => ({
     isLivePeer: isLive(part.read(tables.peering(peer))),
     services: rootsOfPeer(peer, part, context) && importedNames(part.read(tables.importedServices(peer))),
   }))
-  if (isGuest) return true
   if (services) addImported(peer, services, builder, context)
   if (!isLivePeer) return false
   builder.part(part => {

@@ -5,13 +5,15 @@
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import { guestTrustDomain } from '../../mesh/names/guest-names.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+import { namesExportedTo } from './exports.ts'
 import { hasEnded } from '../../mesh/peering/peering.ts'
 
 /** Returns false, and adds nothing, unless the peering is a guest that has not been deleted. */
-export function addGuest(name: string, builder: SnapshotBuilder, { tables }: SnapshotContext): boolean {
-  const peering = builder.read(tables.peering(name))
+export function addGuest(name: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
+  const peering = builder.read(context.tables.peering(name))
   if (!peering?.guest || hasEnded(peering)) return false
-  builder.add('guest', name, { trustDomain: guestTrustDomain(peering.id), cas: peering.guest.cas, callers: peering.guest.callers })
+  const { cas, callers } = peering.guest
+  builder.add('guest', name, { trustDomain: guestTrustDomain(peering.id), cas, callers, exports: namesExportedTo(name, builder, context) })
   return true
 }
 

@@ -108,7 +108,7 @@ export const Self = z.object({
    */
   gatewayRestarts: z.array(z.string()).optional(),
   /**
-   * Exports by consumer (a peer or partition), keyed like `peer` in intention sources. A mesh gateway gets all consumers. A sidecar gets a
+   * Exports by consumer (a peer or partition), keyed like `peer` in intention sources. A mesh gateway gets all but guests. A sidecar gets a
    * consumer only if the sidecar's intentions mention it and the sidecar's service is not exported to it under the service's own name.
    */
   consumerExports: z.record(z.string(), ConsumerExports).optional(),
@@ -393,10 +393,10 @@ export const Reverse = z.object({
 export type Reverse = z.infer<typeof Reverse>
 
 /**
- * The credentials of a guest, a partner that calls with client certificates. Only mesh gateways get them. Resource name: the guest's name.
- * Its exports are in `Self.consumerExports`.
+ * The credentials of a guest, a partner that calls with client certificates, and the lower-case names that are exported to it, which may
+ * include `*`. Only mesh gateways get them. Resource name: the guest's name.
  */
-export const GuestResource = Guest.extend({ trustDomain: z.string() })
+export const GuestResource = Guest.extend({ trustDomain: z.string(), exports: z.array(z.string()).default([]) })
 export type GuestResource = z.infer<typeof GuestResource>
 
 /**

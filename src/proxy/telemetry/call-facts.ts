@@ -9,6 +9,7 @@ import { shown } from '../../mesh/names/service-name.ts'
 import type { Plan, UpstreamPlan } from '../../mesh/plan/plan.ts'
 import { isFailureReason, type FailureReason } from '../../mesh/records/failure-reasons.ts'
 import type { CallFacts } from '../../mesh/records/request-facts.ts'
+import { isGuestTrustDomain, parseGuestHost } from '../../mesh/names/guest-names.ts'
 import { parseSpiffeId, realmOf } from '../../mesh/names/spiffe.ts'
 import { names } from '../../mesh/snapshot/snapshot.ts'
 import { denied, noWebSockets } from '../http1/request-handler.ts'
@@ -134,12 +135,14 @@ function describe(record: RequestRecord, plan: Plan, told: string | undefined): 
   }
 }
 
-function callerName({ connection: { peerUri }, xfcc }: RequestRecord, plan: Plan): string {
+function callerName({ connection: { peerUri, serverName }, xfcc }: RequestRecord, plan: Plan): string {
   if (plan.kind === 'sidecar') return shown(callerOf(plan.authorizer, peerUri, xfcc))
   const identity = parseSpiffeId(peerUri)
-  return identity?.kind === 'service'
-    ? shown({ service: identity.service, peer: plan.roots.get(realmOf(identity.trustDomain, identity.partition))?.peer ?? '' })
-    : ''
+  if (identity?.kind !== 'service') return ''
+  const peer = isGuestTrustDomain(identity.trustDomain)
+    ? parseGuestHost(serverName, plan.self.guests?.domain ?? '')?.guest
+    : plan.roots.get(realmOf(identity.trustDomain, identity.partition))?.peer
+  return shown({ service: identity.service, peer: peer ?? '' })
 }
 
 function targetName(upstream: UpstreamPlan): string {

@@ -43,7 +43,7 @@ interface GuestCaller extends Accepted {
   anchors: readonly string[]
 }
 
-const nobody: GuestResource = { trustDomain: '', cas: [], callers: [] }
+const nobody: GuestResource = { trustDomain: '', cas: [], callers: [], exports: [] }
 
 export class GuestTerminator {
   readonly #name: string
@@ -178,8 +178,8 @@ export class GuestTerminator {
   }
 
   #isExported(service: string): boolean {
-    const names = this.#plan.self.consumerExports?.[this.#name]?.names ?? []
-    return names.includes(service) || names.includes('*')
+    const { exports } = this.#guest
+    return exports.includes(service) || exports.includes('*')
   }
 
   #findService(key: string): SharedService | Refused {

@@ -9,9 +9,10 @@ import type { Logger } from '../../lib/log.ts'
 import { RecentMap } from '../../lib/collections/recent-map.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
-import { withChangedSources } from '../../mesh/config/changed-sources.ts'
+import { withChangedPeers } from '../../mesh/config/changed-peers.ts'
 import { changedParts, type AuditActor, type AuditRecord } from '../../wire/audit.ts'
 import { keys } from '../catalog/keys.ts'
+import { parseRecord } from '../store/large-records.ts'
 import { batches } from '../store/batches.ts'
 import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
 import type { StoreLayer } from '../store/store-layer.ts'
@@ -37,11 +38,6 @@ export const auditLimits = {
 } as const
 
 const maxNameLength = 128
-/**
- * This many unchanged intention sources already exceed `wholeBytes`, which makes `fitted` omit all unchanged ones. So any further unchanged
- * sources need not be encoded and redacted.
- */
-const unchangedSources = auditLimits.wholeBytes / 64
 
 export interface AuditWriterOptions {
   /** The store. Its `engine` also returns the sealed records that cannot be decrypted. */
@@ -60,6 +56,8 @@ type Change = Pick<AuditRecord, 'Action' | 'Kind' | 'Name'> & {
   key: string
   before: unknown
   after: unknown
+  /** True if `before` and `after` lack unchanged parts already. */
+  isPartial: boolean
   stored: CommittedChange
 }
 
@@ -132,13 +130,14 @@ export class AuditWriter {
 
   async #changeOf(op: KeyOp, others: readonly KeyOp[]): Promise<Change | undefined> {
     const own = keyInPartition(op.key)
-    const sides = [parsed(await this.#options.store.get(op.key)), op.op === 'put' ? parsed(op) : undefined]
+    const old = await this.#options.store.get(op.key)
+    const sides = [parsed(old), op.op === 'put' ? parsed(op) : undefined]
     const stored = sides[1] ?? sides[0]
     const subject = stored && subjects.find(({ prefix, applies }) => own.startsWith(prefix) && (applies?.(stored) ?? true))
     if (!subject) return undefined
-    const [before, after] = withChangedSources(sides[0], sides[1], unchangedSources).map(each =>
-      each && !subject.isDeleted?.(each) ? valueOf(subject, each) : undefined,
-    )
+    const isLong = old !== undefined && old.value.length > auditLimits.wholeBytes
+    const recorded = isLong ? withChangedPeers(sides[0], sides[1]) : sides
+    const [before, after] = recorded.map(each => (each && !subject.isDeleted?.(each) ? valueOf(subject, each) : undefined))
     if (isSameJson(before, after)) return undefined
     const { kind, group, prefix } = subject
     const id = decodeURIComponent(own.slice(prefix.length))
@@ -152,6 +151,7 @@ export class AuditWriter {
       key: op.key,
       before,
       after,
+      isPartial: recorded[0] !== sides[0],
       stored: { kind, partition: placeOf(op.key)?.partition, before: before && sides[0], after: after && sides[1] },
     }
   }
@@ -173,10 +173,10 @@ export class AuditWriter {
     const used = txn.ops.reduce((sum, op) => sum + (op.op === 'put' ? op.value.length : 0), 0)
     // Use at most half of the remaining transaction size. The other half is for keys and the other fields of the records.
     const room = Math.min(auditLimits.changeBytes, (storeLimits.maxTxnBytes - used) / 2 / changes.length)
-    return changes.map(({ group, key, before, after, stored: _stored, ...change }) => {
+    return changes.map(({ group, key, before, after, isPartial, stored: _stored, ...change }) => {
       this.#sequence = Math.max(this.#sequence + 1, Math.floor(clock.nowMs()))
       const id = `${sortable(Math.max(store.revision, txn.after ?? 0))}-${sortable(this.#sequence)}-${this.#process}`
-      const record = { Time, Server, ...cause, ...change, ...fitted(redacted(before), redacted(after), room) }
+      const record = { Time, Server, ...cause, ...change, ...fitted(redacted(before), redacted(after), room, isPartial) }
       // Changes by peers, timers and services go to separate groups, so that they do not displace the records of operators' changes.
       const by = cause.Actor.From === undefined ? '-automatic' : group === 'config' && actor?.isServiceOwner ? '-of-services' : ''
       const own = keys.audit(`${group}${by}/${id}`)
@@ -202,9 +202,10 @@ export class AuditWriter {
   }
 }
 
-function fitted(before: unknown, after: unknown, room: number): Values {
+function fitted(before: unknown, after: unknown, room: number, isPartial: boolean): Values {
   const bytes = (both: unknown[]) => Buffer.byteLength(JSON.stringify(both))
-  if (bytes([before, after]) <= (before && after ? Math.min(room, auditLimits.wholeBytes) : room)) return { Before: before, After: after }
+  const wholeRoom = before && after ? Math.min(room, auditLimits.wholeBytes) : room
+  if (!isPartial && bytes([before, after]) <= wholeRoom) return { Before: before, After: after }
   const [Before, After] = changedParts(before, after)
   return bytes([Before, After]) <= room ? { Before, After, Omitted: 'unchanged' } : { Omitted: 'all' }
 }
@@ -220,7 +221,7 @@ function valueOf(subject: Subject, stored: Stored): object {
 
 function parsed(entry: { value: Uint8Array } | undefined): Stored | undefined {
   try {
-    return entry && (JSON.parse(Buffer.from(entry.value).toString()) as Stored)
+    return entry && (parseRecord(entry.value) as Stored)
   } catch {
     return {}
   }

@@ -4,9 +4,12 @@
  */
 import { MeshError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
+import { cachedJson } from '../../lib/collections/block-cache.ts'
+import { nextVersion } from '../../lib/collections/json-versions.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { Compare, Op, Store } from '../store/store.ts'
 import { withinLimit } from './conditions.ts'
+import { rememberRecord } from '../store/large-records.ts'
 import type { Tables } from './tables.ts'
 import { WriteGate } from './write-gate.ts'
 
@@ -107,7 +110,15 @@ const encoder = new TextEncoder()
 
 /** Returns the operation that stores a record without `createIndex` and `modifyIndex`, which the store's revisions supply. */
 export function putRecord(key: string, record: object): Op {
-  return { op: 'put', key, value: encoder.encode(bare(record)) }
+  return { op: 'put', key, value: encoder.encode(JSON.stringify(bare(record))) }
+}
+
+/** Like `putRecord`, for a record that may be large and mostly equal to its stored version `before`. */
+export function putNextVersion(key: string, before: object | undefined, record: object): Op {
+  const next = nextVersion(before, bare(record))
+  const value = encoder.encode(cachedJson(next))
+  rememberRecord(value, next)
+  return { op: 'put', key, value }
 }
 
 /** True if storing `next` would change nothing. */
@@ -117,11 +128,10 @@ export function isSameRecord(current: object | undefined, next: object): boolean
 
 const indexes = new Set(['createIndex', 'modifyIndex'])
 
-/** The stored form: without indexes and absent members. */
-function bare(record: object): string {
-  if (!('createIndex' in record) && !('modifyIndex' in record)) return JSON.stringify(record)
+function bare(record: object): object {
+  if (!('createIndex' in record) && !('modifyIndex' in record)) return record
   const { createIndex: _created, modifyIndex: _modified, ...rest } = record as Record<string, unknown>
-  return JSON.stringify(rest)
+  return rest
 }
 
 /** The condition that a record is unchanged since it was read, or, for undefined, that it still does not exist. */

@@ -8,8 +8,9 @@ import { ownPortMark } from '../../mesh/acl/defaults-permissions.ts'
 import { keepClaims, withStandIns } from '../../mesh/sharing/claims.ts'
 import type { ItemEntry, ItemKind } from '../../mesh/sharing/entry-items.ts'
 import type { Suspension } from '../../mesh/sharing/suspension.ts'
+import { listsPeers, withChangedPeers } from '../../mesh/config/changed-peers.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
-import type { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
+import { providersOf, type ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import { keepRestrictions } from '../../mesh/validation/restrictions.ts'
 import type { ShareEntries, ShareEntry } from '../../mesh/sharing/shares.ts'
 import { hostConflict } from '../../mesh/authorization/imports.ts'
@@ -17,10 +18,10 @@ import { isHttpLike, protocolOf } from '../../mesh/config/protocol.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { importsFormat } from './open-store.ts'
-import type { Compare, Store } from '../store/store.ts'
+import type { Compare, Op, Store } from '../store/store.ts'
 import { beginsChain, chainProblem, concernsChains } from './chains.ts'
 import { changeView, type ChangeView, type EntryChange } from './change-view.ts'
-import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './commit.ts'
+import { commit, isSameRecord, putNextVersion, putRecord, unchanged, type Proposal } from './commit.ts'
 import { providersOfEntry } from '../../mesh/edge/edge-tokens.ts'
 import { keys } from './keys.ts'
 import type { Tables } from './tables.ts'
@@ -77,7 +78,7 @@ export class ConfigEntries {
       // A name with a chain is dialled like a service, so it gets a virtual address.
       const claim = beginsChain(next.kind) ? this.#virtualIps.claim('', name) : { compare: [], ops: [] }
       const same = cas === undefined && next === given ? [] : [unchanged(key, current)]
-      return { result: true, ops: [putRecord(key, next), ...claim.ops], compare: [...compare, ...same, ...claim.compare] }
+      return { result: true, ops: [putEntry(key, current, next), ...claim.ops], compare: [...compare, ...same, ...claim.compare] }
     })
   }
 
@@ -96,12 +97,13 @@ export class ConfigEntries {
       const peers = suspensions.map(each => each.peer)
       const entries = compute(view).map(entry => {
         const { kind, name } = entry
+        const stored = view.entry(kind, name)
         // An exported-services entry that has Meta is not deleted with its last export.
         const isEmpty =
           kind === 'service-intentions'
             ? entry.sources.length === 0
             : kind === 'exported-services' && entry.services.length === 0 && !entry.meta
-        return { kind, name, given: entry, entry: isEmpty ? undefined : keepClaims(view.entry(kind, name), this.#checked(entry), peers) }
+        return { kind, name, given: entry, entry: isEmpty ? undefined : keepClaims(stored, this.#checked(entry, stored), peers) }
       })
       return { entries, suspensions }
     })
@@ -111,7 +113,11 @@ export class ConfigEntries {
   /** Stores entries in one transaction, with their claims (marks of the owning Kubernetes resources) as given. Used by the controller. */
   async changeClaimed(compute: (view: ChangeView) => EntryChange[]): Promise<void> {
     await this.#change(false, view => {
-      const entries = compute(view).map(({ kind, name, entry }) => ({ kind, name, entry: entry && this.#checked(entry) }))
+      const entries = compute(view).map(({ kind, name, entry }) => ({
+        kind,
+        name,
+        entry: entry && this.#checked(entry, view.entry(kind, name)),
+      }))
       return { entries, suspensions: [] }
     })
   }
@@ -152,7 +158,7 @@ export class ConfigEntries {
         if (entry ? isSameRecord(before, entry) : before === undefined) return []
         for (const each of this.#checkTogether(kind, name, entry, entries, overridden)) compare.set(each.key, each)
         const key = keys.configEntry(kind, name)
-        ops.push(entry ? putRecord(key, entry) : { op: 'delete', key })
+        ops.push(entry ? putEntry(key, before, entry) : { op: 'delete', key })
         if (entry && beginsChain(kind)) {
           const claim = this.#virtualIps.claim('', name)
           ops.push(...claim.ops)
@@ -171,12 +177,15 @@ export class ConfigEntries {
     return next
   }
 
-  /** Returns the entry in its stored form. Throws if the entry is invalid by itself. */
-  #checked<E extends ConfigEntry>(entry: E): E {
-    const normal = normaliseConfigEntry(entry, this.#tables.partitionName)
-    const problem = checkConfigEntry(normal, this.#tables.partitionName)
+  /** Returns the entry in its stored form. Throws if the entry is invalid by itself. Peers whose part equals that of `stored` are not checked. */
+  #checked<E extends ConfigEntry>(entry: E, stored?: ConfigEntry): E {
+    const { partitionName } = this.#tables
+    const normal = normaliseConfigEntry(entry, partitionName)
+    const [, changed] = withChangedPeers(stored, normal)
+    // The whole entry decides about a problem: the reduced one may be empty, and has its items at other positions.
+    const problem = checkConfigEntry(changed, partitionName) && checkConfigEntry(normal, partitionName)
     if (problem !== undefined) throw new MeshError('invalid', problem)
-    this.#refuseIfMisread(keepRestrictions(undefined, normal))
+    this.#refuseIfMisread(keepRestrictions(undefined, changed))
     return storedForm(normal)
   }
 
@@ -357,6 +366,10 @@ export class ConfigEntries {
   }
 }
 
+function putEntry(key: string, stored: ConfigEntry | undefined, entry: ConfigEntry): Op {
+  return listsPeers(entry) ? putNextVersion(key, stored, entry) : putRecord(key, entry)
+}
+
 function storedForm<E extends ConfigEntry>(normal: E): E {
   return {
     ...normal,
@@ -365,14 +378,8 @@ function storedForm<E extends ConfigEntry>(normal: E): E {
   }
 }
 
-/** The JWT providers that an entry names, without duplicates. */
-function providersOf(entry: ServiceIntentions): string[] {
-  const requirements = [entry.jwt, ...entry.sources.flatMap(source => source.permissions ?? []).map(permission => permission.jwt)]
-  return [...new Set(requirements.flatMap(jwt => jwt?.providers ?? []).map(provider => provider.name))]
-}
-
 function hasPermissions(entry: ServiceIntentions): boolean {
-  return entry.sources.some(source => (source.permissions ?? []).length > 0)
+  return entry.sources.some(source => source.permissions?.length)
 }
 
 function refuseOnBytes(service: string, protocol: string): void {

@@ -3,7 +3,7 @@
  * one peer must not wake the readers for all others. These topics have the same index as the config entries of their kind.
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
-import { withChangedSources } from '../../mesh/config/changed-sources.ts'
+import { withChangedPeers } from '../../mesh/config/changed-peers.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 import type { Topics } from './topics.ts'
 
@@ -22,7 +22,7 @@ export function delegatePeerTopics(topics: Topics): void {
 export function touchPeerTopics(topics: Topics, before: ConfigEntry | undefined, after: ConfigEntry | undefined): void {
   const kind = (before ?? after)?.kind
   if (kind !== 'exported-services' && kind !== 'service-intentions') return
-  const [one, other] = isSameJson(jwtOf(before), jwtOf(after)) ? withChangedSources(before, after) : [before, after]
+  const [one, other] = isSameJson(jwtOf(before), jwtOf(after)) ? withChangedPeers(before, after) : [before, after]
   const [old, now] = [partsByPeer(one), partsByPeer(other)]
   for (const [peer, parts] of now) if (!isSameJson(parts, old.get(peer))) topics.touch(peerTopic(kind, peer))
   for (const peer of old.keys()) if (!now.has(peer)) topics.touch(peerTopic(kind, peer))

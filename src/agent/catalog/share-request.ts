@@ -96,8 +96,9 @@ export function shareNotes({ services, callers, members }: Shared, source: Notes
   const { tables, visible } = source
   const notes: string[] = []
   for (const service of services) {
-    for (const { name, peer, limits, expiresAt: end } of visible.configEntry('service-intentions', service).value?.sources ?? [])
-      if (name === '*' && (end || quotaText(limits)) && callers.some(each => each.peer === peer && each.name !== '*'))
+    const wildcards = visible.configEntry('service-intentions', service).value?.sources.filter(each => each.name === '*') ?? []
+    for (const { peer, limits, expiresAt: end } of wildcards)
+      if ((end || quotaText(limits)) && callers.some(each => each.peer === peer && each.name !== '*'))
         notes.push(`the limits and expiry of *@${peer} at ${service} do not apply to callers with a share of their own`)
     if (isTcp(service, tables) && !hasSourceAddress(service, tables))
       notes.push(

@@ -3,6 +3,8 @@
  * Every read returns its topics (names of the data that it depends on) and the last revision that changed them, so that a blocking query
  * wakes only for relevant changes.
  */
+import { nextVersion } from '../../lib/collections/json-versions.ts'
+import { listsPeers } from '../../mesh/config/changed-peers.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import { protocolOf } from '../../mesh/config/protocol.ts'
 import type { HealthCheck } from '../../mesh/catalog/check.ts'
@@ -26,6 +28,7 @@ import { KvTable } from './kv-table.ts'
 import { ingressInstances } from './ingress-gateways.ts'
 import { withGateways } from './linked-services.ts'
 import { lockDelays } from './lock-delays.ts'
+import { parseRecord, wasRemembered } from '../store/large-records.ts'
 import { delegatePeerTopics, peerTopic, touchPeerTopics } from './peer-topics.ts'
 import { RecordTable } from './record-table.ts'
 import type { CaRoot, Change, ImportedService, KvRecord, SessionLocks } from './records.ts'
@@ -35,8 +38,6 @@ import { partitionsTopic, Topics, type Changed, type Reading, type Subscription 
 
 export type { CaRoot, ImportedService, KvRecord } from './records.ts'
 export type { Changed, Reading } from './topics.ts'
-
-const decoder = new TextDecoder()
 
 interface Subject {
   prefix: string
@@ -594,7 +595,7 @@ export class Tables {
       for (const event of bySubject.get(subject) ?? []) {
         const rest = event.key.slice(subject.prefix.length)
         const path = subject.isWhole ? [] : rest.split('/').map(decodeURIComponent)
-        const value: unknown = event.value === null ? undefined : JSON.parse(decoder.decode(event.value))
+        const value = event.value === null ? undefined : parseRecord(event.value)
         this.#topics.at(event.modRevision)
         subject.apply({ path, value, createIndex: event.createRevision, modifyIndex: event.modRevision }, rest)
       }
@@ -610,8 +611,12 @@ export class Tables {
   }
 
   #applyConfig(change: Change): void {
-    touchPeerTopics(this.#topics, this.#config.get(...change.path).value, change.value as ConfigEntry | undefined)
-    this.#config.apply(change)
+    const before = this.#config.get(...change.path).value
+    const given = change.value as ConfigEntry | undefined
+    // Keep the objects of unchanged peers, also after another server's write, so that what was derived from them stays cached.
+    const value = before && given && listsPeers(given) && !wasRemembered(given) ? nextVersion(before, given) : given
+    touchPeerTopics(this.#topics, before, value)
+    this.#config.apply({ ...change, value })
   }
 
   #applyVirtualIp(change: Change): void {

@@ -1,7 +1,17 @@
 /** Finds the peers to which a service is exported, by its own name or by `*`. The `consul` service is never exported. */
-import type { ExportedServices } from '../../mesh/config/config-entry.ts'
+import { RecentMap } from '../../lib/collections/recent-map.ts'
+import type { ConsumerExports } from '../../mesh/snapshot/consumer-exports.ts'
 import { hasEnded } from '../../mesh/peering/peering.ts'
-import { consumersIn, leadsTo, neverExported, readsRequests } from '../../mesh/routing/exported.ts'
+import {
+  consumersIn,
+  hasConsumer,
+  leadsTo,
+  namesByConsumer,
+  namesExportedTo,
+  neverExported,
+  readsRequests,
+  type NamesByConsumer,
+} from '../../mesh/routing/exported.ts'
 import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
 import { chainNames, namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
 import { distinctNames } from '../catalog/name-owner.ts'
@@ -11,12 +21,25 @@ import { names as resourceNames, type Self } from '../../mesh/snapshot/snapshot.
 
 /** Peerings to which the service is exported, sorted. Consumers without a peering are ignored. */
 export function consumersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
-  return listedConsumers(service, builder, context).filter(peer => isLive(builder.read(context.tables.peering(peer))))
+  return listedConsumers(service, builder, context)
+    .filter(peer => isLive(builder.read(context.tables.peering(peer))))
+    .sort()
 }
 
-/** Peers to which the service is exported, sorted, with or without a peering. */
-export function listedConsumers(service: string, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
-  return consumersIn(builder.read(tables.configEntry('exported-services', tables.partitionName)), service).sort()
+/** Peers to which the service is exported, with or without a peering. */
+function listedConsumers(service: string, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
+  return consumersIn(builder.read(tables.configEntry('exported-services', tables.partitionName)), service)
+}
+
+/** Whether the service is exported to a peer with a live peering, for which `test` holds. */
+export function hasLiveConsumer(
+  service: string,
+  builder: SnapshotBuilder,
+  { tables }: SnapshotContext,
+  test: (peer: string) => unknown = () => true,
+): boolean {
+  const entry = builder.read(tables.configEntry('exported-services', tables.partitionName))
+  return hasConsumer(entry, service, peer => isLive(builder.read(tables.peering(peer))) && test(peer))
 }
 
 /** Names that may be exported: those listed by name, and with `*` every service and every name with a chain. */
@@ -37,18 +60,19 @@ export function exportableNames(builder: SnapshotBuilder, context: SnapshotConte
  * includes peers without a live peering, which the caller must leave out.
  */
 export function callersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
-  const peers = new Set(listedConsumers(service, builder, context))
+  const peers = listedConsumers(service, builder, context)
   const { tables, datacenter } = context
   // Without exports, read no chains, so that changes of chains do not wake this proxy.
   if (!builder.read(tables.configEntry('exported-services', tables.partitionName))) return []
   for (const name of builder.read(namesLeadingTo(tables, service))) {
-    const consumers = isSameName(name, service) ? [] : listedConsumers(name, builder, context)
-    if (consumers.every(peer => peers.has(peer))) continue
+    if (isSameName(name, service)) continue
+    const known = new Set(peers)
+    const others = listedConsumers(name, builder, context).filter(peer => !known.has(peer))
+    if (others.length === 0) continue
     const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain: context.ca.trustDomain }))
-    if (!compiled.ok || !leadsTo(compiled.chain, service)) continue
-    for (const peer of consumers) peers.add(peer)
+    if (compiled.ok && leadsTo(compiled.chain, service)) peers.push(...others)
   }
-  return [...peers].sort()
+  return peers.sort()
 }
 
 /**
@@ -58,7 +82,7 @@ export function callersOf(service: string, builder: SnapshotBuilder, context: Sn
 export function peerRoutesOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string | undefined {
   const { tables, datacenter, ca } = context
   const routes = [...new Set([service, ...builder.read(namesLeadingTo(tables, service))])].sort().flatMap(name => {
-    if (!listedConsumers(name, builder, context).some(peer => isLive(builder.read(tables.peering(peer))))) return []
+    if (!hasLiveConsumer(name, builder, context)) return []
     const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain: ca.trustDomain }))
     if (!compiled.ok) return []
     if (readsRequests(compiled.chain)) return [[name]]
@@ -74,71 +98,49 @@ export function peerRoutesOf(service: string, builder: SnapshotBuilder, context:
  */
 export function sidecarExports(service: string, builder: SnapshotBuilder, context: SnapshotContext): Self['consumerExports'] {
   const { tables } = context
-  const consumers = allConsumers(builder, context)
-  if (consumers.size === 0) return undefined
+  const { peers, partitions } = allConsumers(builder, context)
+  if (peers.size + partitions.size === 0) return undefined
+  const ofPartitions = new Map(Array.from(partitions, ([partition, exported]) => [resourceNames.partitionSource(partition), exported]))
   const { sources } = compileSources(name => builder.read(tables.configEntry('service-intentions', name)), service)
   const own = nameKey(service)
-  const found = [...new Set(sources.map(({ peer = '' }) => peer))].flatMap(key => {
-    const { isPeer, digests } = consumers.get(key) ?? {}
-    if (digests === undefined || digests.has('*') || digests.has(own)) return []
-    if (isPeer && !isLive(builder.read(tables.peering(key)))) return []
-    const via = builder.read(namesLeadingTo(tables, service)).flatMap(name => digests.get(nameKey(name)) ?? [])
+  const found = new Map<string, ConsumerExports>()
+  for (const { peer: key = '' } of sources) {
+    const exported = ofPartitions.get(key) ?? peers.get(key)
+    if (exported === undefined || exported.has(own) || exported.has('*') || found.has(key)) continue
+    if (!ofPartitions.has(key) && !isLive(builder.read(tables.peering(key)))) continue
+    const via = builder
+      .read(namesLeadingTo(tables, service))
+      .map(nameKey)
+      .filter(name => exported.has(name))
     const roots = builder.read(tables.trustBundle(key))?.rootPems.map(pem => versionOf([pem]))
-    return [[key, { names: [...digests.values()], ...(via.length > 0 && { via }), ...(roots && { roots }) }] as const]
-  })
-  return found.length > 0 ? Object.fromEntries(found) : undefined
+    found.set(key, { names: Array.from(exported, digest), ...(via.length > 0 && { via: via.map(digest) }), ...(roots && { roots }) })
+  }
+  return found.size > 0 ? Object.fromEntries(found) : undefined
+}
+
+const digests = new RecentMap<string>()
+
+/** Cached, because the same names are exported to many peers. */
+function digest(name: string): string {
+  return digests.get(name) ?? digests.set(name, versionOf([name])).get(name)!
 }
 
 /** Lists, for a mesh gateway, the names that are exported to each live peer and each partition. */
-export function gatewayExports(
-  livePeers: ReadonlySet<string>,
-  builder: SnapshotBuilder,
-  context: SnapshotContext,
-): Self['consumerExports'] {
-  const found = [...allConsumers(builder, context)]
-    .filter(([key, { isPeer }]) => !isPeer || livePeers.has(key))
-    .map(([key, { digests }]) => [key, { names: [...digests.keys()] }] as const)
+export function gatewayExports(livePeers: readonly string[], builder: SnapshotBuilder, context: SnapshotContext): Self['consumerExports'] {
+  const { peers, partitions } = allConsumers(builder, context)
+  const found: [string, ConsumerExports][] = []
+  for (const peer of livePeers) if (peers.has(peer)) found.push([peer, { names: [...peers.get(peer)!] }])
+  for (const [partition, exported] of partitions) found.push([resourceNames.partitionSource(partition), { names: [...exported] }])
   return found.length > 0 ? Object.fromEntries(found) : undefined
 }
 
 /** Returns the lower-case names exported to the peer, which may include `*`. Changes for other peers do not wake the reader. */
-export function namesExportedTo(peer: string, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
-  return [
-    ...(consumersOfEntry(builder.read(tables.exportsFor(peer)))
-      .get(peer)
-      ?.digests.keys() ?? []),
-  ]
+export function readExportsTo(peer: string, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
+  return [...namesExportedTo(builder.read(tables.exportsFor(peer)), peer)]
 }
 
-interface Consumer {
-  isPeer: boolean
-  /** Digest of each name that is exported to this consumer, by lower-case name. */
-  digests: Map<string, string>
-}
-
-const consumersByEntry = new WeakMap<ExportedServices, Map<string, Consumer>>()
-
-function allConsumers(builder: SnapshotBuilder, { tables }: SnapshotContext): ReadonlyMap<string, Consumer> {
-  return consumersOfEntry(builder.read(tables.configEntry('exported-services', tables.partitionName)))
-}
-
-function consumersOfEntry(entry: ExportedServices | undefined): ReadonlyMap<string, Consumer> {
-  if (entry === undefined) return new Map()
-  if (!consumersByEntry.has(entry)) consumersByEntry.set(entry, indexConsumers(entry))
-  return consumersByEntry.get(entry)!
-}
-
-function indexConsumers({ services }: ExportedServices): Map<string, Consumer> {
-  const index = new Map<string, Consumer>()
-  for (const { name, consumers } of services) {
-    const digest = versionOf([nameKey(name)])
-    for (const { peer, partition = '' } of consumers) {
-      const key = peer || resourceNames.partitionSource(partition)
-      if (!index.has(key)) index.set(key, { isPeer: Boolean(peer), digests: new Map() })
-      index.get(key)!.digests.set(nameKey(name), digest)
-    }
-  }
-  return index
+function allConsumers(builder: SnapshotBuilder, { tables }: SnapshotContext): NamesByConsumer {
+  return namesByConsumer(builder.read(tables.configEntry('exported-services', tables.partitionName)))
 }
 
 /** False for peerings that are being deleted or that the peer has terminated. */

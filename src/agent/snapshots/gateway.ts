@@ -21,7 +21,7 @@ import { passedThrough, readChain } from '../catalog/chains.ts'
 import { distinctNames, nameOwner, unreachableBy } from '../catalog/name-owner.ts'
 import { addChain } from './chains.ts'
 import { allDown, lanEndpoints, subsetEndpoints, targetEndpoints, wanEndpoints } from './endpoints.ts'
-import { exportableNames, gatewayExports, isLive, listedConsumers, namesExportedTo } from './exports.ts'
+import { exportableNames, gatewayExports, hasLiveConsumer, isLive, readExportsTo } from './exports.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addReverse } from './reverse.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
@@ -61,7 +61,7 @@ export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder,
     part => part.read(tables.peerings()).map(each => each.name),
     (peer, group) => addPeer(peer, routes, group, context),
     (livePeers, part) => {
-      const consumerExports = gatewayExports(new Set(livePeers), part, context)
+      const consumerExports = gatewayExports(livePeers, part, context)
       part.add('self', instance.service.id, { ...self, ...(consumerExports && { consumerExports }) })
     },
   )
@@ -168,9 +168,7 @@ function addExported(
   context: SnapshotContext,
 ): ExportedRoute | undefined {
   const { tables, datacenter } = context
-  const consumers = listedConsumers(service, builder, context)
-  const isLivePeer = (peer: string) => isLive(builder.read(tables.peering(peer)))
-  if (!consumers.some(isLivePeer)) return undefined
+  if (!hasLiveConsumer(service, builder, context)) return undefined
   const compiled = builder.read(readChain(tables, { service, datacenter, trustDomain: context.ca.trustDomain }))
   if (!compiled.ok) return undefined
   const { chain } = compiled
@@ -191,7 +189,7 @@ function addExported(
     const endpoints = passedEndpoints(chain, builder, context)
     return endpoints === undefined ? undefined : { service, endpoints, ...requestsOf(chain) }
   }
-  if (!consumers.some(peer => isLivePeer(peer) && builder.read(tables.trustBundle(peer)))) return undefined
+  if (!hasLiveConsumer(service, builder, context, peer => builder.read(tables.trustBundle(peer)))) return undefined
   addRouting()
   return { service, endpoints: names.upstream(service, ''), upstream: service }
 }
@@ -207,7 +205,7 @@ function addPeer(peer: string, routes: ReadonlyMap<string, ExportedRoute>, build
   if (services) addImported(peer, services, builder, context)
   if (!isLivePeer) return false
   builder.part(part => {
-    const exported = namesExportedTo(peer, part, context)
+    const exported = readExportsTo(peer, part, context)
     for (const route of exported.includes('*') ? routes.values() : exported.flatMap(name => routes.get(name) ?? [])) {
       // Without the roots of a peer, a gateway that terminates TLS cannot verify its callers.
       if (route.upstream !== undefined && !services) continue

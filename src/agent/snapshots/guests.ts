@@ -5,7 +5,7 @@
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import { guestTrustDomain } from '../../mesh/names/guest-names.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
-import { namesExportedTo } from './exports.ts'
+import { readExportsTo } from './exports.ts'
 import { hasEnded } from '../../mesh/peering/peering.ts'
 
 /** Returns false, and adds nothing, unless the peering is a guest that has not been deleted. */
@@ -13,7 +13,7 @@ export function addGuest(name: string, builder: SnapshotBuilder, context: Snapsh
   const peering = builder.read(context.tables.peering(name))
   if (!peering?.guest || hasEnded(peering)) return false
   const { cas, callers } = peering.guest
-  builder.add('guest', name, { trustDomain: guestTrustDomain(peering.id), cas, callers, exports: namesExportedTo(name, builder, context) })
+  builder.add('guest', name, { trustDomain: guestTrustDomain(peering.id), cas, callers, exports: readExportsTo(name, builder, context) })
   return true
 }
 

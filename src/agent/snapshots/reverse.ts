@@ -6,7 +6,7 @@ import { splitHostPort } from '../../lib/net/address.ts'
 import { allowsReverse, maxReverseGateways } from '../../mesh/peering/peer-way.ts'
 import { hasEnded, type StoredPeering } from '../../mesh/peering/peering.ts'
 import { addressOf, type Endpoint, type Reverse } from '../../mesh/snapshot/snapshot.ts'
-import { namesExportedTo } from './exports.ts'
+import { readExportsTo } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 /**
@@ -34,7 +34,7 @@ export function addReverse(
 
 /** Settings for the side that opens reverse sessions. A cluster needs them only if it exports something to the peer. */
 function dialling({ name, offer }: StoredPeering, builder: SnapshotBuilder, context: SnapshotContext): Reverse | undefined {
-  if (offer === undefined || namesExportedTo(name, builder, context).length === 0) return undefined
+  if (offer === undefined || readExportsTo(name, builder, context).length === 0) return undefined
   if (!isAllowed(builder, context)) return { role: 'answer', gateways: [], way: 'direct' }
   const gateways = offer.gateways.flatMap(text => splitHostPort(text) ?? [])
   return { role: 'dial', gateways: gateways.map(({ host, port }) => ({ address: host, port })), way: 'direct' }

@@ -49,6 +49,11 @@ export class CalledPeers {
     for (const { kind, value } of resources) if ((kind === 'upstream' || kind === 'imported') && value?.peer) this.#peers.add(value.peer)
   }
 
+  /** True if these changes remove the roots of a called peer. Only a full rebuild adds them again. */
+  areDroppedBy(changes: readonly Resource[]): boolean {
+    return changes.some(({ kind, name, value }) => kind === 'roots' && value === null && this.#peers.has(name))
+  }
+
   addRoots(builder: SnapshotBuilder, context: SnapshotContext): void {
     for (const peer of this.#peers) if (!builder.get('roots', peer) && !rootsOfLivePeer(peer, builder, context)) this.#peers.delete(peer)
   }

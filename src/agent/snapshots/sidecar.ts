@@ -9,7 +9,8 @@ import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { clientOnlyId } from '../../mesh/catalog/client-only.ts'
 import { Node } from '../../mesh/catalog/node.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
-import { compileSources, providersAsked } from '../../mesh/authorization/intention-sources.ts'
+import { providersOf } from '../../mesh/config/intention-entry.ts'
+import { compileSources } from '../../mesh/authorization/intention-sources.ts'
 import { providerResource } from '../../mesh/config/jwt-provider.ts'
 import { limitOfPeer } from '../../mesh/config/quotas.ts'
 import { numberOf, type ExposePath } from '../../mesh/config/proxy-settings.ts'
@@ -49,7 +50,7 @@ export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder,
   builder.part(part => {
     const intentions = intentionsOf(service, part, context)
     part.add('intentions', service, intentions)
-    addProviders(providersAsked(intentions), part, context)
+    addProviders(providersOf(intentions), part, context)
   })
   addUpstreams(instance, builder, context)
 }
@@ -114,7 +115,7 @@ function sidecarSelf(
   const inboundPartitions = builder.read(callingPartitions(tables, service, clusterOf(context)))
   const gatewayRestarts = inboundPeers.length + inboundPartitions.length === 0 ? [] : builder.read(tables.gatewayRestarts())
   const mesh = builder.read(tables.configEntry('mesh', 'mesh'))
-  const peerLimits = [...new Set(inboundPeers.flatMap(peer => limitOfPeer(mesh?.peerLimits, peer) ?? []))]
+  const peerLimits = mesh?.peerLimits ? [...new Set(inboundPeers.flatMap(peer => limitOfPeer(mesh.peerLimits, peer) ?? []))] : []
   const localRequestTimeoutMs = timeout('local_request_timeout_ms', defaults?.localRequestTimeoutMs)
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
   const expose = firstPaths(proxy.expose.paths, permittedPaths(defaults, proxy.localServicePort), global?.expose.paths)

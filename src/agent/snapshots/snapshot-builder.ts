@@ -5,6 +5,8 @@
  */
 import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
+import { cachedJson } from '../../lib/collections/block-cache.ts'
+import { commonEnds } from '../../lib/collections/json-versions.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
 import type { Resource, ResourceKind, ResourceValue } from '../../mesh/snapshot/snapshot.ts'
@@ -96,7 +98,9 @@ interface Part {
  */
 interface Family {
   build: (key: string, builder: SnapshotBuilder) => boolean | void
-  groups: Map<string, { result: boolean | void; parts: Part[] }>
+  groups: Map<string, Part[]>
+  /** The keys for which `build` has returned true. */
+  accepted: Set<string>
   summary?: Part
 }
 
@@ -142,7 +146,7 @@ export class SnapshotBuilder extends ReadSet {
 
   /** Builds a part for each subscribed name. `amend` uses `build` for the names that are added later. */
   namedParts(names: Iterable<string>, build: (name: string, builder: SnapshotBuilder) => void): void {
-    this.#names = { build: (name, group) => group.part(part => build(name, part)), groups: new Map() }
+    this.#names = { build: (name, group) => group.part(part => build(name, part)), groups: new Map(), accepted: new Set() }
     for (const name of names) this.#addGroup(this.#names, name)
   }
 
@@ -156,11 +160,14 @@ export class SnapshotBuilder extends ReadSet {
     build: (key: string, builder: SnapshotBuilder) => boolean,
     summarize: (keys: string[], builder: SnapshotBuilder) => void,
   ): void {
-    const family: Family = { build, groups: new Map() }
+    const family: Family = { build, groups: new Map(), accepted: new Set() }
     const listed = this.#include({ ...buildPart(list), listOf: family })
     const keys = () => listed.result as readonly string[]
     for (const key of keys()) this.#addGroup(family, key)
-    const accepted = () => keys().filter(key => family.groups.get(key)!.result)
+    const accepted = () => {
+      const { size } = family.accepted
+      return size === keys().length ? keys().slice() : size === 0 ? [] : keys().filter(key => family.accepted.has(key))
+    }
     family.summary = this.#include({ ...buildPart(part => summarize(accepted(), part)), isSummary: true })
   }
 
@@ -173,7 +180,8 @@ export class SnapshotBuilder extends ReadSet {
     const { value: resources, topics, index } = builder.reading([...builder.#resources.values()].filter(each => !inParts.has(each)))
     if (resources.length + topics.length > 0) parts.unshift({ result, resources, topics, index })
     for (const part of parts) this.#include(Object.assign(part, { owner: { family, key } }))
-    family.groups.set(key, { result, parts })
+    family.groups.set(key, parts)
+    if (result) family.accepted.add(key)
     return parts
   }
 
@@ -217,7 +225,7 @@ export class SnapshotBuilder extends ReadSet {
       } else if (listOf) {
         const [before, next] = [part.result, buildPart(part.build!)]
         this.#update(part, next, amendment)
-        if (!isSameJson(before, next.result)) regroupings.set(listOf, regroupingTo(next.result as string[], listOf))
+        if (!isSameJson(before, next.result)) regroupings.set(listOf, regroupingBetween(before as string[], next.result as string[]))
       } else if (part.isSummary) summaries.add(part)
       else if (!this.#rebuild(part, amendment)) return undefined
     }
@@ -226,9 +234,7 @@ export class SnapshotBuilder extends ReadSet {
       if (family.summary) summaries.add(family.summary)
     }
     for (const part of summaries) if (!this.#rebuild(part, amendment)) return undefined
-    // Removing roots needs a full rebuild, because the roots of a peer that the proxy has called must stay after its upstreams are gone
-    // (`CalledPeers` in roots.ts).
-    return amendment.resources.some(({ kind, value }) => kind === 'roots' && value === null) ? undefined : amendment
+    return amendment
   }
 
   /** Returns false, and changes nothing, if the part now has another result or other names of resources. */
@@ -240,8 +246,8 @@ export class SnapshotBuilder extends ReadSet {
   }
 
   #regroup(family: Family, { drop, add }: Regrouping, amendment: Amendment): void {
-    const lost = this.#remove([...drop].flatMap(key => family.groups.get(key)?.parts ?? []))
-    for (const key of drop) family.groups.delete(key)
+    const lost = this.#remove([...drop].flatMap(key => family.groups.get(key) ?? []))
+    for (const key of drop) for (const keys of [family.groups, family.accepted]) keys.delete(key)
     const added = [...add].flatMap(key => this.#addGroup(family, key))
     for (const { kind, name } of [...lost, ...added.flatMap(part => part.resources)])
       amendment.resources.push(this.get(kind, name) ?? { kind, name, version: '', value: null })
@@ -288,9 +294,10 @@ function hasSameResources({ resources: before }: Part, { resources: after }: Par
   return before.length === after.length && before.every(({ kind, name }, i) => kind === after[i]!.kind && name === after[i]!.name)
 }
 
-function regroupingTo(keys: readonly string[], { groups }: Family): Regrouping {
-  const wanted = new Set(keys)
-  return { drop: new Set([...groups.keys()].filter(key => !wanted.has(key))), add: new Set(keys.filter(key => !groups.has(key))) }
+function regroupingBetween(before: readonly string[], after: readonly string[]): Regrouping {
+  const [head, tail] = commonEnds(before, after)
+  const [old, next] = [before, after].map(keys => new Set(keys.slice(head, keys.length - tail))) as [Set<string>, Set<string>]
+  return { drop: new Set([...old].filter(key => !next.has(key))), add: new Set([...next].filter(key => !old.has(key))) }
 }
 
 /** Reused values are the same objects (endpoints.ts), so they are not hashed again. */
@@ -303,7 +310,7 @@ export function versionOf(value: object): string {
 function digestOf(value: object): { version: string; length: number } {
   let digest = digests.get(value)
   if (digest === undefined) {
-    const text = JSON.stringify(value)
+    const text = 'sources' in value ? cachedJson(value) : JSON.stringify(value)
     digests.set(value, (digest = { version: hash('sha256', text, 'base64url').slice(0, 22), length: text.length }))
   }
   return digest

@@ -154,7 +154,7 @@ export class Snapshots {
     const amend = (changed: ReadonlySet<string>, change?: NameChange) => {
       const isCurrent = last!.found && view?.() === seen?.view && trustDomain === context.ca.trustDomain
       const amended = isCurrent ? builder.amend(changed, change) : undefined
-      if (!amended) return undefined
+      if (!amended || called.areDroppedBy(amended.resources)) return undefined
       called.note(amended.resources)
       const self = builder.get('self', proxyId)
       // Any rebuilt part may find a missing ACL rule. The `self` resource lists those rules, so include it.

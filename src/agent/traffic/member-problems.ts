@@ -6,7 +6,7 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { memberNamesOf, membersOf } from '../../mesh/sharing/share-members.ts'
 import { grantsAccess } from '../../mesh/sharing/shares.ts'
-import { consumersIn } from '../../mesh/routing/exported.ts'
+import { consumersIn, isExportedToPeer } from '../../mesh/routing/exported.ts'
 import { memberMeta } from '../../mesh/names/service-name.ts'
 import { entriesTo } from '../catalog/intention-entries.ts'
 import type { Tables } from '../catalog/tables.ts'
@@ -24,7 +24,7 @@ export function* memberProblems(tables: Tables, by: Authorizer): Generator<Found
 
 function* ofService(tables: Tables, by: Authorizer, service: string, members: string[]): Generator<Pick<Found, 'text' | 'advice'>> {
   const exports = tables.configEntry('exported-services', tables.partitionName).value
-  const sharedWith = (peer: string) => members.filter(each => consumersIn(exports, each).includes(peer))
+  const sharedWith = (peer: string) => members.filter(each => isExportedToPeer(exports, each, peer))
   const peers = consumersIn(exports, service).filter(peer => sharedWith(peer).length > 0)
   if (peers.length === 0) return
   const instances = tables.connectInstances(service).value.map(each => ({ node: each.node.node, names: memberNamesOf(each.service.meta) }))

@@ -1,5 +1,12 @@
 /** Compares and derives the versions of a map that is replaced instead of modified. */
 
+const origins = new WeakMap<object, { before: WeakRef<object>; keys: ReadonlySet<string> }>()
+
+/** Records that `after` is a copy of `before` that may differ only in these keys, so that `changedKeys` need not compare the others. */
+export function noteOrigin<T>(after: ReadonlyMap<string, T>, before: ReadonlyMap<string, T>, keys: ReadonlySet<string>): void {
+  origins.set(after, { before: new WeakRef(before), keys })
+}
+
 /** The keys that were added, removed or changed. */
 export function changedKeys<T>(
   before: ReadonlyMap<string, T> | undefined,
@@ -8,12 +15,16 @@ export function changedKeys<T>(
 ): string[] {
   if (before === after) return []
   if (before === undefined) return [...after.keys()]
+  const differs = (former: T | undefined, value: T | undefined) =>
+    former !== value && (former === undefined || value === undefined || !isSame(former, value))
+  const origin = origins.get(after)
+  if (origin?.before.deref() === before) return [...origin.keys].filter(key => differs(before.get(key), after.get(key)))
   const changed: string[] = []
   let kept = 0
   after.forEach((value, key) => {
     const former = before.get(key)
     if (former !== undefined) kept += 1
-    if (former !== value && (former === undefined || !isSame(former, value))) changed.push(key)
+    if (differs(former, value)) changed.push(key)
   })
   if (kept < before.size) for (const key of before.keys()) if (!after.has(key)) changed.push(key)
   return changed

@@ -8,7 +8,7 @@ export function isSameJson(a: unknown, b: unknown, ignored: ReadonlySet<string> 
   if (a === b) return true
   if (typeof a !== 'object' || typeof b !== 'object' || a === null || b === null) return false
   if (Array.isArray(a) || Array.isArray(b)) {
-    return Array.isArray(a) && Array.isArray(b) && a.length === b.length && a.every((each, at) => isSameJson(each, b[at]))
+    return Array.isArray(a) && Array.isArray(b) && a.length === b.length && commonHead(a, b) === a.length
   }
   const [one, other] = [a as Record<string, unknown>, b as Record<string, unknown>]
   let members = 0
@@ -22,17 +22,12 @@ export function isSameJson(a: unknown, b: unknown, ignored: ReadonlySet<string> 
   return members === 0
 }
 
-/**
- * Returns both lists without their common prefix and suffix, compared as JSON. As in a diff, `context` common items stay on either side. A
- * small change of a long list then costs one comparison for each unchanged item.
- */
-export function withoutCommonEnds<T>(before: readonly T[], after: readonly T[], context = 0): [T[], T[]] {
-  const shorter = Math.min(before.length, after.length)
-  let [head, tail] = [0, 0]
-  while (head < shorter && isSameJson(before[head], after[head])) head += 1
-  while (head + tail < shorter && isSameJson(before.at(-1 - tail), after.at(-1 - tail))) tail += 1
-  const middle = (list: readonly T[]) => list.slice(Math.max(0, head - context), list.length - Math.max(0, tail - context))
-  return [middle(before), middle(after)]
+/** The number of equal items at the start of both lists. */
+export function commonHead(a: readonly unknown[], b: readonly unknown[]): number {
+  const shorter = Math.min(a.length, b.length)
+  let head = 0
+  while (head < shorter && (a[head] === b[head] || isSameJson(a[head], b[head]))) head += 1
+  return head
 }
 
 const none: ReadonlySet<string> = new Set()

@@ -2,13 +2,15 @@
  * Collects the intention sources that apply to one service, from its service-intentions entry and the `*` entry, by descending precedence.
  * The result is sent to sidecars, and used by tests of intentions.
  */
-import type { Permission, ServiceIntentions } from '../config/intention-entry.ts'
+import { BlockCache } from '../../lib/collections/block-cache.ts'
+import type { IntentionSource, Permission, ServiceIntentions } from '../config/intention-entry.ts'
 import { precedenceOf } from '../config/intention.ts'
 import { hasExpired, type ExpiredSource } from '../sharing/shares.ts'
 import { names, type Intentions } from '../snapshot/snapshot.ts'
 import { plainHeaderMatch } from '../match/header-match.ts'
 
 type Source = Intentions['sources'][number]
+type EntrySettings = Pick<ServiceIntentions, 'name' | 'jwt'> & { isAudited: boolean }
 
 /** Key in an entry's Meta that enables audit mode: denied requests are counted, logged and allowed. */
 export const auditMeta = 'isthmus-audit'
@@ -18,24 +20,26 @@ export function auditNote(service: string): string {
   return `the intentions of ${service} are in audit mode: every caller that they deny gets through, even where the default is to deny, and unlisted callers are authorized as usual`
 }
 
-export function compileSources(entryOf: (name: string) => ServiceIntentions | undefined, service: string): Intentions {
-  const sources = [service, '*'].flatMap(name => {
-    const entry = entryOf(name)
-    return entry === undefined ? [] : sourcesOf(entry)
-  })
-  return { sources: sources.sort((a, b) => b.precedence - a.precedence) }
-}
-
 /** An entry is replaced and never modified, so it is compiled once for all sidecars. */
-const sourcesByEntry = new WeakMap<ServiceIntentions, readonly Source[]>()
+const compiled = new WeakMap<ServiceIntentions, { wildcard: ServiceIntentions | undefined; intentions: Intentions }>()
+const blocks = new BlockCache((sources: IntentionSource[], entry: EntrySettings) => sources.map(each => sourceOf(each, entry)))
 
-function sourcesOf(entry: ServiceIntentions): readonly Source[] {
-  const sources = sourcesByEntry.get(entry) ?? entry.sources.map(source => sourceOf(source, entry))
-  sourcesByEntry.set(entry, sources)
-  return sources
+/** The caller must not modify the result. */
+export function compileSources(entryOf: (name: string) => ServiceIntentions | undefined, service: string): Intentions {
+  const [own, wildcard] = [entryOf(service), entryOf('*')]
+  const known = own && compiled.get(own)
+  if (known && known.wildcard === wildcard) return known.intentions
+  const sources = ([] as Source[]).concat(...blocksOf(own), ...blocksOf(wildcard))
+  const intentions = { sources: sources.sort((a, b) => b.precedence - a.precedence) }
+  if (own) compiled.set(own, { wildcard, intentions })
+  return intentions
 }
 
-function sourceOf({ partition, beforeExpiry: _stored, ...source }: ExpiredSource, entry: ServiceIntentions): Source {
+function blocksOf(entry: ServiceIntentions | undefined): Source[][] {
+  return entry ? blocks.of(entry.sources, { name: entry.name, jwt: entry.jwt, isAudited: entry.meta?.[auditMeta] === 'true' }) : []
+}
+
+function sourceOf({ partition, beforeExpiry: _stored, ...source }: ExpiredSource, entry: EntrySettings): Source {
   return {
     ...source,
     ...(partition && { peer: names.partitionSource(partition) }),
@@ -44,17 +48,11 @@ function sourceOf({ partition, beforeExpiry: _stored, ...source }: ExpiredSource
     precedence: precedenceOf(source.name, entry.name),
     ...(entry.jwt === undefined ? {} : { jwt: entry.jwt }),
     // An expired source denies even in audit mode.
-    ...(entry.meta?.[auditMeta] === 'true' && !hasExpired(source) ? { audit: true } : {}),
+    ...(entry.isAudited && !hasExpired(source) ? { audit: true } : {}),
   }
 }
 
 function withPlainHeaders(permission: Permission): Permission {
   const { http } = permission
   return http?.header ? { ...permission, http: { ...http, header: http.header.map(plainHeaderMatch) } } : permission
-}
-
-/** Names of the JWT providers that the intentions refer to, without duplicates. */
-export function providersAsked({ sources }: Intentions): Set<string> {
-  const requirements = sources.flatMap(({ jwt, permissions = [] }) => [jwt, ...permissions.map(permission => permission.jwt)])
-  return new Set(requirements.flatMap(each => each?.providers.map(provider => provider.name) ?? []))
 }

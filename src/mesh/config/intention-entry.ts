@@ -1,5 +1,6 @@
 /** Config entries of kind service-intentions: which services may call a service, and with which requests. */
 import * as z from 'zod'
+import { BlockCache } from '../../lib/collections/block-cache.ts'
 import { indexes, PermissionHeader } from './entry-members.ts'
 import { Quota } from './quotas.ts'
 
@@ -70,3 +71,19 @@ export const ServiceIntentions = z.object({
   ...indexes,
 })
 export type ServiceIntentions = z.infer<typeof ServiceIntentions>
+
+interface Requiring {
+  jwt?: JwtRequirement | undefined
+  permissions?: Permission[] | undefined
+}
+
+const namedProviders = ({ jwt, permissions = [] }: Requiring): string[] => [
+  ...(jwt?.providers.map(each => each.name) ?? []),
+  ...permissions.flatMap(namedProviders),
+]
+const providersOfBlocks = new BlockCache((sources: Requiring[]) => sources.flatMap(namedProviders))
+
+/** Names of the JWT providers that an entry, or the intentions in a snapshot, refer to. There are no duplicates. */
+export function providersOf({ jwt, sources }: { jwt?: JwtRequirement | undefined; sources: readonly Requiring[] }): string[] {
+  return [...new Set([...namedProviders({ jwt }), ...providersOfBlocks.of(sources).flat()])]
+}

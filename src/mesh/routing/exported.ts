@@ -5,7 +5,7 @@
 import { isHttpLike } from '../config/protocol.ts'
 import type { ExportedServices } from '../config/config-entry.ts'
 import { NameIndex } from '../names/name-index.ts'
-import { isSameName } from '../names/service-name.ts'
+import { isSameName, nameKey } from '../names/service-name.ts'
 import type { ChainNode, ChainTarget, DiscoveryChain } from './discovery-chain.ts'
 import { otherPartition } from '../names/partition-name.ts'
 import type { Route } from '../config/routing-entry.ts'
@@ -22,6 +22,48 @@ export function consumersIn(entry: ExportedServices | undefined, service: string
     for (const { peer } of row.consumers) if (peer) peers.add(peer)
   }
   return [...peers]
+}
+
+/** Like `consumersIn(entry, service).some(test)`, without listing them all. */
+export function hasConsumer(entry: ExportedServices | undefined, service: string, test: (peer: string) => unknown): boolean {
+  if (entry === undefined || isSameName(service, neverExported)) return false
+  return rowsByName.find(entry.services, service, '*').some(row => row.consumers.some(({ peer }) => peer && test(peer)))
+}
+
+export function isExportedToPeer(entry: ExportedServices | undefined, service: string, peer: string): boolean {
+  const exported = namesExportedTo(entry, peer)
+  return !isSameName(service, neverExported) && (exported.has('*') || exported.has(nameKey(service)))
+}
+
+/** The lower-case names that are exported to a peer, which may include `*`. */
+export function namesExportedTo(entry: ExportedServices | undefined, peer: string): ReadonlySet<string> {
+  return namesByConsumer(entry).peers.get(peer) ?? new Set()
+}
+
+/** The lower-case names that are exported to each peer and to each partition. */
+export type NamesByConsumer = Record<'peers' | 'partitions', ReadonlyMap<string, ReadonlySet<string>>>
+
+const consumersByEntry = new WeakMap<ExportedServices, NamesByConsumer>()
+
+export function namesByConsumer(entry: ExportedServices | undefined): NamesByConsumer {
+  if (entry === undefined) return indexConsumers([])
+  if (!consumersByEntry.has(entry)) consumersByEntry.set(entry, indexConsumers(entry.services))
+  return consumersByEntry.get(entry)!
+}
+
+function indexConsumers(rows: ExportedServices['services']): NamesByConsumer {
+  const [peers, partitions] = [new Map<string, Set<string>>(), new Map<string, Set<string>>()]
+  for (const row of rows) {
+    const name = nameKey(row.name)
+    // The consumers that have only this name have one set in common, which is copied before a name is added.
+    const single = new Set([name])
+    row.consumers.forEach(({ peer, partition = '' }) => {
+      const index = peer ? peers : partitions
+      const known = index.get(peer || partition)
+      index.set(peer || partition, known ? (known.size === 1 ? new Set(known) : known).add(name) : single)
+    })
+  }
+  return { peers, partitions }
 }
 
 /** Partitions that a service is exported to, by name or by `*`. They need not exist. */

@@ -8,7 +8,7 @@ import { isEarly } from '../../lib/time/expiry.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { hostHeaderMeta } from '../match/host-rewrite.ts'
-import { consumersIn, neverExported } from '../routing/exported.ts'
+import { isExportedToPeer, neverExported } from '../routing/exported.ts'
 import { isSameName } from '../names/service-name.ts'
 import { isOfCommand, kubectlName, resourcesOfItem, withCommandsNeed } from './claims.ts'
 import { ExportedServices, type ServiceDefaults } from '../config/config-entry.ts'
@@ -104,7 +104,7 @@ function withHostHeader(entries: ShareEntries, service: string, { hostHeader }: 
 
 /** The members of a service that are exported to the peer. */
 export function sharedMembers(entries: Pick<ShareEntries, 'exports' | 'resolver'>, service: string, peer: string): string[] {
-  return membersOf(entries, service).filter(each => consumersIn(entries.exports, each).includes(peer))
+  return membersOf(entries, service).filter(each => isExportedToPeer(entries.exports, each, peer))
 }
 
 /**

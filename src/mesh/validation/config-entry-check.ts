@@ -4,7 +4,7 @@
  */
 import { multiError } from '../../lib/errors.ts'
 import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'
-import type { Permission, ServiceIntentions } from '../config/intention-entry.ts'
+import type { IntentionSource, Permission, ServiceIntentions } from '../config/intention-entry.ts'
 import { headerProblem, metaLimits, metaProblems, methodsProblem, pathProblem, several } from '../config/entry-problems.ts'
 import { checkGatewayEntry } from './gateway-entry-check.ts'
 import { checkImportedServices, normaliseImports } from '../config/imported-services.ts'
@@ -56,18 +56,24 @@ export function normaliseConfigEntry(given: ConfigEntry, partition = defaultPart
   if (entry.kind === 'jwt-provider') return { ...entry, clockSkewSeconds: entry.clockSkewSeconds || defaultClockSkewSeconds }
   if (entry.kind === 'imported-services') return normaliseImports(entry)
   if (entry.kind !== 'service-intentions') return entry
-  const sources = entry.sources.map(source => ({
-    ...source,
-    type: source.type || 'consul',
-    precedence: precedenceOf(source.name, entry.name),
-    permissions: source.permissions?.map(upperCased),
-  }))
+  const sources = entry.sources.map(source => normalSource(source, entry.name))
   return { ...entry, sources: sources.sort((a, b) => b.precedence - a.precedence) }
 }
 
 /** The name under which an entry is stored. A mesh entry has none. */
 export function configEntryName(entry: ConfigEntry): string {
   return entry.kind === 'mesh' ? 'mesh' : entry.name
+}
+
+/** Returns a source that is normal already as it is, so that later steps recognize it as unchanged. */
+function normalSource(source: IntentionSource, destination: string): IntentionSource {
+  const precedence = precedenceOf(source.name, destination)
+  if (source.type && source.precedence === precedence && !source.permissions?.some(hasLowerCaseMethod)) return source
+  return { ...source, type: source.type || 'consul', precedence, permissions: source.permissions?.map(upperCased) }
+}
+
+function hasLowerCaseMethod({ http }: Permission): boolean {
+  return http?.methods?.some(method => method !== method.toUpperCase()) === true
 }
 
 function upperCased(permission: Permission): Permission {
@@ -280,7 +286,7 @@ function checkIntentions(entry: ServiceIntentions): string | undefined {
 }
 
 /** Returns the problem of an intention source, as text to append to `Sources[i]`. */
-function checkSource(source: ServiceIntentions['sources'][number], toAll: boolean): string | undefined {
+function checkSource(source: IntentionSource, toAll: boolean): string | undefined {
   const { name, peer, action = '', permissions = [] } = source
   if (name === '') return '.Name is required'
   if (isPartialWildcard(name)) return `.Name: ${partialWildcard}`

@@ -6,7 +6,7 @@
  */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { EntrySet } from './entry-set.ts'
-import { consumersIn } from '../routing/exported.ts'
+import { isExportedToPeer } from '../routing/exported.ts'
 import { nameKey } from '../names/service-name.ts'
 import { configEntryName } from './config-entry-check.ts'
 import type { ConfigEntry, ExportedServices } from '../config/config-entry.ts'
@@ -79,9 +79,7 @@ export function renewalNotes(stored: ConfigEntry | undefined, next: ConfigEntry,
   if (next.kind !== 'service-intentions' || next.name === '*') return []
   const expired = new Set(sourcesOf(stored).filter(hasExpired).map(callerOf))
   return next.sources
-    .filter(
-      each => each.peer && grantsAccess(each) && expired.has(callerOf(each)) && !consumersIn(exports(), next.name).includes(each.peer),
-    )
+    .filter(each => each.peer && grantsAccess(each) && expired.has(callerOf(each)) && !isExportedToPeer(exports(), next.name, each.peer))
     .slice(0, maxNotes)
     .map(each => {
       const command = `isthmus share ${shellWord(next.name)} --with ${shellWord(callerOf(each))}`

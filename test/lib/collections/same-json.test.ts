@@ -2,7 +2,7 @@
 import * as fc from 'fast-check'
 import { isDeepStrictEqual } from 'node:util'
 import t from 'tap'
-import { isSameJson, withoutCommonEnds } from '../../../src/lib/collections/same-json.ts'
+import { isSameJson } from '../../../src/lib/collections/same-json.ts'
 
 /** Few names and values, so that many pairs are equal or nearly so. */
 const { value } = fc.letrec(tie => ({
@@ -35,25 +35,4 @@ t.test('ignored members are those of the outermost value', t => {
   t.equal(isSameJson({ a: { at: 1 } }, { a: { at: 2 } }, ignored), false)
   t.equal(isSameJson({ a: 1, at: 1 }, { a: 2, at: 1 }, ignored), false)
   t.end()
-})
-
-t.test('withoutCommonEnds leaves what lies between the equal ends of two lists', async t => {
-  t.strictSame(withoutCommonEnds([1, 2, 3, 4], [1, 5, 4]), [[2, 3], [5]], 'a change in the middle')
-  t.strictSame(withoutCommonEnds([{ a: 1 }], [{ a: 1 }, { a: 1 }]), [[], [{ a: 1 }]], 'an item counts for one end only')
-  t.strictSame(
-    withoutCommonEnds([1, 2], [2, 1]),
-    [
-      [1, 2],
-      [2, 1],
-    ],
-    'another order',
-  )
-  t.strictSame(
-    withoutCommonEnds([1, 2, 3, 4], [1, 2, 0, 3, 4], 1),
-    [
-      [2, 3],
-      [2, 0, 3],
-    ],
-    'with context',
-  )
 })

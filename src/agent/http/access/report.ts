@@ -6,7 +6,7 @@
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
-import { withChangedSources } from '../../../mesh/config/changed-sources.ts'
+import { withChangedPeers } from '../../../mesh/config/changed-peers.ts'
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
 import { envoyRevocationNote } from '../../../mesh/config/envoy-limits.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
@@ -24,6 +24,7 @@ import {
   type OpenAccess,
 } from '../../../mesh/validation/open-access.ts'
 import { partitionOf } from '../../../mesh/names/partition-name.ts'
+import { namesExportedTo } from '../../../mesh/routing/exported.ts'
 import type { StoredPeering } from '../../../mesh/peering/peering.ts'
 import { shortened, type AccessReport } from '../../../wire/access-report.ts'
 import { currentActor, type CommittedChange } from '../../audit/actor.ts'
@@ -60,8 +61,10 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
       ?.changes?.splice(0)
       .filter(each => partitionOf(each.partition) === call.partition) ?? []
   const of = <T>(...kinds: string[]) => changes.filter(each => kinds.includes(each.kind)) as (CommittedChange & { before?: T; after?: T })[]
-  const intentions = of<ServiceIntentions>('service-intentions')
-  const exports = of<ExportedServices>('exported-services')
+  const ofChangedPeers = <T>(kind: string) =>
+    of<T>(kind).map(each => withChangedPeers<T | undefined, T | undefined>(each.before, each.after))
+  const intentions = ofChangedPeers<ServiceIntentions>('service-intentions')
+  const exports = ofChangedPeers<ExportedServices>('exported-services')
   const imports = of<ImportedServices>('imported-services')
   const peers = of<StoredPeering>('peering').flatMap(({ before, after }) => (before && !after ? before.name : []))
   const tokens = of<AclToken>('token', 'login').flatMap(({ before, after }) => (before ? { before, after } : []))
@@ -72,26 +75,22 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const { agent, unfiltered: tables } = call
   const by = viewerOf(call)
   const [all, visible] = [managementAuthorizer, by].map(each => accessRules(tables, agent.acl, each)) as [AccessRules, AccessRules]
-  const narrowed = intentions.map(each =>
-    withChangedSources<ServiceIntentions | undefined, ServiceIntentions | undefined>(each.before, each.after),
-  )
-  const [before, after] = [rulesOf(narrowed.map(([old]) => old)), rulesOf(narrowed.map(([, next]) => next))]
-  const [exportedBefore, exportedAfter] = (['before', 'after'] as const).map(side => exports.flatMap(each => exportsOf(each[side])))
-  const stillExported = new Set(exportedAfter!.map(({ service, to }) => `${service} ${originKey(to)}`))
-  const unexported = exportedBefore!.filter(({ service, to }) => !stillExported.has(`${service} ${originKey(to)}`))
-  const wasExported = new Set(exportedBefore!.map(({ service, to }) => `${service} ${originKey(to)}`))
-  const reexported = exportedAfter!.filter(({ service, to }) => to.peer && !wasExported.has(`${service} ${originKey(to)}`))
-  const ofDeleted = exportsOf(tables.configEntry('exported-services', call.partition).value).filter(({ to }) =>
-    peers.includes(to.peer ?? ''),
-  )
+  const [before, after] = [rulesOf(intentions.map(([old]) => old)), rulesOf(intentions.map(([, next]) => next))]
+  const [exportedBefore, exportedAfter] = [exports.flatMap(([old]) => exportsOf(old)), exports.flatMap(([, next]) => exportsOf(next))]
+  const stillExported = new Set(exportedAfter.map(({ service, to }) => `${service} ${originKey(to)}`))
+  const unexported = exportedBefore.filter(({ service, to }) => !stillExported.has(`${service} ${originKey(to)}`))
+  const wasExported = new Set(exportedBefore.map(({ service, to }) => `${service} ${originKey(to)}`))
+  const reexported = exportedAfter.filter(({ service, to }) => to.peer && !wasExported.has(`${service} ${originKey(to)}`))
+  const ofDeleted = peers.flatMap(peer => [...namesExportedTo(tables.configEntry('exported-services', call.partition).value, peer)])
   const changed = [...changedRules(before, after), ...changedRules(after, before)]
   const revoked = revokedRules(before, after)
 
   const consent = new ImportChange(imports, tables.configEntries('imported-services').value)
   const services = [
     ...consent.callers,
-    ...intentions.map(each => (each.before ?? each.after)!.name),
-    ...[...unexported, ...ofDeleted].map(each => each.service),
+    ...intentions.map(([old, next]) => (old ?? next)!.name),
+    ...unexported.map(each => each.service),
+    ...ofDeleted,
   ]
   const meshGateways = exports.length + peers.length > 0 || changed.some(each => !isLocal(each.source))
   const concerned = {

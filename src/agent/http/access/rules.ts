@@ -2,7 +2,7 @@
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { isLocal, type AccessRules, type Origin } from '../../../mesh/validation/open-access.ts'
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
-import { consumersIn, partitionConsumersIn } from '../../../mesh/routing/exported.ts'
+import { isExportedToPeer, partitionConsumersIn } from '../../../mesh/routing/exported.ts'
 import { namesLeadingTo } from '../../catalog/chains.ts'
 import { observedServices } from '../../catalog/observed-services.ts'
 import type { Tables } from '../../catalog/tables.ts'
@@ -31,7 +31,7 @@ export function exportsOf(entry: ExportedServices | undefined): { service: strin
 }
 
 function isExportedBy(entry: ExportedServices | undefined, service: string, { peer, partition = '' }: Origin): boolean {
-  return peer ? consumersIn(entry, service).includes(peer) : partitionConsumersIn(entry, service).includes(partition)
+  return peer ? isExportedToPeer(entry, service, peer) : partitionConsumersIn(entry, service).includes(partition)
 }
 
 function isSameOrigin(one: Origin, other: Origin): boolean {

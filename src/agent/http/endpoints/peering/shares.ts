@@ -3,7 +3,7 @@ import { compareText } from '../../../../lib/collections/order.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { isOfCommand, kubectlName, resourcesOfItem } from '../../../../mesh/sharing/claims.ts'
 import { entryNotes } from '../../../../mesh/validation/entry-notes.ts'
-import { withChangedSources } from '../../../../mesh/config/changed-sources.ts'
+import { withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
 import type { IntentionSource, ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { limitOfPeer, quotaText } from '../../../../mesh/config/quotas.ts'
 import {
@@ -23,7 +23,7 @@ import {
 } from '../../../../mesh/sharing/shares.ts'
 import { resumeAdvice, suspensionText, widened, type Suspension } from '../../../../mesh/sharing/suspension.ts'
 import { hostHeaderOf } from '../../../../mesh/match/host-rewrite.ts'
-import { consumersIn } from '../../../../mesh/routing/exported.ts'
+import { isExportedToPeer, namesExportedTo } from '../../../../mesh/routing/exported.ts'
 import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult, type ShareRow } from '../../../../wire/shares.ts'
 import { refineActor } from '../../../audit/actor.ts'
@@ -50,10 +50,12 @@ const resumeWarning =
   'all resources for this peer then apply, also those that were added since; list them with: kubectl get shares,serviceintentions,exportedservices -A'
 const texts = { prefix: 'Request decode failed' }
 
-export function rowsOf(tables: Call['agent']['tables'], partition: string): ShareRow[] {
+/** Lists the shares with all peers, or with the given ones. */
+export function rowsOf(tables: Call['agent']['tables'], partition: string, peers?: readonly string[]): ShareRow[] {
+  const wanted = peers && new Set(peers)
+  const isWanted = (peer: string | undefined): peer is string => Boolean(peer) && (wanted?.has(peer!) ?? true)
   const exports = tables.configEntry('exported-services', partition).value
   const { peerLimits } = tables.configEntry('mesh', 'mesh').value ?? {}
-  const importers = new Set(exports?.services.flatMap(each => each.consumers.map(({ peer }) => peer)))
   const resolver = (name: string) => tables.configEntry('service-resolver', name).value
   const membersAt = (service: string, peer: string) => sharedMembers({ exports, resolver }, service, peer)
   const row = (Service: string, Peer: string, source?: IntentionSource): ShareRow => ({
@@ -61,7 +63,7 @@ export function rowsOf(tables: Call['agent']['tables'], partition: string): Shar
     Peer,
     Caller: source?.name ?? '',
     Access: source ? accessText(source) : 'no intention',
-    Exported: Service === '*' ? importers.has(Peer) : consumersIn(exports, Service).includes(Peer),
+    Exported: Service === '*' ? namesExportedTo(exports, Peer).size > 0 : isExportedToPeer(exports, Service, Peer),
     ExpiresAt: (source && expiryOf(source)) ?? '',
     Limits: quotaText(source?.limits),
     PeerLimits: quotaText(limitOfPeer(peerLimits, Peer)),
@@ -71,12 +73,12 @@ export function rowsOf(tables: Call['agent']['tables'], partition: string): Shar
   const rows = tables
     .configEntries('service-intentions')
     .value.flatMap(entry =>
-      entry.sources.flatMap(each => (each.peer ? { ...row(entry.name, each.peer, each), ...termsOf(entry, each) } : [])),
+      entry.sources.filter(each => isWanted(each.peer)).map(each => Object.assign(row(entry.name, each.peer!, each), termsOf(entry, each))),
     )
   const listed = new Set(rows.map(each => `${nameKey(each.Service)}@${each.Peer}`))
   for (const { name, consumers } of exports?.services ?? [])
     for (const { peer } of consumers) {
-      if (!peer || listed.has(`${nameKey(name)}@${peer}`)) continue
+      if (!isWanted(peer) || listed.has(`${nameKey(name)}@${peer}`)) continue
       listed.add(`${nameKey(name)}@${peer}`)
       rows.push(row(name, peer))
     }
@@ -173,18 +175,16 @@ async function remove(call: Call): Promise<Reply> {
   const named = [...request.callers.map(callerOf), ...request.peers.map(wholePeer)]
   if (request.services.length + named.length === 0) throw badRequest('name a service, a caller or a peer')
   const revocation = (entries: ShareEntries, given: readonly string[], callers: typeof named) => {
-    const rows = rowsOf(call.unfiltered, call.partition)
-    const ofNamed = rows.filter(row => callers.some(each => each.peer === row.Peer)).map(row => row.Service)
+    const rows = rowsOf(call.unfiltered, call.partition, callers.length > 0 ? callers.map(each => each.peer) : undefined)
     const peersOf = (service: string) =>
       rows
         .filter(row => row.Service === '*' || [row.Service, ...(row.Members ?? [])].some(each => isSameName(each, service)))
         .map(row => row.Peer)
-    const services = distinct(given.length > 0 ? given : ofNamed)
+    const services = distinct(given.length > 0 ? given : rows.map(row => row.Service))
     return unshare(entries, new Map(services.map(each => [each, callers.length > 0 ? callers : distinct(peersOf(each)).map(wholePeer)])))
   }
   // Suspend Kubernetes resources only for known peers, so that a mistyped name leaves no suspension behind.
-  const isKnown = (peer: string) =>
-    call.unfiltered.peering(peer).value ?? rowsOf(call.unfiltered, call.partition).some(each => each.Peer === peer)
+  const isKnown = (peer: string) => call.unfiltered.peering(peer).value ?? rowsOf(call.unfiltered, call.partition, [peer]).length > 0
   const suspended = call.agent.configEntries.beforeChange ? distinct(request.peers).map(nameKey).filter(isKnown) : []
   const since = new Date().toISOString().replace(/\.\d+/, '')
   const suspends = (view: ChangeView) => suspended.map(peer => widened(view.suspension(peer), peer, request.services, since))
@@ -225,9 +225,10 @@ async function change(
   const Diff = diffOf(changes)
   // Warn only of Envoys that may exist now. `isthmus top` reports an Envoy that connects later.
   const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
+  const changed = changes.map(({ before, after }) => withChangedPeers(before, after)[1])
   return {
     Diff,
-    Warnings: [...new Set(changes.flatMap(({ after }) => (after.kind === 'service-defaults' ? [] : entryNotes(after, { mayHaveEnvoys }))))],
+    Warnings: [...new Set(changed.flatMap(each => (each.kind === 'service-defaults' ? [] : entryNotes(each, { mayHaveEnvoys }))))],
   }
 }
 
@@ -238,7 +239,7 @@ function permitted({ caller }: Call, next: ShareEntry[]): ShareEntry[] {
 
 export function diffOf(changes: readonly { before?: ShareEntry; after: ShareEntry }[]): string[] {
   return changes.flatMap(each => {
-    const [before, after] = withChangedSources(each.before, each.after)
+    const [before, after] = withChangedPeers(each.before, each.after)
     const [old, next] = [new Set(before && linesOf(before)), new Set(linesOf(after))]
     const only = (sign: string, here: Set<string>, there: Set<string>) =>
       [...here].filter(line => !there.has(line)).map(line => `${sign} ${after.kind}/${after.name}: ${line}`)

@@ -3,9 +3,11 @@
  * do not survive a reconnect. A map that was passed to `onSync` is never modified.
  */
 import * as z from 'zod'
+import { noteOrigin } from '../lib/collections/map-versions.ts'
 import { LineReader } from '../lib/text/line-reader.ts'
 import { resourceKey } from '../mesh/plan/plan.ts'
 import { Asks, resourceKinds, type Resource, type ResourceKind, type SyncMarker } from '../mesh/snapshot/snapshot.ts'
+import { Delta, withKeptItems } from './snapshot-deltas.ts'
 
 export const snapshotLineLimits = { length: 4 * 1024 * 1024, nameLength: 1024 } as const
 const limits = { maxResources: 100_000, maxSize: 64 * 1024 * 1024 } as const
@@ -17,6 +19,7 @@ export const ResourceLine = z.object({
   value: z.unknown(),
   /** The value in its current form. It is present only if `value` was downgraded for proxies of earlier releases. */
   current: z.unknown().optional(),
+  delta: Delta.optional(),
 })
 export type ResourceLine = z.infer<typeof ResourceLine>
 
@@ -50,9 +53,15 @@ export function decodeResource({ kind, name, version, value, current }: Resource
   return resource
 }
 
+/** Like `decodeResource`, for a line of a stream that may be a delta from the resource `before`. */
+export function decodeChange(line: ResourceLine, _text: string, before: Resource | undefined): Resource | undefined {
+  const resource = decodeResource(line)
+  return resource && line.delta ? withKeptItems(resource, line.delta, before) : resource
+}
+
 export interface SnapshotReaderOptions<T> {
-  /** Returns undefined to skip the line. */
-  decode: (line: ResourceLine, text: string) => T | undefined
+  /** Returns undefined to skip the line. `before` is the resource that the line replaces. */
+  decode: (line: ResourceLine, text: string, before: T | undefined) => T | undefined
   /** If set, the total size of the resources is limited, too. */
   sizeOf?: (resource: T) => number
   /** The snapshot whose digest was sent with the request (snapshot-digest.ts). */
@@ -66,6 +75,7 @@ export class SnapshotReader<T> {
   readonly #lines = new LineReader(snapshotLineLimits.length, text => this.#read(text))
   #resources: ReadonlyMap<string, T> = new Map()
   #staged: Map<string, T> | undefined
+  #stagedKeys = new Set<string>()
   #size = 0
 
   constructor(options: SnapshotReaderOptions<T>) {
@@ -81,15 +91,17 @@ export class SnapshotReader<T> {
     const json = JSON.parse(text) as { kind?: unknown } | null
     if (json?.kind === 'sync') return this.#sync(Sync.parse(json))
     const line = ResourceLine.parse(json)
-    const resource = this.#options.decode(line, text)
-    if (resource === undefined) return
     const key = resourceKey(line)
+    const resource = this.#options.decode(line, text, (this.#staged ?? this.#resources).get(key))
+    if (resource === undefined) return
     const staged = (this.#staged ??= new Map(this.#resources))
+    this.#stagedKeys.add(key)
     this.#size -= this.#sizeOf(staged.get(key))
-    if (line.value === null) return void staged.delete(key)
-    staged.set(key, resource)
-    this.#size += this.#sizeOf(resource)
-    if (staged.size > limits.maxResources || this.#size > limits.maxSize) throw new Error('the snapshot is too large')
+    if (line.value === null) staged.delete(key)
+    else staged.set(key, resource)
+    this.#size += this.#sizeOf(staged.get(key))
+    if (staged.size > limits.maxResources || this.#stagedKeys.size > 2 * limits.maxResources || this.#size > limits.maxSize)
+      throw new Error('the snapshot is too large')
   }
 
   #sync(sync: SyncMarker): void {
@@ -97,7 +109,9 @@ export class SnapshotReader<T> {
     const held = sync.isHeld ? this.#options.held : undefined
     if (held) this.#size = [...held.values()].reduce((sum, each) => sum + this.#sizeOf(each), 0)
     this.#resources = held ?? this.#staged ?? before
+    if (this.#staged && before.size > 0) noteOrigin(this.#staged, before, this.#stagedKeys)
     this.#staged = undefined
+    this.#stagedKeys = new Set()
     this.#options.onSync(this.#resources, sync, this.#resources !== before)
   }
 

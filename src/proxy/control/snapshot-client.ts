@@ -15,7 +15,8 @@ import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import type { Asks, Resource, SyncMarker } from '../../mesh/snapshot/snapshot.ts'
 import { confirmsHeader, heldRevisionHeader, internalApi, snapshotHeartbeatMs } from '../../wire/internal-api.ts'
 import { nameChange, namesHeaders } from '../../wire/name-subscriptions.ts'
-import { decodeResource, SnapshotReader } from '../../wire/snapshot-reader.ts'
+import { deltasHeader } from '../../wire/snapshot-deltas.ts'
+import { decodeChange, SnapshotReader } from '../../wire/snapshot-reader.ts'
 import { readText, type InternalClient } from '../../api-client/internal-client.ts'
 import { AgentWait } from './agent-wait.ts'
 
@@ -169,6 +170,7 @@ export class SnapshotClient {
       (problem, isDown) => end(problem, undefined, isDown),
       {
         ...namesHeaders(names),
+        [deltasHeader]: '1',
         [heldRevisionHeader]: String(revision?.() ?? 0),
         ...(isApplied && { [confirmsHeader]: this.#process }),
       },
@@ -282,7 +284,7 @@ export class SnapshotClient {
     let refused: string | undefined
     let isFirst = true
     const reader = new SnapshotReader({
-      decode: decodeResource,
+      decode: decodeChange,
       onSync: (resources, sync, changed) => {
         if (!this.#closed) refused ??= this.#apply(resources, sync, changed, isFirst)
         isFirst = false

@@ -59,6 +59,7 @@ import { TapReport, type TapLine } from '../../../../mesh/records/tap.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { partitionOf } from '../../../../mesh/names/partition-name.ts'
 import { isGranted, type Permission } from '../../../../mesh/acl/permission.ts'
+import { deltasHeader, DeltaWriter } from '../../../../wire/snapshot-deltas.ts'
 import { snapshotText } from '../../../../wire/snapshot-text.ts'
 
 export const directOnly = 'Permission denied: a proxy must connect to its agent directly, not through another proxy'
@@ -153,6 +154,7 @@ async function snapshot(call: Call): Promise<Reply> {
       const view = viewOf(call)
       let judged = view()
       const expose = isOwn ? localAgent.followExposure(proxyId) : undefined
+      const deltas = call.header(deltasHeader) === undefined ? undefined : new DeltaWriter()
       let hasChecks = false
       let confirming: ReturnType<Confirmations['follow']> | undefined
       // Reauthorize before sending: the change that revokes the token may wake the snapshot stream first. The proxy would then keep the
@@ -160,7 +162,7 @@ async function snapshot(call: Call): Promise<Reply> {
       const send = (lines: SnapshotLine[]) => {
         if (view() !== judged && !isStillAllowed(call)) return void response.destroy()
         judged = view()
-        writeLines(response, lines, asksOf(call, confirming?.ask()))
+        writeLines(response, deltas ? lines.map(line => deltas.shorten(line)) : lines, asksOf(call, confirming?.ask()))
         for (const line of lines) if (line.kind === 'self') hasChecks = line.value?.exposedChecks !== undefined
         expose?.(hasChecks && call.header(exposesChecksHeader) !== undefined)
       }

@@ -52,8 +52,11 @@ export interface AuthorizeContext {
   localPartition?: string | undefined
   /** Other partitions of the local cluster whose callers may connect. Intention sources of any other partition never match. */
   partitions?: readonly string[] | undefined
-  /** Peers whose callers may connect and whose trust bundle is known. Sources of other peers never match. */
-  peers: ReadonlyMap<string, { trustDomain: string; exportedPartition: string }>
+  /**
+   * Peers whose callers may connect and whose trust bundle is known, by realm (trust domain and partition). Sources of other peers never
+   * match. Entries in the local trust domain are ignored.
+   */
+  peers: ReadonlyMap<string, { peer: string; trustDomain: string; exportedPartition: string }>
   defaultAction: 'allow' | 'deny'
   /** Local callers that are denied if no intention matches them, even if `defaultAction` is `allow`. */
   deniedByDefault?: readonly string[] | undefined
@@ -163,20 +166,34 @@ interface Origin {
   partition: string
 }
 
+/** The places that callers may come from. */
+interface Origins {
+  /** The proxy's own partition, which is also the first of `all`. */
+  own: Origin
+  of(realm: string): Origin | undefined
+  all(): Origin[]
+}
+
 /** The rules for another partition or a peer are compiled when its first caller arrives, so that a change costs little with many peers. */
 export function compileIntentions(sources: readonly Source[], context: AuthorizeContext): Authorizer {
   const { localTrustDomain, localPartition = defaultPartition } = context
-  const origins = new Map<string, Origin>()
-  const add = (key: string, peer: string, trustDomain: string, partition: string) => {
-    // Two peers with the same trust domain and partition cannot be told apart, so their callers are attributed to the first of them.
-    const realm = realmOf(trustDomain, partition)
-    if (!origins.has(realm)) origins.set(realm, { key, peer, trustDomain, partition })
+  const local = new Map<string, Origin>()
+  for (const partition of [localPartition, ...(context.partitions ?? [])]) {
+    const realm = realmOf(localTrustDomain, partition)
+    const key = local.size === 0 ? '' : names.partitionSource(partition)
+    if (!local.has(realm)) local.set(realm, { key, peer: '', trustDomain: localTrustDomain, partition })
   }
-  add('', '', localTrustDomain, localPartition)
-  for (const partition of context.partitions ?? []) add(names.partitionSource(partition), '', localTrustDomain, partition)
-  context.peers.forEach(({ trustDomain, exportedPartition }, peer) => {
-    if (peer !== '' && trustDomain !== localTrustDomain) add(peer, peer, trustDomain, partitionOf(exportedPartition))
-  })
+  const ofPeer = (realm: string): Origin | undefined => {
+    const { peer, trustDomain = localTrustDomain, exportedPartition } = context.peers.get(realm) ?? {}
+    return peer && trustDomain !== localTrustDomain
+      ? { key: peer, peer, trustDomain, partition: partitionOf(exportedPartition) }
+      : undefined
+  }
+  const origins: Origins = {
+    own: local.values().next().value!,
+    of: realm => local.get(realm) ?? ofPeer(realm),
+    all: () => [...local.values(), ...[...context.peers.keys()].flatMap(realm => ofPeer(realm) ?? [])],
+  }
   const byPeer = groupByPeer(sources)
   const sideWith = ({ key, ...origin }: Origin, decision: Decision) => {
     const side: Side = { ...origin, defaultAllow: decision.allow, named: new Map(), known: new Map(), otherwise: plainRule(decision) }
@@ -308,8 +325,7 @@ const forPeers = plainRule(foreignDefault)
 export const authorizerLimits = { maxKnownCallers: 1024 } as const
 
 class CompiledAuthorizer implements Authorizer {
-  /** The places that callers may come from, by realm (trust domain and partition). The proxy's own partition is first. */
-  readonly #origins: ReadonlyMap<string, Origin>
+  readonly #origins: Origins
   readonly #compile: (origin: Origin) => Side
   readonly #own: Side
   /** The rules that have been compiled so far, by trust domain and then by partition. */
@@ -317,10 +333,10 @@ class CompiledAuthorizer implements Authorizer {
   /** Cache of parsed identities by URI. Parsing costs more than authorizing, and few callers send most requests. */
   readonly #known = new Map<string, Principal>()
 
-  constructor(origins: ReadonlyMap<string, Origin>, compile: (origin: Origin) => Side) {
+  constructor(origins: Origins, compile: (origin: Origin) => Side) {
     this.#origins = origins
     this.#compile = compile
-    this.#own = this.#sideFor(origins.values().next().value!)
+    this.#own = this.#sideFor(origins.own)
   }
 
   authorize(principal: Principal, request: HttpFacts | undefined, tokens?: TokenReader): Decision {
@@ -342,7 +358,7 @@ class CompiledAuthorizer implements Authorizer {
   }
 
   callerRules(): CallerRules[] {
-    return Array.from(this.#origins.values(), origin => {
+    return this.#origins.all().map(origin => {
       const side = this.#sideFor(origin)
       const named = [...side.named.values()].map(group => ({
         spellings: new Map(group.map(({ name }) => [name, namedRule(name, group, side)!.source!])),
@@ -359,7 +375,7 @@ class CompiledAuthorizer implements Authorizer {
     if (identity.trustDomain === own.trustDomain && partition === own.partition) return own
     const known = this.#byRealm.get(identity.trustDomain)?.get(partition)
     if (known !== undefined) return known
-    const origin = this.#origins.get(realmOf(identity.trustDomain, partition))
+    const origin = this.#origins.of(realmOf(identity.trustDomain, partition))
     return origin?.trustDomain === identity.trustDomain && origin.partition === partition ? this.#sideFor(origin) : undefined
   }
 

@@ -187,7 +187,9 @@ export class Outcomes {
     if (sidecar === undefined) {
       const httpLike = isHttpLike(protocolOf(this.#entries.serviceDefaults(service), this.#entries.proxyDefaults()))
       const { sources } = compileSources(name => this.#entries.get('service-intentions', name), service)
-      const peers = new Map(this.#callers(service, 'peer').map(peer => [peer, { trustDomain: peerDomain(peer), exportedPartition: '' }]))
+      const peers = new Map(
+        this.#callers(service, 'peer').map(peer => [peerDomain(peer), { peer, trustDomain: peerDomain(peer), exportedPartition: '' }]),
+      )
       const { defaultAction, observed } = this.#context
       const isObserved = defaultAction === 'deny' && observed?.namespaces.has(nameKey(service))
       const partitions = this.#callers(service, 'partition')

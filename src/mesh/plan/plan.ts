@@ -289,15 +289,15 @@ class Compiler {
   sidecar(revision: number): SidecarPlan {
     const self = this.#self
     const roots = this.#roots()
-    const inbound = this.#inboundPeers(roots)
+    const inboundRoots = this.#inboundRoots(roots)
     return {
       kind: 'sidecar',
       revision,
       self,
-      ...this.#authorizer(inbound),
+      ...this.#authorizer(inboundRoots),
       l7: isHttpLike(self.protocol),
       roots,
-      inboundRoots: new Map([...this.#inboundPartitions(roots), ...inbound.map(each => [each.realm, each] as const)]),
+      inboundRoots,
       upstreams: this.#upstreams(roots),
       chains: this.#chains(),
       names: patched(
@@ -340,7 +340,7 @@ class Compiler {
       endpoints: name => this.#endpoints(name),
     })
     this.#problems.push(...problems)
-    const lists = [...this.#resources.values()].flatMap(each => (each.kind === 'endpoints' && each.value ? [each.value.endpoints] : []))
+    const resources = this.#resources
     let listed: Map<string, Endpoint> | undefined
     return {
       kind: 'gateway',
@@ -363,7 +363,7 @@ class Compiler {
           isHttpLike(resource.protocol) ? [[nameKey(name), name]] : [],
         ),
       ),
-      listed: endpoint => (listed ??= new Map(lists.flat().map(each => [addressOf(each), each]))).get(addressOf(endpoint)),
+      listed: endpoint => (listed ??= endpointsByAddress(resources)).get(addressOf(endpoint)),
       problems: this.#problems,
       resources: this.#resources,
       memo: this.#memo,
@@ -426,18 +426,19 @@ class Compiler {
     return plan?.peer === peer && roots.get(plan.realm) === plan ? plan : undefined
   }
 
-  #inboundPartitions(roots: ReadonlyMap<string, RootsPlan>): (readonly [string, RootsPlan])[] {
-    const { trustDomain, partition, inboundPartitions = [] } = this.#self
+  #inboundRoots(roots: ReadonlyMap<string, RootsPlan>): Map<string, RootsPlan> {
+    const { trustDomain, partition, inboundPartitions = [], inboundPeers } = this.#self
+    const inbound = new Map<string, RootsPlan>()
     const local = roots.get(trustDomain)
-    return local ? [partitionOf(partition), ...inboundPartitions].map(each => [realmOf(trustDomain, each), local] as const) : []
+    if (local) for (const each of [partitionOf(partition), ...inboundPartitions]) inbound.set(realmOf(trustDomain, each), local)
+    inboundPeers.forEach(peer => {
+      const plan = peer === '' ? undefined : this.#rootsOf(peer, roots)
+      if (plan) inbound.set(plan.realm, plan)
+    })
+    return inbound
   }
 
-  #inboundPeers(roots: ReadonlyMap<string, RootsPlan>): RootsPlan[] {
-    const wanted = new Set(this.#self.inboundPeers)
-    return [...roots.values()].filter(({ peer }) => peer !== '' && wanted.has(peer))
-  }
-
-  #authorizer(inbound: readonly RootsPlan[]): Pick<SidecarPlan, 'authorizer' | 'intentions'> {
+  #authorizer(peers: ReadonlyMap<string, RootsPlan>): Pick<SidecarPlan, 'authorizer' | 'intentions'> {
     const self = this.#self
     const intentions = valueOf(this.#resources, 'intentions', self.service)
     // A missing `intentions` resource differs from an empty one: if it is missing, all callers are denied.
@@ -445,7 +446,6 @@ class Compiler {
       this.#problems.push(`intentions ${self.service}: missing; every caller is denied`)
     const defaultAction = intentions === undefined ? 'deny' : self.defaultAction
     const httpLike = isHttpLike(self.protocol)
-    const peers = inbound.map(({ peer, trustDomain, exportedPartition }) => [peer, { trustDomain, exportedPartition }] as const)
     const rulesVersion = JSON.stringify([
       intentions?.version,
       defaultAction,
@@ -455,18 +455,24 @@ class Compiler {
       self.partition,
       self.inboundPartitions,
     ])
-    const authorizer = this.#memo.part('authorizer', rulesVersion + JSON.stringify(peers), () =>
-      compileIntentions(intentions?.value.sources ?? [], {
-        localTrustDomain: self.trustDomain,
-        localPartition: self.partition,
-        partitions: self.inboundPartitions,
-        peers: new Map(peers),
-        defaultAction,
-        deniedByDefault: self.deniedByDefault,
-        httpLike,
-      }),
-    )
-    return { authorizer, intentions: intentions?.value.sources ?? [] }
+    const sources = intentions?.value.sources ?? []
+    const previous = this.#previous as SidecarPlan | undefined
+    const isUnchanged =
+      this.#memo.previous('rules') === this.#memo.store('rules', rulesVersion) &&
+      changedKeys(previous?.inboundRoots, peers, (a, b) => a.peer === b.peer).length === 0
+    const authorizer =
+      previous && isUnchanged
+        ? previous.authorizer
+        : compileIntentions(sources, {
+            localTrustDomain: self.trustDomain,
+            localPartition: self.partition,
+            partitions: self.inboundPartitions,
+            peers,
+            defaultAction,
+            deniedByDefault: self.deniedByDefault,
+            httpLike,
+          })
+    return { authorizer, intentions: sources }
   }
 
   #endpoints(name: string): EndpointsPlan {
@@ -501,6 +507,11 @@ class Compiler {
     upstreams.forEach(({ problem }, name) => problem && !isRefusal(problem) && this.#problems.push(`upstream ${name}: ${problem.text}`))
     return upstreams
   }
+}
+
+function endpointsByAddress(resources: Resources): Map<string, Endpoint> {
+  const lists = [...resources.values()].flatMap(each => (each.kind === 'endpoints' && each.value ? each.value.endpoints : []))
+  return new Map(lists.map(each => [addressOf(each), each]))
 }
 
 function compileRoots(found: Found<'roots'> | undefined): OfferedRoots | undefined {

@@ -1,7 +1,8 @@
 /** Turns expired intentions of a snapshot into denials, by this host's estimate of the cluster's time, so that an expiry needs no control plane. */
+import { BlockCache } from '../../lib/collections/block-cache.ts'
 import { negligibleSkewMs, type ClusterClock } from '../../lib/time/cluster-clock.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
-import type { Resources } from '../../mesh/plan/plan.ts'
+import { resourceKey, type Resources } from '../../mesh/plan/plan.ts'
 import type { Intentions, Resource } from '../../mesh/snapshot/snapshot.ts'
 import { expiredMark } from '../../mesh/sharing/shares.ts'
 
@@ -9,6 +10,7 @@ type Source = Intentions['sources'][number]
 
 /** The clock is polled, because timers do not follow its changes or a suspended host. */
 const pollMs = 250
+const expiries = new BlockCache((sources: Source[]) => sources.map(expiryMsOf).filter(Number.isFinite))
 
 export class ExpiringIntentions {
   #timer: NodeJS.Timeout | undefined
@@ -28,15 +30,15 @@ export class ExpiringIntentions {
     const hostLeadMs = leadOfHost(nowMs)
     const ends: number[] = []
     let changed: Map<string, Resource> | undefined
-    for (const [key, resource] of received) {
+    for (const resource of received.values()) {
       if (resource.kind !== 'intentions' || !resource.value) continue
-      const own = resource.value.sources.map(expiryMsOf).filter(Number.isFinite)
+      const own = expiries.of(resource.value.sources).flat()
       ends.push(...own)
       if (own.every(endMs => endMs > nowMs && hostLeadMs === 0)) continue
       const sources = resource.value.sources.map(each => (expiryMsOf(each) > nowMs ? byHostClock(each, hostLeadMs) : denial(each)))
       const version = `${resource.version} ${sources.filter(each => each.expiresAt).length} ${hostLeadMs}`
       changed ??= new Map(received)
-      changed.set(key, { ...resource, version, value: { sources } })
+      changed.set(resourceKey(resource), { ...resource, version, value: { sources } })
     }
     if (ends.length === 0) return received
     const lastMs = ends.reduce((last, each) => (each <= nowMs ? Math.max(last, each) : last), -Infinity)

@@ -13,10 +13,24 @@ const totals = ['requests', 'errors', 'clientErrors', 'connections', 'failedConn
 export function sampleCallers(callers: CallerUsage, previous: CallerSample | undefined): CallerSample {
   const sample: CallerSample = new Map()
   for (const usage of callers.read()) {
-    const [counts, before] = [countsOf(usage), previous?.get(usage)]
-    sample.set(usage, before && totals.every(key => before[key] === counts[key]) ? before : counts)
+    const before = previous?.get(usage)
+    sample.set(usage, before && !hasNewTraffic(usage, before) ? before : countsOf(usage))
   }
   return sample
+}
+
+function hasNewTraffic(usage: Usage, before: CallerCounts): boolean {
+  return (
+    requestsOf(usage) !== before.requests ||
+    usage.connections !== before.connections ||
+    usage.failedConnections !== before.failedConnections ||
+    usage.receivedBytes !== before.receivedBytes ||
+    usage.sentBytes !== before.sentBytes
+  )
+}
+
+function requestsOf({ byClass }: Usage): number {
+  return byClass.reduce((sum, { count }) => sum + count, 0)
 }
 
 export function callersBetween(before: CallerSample, after: CallerSample): { callers?: CallerCounts[] } {
@@ -28,13 +42,14 @@ export function callersBetween(before: CallerSample, after: CallerSample): { cal
   return callers.length === 0 ? {} : { callers: callers.slice(0, reportLimits.usage) }
 }
 
-function countsOf({ labels, byClass, buckets, connections, failedConnections, receivedBytes, sentBytes }: Usage): CallerCounts {
+function countsOf(usage: Usage): CallerCounts {
+  const { labels, byClass, buckets, connections, failedConnections, receivedBytes, sentBytes } = usage
   const { caller, peer, caller_partition: partition } = labels
   return {
     service: caller === '*' ? '' : caller,
     peer,
     ...(partition && { partition }),
-    requests: byClass.reduce((sum, { count }) => sum + count, 0),
+    requests: requestsOf(usage),
     errors: byClass[0].count + byClass[5].count,
     clientErrors: byClass[4].count,
     connections,

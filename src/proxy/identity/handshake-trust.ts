@@ -31,10 +31,11 @@ const maxNamesLength = 63 * 1024
 export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrust {
   const local = new Set<RootsPlan>()
   const byPeer = new Map<string, RootsPlan>()
-  for (const roots of inboundRoots.values()) {
+  inboundRoots.forEach(roots => {
     if (roots.peer === '') local.add(roots)
-    else byPeer.set(roots.peer, roots)
-  }
+    // A guest has no roots, and never connects to a sidecar itself.
+    else if (roots.pems.length > 0) byPeer.set(roots.peer, roots)
+  })
   let widest: string | undefined
   const widestGroup = () => (widest ??= namesLength([...local, ...byPeer.values()]) > maxNamesLength ? groups.local : groups.all)
   return {
@@ -62,10 +63,4 @@ function namesLength(bundles: readonly RootsPlan[]): number {
   // Node returns undefined for an empty subject.
   const subjects = bundles.flatMap(({ pems }) => readBundle(pems)).map(({ subject }) => subject || '')
   return subjects.reduce((sum, subject) => sum + Buffer.byteLength(subject) + 12 * subject.split('\n').length, 0)
-}
-
-/** True if a caller that was authenticated under `before` may no longer be trusted. Adding a trust domain or partition revokes nothing. */
-export function mayRevokeTrust(before: SidecarPlan, now: SidecarPlan): boolean {
-  for (const [realm, roots] of before.inboundRoots) if (now.inboundRoots.get(realm) !== roots) return true
-  return false
 }

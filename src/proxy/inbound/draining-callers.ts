@@ -98,7 +98,7 @@ function authorizerOf({ self, intentions, l7 }: SidecarPlan, callers: readonly F
     localTrustDomain: self.trustDomain,
     localPartition: self.partition,
     partitions: callers.flatMap(({ partition }) => partition ?? []),
-    peers: new Map(callers.map(({ roots }) => [roots.peer, roots])),
+    peers: new Map(callers.map(({ roots }) => [roots.realm, roots])),
     defaultAction: 'deny',
     httpLike: l7,
   })

@@ -37,7 +37,7 @@ import { type DecisionLabel, type ProxyMetrics, type RefusalReason, type Request
 import { linkLimits } from '../link/link-monitor.ts'
 import { serveMux } from '../mux/mux-connection.ts'
 import type { MuxStream } from '../mux/stream.ts'
-import { mayRevokeTrust, sidecarTrust } from '../identity/handshake-trust.ts'
+import { sidecarTrust } from '../identity/handshake-trust.ts'
 import { readBundle, type PeerIdentity } from '../identity/peer-identity.ts'
 import { useSharedBuffer } from '../../lib/node-internals/socket-reads.ts'
 import { normalizedServerName, remoteOf, TlsServer, type Caller, type EarliestTime } from '../identity/tls-server.ts'
@@ -135,7 +135,7 @@ export class Inbound {
   #muxSessions = 0
   /** The plan and certificate that were applied last. */
   #binding: SidecarBinding | undefined
-  readonly #former = new DrainingCallers(() => this.#review(true))
+  readonly #former = new DrainingCallers(() => this.#review(() => true))
   #appAddress = ''
   /** The raw sockets of callers that have chosen this pod by its address. */
   readonly #pinned = new Set<Socket>()
@@ -464,7 +464,8 @@ export class Inbound {
       this.#appHttp2Pool.setKey(appAddress)
     }
     this.#appAddress = appAddress
-    this.#review(before === undefined || hadFormer || mayRevokeTrust(before.plan, binding.plan))
+    const hasOtherRoots = (realm: string) => before?.plan.inboundRoots.get(realm) !== binding.plan.inboundRoots.get(realm)
+    this.#review(realm => before === undefined || hadFormer || hasOtherRoots(realm))
     if (before === undefined) return
     const { self, authorizer } = binding.plan
     if (hasNewRestart(before.plan.self.gatewayRestarts, self.gatewayRestarts))
@@ -472,14 +473,17 @@ export class Inbound {
     else if (before.plan.self.peerRoutes !== self.peerRoutes) this.#drainForwarded(({ trustDomain }) => trustDomain !== self.trustDomain)
   }
 
-  /** Closes the connections that have lost their permission, and drains those that are obsolete. */
-  #review(hasOtherTrust: boolean): void {
+  /**
+   * Closes the connections that have lost their permission, and drains those that are obsolete. Certificates are verified again only for
+   * the realms (trust domain and partition) that `hasOtherTrust` selects.
+   */
+  #review(hasOtherTrust: (realm: string) => boolean): void {
     const { protocol, draining } = this.#binding!.plan.self
     const { forOpenRequests, forNewRequests } = this.#former
     for (const caller of this.#tlsServer.callers) {
       const { socket, served, tlsPeer } = caller
       const isFormer = isForeignCaller(forOpenRequests, tlsPeer.uri)
-      if (hasOtherTrust && !isFormer && !this.#tlsServer.isStillTrusted(caller)) {
+      if (hasOtherTrust(tlsPeer.realm) && !isFormer && !this.#tlsServer.isStillTrusted(caller)) {
         cutConnection(socket, served.isUnframed)
         continue
       }

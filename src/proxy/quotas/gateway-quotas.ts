@@ -45,9 +45,9 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
 
   update({ self, wan, guests }: GatewayPlan): void {
     this.#limits = self.peerLimits
-    this.#connections.peers = [...new Set([...wan.values()].map(partyOf)), ...guests.keys()].filter(Boolean)
+    this.#connections.peers = [...new Set([...wan.values()].map(partyOf))].filter(Boolean).concat([...guests.keys()])
     this.#bandwidth = new Map()
-    for (const peer of this.#connections.peers) {
+    for (const peer of self.peerLimits ? this.#connections.peers : []) {
       const rate = this.#limitOf(peer)?.bytesPerSecond
       if (rate)
         this.#bandwidth.set(

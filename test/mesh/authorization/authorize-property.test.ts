@@ -4,7 +4,7 @@ import t from 'tap'
 import { compileIntentions, type AuthorizeContext, type Principal } from '../../../src/mesh/authorization/authorize.ts'
 import type { HttpFacts } from '../../../src/mesh/match/http-facts.ts'
 import type { Intentions } from '../../../src/mesh/snapshot/snapshot.ts'
-import { parseSpiffeId } from '../../../src/mesh/names/spiffe.ts'
+import { parseSpiffeId, realmOf } from '../../../src/mesh/names/spiffe.ts'
 
 type Source = Intentions['sources'][number]
 type Rule = NonNullable<Source['permissions']>[number]
@@ -16,8 +16,9 @@ function reference(sources: readonly Source[], context: AuthorizeContext, princi
   const { identity } = principal
   if (identity.kind !== 'service' || identity.namespace !== 'default') return false
   const peer = Object.keys(trustDomains).find(each => trustDomains[each] === identity.trustDomain)
-  if (peer === undefined || (peer !== '' && !context.peers.has(peer))) return false
-  if (identity.partition !== (peer === '' ? 'default' : context.peers.get(peer)!.exportedPartition || 'default')) return false
+  const known = [...context.peers.values()].find(each => each.peer === peer)
+  if (peer === undefined || (peer !== '' && !known)) return false
+  if (identity.partition !== (peer === '' ? 'default' : known!.exportedPartition || 'default')) return false
   if (request !== undefined && normal(request.path) === undefined) return false
   const fallback = peer === '' && context.defaultAction === 'allow'
   for (const [source, destination] of [
@@ -95,8 +96,8 @@ const context: fc.Arbitrary<AuthorizeContext> = fc
   .map(({ defaultAction, httpLike, partition, west }) => ({
     localTrustDomain: 'own.consul',
     peers: new Map([
-      ['east', { trustDomain: 'east.consul', exportedPartition: partition }],
-      ...(west ? [['west', { trustDomain: 'west.consul', exportedPartition: '' }] as const] : []),
+      [realmOf('east.consul', partition || 'default'), { peer: 'east', trustDomain: 'east.consul', exportedPartition: partition }],
+      ...(west ? [['west.consul', { peer: 'west', trustDomain: 'west.consul', exportedPartition: '' }] as const] : []),
     ]),
     defaultAction,
     httpLike,
@@ -142,7 +143,7 @@ t.test('any text as a forwarded caller is judged without a throw and lets nobody
   const gateway = 'spiffe://own.consul/gateway/mesh/dc/dc1'
   const compiled = compileIntentions([], {
     localTrustDomain: 'own.consul',
-    peers: new Map([['east', { trustDomain: 'east.consul', exportedPartition: '' }]]),
+    peers: new Map([['east.consul', { peer: 'east', trustDomain: 'east.consul', exportedPartition: '' }]]),
     defaultAction: 'allow',
     httpLike: true,
   })

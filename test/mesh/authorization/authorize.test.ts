@@ -31,7 +31,7 @@ function authorizer(rules: Rule[], context: Partial<AuthorizeContext> = {}) {
   const sources = rules.map(rule => ({ destination: 'api', type: 'consul', precedence: 0, ...rule }))
   return compileIntentions(sources, {
     localTrustDomain: own,
-    peers: new Map([['east', { trustDomain: east, exportedPartition: '' }]]),
+    peers: new Map([[east, { peer: 'east', trustDomain: east, exportedPartition: '' }]]),
     defaultAction: 'deny',
     httpLike: true,
     ...context,
@@ -87,8 +87,8 @@ t.test('no source leaves local callers to the default and denies peers', t => {
 
 t.test('a local source says nothing about peers, nor a peer about others', t => {
   const peers = new Map([
-    ['east', { trustDomain: east, exportedPartition: '' }],
-    ['west', { trustDomain: west, exportedPartition: '' }],
+    [east, { peer: 'east', trustDomain: east, exportedPartition: '' }],
+    [west, { peer: 'west', trustDomain: west, exportedPartition: '' }],
   ])
   const inWest = `spiffe://${west}/ns/default/dc/dc1/svc/web`
   for (const name of ['*', 'web']) {
@@ -117,7 +117,7 @@ t.test('a caller cannot pass for one of another cluster by the name of its peer'
 t.test('the exported partition of the peer must be the identity’s', t => {
   const rules = [{ name: 'web', peer: 'east', action: 'allow' }]
   const inTeam = `spiffe://${east}/ap/team/ns/default/dc/dc1/svc/web`
-  const peers = new Map([['east', { trustDomain: east, exportedPartition: 'team' }]])
+  const peers = new Map([[`${east}/ap/team`, { peer: 'east', trustDomain: east, exportedPartition: 'team' }]])
   t.match(decide(rules, inTeam, undefined, { peers }), { allow: true })
   t.equal(decide(rules, inEast('web'), undefined, { peers }), 'nobody')
   t.equal(decide(rules, inTeam), 'nobody')
@@ -246,7 +246,7 @@ t.test('very many callers are all known, and remembered no more than so many', t
 })
 
 t.test('two clusters in one trust domain are told apart in favour of our own', t => {
-  const peers = new Map([['east', { trustDomain: own, exportedPartition: '' }]])
+  const peers = new Map([[own, { peer: 'east', trustDomain: own, exportedPartition: '' }]])
   const rules = [{ name: 'web', peer: 'east', action: 'allow' }]
   t.match(decide(rules, local('web'), undefined, { peers }), { allow: false, reason: 'default' })
   t.end()

@@ -16,7 +16,9 @@ const calls = ['api', 'db'].flatMap(service => peers.flatMap(peer => ['web', 'jo
 function isAllowed(entries: ShareEntries, { service, peer, name }: (typeof calls)[number]): boolean {
   const authorizer = compileIntentions(compileSources(entries.intentions, service).sources, {
     localTrustDomain: 'west.consul',
-    peers: new Map(consumersIn(entries.exports, service).map(each => [each, { trustDomain: `${each}.consul`, exportedPartition: '' }])),
+    peers: new Map(
+      consumersIn(entries.exports, service).map(peer => [`${peer}.consul`, { peer, trustDomain: `${peer}.consul`, exportedPartition: '' }]),
+    ),
     defaultAction: 'allow',
     httpLike: false,
   })

@@ -249,6 +249,17 @@ await t.test('quota, expiry and unshare apply as to a peer', async t => {
   await must('share api --with billing@acme --replace')
 })
 
+await t.test('a guest learns that its share has ended, also if the sidecar knows before the gateway', async t => {
+  const { port, relay } = await scene.addGateway(t, 'late')
+  const endBlackOut = relay.blackOut()
+  const unshared = must('unshare api --with billing@acme')
+  await until('the sidecar denies the call', async () => (await status('api--acme', billing, { port })) === 403)
+  t.match((await call('api--acme', billing, { port })).body, /not shared with this guest, or its share has expired/, 'it names the cause')
+  endBlackOut()
+  await unshared
+  await must('share api --with billing@acme')
+})
+
 await t.test("clients that are refused do not use up a guest's connections", async t => {
   for (const limits of ['--connections 1', '--connections 1 --bandwidth 10MB/s']) {
     await must(`guest create limited ${pin('billing', billing)}`)

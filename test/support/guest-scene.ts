@@ -9,9 +9,11 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { connect as connectTls, type ConnectionOptions } from 'node:tls'
+import type { Test } from 'tap'
 import { freePorts } from './free-ports.ts'
 import type { Issued } from './partner-pki.ts'
 import { ClusterProcess, until } from './processes.ts'
+import { startRelay } from './relay.ts'
 
 export const domain = 'partners.west.example'
 
@@ -94,6 +96,17 @@ export async function startGuestScene(gatewayFlags: string[] = [], config: Recor
     tlsOptions,
     cli,
     startGateway,
+    /** Starts one more mesh gateway, which reaches the agent through a relay. It is deregistered when the test `t` ends. */
+    async addGateway(t: Pick<Test, 'teardown'>, name: string) {
+      const [relay, [port]] = [await startRelay(t, west.ports.http), (await freePorts(1)) as [number]]
+      const flags = ['--address', `127.0.0.1:${port}`, '--drain-time', '0', '--http-addr', `127.0.0.1:${relay.port}`]
+      const running = await west.proxy(name, 'gateway', '--name', name, ...flags)
+      t.teardown(async () => {
+        await running.stop('SIGKILL')
+        await west.api('PUT', `/v1/agent/service/deregister/${name}`)
+      })
+      return { port, relay }
+    },
     must: async (words: string) => {
       const result = await cli(words)
       if (result.code !== 0) throw new Error(`${words}: ${result.stderr}`)

@@ -2,14 +2,27 @@
  * Builds the response that tells a guest (a partner that calls with client certificates) why its request is denied. A peer can look up in
  * its own cluster what is shared with it, but a guest has only the response.
  */
-import type { Authorizer, Decision, Principal } from '../../mesh/authorization/authorize.ts'
+import { forwardedUri, type Authorizer, type Decision } from '../../mesh/authorization/authorize.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
+import { isGuestTrustDomain } from '../../mesh/names/guest-names.ts'
+import { parseSpiffeId } from '../../mesh/names/spiffe.ts'
 import { hasExpired } from '../../mesh/sharing/shares.ts'
 import { denied, type Refused } from '../http1/request-handler.ts'
 import { denyHeader } from '../telemetry/caller.ts'
 
-export function guestDenial(decision: Decision, caller: Principal, authorizer: Authorizer): Refused {
-  const cause = causeOf(decision, authorizer.sourceOf(caller))
+/**
+ * The cause for a guest to which the service is not exported. An expiry removes the export, so the two cases look the same. The mesh
+ * gateway normally refuses such a request, but the sidecar does if it learns of the change first.
+ */
+export const notExportedToGuest = 'the service is not shared with this guest, or its share has expired'
+
+/** Returns undefined unless the caller is a guest. Pass `xfcc` (X-Forwarded-Client-Cert) only if a gateway of this partition sent it. */
+export function guestDenial(decision: Decision, xfcc: string | undefined, authorizer: Authorizer): Refused | undefined {
+  const uri = xfcc === undefined ? undefined : forwardedUri(xfcc)
+  if (uri === undefined) return undefined
+  const caller = authorizer.identify(uri)
+  if (!isGuestTrustDomain((caller?.identity ?? parseSpiffeId(uri))?.trustDomain ?? '')) return undefined
+  const cause = caller ? causeOf(decision, authorizer.sourceOf(caller)) : notExportedToGuest
   return { ...denied, body: `isthmus: ${cause}\n`, headers: [denyHeader, cause] }
 }
 

@@ -19,7 +19,6 @@ import type { DrainingCallers } from './draining-callers.ts'
 import { asSent } from './outside-service.ts'
 import type { EditableRequest } from '../../mesh/match/header-edit.ts'
 import { normalizeInbound } from '../../mesh/match/normalization.ts'
-import { isGuestTrustDomain } from '../../mesh/names/guest-names.ts'
 import { guestDenial } from './guest-denial.ts'
 
 export interface InboundAuthorizerOptions {
@@ -113,12 +112,8 @@ export class InboundAuthorizer {
       return { ...malformed, status, body: text, ...(status === 307 && { headers: ['location', target] }) }
     }
     if (decision.malformed === true) return malformed
-    const caller = request.xfcc === undefined ? principal : plan.authorizer.identify(forwardedUri(request.xfcc) ?? '')
-    if (!decision.allow)
-      return caller && isGuestTrustDomain(caller.identity.trustDomain)
-        ? guestDenial(decision, caller, plan.authorizer)
-        : refusalOf(decision)
-    request.caller = caller
+    if (!decision.allow) return guestDenial(decision, request.xfcc, plan.authorizer) ?? refusalOf(decision)
+    request.caller = request.xfcc === undefined ? principal : plan.authorizer.identify(forwardedUri(request.xfcc) ?? '')
     if (request.tokens !== undefined) {
       request.head = asSent(head)
       tokens!.pass(request.tokens, head)

@@ -19,6 +19,7 @@ import { isTrustedChain } from '../../identity/peer-identity.ts'
 import { normalizedServerName, TlsServer, type Accepted } from '../../identity/tls-server.ts'
 import type { ProxyIdentity } from '../../identity/tls.ts'
 import { guestXfccElement } from '../../identity/xfcc.ts'
+import { notExportedToGuest } from '../../inbound/guest-denial.ts'
 import { CpuBudget } from '../../io/cpu-budget.ts'
 import { cutConnection, retire } from '../../io/retire.ts'
 import { outsideLimits, serveAnyHttp } from '../../outbound/any-http.ts'
@@ -184,7 +185,7 @@ export class GuestTerminator {
 
   #findService(key: string): SharedService | Refused {
     const plan = this.#plan
-    if (!this.#isExported(key)) return this.#refuse('the service is not shared with this guest, or its share has expired', 'share-ended')
+    if (!this.#isExported(key)) return this.#refuse(notExportedToGuest, 'share-ended')
     const name = plan.routable.get(key)
     if (name === undefined) return this.#refuse('the shared service does not exist, or does not speak HTTP', 'gateway-route-missing', 503)
     if (this.#upstreams === undefined) {

@@ -6,6 +6,7 @@ import * as z from 'zod'
 import type { AccessReport } from './access-report.ts'
 
 export const guestsPath = '/v1/isthmus/guests'
+export const confirmSettingsPath = `${guestsPath}/confirm-settings`
 
 export interface GuestCertificate {
   PEM: string
@@ -44,6 +45,13 @@ export interface GuestResult {
   Guest: GuestView
   Warnings: string[]
   Access?: AccessReport | undefined
+}
+
+/** The response to POST /v1/isthmus/guests/confirm-settings. */
+export interface SettingsConfirmation {
+  Access: AccessReport
+  /** The reasons why gateways cannot use the certificate files. */
+  Problems: { Text: string; Advice: string }[]
 }
 
 export const ConvertRequest = z.object({

@@ -114,15 +114,21 @@ export function busiestCallers<Row extends Omit<CallerCounts, 'buckets'>>(rows: 
 export const GuestsReport = z.object({
   /**
    * The state of the certificate file that `Guests.Certificate` names. Even with a `problem`, an earlier version of the file may still be
-   * usable.
+   * usable. `settings` is the `guestSettingsKey` of the settings that this state is about; it is absent until the files were first read.
    */
-  certificate: z.object({ notAfterMs: z.number().optional(), problem: name.optional(), isUsable: z.boolean() }).optional(),
+  certificate: z
+    .object({ settings: z.string().optional(), notAfterMs: z.number().optional(), problem: name.optional(), isUsable: z.boolean() })
+    .optional(),
   /**
    * Refusals are counted for as long as their cause keeps recurring, not only within the window. `ageMs` is the time since the last refusal.
    */
   refusals: z.array(z.object({ guest: name, cause: name, count, ageMs: count })).max(reportLimits.guestRefusals),
 })
 export type GuestsReport = z.infer<typeof GuestsReport>
+
+export function guestSettingsKey(domain: string, certFile: string, keyFile: string): string {
+  return JSON.stringify([domain, certFile, keyFile])
+}
 
 const rates = z.array(count).max(historyLimits.points)
 

@@ -85,6 +85,17 @@ await t.test("the gateway's certificate file is reported", async t => {
   t.equal((await problem(/presents to the guest acme expires in 5d/)).Severity, 'warning')
 })
 
+await t.test('guest configure fails if a gateway has not confirmed the files', async t => {
+  const { cert, key } = issue('gateway', { names: [`*.${domain}`] })
+  const path = file(cert + key)
+  const { relay } = await scene.addGateway(t, 'cut-off')
+  relay.silence()
+  relay.cut()
+  const { code, stderr } = await cli(`guest configure --cert-file ${path} --key-file ${path}`)
+  t.equal(code, 1, 'the command fails')
+  t.match(stderr, /^Confirmed by 1 proxy\.\nNot confirmed: the gateway cut-off on west-1 /, 'it names the gateway')
+})
+
 await t.test('a missing domain is critical', async t => {
   await must('config delete --kind mesh --name mesh')
   t.equal((await problem(/Calls of the guest acme fail: guests have no domain/)).Severity, 'critical')

@@ -10,7 +10,7 @@ import { guestHostProblem } from '../../mesh/names/guest-names.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import { sourceMeta } from '../../mesh/sharing/claims.ts'
 import { grantsAccess } from '../../mesh/sharing/shares.ts'
-import { proxyKey, type GuestsReport } from '../../wire/traffic-report.ts'
+import { guestSettingsKey, proxyKey, type GuestsReport } from '../../wire/traffic-report.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { describeCertificate } from '../peering/guest-certificates.ts'
 import { guestsOf, guestsTrustingRoots, namedGuests, type GuestPeering } from '../catalog/guest-list.ts'
@@ -28,7 +28,7 @@ export function* guestProblems(scene: TrafficScene, by: Authorizer, namesServer:
   if (guests.size === 0 && !isConfigured) return
   for (const each of guests.values()) yield* ofCredentials(each, nowMs)
   yield* ofRoots(tables, nowMs)
-  const gateways = gatewaysOf(scene).filter(each => by.allows('service', 'read', each.service) && by.allows('node', 'read', each.node))
+  const gateways = gatewaysOf(scene).filter(each => isReadable(each, by))
   yield* ofRefusals(gateways, guests)
   yield* ofPresented(gateways, guests.size > 0 ? namedGuests([...guests.keys()]) : 'guests', nowMs)
   if (!by.allows('mesh', 'read')) return
@@ -99,6 +99,8 @@ function* ofRoots(tables: Tables, nowMs: number): Generator<Found> {
 }
 
 interface Gateway {
+  /** Its `proxyKey`. */
+  key: string
   node: string
   service: string
   isEnvoy: boolean
@@ -115,8 +117,12 @@ function gatewaysOf({ tables, heard }: TrafficScene): Gateway[] {
     const reports = [...new Map(all.map(({ report }) => [report.process, report.guests])).values()]
     const isEnvoy = heard.some(each => each.envoys?.includes(key))
     const isEarlier = !isEnvoy && (reports.includes(undefined) || heard.some(each => each.outdated?.includes(key)))
-    return { node, service, isEnvoy, isEarlier, reports: reports.filter(each => each !== undefined) }
+    return { key, node, service, isEnvoy, isEarlier, reports: reports.filter(each => each !== undefined) }
   })
+}
+
+function isReadable({ node, service }: Gateway, by: Authorizer): boolean {
+  return by.allows('service', 'read', service) && by.allows('node', 'read', node)
 }
 
 function* ofEntrance(tables: Tables, gateways: Gateway[], who: string, namesServer: (name: string) => boolean): Generator<Found> {
@@ -154,6 +160,29 @@ function* ofPresented(gateways: Gateway[], who: string, nowMs: number): Generato
       }
     const leftMs = (notAfterMs ?? Infinity) - nowMs
     if (leftMs < warnsMs) yield { ...expiry(subject, leftMs), severity: leftMs > 0 ? 'warning' : 'critical', advice }
+  }
+}
+
+/**
+ * Returns the gateways that have not reported on the configured certificate files yet, and the problems that the others have with them.
+ * A gateway that `by` may not read is included without the name of its node, so that a restricted token does not hide a failure.
+ */
+export function certificateFileReports(
+  scene: TrafficScene,
+  by: Authorizer,
+): { unreported: Pick<Gateway, 'key' | 'node'>[]; problems: Found[] } {
+  const { domain, certificate } = scene.tables.configEntry('mesh', 'mesh').value?.guests ?? {}
+  const files = certificate && scene.tables.configEntry('file-system-certificate', certificate).value
+  if (!domain || !files) return { unreported: [], problems: [] }
+  const settings = guestSettingsKey(domain, files.certificate, files.privateKey)
+  const gateways = gatewaysOf(scene)
+    .filter(each => !each.isEnvoy && !each.isEarlier)
+    .map(each => (isReadable(each, by) ? each : { ...each, node: 'a node that this token cannot read' }))
+  const hasReported = ({ reports }: Gateway) => reports.length > 0 && reports.every(each => each.certificate?.settings === settings)
+  const problems = [...ofPresented(gateways.filter(hasReported), 'guests', scene.nowMs)]
+  return {
+    unreported: gateways.filter(each => !hasReported(each)),
+    problems: problems.filter(each => each.kind !== 'certificate-expiring'),
   }
 }
 

@@ -163,6 +163,11 @@ export class Traffic {
     return { services: services.map(({ traffic }) => traffic), peers, problems }
   }
 
+  /** The proxies' reports and the other inputs of the summary, unfiltered. */
+  async scene(): Promise<TrafficScene> {
+    return (await (this.#round ??= this.#gather())).scene
+  }
+
   async #gather(): Promise<Round> {
     const { tables, servers, others, peerings, clock } = this.#options
     try {

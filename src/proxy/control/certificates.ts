@@ -31,6 +31,8 @@ type Named = Exclude<EdgeCertificate, { source: 'mesh' }>
 
 interface Held {
   wanted: Named
+  /** The value of `wanted` in the last finished attempt to load it. */
+  tried?: Named
   pair: KeyPair | undefined
   /** The last problem that was logged for this certificate. */
   problem: string
@@ -73,6 +75,11 @@ export class Certificates {
     return this.#held.get(keyOf(certificate))?.problem ?? ''
   }
 
+  /** Returns the settings that `problem` is about. They differ from `certificate` until an attempt to load that has finished. */
+  tried(certificate: Named): Named | undefined {
+    return this.#held.get(keyOf(certificate))?.tried
+  }
+
   /** Names of the certificates that could not be loaded yet. */
   get missing(): string[] {
     return [...this.#held.values()].flatMap(({ wanted, pair }) => (pair ? [] : [wanted.name]))
@@ -104,6 +111,8 @@ export class Certificates {
       onChange()
     } catch (error) {
       this.#report(held, messageOf(error))
+    } finally {
+      held.tried = wanted
     }
   }
 

@@ -166,6 +166,7 @@ export const visibleCases: VisibleCase[] = [
   ...['PUT', 'DELETE'].map(method => ({ method, route: '/v1/isthmus/shares', body: {}, needs: ['mesh:write'] })),
   { route: '/v1/isthmus/guests', needs: ['peering:read'] },
   { method: 'PUT', route: '/v1/isthmus/guests/:name', path: '/v1/isthmus/guests/acme', body: {}, needs: ['peering:write'] },
+  { method: 'POST', route: '/v1/isthmus/guests/confirm-settings', needs: ['mesh:write'] },
   {
     method: 'POST',
     route: '/v1/isthmus/guests/:name/convert',

@@ -3,14 +3,13 @@
  * `guest configure`.
  */
 import { isAbsolute } from 'node:path'
-import { setTimeout as delay } from 'node:timers/promises'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { guestsPath, type GuestList, type GuestView } from '../../../wire/guests.ts'
+import { confirmSettingsPath, guestsPath, type GuestList, type GuestView, type SettingsConfirmation } from '../../../wire/guests.ts'
+import { printAccess } from '../../access-report.ts'
 import { say, type AgentCall } from '../../command.ts'
 import { editEntry } from '../../edit-entry.ts'
-import { completeSummary } from '../top/top.ts'
 
 export interface SettingsFlags {
   domain?: string
@@ -21,8 +20,8 @@ export interface SettingsFlags {
 /** The name of the `file-system-certificate` that `--cert-file` writes. */
 const certificateName = 'guests'
 
-/** Time for a gateway to load the files and send its next report. */
-const reportMs = 3000
+const notConfirmed =
+  'The settings are stored, but a gateway has not confirmed them, so calls of guests may fail there. Take the steps above, and repeat this command.'
 
 export function readGuests(client: AgentClient, name?: string): Promise<GuestList> {
   return doing('reading guests', client.json<GuestList>('GET', guestsPath, { query: name ? { name } : {} }))
@@ -36,7 +35,8 @@ export async function readGuest({ client, args }: AgentCall): Promise<GuestView>
 }
 
 /** Runs `guest configure`. Without flags, it only prints the settings. */
-export async function configure({ client, flags, context }: AgentCall<SettingsFlags>, isQuiet = false): Promise<void> {
+export async function configure(call: AgentCall<SettingsFlags>, isQuiet = false): Promise<void> {
+  const { client, flags, context } = call
   const { domain, certFile, keyFile } = flags
   if (domain === '') throw new UserError('--domain needs a name, such as partners.example.com')
   if ((certFile || keyFile !== undefined) && ![certFile, keyFile].every(each => isAbsolute(each ?? '')))
@@ -59,16 +59,13 @@ export async function configure({ client, flags, context }: AgentCall<SettingsFl
   if (now.Domain === '') return say(context, 'Guests have no domain yet. Set it with: isthmus guest configure --domain DOMAIN')
   say(context, `Domain:       ${now.Domain}\nDNS record:   *.${now.Domain} must lead to ${now.Gateways.join(', ') || 'the mesh gateways'}`)
   say(context, `Certificate:  ${now.Certificate ? `file-system-certificate/${now.Certificate}` : "issued by the cluster's CA"}`)
-  if (now.Certificate && Object.keys(given).length > 0) await demandUsableFiles(client)
+  if (Object.keys(given).length > 0) await demandConfirmation(call)
 }
 
-/**
- * Throws if a gateway cannot use the certificate files. Only the gateways can read those files, and they include the result in their
- * traffic reports, about once a second.
- */
-async function demandUsableFiles(client: AgentClient): Promise<void> {
-  await delay(reportMs)
-  const { summary } = await doing('asking the gateways', completeSummary(client, { limit: 1000 }))
-  const problems = summary.problems.filter(each => each.kind === 'guest-certificate')
-  if (problems.length > 0) throw new UserError(`${problems.map(each => each.text).join('\n')}\n${problems[0]!.advice}`)
+/** Throws if a gateway has not confirmed the settings, or cannot use the certificate files, which only the gateways can read. */
+async function demandConfirmation(call: AgentCall<SettingsFlags>): Promise<void> {
+  const { Access, Problems } = await doing('asking the gateways', call.client.json<SettingsConfirmation>('POST', confirmSettingsPath))
+  printAccess(call, [Access])
+  if (Problems.length > 0) throw new UserError(`${Problems.map(each => each.Text).join('\n')}\n${Problems[0]!.Advice}`)
+  if (!Access.IsEnforced) throw new UserError(notConfirmed)
 }

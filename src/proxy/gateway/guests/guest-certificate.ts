@@ -5,7 +5,7 @@
  */
 import { X509Certificate } from 'node:crypto'
 import type { Self } from '../../../mesh/snapshot/snapshot.ts'
-import { reportLimits, type GuestsReport } from '../../../wire/traffic-report.ts'
+import { guestSettingsKey, reportLimits, type GuestsReport } from '../../../wire/traffic-report.ts'
 import { Certificates, type CertificatesOptions, type KeyPair } from '../../control/certificates.ts'
 
 const leaves = new WeakMap<KeyPair, X509Certificate>()
@@ -41,13 +41,15 @@ export class GuestCertificate {
 
   /** Describes the configured files for the traffic report. Returns undefined if the gateway presents its own leaf. */
   report(): GuestsReport['certificate'] {
-    const { domain, certificate } = this.#settings ?? {}
+    const { domain = '', certificate } = this.#settings ?? {}
     if (certificate === undefined || certificate.source === 'mesh') return undefined
     const [pair, failure] = [this.#certificates.pair(certificate), this.#certificates.problem(certificate)]
     const mismatch = pair && !this.#coversDomain(pair) ? `does not cover *.${domain}` : undefined
     const problem = failure ? `cannot be loaded${pair ? ' again' : ''}: ${failure}` : mismatch
     const presented = this.current()
+    const tried = this.#certificates.tried(certificate)
     return {
+      settings: tried?.source === 'files' ? guestSettingsKey(domain, tried.certFile, tried.keyFile) : undefined,
       notAfterMs: presented && Date.parse(leafOf(presented).validTo),
       problem: problem?.slice(0, reportLimits.nameLength),
       isUsable: this.#coversDomain(presented),

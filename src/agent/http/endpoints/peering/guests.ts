@@ -6,6 +6,7 @@ import { Guest } from '../../../../mesh/peering/guest.ts'
 import { hasEnded, type StoredPeering } from '../../../../mesh/peering/peering.ts'
 import { sourceMeta } from '../../../../mesh/sharing/claims.ts'
 import {
+  confirmSettingsPath,
   ConvertRequest,
   guestsPath,
   type ConvertResult,
@@ -22,6 +23,7 @@ import { permission, permissions } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
+import { confirmSettings } from './guest-confirmation.ts'
 import { rowsOf } from './shares.ts'
 import { decodeToken } from '../../../../mesh/peering/peering-token.ts'
 
@@ -155,6 +157,15 @@ export const guestRoutes: Route[] = [
     body: Guest,
     what: 'creates a guest, or replaces its CAs and callers',
     handler: put,
+  },
+  {
+    method: 'POST',
+    path: confirmSettingsPath,
+    atLeader: true,
+    needs: permission('mesh', 'write'),
+    isLongPoll: true,
+    what: "waits until the mesh gateways have applied the guests' domain and certificate, and names those that have not",
+    handler: confirmSettings,
   },
   {
     method: 'POST',

@@ -1,0 +1,41 @@
+/**
+ * Waits until the mesh gateways have applied the settings for guests (partners that call with client certificates). A gateway confirms a
+ * snapshot before it has read the certificate files that the snapshot names, so it counts as confirmed only once its traffic report is
+ * about those files.
+ */
+import { setTimeout as delay } from 'node:timers/promises'
+import type { SettingsConfirmation } from '../../../../wire/guests.ts'
+import { proxyKey } from '../../../../wire/traffic-report.ts'
+import { confirmationLimits } from '../../../traffic/confirmations.ts'
+import { certificateFileReports } from '../../../traffic/guest-problems.ts'
+import { confirmChange, type Unconfirmed } from '../../access/enforcement.ts'
+import { partsOf, reportOf, viewerOf } from '../../access/report.ts'
+import { json, type Reply } from '../../reply.ts'
+import type { Call } from '../../route.ts'
+
+const pollMs = 250
+/** Time for a gateway to read the files again and report the result. Until then, a problem may be one that the operator has just fixed. */
+const rereadMs = 5000
+
+export async function confirmSettings(call: Call): Promise<Reply> {
+  const [by, beganMs] = [viewerOf(call), performance.now()]
+  const read = async () => certificateFileReports(await call.agent.traffic.scene(), by)
+  // Read first, so that the request for reports reaches the gateways together with the request for confirmation.
+  await read()
+  const { confirmed, unconfirmed, streams } = await confirmChange(partsOf(call), { services: [], meshGateways: true }, by, call.signal)
+  const statesOf = (key: string) => streams.flatMap(each => (proxyKey(each.node, each.proxyId) === key ? each.state : []))
+  const hasConfirmed = (key: string) => statesOf(key).length > 0 && statesOf(key).every(each => each === 'confirmed')
+  let files = await read()
+  const awaited = () => files.unreported.filter(each => hasConfirmed(each.key))
+  const patienceMs = () => (awaited().length > 0 ? confirmationLimits.longestMs : files.problems.length > 0 ? rereadMs : 0)
+  while (performance.now() - beganMs < patienceMs() && !call.signal.aborted) files = await delay(pollMs).then(read)
+  const silent = awaited().map(({ node }): Unconfirmed => ({
+    Text: `the mesh gateway on ${node} has not reported whether it can use the certificate files.`,
+    Advice: 'Read its log, or repeat the command.',
+    lacking: 'gateway',
+  }))
+  return json({
+    Access: reportOf(confirmed - silent.length, [...unconfirmed, ...silent], []),
+    Problems: files.problems.map(({ text, advice }) => ({ Text: text, Advice: advice })),
+  } satisfies SettingsConfirmation)
+}

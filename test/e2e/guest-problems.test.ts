@@ -1,9 +1,11 @@
 // What an operator is told about guests, with real processes. The advised commands are run.
 import { writeFileSync } from 'node:fs'
 import t from 'tap'
+import { fakeClockLibrary, withFakeClock } from '../support/fake-clock-library.ts'
+import { freePorts } from '../support/free-ports.ts'
 import { domain, startGuestScene } from '../support/guest-scene.ts'
 import { dayMs, issue } from '../support/partner-pki.ts'
-import { until } from '../support/processes.ts'
+import { cliPath, start, until } from '../support/processes.ts'
 
 const scene = await startGuestScene()
 t.teardown(() => scene.stop())
@@ -95,6 +97,20 @@ await t.test('guest configure fails if a gateway has not confirmed the files', a
   t.equal(code, 1, 'the command fails')
   t.match(stderr, /^Confirmed by 1 proxy\.\nNot confirmed: the gateway cut-off on west-1 /, 'it names the gateway')
 })
+
+await t.test(
+  "check names a gateway with a wrong clock on a server's node",
+  { skip: !fakeClockLibrary && 'libfaketime is not installed' },
+  async t => {
+    const [port] = (await freePorts(1)) as [number]
+    const flags = ['--address', `127.0.0.1:${port}`, '--http-addr', `127.0.0.1:${west.ports.http}`, '--drain-time', '0']
+    const gateway = start(process.execPath, [cliPath, 'gateway', '--name', 'behind', ...flags], withFakeClock({ FAKETIME: '-150m' }))
+    t.teardown(() => gateway.stop())
+    await problem(/The clock of/)
+    const stdout = /failed +The clock of the gateway behind on west-1 is 2h behind that of the leading server/
+    t.match(await cli('check'), { code: 1, stdout }, 'check fails')
+  },
+)
 
 await t.test('a missing domain is critical', async t => {
   await must('config delete --kind mesh --name mesh')

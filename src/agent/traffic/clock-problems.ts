@@ -1,18 +1,44 @@
-/** Names the nodes and peers whose clock differs from the leading server's. Each host verifies certificates by its own clock. */
+/** Names the nodes, proxies and peers whose clock differs from the leading server's. Each host verifies certificates by its own clock. */
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { PeerClock } from '../../mesh/peering/peering.ts'
 import { shortTime, skewLimitsMs } from '../../mesh/records/traffic-summary.ts'
-import type { HeardProxies } from '../../wire/traffic-report.ts'
 import type { Found } from './problems.ts'
+import { proxyNames } from './registered-proxies.ts'
+import type { TrafficScene } from './traffic-rows.ts'
 
-export function* clockProblems(heard: readonly HeardProxies[], nowMs: number, by: Authorizer): Generator<Found> {
-  // A proxy's traffic report is more recent than the time that its node reported, so the proxy's time overrides the node's.
-  const clocks = new Map(heard.flatMap(each => each.nodeClocks ?? []))
-  for (const { clock, reports } of heard) {
-    for (const { proxy, report, ageMs } of reports) if (report.nowMs !== undefined) clocks.set(proxy.split('\n')[0]!, report.nowMs + ageMs)
-    if (clock) clocks.set(clock.node, clock.nowMs)
+/** A proxy is named only if its clock differs from its node's, as when it runs on another host than the agent that it is registered with. */
+export function* clockProblems(
+  { heard, nowMs, tables }: Pick<TrafficScene, 'heard' | 'nowMs' | 'tables'>,
+  by: Authorizer,
+): Generator<Found> {
+  // The proxy whose clock is furthest off comes first.
+  const proxies = heard
+    .flatMap(each => each.reports)
+    .flatMap(({ proxy, report, ageMs }) => (report.nowMs === undefined ? [] : { proxy, aheadMs: report.nowMs + ageMs - nowMs }))
+    .sort((a, b) => Math.abs(b.aheadMs) - Math.abs(a.aheadMs))
+  const nodes = new Map<string, { node: string; aheadMs: number }>()
+  const note = (node: string, aheadMs: number) => nodes.set(node.toLowerCase(), { node, aheadMs })
+  for (const [node, itsMs] of heard.flatMap(each => each.nodeClocks ?? [])) note(node, itsMs - nowMs)
+  // A proxy's traffic report is more recent than the time that its node reported, so the most accurate proxy stands for the node.
+  for (const { proxy, aheadMs } of proxies) note(proxy.split('\n')[0]!, aheadMs)
+  for (const { clock } of heard) if (clock) note(clock.node, clock.nowMs - nowMs)
+  for (const { node, aheadMs } of nodes.values()) if (by.allows('node', 'read', node)) yield* skewProblem(node, aheadMs)
+
+  const named = new Set<string>()
+  for (const { proxy, aheadMs } of proxies) {
+    const [key = '', id = ''] = proxy.split('\n')
+    const { node, aheadMs: nodeAheadMs } = nodes.get(key)!
+    if (Math.abs(aheadMs - nodeAheadMs) < skewLimitsMs.warning || named.has(proxy) || !by.allows('node', 'read', node)) continue
+    named.add(proxy)
+    yield* skewProblem(`${proxyText(node, id, tables, by)} on ${node}`, aheadMs)
   }
-  for (const [node, itsMs] of clocks) if (by.allows('node', 'read', node)) yield* skewProblem(node, itsMs - nowMs)
+}
+
+function proxyText(node: string, id: string, tables: TrafficScene['tables'], by: Authorizer): string {
+  const registered = tables.serviceOf(node, id)
+  const names = registered && proxyNames(node, registered)
+  if (!names || !by.allows('service', 'read', names.service)) return 'a proxy'
+  return `the ${names.kind === 'sidecar' && !names.isGateway ? 'sidecar of' : 'gateway'} ${names.service}`
 }
 
 export function* peerClockProblems(clocks: readonly PeerClock[], by: Authorizer): Generator<Found> {

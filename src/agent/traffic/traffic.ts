@@ -233,7 +233,7 @@ function viewOf({ scene, servers, left, peerClocks, backup, ca, namesServer, ofP
   const isOperator = scene.tables.partitionName === defaultPartition && by.allows('operator', 'read')
   const problems = problemsOf(rows, clusterFacts(scene, by), [
     ...ofServers,
-    ...clockProblems(scene.heard, scene.nowMs, by),
+    ...clockProblems(scene, by),
     ...peerClockProblems(peerClocks, by),
     ...dormantProblems(scene.tables, by),
     ...memberProblems(scene.tables, by),

@@ -79,9 +79,24 @@ t.test('check names a proxy or server with a wrong clock, to those who may read 
   })
   t.notMatch(JSON.stringify(await summary('', 't')), 'clock-skew')
   const heard = HeardProxies.parse({ ...agent.parts.traffic.heard(), reports: [] })
-  const seenAt = (ms: number) => [...clockProblems([heard], heard.clock!.nowMs + ms, { allows: () => true } as unknown as Authorizer)]
+  const seenAt = (ms: number) => [
+    ...clockProblems({ heard: [heard], nowMs: heard.clock!.nowMs + ms, tables: agent.parts.tables }, {
+      allows: () => true,
+    } as unknown as Authorizer),
+  ]
   t.strictSame(seenAt(5000), [])
   t.match(seenAt(-30_000), [{ severity: 'warning', text: /alpha is 30s ahead/ }])
+})
+
+t.test("a proxy is named if its clock differs from that of its node's other proxies", async t => {
+  const { tokens, report, summary } = await scene(t)
+  await tokens.set('t', 'node_prefix "" { policy = "read" }')
+  for (const process of ['a', 'b']) await report('secret', { process, nowMs: Date.now() - 2.5 * 3_600_000 })
+  await report('api', { nowMs: Date.now() })
+  const skews = async (token: string) => (await summary('', token)).problems.flatMap(each => (each.kind === 'clock-skew' ? each.text : []))
+  const text = (who: string) => `The clock of ${who} on n1 is 2h behind that of the leading server.`
+  t.strictSame(await skews(root), [text('the sidecar of secret')], 'it is named once for all its workers')
+  t.strictSame(await skews('t'), [text('a proxy')], 'a token that cannot read its service does not learn the name')
 })
 
 t.test('usage is added up by caller over workers, and a caller that the token may not read has no name', async t => {

@@ -1,6 +1,8 @@
 // The path validation of RFC 5280 for callers that a guest's CA identifies: one accepted and one refused chain for each kind of check.
+import { Agent } from 'node:https'
 import t from 'tap'
 import * as der from '../../src/lib/tls/der.ts'
+import { certificateBlocks } from '../../src/lib/tls/pem.ts'
 import { domain, startGuestScene } from '../support/guest-scene.ts'
 import { dayMs, extension, generalName, issue, type Issued, type IssueOptions } from '../support/partner-pki.ts'
 
@@ -63,6 +65,25 @@ const kinds: Record<string, { accepted: Issued; refused: Record<string, Issued> 
     refused: { 'a critical one in the leaf': leaf(ca(), unknown(true)), 'a critical one in the intermediate': leaf(ca(unknown(true))) },
   },
 }
+
+await t.test('a client is accepted as soon as its chain is repaired', async t => {
+  const whole = leaf(ca({ issuer: ca() }, 'second'))
+  const broken = { ...whole, cert: certificateBlocks(whole.cert).slice(0, 2).join('\n') }
+  for (const _ of [1, 2, 3]) t.equal((await scene.call('api--acme', broken)).status, 403, 'an intermediate is missing')
+  t.equal((await scene.call('api--acme', whole)).status, 200, 'the client sends it')
+
+  const agent = new Agent({ keepAlive: true })
+  t.teardown(() => agent.destroy())
+  const next = issue('next root', { isCa: true })
+  const early = leaf(next)
+  t.equal((await scene.call('api--acme', early, { agent })).status, 403, 'the CA is not registered')
+  await scene.must(`guest update acme --ca @${scene.file(next.cert)}`)
+  t.equal(
+    (await scene.call('api--acme', early, { agent })).status,
+    200,
+    'the operator registers it, and the refused connection is not reused',
+  )
+})
 
 for (const [kind, { accepted, refused }] of Object.entries(kinds))
   await t.test(kind, async t => {

@@ -14,6 +14,8 @@ import { authenticate, readBundle, type RootsOf } from './peer-identity.ts'
 const maxChain = 8
 
 const chains = new WeakMap<TLSSocket, { chain: X509Certificate[]; isPresented: boolean }>()
+/** Connections that `authenticatePeer` has accepted before. */
+const accepted = new WeakSet<TLSSocket>()
 /** Cached intermediates by the fingerprint of their leaf, trusted or not. They are verified again at each use. */
 const knownIssuers = new LRUCache<string, readonly X509Certificate[]>({ max: 4096 })
 /**
@@ -22,24 +24,33 @@ const knownIssuers = new LRUCache<string, readonly X509Certificate[]>({ max: 409
  */
 const issuersByName = new LRUCache<string, readonly X509Certificate[]>({ max: 4096 })
 /**
- * When to read the chain of a rejected leaf again, by fingerprint. A leaf is listed after it has presented the same untrusted chain twice.
- * Entries expire, because a peer may repair its chain and keep its leaf.
+ * When to read the chain of a rejected leaf again. A leaf is listed after it has presented the same untrusted chain twice. The key is its
+ * fingerprint and OpenSSL's verdict on the handshake, so a chain that OpenSSL now verifies is read at once: the peer has repaired it.
+ * Entries also expire, because OpenSSL may have verified the rejected chain too, with the root of another trust domain.
  */
 const rejectedUntilMs = new LRUCache<string, number>({ max: 4096 })
 const rereadMs = 60_000
 
 /** Authenticates the other end of a connection, with cached intermediates if possible. It may be called again with other roots. */
 export function authenticatePeer(socket: TLSSocket, rootsOf: RootsOf): ReturnType<typeof authenticate> {
+  const result = authenticateChain(socket, rootsOf)
+  if (result.ok) accepted.add(socket)
+  return result
+}
+
+function authenticateChain(socket: TLSSocket, rootsOf: RootsOf): ReturnType<typeof authenticate> {
   const chain = knownChain(socket)
   const known = authenticate(chain, rootsOf, Date.now())
   if (known.ok || known.reason !== 'untrusted' || chains.get(socket)!.isPresented) return known
   const leaf = chain[0]!.fingerprint256
   // This connection may have been opened before the cached intermediates of its leaf changed.
   const isCurrent = String(chain.slice(1)) === String(knownIssuers.get(leaf))
-  if (isCurrent && performance.now() < (rejectedUntilMs.get(leaf) ?? 0)) return known
+  // OpenSSL's verdict on a connection that was accepted before is about earlier roots, so it says nothing about new handshakes.
+  const rejection = `${leaf} ${accepted.has(socket) ? 'open' : socket.authorized}`
+  if (isCurrent && performance.now() < (rejectedUntilMs.get(rejection) ?? 0)) return known
   const presented = presentedChain(socket)
   if (presented.length > 1) {
-    if (String(presented) === String(chain)) rejectedUntilMs.set(leaf, performance.now() + rereadMs)
+    if (String(presented) === String(chain)) rejectedUntilMs.set(rejection, performance.now() + rereadMs)
     // Leaves with the same issuers share one copy.
     knownIssuers.set(leaf, readBundle(presented.slice(1).map(String)))
   }

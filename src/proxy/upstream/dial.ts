@@ -150,6 +150,8 @@ export async function dialTls(
   })
   const leftMs = tcp ? Math.max(1, Math.round(startedAt + timeoutMs - performance.now())) : timeoutMs
   const dialled = await settle(socket, 'secureConnect', leftMs, () => {
+    // Node has recorded OpenSSL's verdict only now. With it, a chain that was rejected before and has been repaired is read again.
+    identity ??= serverIdentity(socket, target)
     if (identity === undefined) return wrongIdentity
     return { ok: true, stream: useSharedBuffer(socket), connectMs: tcp?.connectMs }
   })

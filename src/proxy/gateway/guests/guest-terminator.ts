@@ -213,8 +213,11 @@ export class GuestTerminator {
 
   /** Checks an open connection against the guest's current credentials, and closes it if they no longer identify the same caller. */
   #review({ socket, served, identity, trustDomain, anchors }: GuestCaller): void {
-    // Drain a refused client, so that it reconnects: the current credentials may identify it.
-    if (identity === undefined) return retire(socket, served)
+    if (identity === undefined) {
+      // The current credentials may identify a refused client, so it must reconnect. A drain alone would refuse one more HTTP/1.1 request.
+      served.drain()
+      return served.closeWhenIdle?.()
+    }
     const now = this.#credentials.identify(socket, Date.now(), identity.leaf)
     const isSame = trustDomain === this.#guest.trustDomain && 'caller' in now && now.caller === identity.caller
     if (!isSame) return cutConnection(socket, served.isUnframed)

@@ -61,7 +61,11 @@ await t.test('a guest becomes a peer by an explicit command', async t => {
   t.teardown(() => acme.stop())
   await acme.api('POST', '/v1/peering/establish', { PeerName: 'west', PeeringToken: token })
   t.equal(await within('the stream ends', stream.ended), 'cut', 'the peering ends the open streams of the pin')
-  t.equal(await status(), 403, 'and refuses it')
+  const refused = await call('api--acme', billing)
+  t.equal(refused.status, 403, 'and refuses it')
+  t.notMatch(refused.body, /peer/, 'the client does not learn the names of peers')
+  const hint = /"serverName":"api--acme\.partners[^\n]*the host name is for acme, which is a peer and not a guest/
+  await until("the gateway's log names the host and the peer", async () => hint.test(scene.gateway.log()))
   const [port] = (await freePorts(1)) as [number]
   await acme.proxy('billing', 'sidecar', '--as', 'billing', '--port', '9', '--upstream', `api@west:${port}`, '--drain-time', '0')
   await until('the peer calls under the inherited share', async () => (await callPort(port, '/')).status === 200)

@@ -99,6 +99,13 @@ await t.test('a refused client learns why, and so does the operator', async t =>
   t.match(grpc, { 'grpc-status': '7', 'grpc-message': /registered/ }, 'a gRPC client gets PERMISSION_DENIED with the cause')
   await within('the refused connection is closed', once(session, 'close'))
   t.match(scene.gateway.log(), /refused the guest acme: no client certificate was presented/, "the gateway's log names guest and cause")
+  for (const label of ['api--typo1', 'api--typo2']) await call(label, billing)
+  const unknown = scene.gateway
+    .log()
+    .split('\n')
+    .filter(line => line.includes('for an unknown guest'))
+  t.match(unknown[0], `"serverName":"api--nobody.${domain}"`, 'for an unknown guest, it names the host')
+  t.notMatch(unknown.join(), /typo2/, 'further host names get no line of their own')
 })
 
 await t.test("a guest's certificate opens neither a sidecar nor the name of a peer", async t => {

@@ -29,10 +29,19 @@ export class FailureLog {
   /** Logs or counts one failure. The first log line includes the fields of `record`, which must have ended. */
   report(level: 'info' | 'warn', upstream: string, text: string, record?: RequestRecord): void {
     const key = `${upstream}\0${text}`
+    if (this.#isFirst(key)) this.#log(level, upstream, text, key, 1, record?.connection.recorder.fieldsOf(record))
+  }
+
+  /** Logs or counts a refused client. Only the first log line includes `fields`, so they may hold text that the client has chosen. */
+  reportRefusal(text: string, fields: object): void {
+    if (this.#isFirst(text)) this.#log('warn', '', text, text, 1, fields)
+  }
+
+  /** Returns true if the failure must be logged now. A repetition is counted instead. */
+  #isFirst(key: string): boolean {
     const count = this.#counts.get(key)
-    if (count !== undefined) return void this.#counts.set(key, count + 1)
-    if (this.#counts.size >= maxCauses) return
-    this.#log(level, upstream, text, key, 1, record?.connection.recorder.fieldsOf(record))
+    if (count !== undefined) this.#counts.set(key, count + 1)
+    return count === undefined && this.#counts.size < maxCauses
   }
 
   #log(level: 'info' | 'warn', upstream: string, text: string, key: string, count: number, fields?: object): void {

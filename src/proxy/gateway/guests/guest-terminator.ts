@@ -8,6 +8,7 @@ import type { TLSSocket } from 'node:tls'
 import { logInternalError } from '../../../lib/internal-error.ts'
 import { wrappedStream } from '../../../lib/node-internals/handles.ts'
 import { useSharedBuffer } from '../../../lib/node-internals/socket-reads.ts'
+import { visible } from '../../../lib/text/escaped-text.ts'
 import { guestCallerId, parseGuestHost } from '../../../mesh/names/guest-names.ts'
 import type { GatewayPlan } from '../../../mesh/plan/plan.ts'
 import type { GuestResource } from '../../../mesh/snapshot/snapshot.ts'
@@ -154,7 +155,7 @@ export class GuestTerminator {
     const origin = (wrappedStream(socket) as Socket | undefined) ?? socket
     const connection = recorder.connection('gateway', (identity && this.#plan.routable.get(service)) ?? '', origin, { peerUri, serverName })
     const address = (origin.remoteAddress ?? '').replace(/^::ffff:(?=\d+\.)/, '')
-    const refusal = 'cause' in found ? this.#refuseClient(found) : undefined
+    const refusal = 'cause' in found ? this.#refuseClient(found, serverName) : undefined
     if ('cause' in found) connection.refused('guest-refused', describe(found))
     const guestConnection: GuestConnection = {
       serverName,
@@ -163,7 +164,7 @@ export class GuestTerminator {
       unrouted: metrics.requests('gateway', ''),
       failures: this.#failures,
       logger,
-      service: () => refusal ?? this.#services.get(service) ?? this.#findService(service),
+      service: () => refusal ?? this.#services.get(service) ?? this.#findService(service, serverName),
       isExported: () => this.#isExported(service),
     }
     useSharedBuffer(socket)
@@ -183,11 +184,15 @@ export class GuestTerminator {
     return exports.includes(service) || exports.includes('*')
   }
 
-  #findService(key: string): SharedService | Refused {
+  #findService(key: string, serverName: string): SharedService | Refused {
     const plan = this.#plan
-    if (!this.#isExported(key)) return this.#refuse(notExportedToGuest, 'share-ended')
+    const refuse = (cause: string, reason: Refused['reason'], status: number): Refused => {
+      this.#report(cause, serverName)
+      return { ok: false, status, body: `isthmus: ${cause}\n`, reason }
+    }
+    if (!this.#isExported(key)) return refuse(notExportedToGuest, 'share-ended', 403)
     const name = plan.routable.get(key)
-    if (name === undefined) return this.#refuse('the shared service does not exist, or does not speak HTTP', 'gateway-route-missing', 503)
+    if (name === undefined) return refuse('the shared service does not exist, or does not speak HTTP', 'gateway-route-missing', 503)
     if (this.#upstreams === undefined) {
       this.#upstreams = new Upstreams(this.#options.metrics, defaultHttp2Limits)
       this.#upstreams.update(plan, this.#identity)
@@ -198,17 +203,25 @@ export class GuestTerminator {
     return service
   }
 
-  #refuseClient(found: Unidentified): Refused {
+  #refuseClient(found: Unidentified, serverName: string): Refused {
     this.#options.metrics.refused('gateway', found.leaf ? 'untrusted' : 'no-certificate').count += 1
-    return { ...this.#refuse(found.cause, 'guest-refused'), body: `isthmus: ${describe(found)}\n` }
+    this.#report(this.#peerHint(serverName) ?? found.cause, serverName)
+    return { ok: false, status: 403, body: `isthmus: ${describe(found)}\n`, reason: 'guest-refused' }
   }
 
-  /** Reports a refusal to the operator, and returns the response for the guest. */
-  #refuse(cause: string, reason: Refused['reason'], status = 403): Refused {
+  /** Returns the cause if the server name is that of a guest which may have become a peer. The client must not learn it. */
+  #peerHint(serverName: string): string | undefined {
+    const { self, roots } = this.#plan
+    const name = parseGuestHost(serverName, self.guests?.domain ?? '')?.guest
+    if (this.#guest !== nobody || !name || ![...roots.values()].some(({ peer }) => peer === name)) return undefined
+    return `the host name is for ${name}, which is a peer and not a guest; after "guest convert", the partner must call through its mesh`
+  }
+
+  /** Reports a refusal to the operator. `cause` must be one of a small set of texts, whereas the client chooses `serverName`. */
+  #report(cause: string, serverName: string): void {
     const who = this.#guest === nobody ? 'a client for an unknown guest' : `the guest ${this.#name}`
-    this.#failures.report('warn', '', `refused ${who}: ${cause}`)
+    this.#failures.reportRefusal(`refused ${who}: ${cause}`, { serverName: visible(serverName) })
     this.#options.metrics.guests.refused(this.#guest === nobody ? '' : this.#name, cause)
-    return { ok: false, status, body: `isthmus: ${cause}\n`, reason }
   }
 
   /** Checks an open connection against the guest's current credentials, and closes it if they no longer identify the same caller. */

@@ -45,6 +45,12 @@ interface GuestCaller extends Accepted {
   anchors: readonly string[]
 }
 
+/**
+ * The parts of a plan that apply to all guests. A terminator must read nothing else from a plan, because it is updated only when these
+ * parts or its own guest change.
+ */
+export type GuestRouting = Pick<GatewayPlan, 'self' | 'upstreams' | 'chains' | 'routable' | 'roots'>
+
 const nobody: GuestResource = { trustDomain: '', cas: [], callers: [], exports: [] }
 
 export class GuestTerminator {
@@ -56,9 +62,9 @@ export class GuestTerminator {
   readonly #budgets: { identified: CpuBudget; refused: CpuBudget }
   /** Created for the first identified caller. */
   #upstreams: Upstreams | undefined
-  /** Cache of exported services, keyed by the service name in the host name that the guest dials. It is cleared with each plan. */
+  /** Cache of exported services, keyed by the service name in the host name that the guest dials. It is cleared with each update. */
   readonly #services = new Map<string, SharedService>()
-  #plan: GatewayPlan
+  #plan: GuestRouting
   #identity: ProxyIdentity
   #guest = nobody
   #credentials = new GuestCredentials(nobody)
@@ -66,8 +72,8 @@ export class GuestTerminator {
   /** Number of open connections, including those whose handshake is in progress. */
   #connections = 0
 
-  /** If no guest has this `name`, every client is refused in the same way as a client with an unknown certificate. */
-  constructor(name: string, plan: GatewayPlan, identity: ProxyIdentity, refusedBudget: CpuBudget, options: TerminatorOptions) {
+  /** Call `update` before `accept`. */
+  constructor(name: string, plan: GuestRouting, identity: ProxyIdentity, refusedBudget: CpuBudget, options: TerminatorOptions) {
     this.#name = name
     this.#options = options
     this.#plan = plan
@@ -86,20 +92,22 @@ export class GuestTerminator {
       isDraining: () => this.#plan.self.draining,
       internalError: error => logInternalError(options.logger, error, 'accepting a connection; it is closed'),
     })
-    this.update(plan, identity)
   }
 
   get isIdle(): boolean {
     return this.#connections === 0
   }
 
-  /** Applies a new plan or leaf, and closes the connections and requests that it revokes. */
-  update(plan: GatewayPlan, identity: ProxyIdentity): void {
+  /**
+   * Applies a new plan, leaf or guest, and closes the connections and requests that it revokes. Without a `guest`, every client is refused
+   * in the same way as a client with an unknown certificate.
+   */
+  update(plan: GuestRouting, identity: ProxyIdentity, guest = nobody): void {
     const before = this.#guest
     if (plan.self.incomingTls !== this.#plan.self.incomingTls) this.#presented = undefined
     this.#plan = plan
     this.#identity = identity
-    this.#guest = plan.guests.get(this.#name) ?? nobody
+    this.#guest = guest
     this.#services.clear()
     const releaseOld = this.#upstreams?.update(plan, identity)
     if (this.#guest !== before) {

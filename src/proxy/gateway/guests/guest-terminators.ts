@@ -1,5 +1,7 @@
 /** One `GuestTerminator` for each guest that calls, so that guests share no TLS context, connection pool, circuit breaker or retry budget. */
 import type { Socket } from 'node:net'
+import { isDeepStrictEqual } from 'node:util'
+import { changedKeys } from '../../../lib/collections/map-versions.ts'
 import { logInternalError } from '../../../lib/internal-error.ts'
 import { limitsBandwidth } from '../../../mesh/config/quotas.ts'
 import { parseGuestHost } from '../../../mesh/names/guest-names.ts'
@@ -8,11 +10,17 @@ import type { KeyPair } from '../../control/certificates.ts'
 import type { ProxyIdentity } from '../../identity/tls.ts'
 import { CpuBudget } from '../../io/cpu-budget.ts'
 import type { TerminatorOptions } from '../terminator.ts'
-import { GuestTerminator } from './guest-terminator.ts'
+import { GuestTerminator, type GuestRouting } from './guest-terminator.ts'
 import { HandshakeQueue } from './handshake-queue.ts'
 
 /** Stands for all names in the guests' domain that belong to no guest. No guest or peer can have this name. */
 const unknownGuest = '-'
+
+/**
+ * The number of terminators that are retained without a connection, so that a guest that reconnects for each call finds its TLS contexts
+ * and its connection to the sidecar. Each takes about 170 KB.
+ */
+export const maxIdleTerminators = 128
 
 export interface GuestTerminatorsOptions extends TerminatorOptions {
   /** Returns the certificate to present to guests: the same object until it changes, and undefined while there is none. */
@@ -22,10 +30,16 @@ export interface GuestTerminatorsOptions extends TerminatorOptions {
 export class GuestTerminators {
   readonly #options: GuestTerminatorsOptions
   readonly #byGuest = new Map<string, GuestTerminator>()
+  /** The guests whose terminator has no connection, in the order in which they disconnected. */
+  readonly #idle = new Set<string>()
   readonly #handshakes = new HandshakeQueue()
   readonly #refusedBudget = new CpuBudget()
   #plan: GatewayPlan | undefined
+  /** The same object for as long as its content is unchanged. Terminators hold it instead of a plan, so they retain no earlier plans. */
+  #routing: GuestRouting | undefined
   #identity: ProxyIdentity | undefined
+  /** Stays true if an update throws, so that the next one reaches every terminator and no revocation is lost. */
+  #isUpdating = false
   #isDraining = false
 
   constructor(options: GuestTerminatorsOptions) {
@@ -40,24 +54,30 @@ export class GuestTerminators {
   }
 
   /**
-   * Applies a new plan or certificate. Terminators without a connection are closed instead of updated, so that a change costs nothing for
-   * guests that are not connected.
+   * Applies a new plan or certificate to the terminators that it concerns, so that a change for one guest costs nothing for the others.
+   * Those without a connection are closed instead of updated.
    */
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
     const before = this.#plan
+    const { self, upstreams, chains, routable, roots } = plan
+    const concernsAll = before === undefined || this.#isUpdating || identity !== this.#identity || !isSameRouting(before, plan)
+    if (concernsAll) this.#routing = { self, upstreams, chains, routable, roots }
     this.#plan = plan
     this.#identity = identity
-    for (const [guest, terminator] of this.#byGuest) {
+    this.#isUpdating = true
+    for (const guest of concernsAll ? this.#byGuest.keys() : changedKeys(before.guests, plan.guests)) {
+      const terminator = this.#byGuest.get(guest)
+      if (terminator === undefined) continue
       const isDeleted = guest !== unknownGuest && !plan.guests.has(guest)
-      if (terminator.isIdle || isDeleted || identity === undefined || plan.self.guests === undefined) {
-        terminator.close()
-        this.#byGuest.delete(guest)
+      if (terminator.isIdle || isDeleted || identity === undefined || self.guests === undefined) {
+        this.#remove(guest)
         continue
       }
-      terminator.update(plan, identity)
-      const isNewlyLimited = limitsBandwidth(plan.self.peerLimits, guest) && !limitsBandwidth(before?.self.peerLimits, guest)
-      if (isNewlyLimited || plan.self.guests.domain !== before?.self.guests?.domain) terminator.retireConnections()
+      terminator.update(this.#routing!, identity, plan.guests.get(guest))
+      const isNewlyLimited = limitsBandwidth(self.peerLimits, guest) && !limitsBandwidth(before?.self.peerLimits, guest)
+      if (isNewlyLimited || self.guests.domain !== before?.self.guests?.domain) terminator.retireConnections()
     }
+    this.#isUpdating = false
   }
 
   /**
@@ -80,10 +100,26 @@ export class GuestTerminators {
     if (guest === undefined || pair === undefined || this.#identity === undefined) return refuse()
     let terminator = this.#byGuest.get(guest)
     if (terminator === undefined) {
-      this.#byGuest.set(guest, (terminator = new GuestTerminator(guest, this.#plan!, this.#identity, this.#refusedBudget, this.#options)))
+      terminator = new GuestTerminator(guest, this.#routing!, this.#identity, this.#refusedBudget, this.#options)
+      terminator.update(this.#routing!, this.#identity, this.#plan!.guests.get(guest))
+      this.#byGuest.set(guest, terminator)
       if (this.#isDraining) terminator.drain()
     }
-    terminator.accept(open(), pair)
+    const socket = open()
+    this.#idle.delete(guest)
+    terminator.accept(socket, pair)
+    socket.once('close', () => this.#retainIfIdle(guest))
+  }
+
+  #retainIfIdle(guest: string): void {
+    if (this.#byGuest.get(guest)?.isIdle) this.#idle.add(guest)
+    if (this.#idle.size > maxIdleTerminators) this.#remove(this.#idle.values().next().value!)
+  }
+
+  #remove(guest: string): void {
+    this.#byGuest.get(guest)!.close()
+    this.#byGuest.delete(guest)
+    this.#idle.delete(guest)
   }
 
   drain(): void {
@@ -95,4 +131,11 @@ export class GuestTerminators {
     this.#identity = undefined
     for (const terminator of this.#byGuest.values()) terminator.close()
   }
+}
+
+/** `routable` is not compared, because it is derived from the upstreams and chains. */
+function isSameRouting(a: GuestRouting, b: GuestRouting): boolean {
+  return (
+    a.upstreams === b.upstreams && a.chains === b.chains && changedKeys(a.roots, b.roots).length === 0 && isDeepStrictEqual(a.self, b.self)
+  )
 }

@@ -52,6 +52,18 @@ await t.test('a pinned caller reaches a shared service, which learns who called'
   t.equal(seen['x-forwarded-for'], '127.0.0.1', 'the app gets the address that the gateway saw')
 })
 
+await t.test("the gateway's access log names the caller and its guest", async t => {
+  const defaults = { Kind: 'proxy-defaults', Name: 'global' }
+  const TextFormat = 'call by [%ISTHMUS_CALLER%]: %RESPONSE_CODE%'
+  await west.api('PUT', '/v1/config', { ...defaults, AccessLogs: { Enabled: true, TextFormat } })
+  const caller = await until('a call is logged', async () => {
+    await call('api--acme', billing)
+    return /call by \[(.*)\]: 200/.exec(scene.gateway.log())?.[1]
+  })
+  t.equal(caller, 'billing@acme', 'the name is the one that commands use')
+  await west.api('PUT', '/v1/config', defaults)
+})
+
 await t.test('either version of HTTP reaches either kind of service, and upgrades pass', async t => {
   t.equal(await status('rpc--acme', billing), 200, 'HTTP/1.1 to an HTTP/2 service')
   for (const label of ['api--acme', 'rpc--acme']) {

@@ -2,8 +2,9 @@
  * Lists which stored records are audited, and how. A write is not audited if the row's `value` function returns the same result before and
  * after it. Secrets in that result are hidden later (redact.ts).
  */
-import { hash, X509Certificate } from 'node:crypto'
+import { hash } from 'node:crypto'
 import { isObject, wireName } from '../../lib/shape.ts'
+import { fingerprintOf } from '../../lib/tls/fingerprint.ts'
 import { configEntryKinds, type ConfigEntry } from '../../mesh/config/config-entry.ts'
 import { keys } from '../catalog/keys.ts'
 import { encodeConfigEntry } from '../../wire/config-entry-json.ts'
@@ -139,7 +140,6 @@ function inApiCase(members: [string, unknown][]): object {
 
 /** Certificates are named by the fingerprints that `guest read` shows. */
 function guestCredentials({ cas, callers }: Guest): object {
-  const named = (pem: string) => new X509Certificate(pem).fingerprint256
-  const Callers = callers.map(each => [each.name, [...each.certificates.map(named), ...each.subjectAltNames]])
-  return { CAs: cas.map(named), Callers: Object.fromEntries(Callers) }
+  const Callers = callers.map(each => [each.name, [...each.certificates.map(fingerprintOf), ...each.subjectAltNames]])
+  return { CAs: cas.map(fingerprintOf), Callers: Object.fromEntries(Callers) }
 }

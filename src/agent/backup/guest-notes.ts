@@ -2,8 +2,8 @@
  * Describes what a restore changes for guests, the partners that call with client certificates. A restore can bring back a certificate that
  * was removed because it leaked. It can also remove a newer certificate, and the partner is not notified of that.
  */
-import { X509Certificate } from 'node:crypto'
 import { shellWord } from '../../lib/text/shell-word.ts'
+import { fingerprintOf } from '../../lib/tls/fingerprint.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'
 
 /** A peering that has not ended, before and after the restore. */
@@ -43,11 +43,10 @@ function* notesOf({ name, flag, present, saved }: RestoredPeering): Generator<st
 
 /** Returns a description of each credential, by the value that `guest update --remove` accepts for it. */
 function credentialsOf({ cas, callers }: Guest): Map<string, string> {
-  const fingerprint = (pem: string) => new X509Certificate(pem).fingerprint256
   return new Map([
-    ...cas.map(pem => [fingerprint(pem), 'a CA'] as const),
+    ...cas.map(pem => [fingerprintOf(pem), 'a CA'] as const),
     ...callers.flatMap(({ name, certificates, subjectAltNames }) => [
-      ...certificates.map(pem => [fingerprint(pem), `a certificate of ${name}`] as const),
+      ...certificates.map(pem => [fingerprintOf(pem), `a certificate of ${name}`] as const),
       ...subjectAltNames.map(each => [each, `a name of ${name}`] as const),
     ]),
   ])

@@ -4,6 +4,7 @@
  */
 import type { Socket } from 'node:net'
 import type { Logger } from '../../lib/log.ts'
+import { plainAddress } from '../../lib/net/origin.ts'
 import type { EdgeClient } from '../../mesh/edge/admission.ts'
 import { EdgeRoutes } from '../../mesh/edge/edge-routes.ts'
 import type { EdgeListener } from '../../mesh/snapshot/edge-listener.ts'
@@ -153,7 +154,7 @@ export class OpenPort implements EdgePort {
 
   #begin(raw: Socket): void {
     const plan = this.#plan!
-    const address = (raw.remoteAddress ?? '').replace(/^::ffff:(?=\d+\.)/, '')
+    const address = plainAddress(raw.remoteAddress ?? '')
     if (plan.tls === undefined) return this.#serve(raw, plan, { address, scheme: 'http' })
     const server = this.#tls!
     if (server.pairs.length === 0) return this.#refuse(raw, 'not-ready')

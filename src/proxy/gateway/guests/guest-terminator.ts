@@ -6,6 +6,7 @@
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
 import { logInternalError } from '../../../lib/internal-error.ts'
+import { plainAddress } from '../../../lib/net/origin.ts'
 import { wrappedStream } from '../../../lib/node-internals/handles.ts'
 import { useSharedBuffer } from '../../../lib/node-internals/socket-reads.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
@@ -162,7 +163,7 @@ export class GuestTerminator {
     // With a bandwidth limit, TLS runs over a stream in memory, which has the client's address.
     const origin = (wrappedStream(socket) as Socket | undefined) ?? socket
     const connection = recorder.connection('gateway', (identity && this.#plan.routable.get(service)) ?? '', origin, { peerUri, serverName })
-    const address = (origin.remoteAddress ?? '').replace(/^::ffff:(?=\d+\.)/, '')
+    const address = plainAddress(origin.remoteAddress ?? '')
     const refusal = 'cause' in found ? this.#refuseClient(found, serverName) : undefined
     if ('cause' in found) connection.refused('guest-refused', describe(found))
     const guestConnection: GuestConnection = {

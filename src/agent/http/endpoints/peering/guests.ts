@@ -3,7 +3,7 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import { wanAddress } from '../../../../mesh/catalog/service.ts'
 import { Guest } from '../../../../mesh/peering/guest.ts'
-import { hasEnded, type StoredPeering } from '../../../../mesh/peering/peering.ts'
+import type { StoredPeering } from '../../../../mesh/peering/peering.ts'
 import { sourceMeta } from '../../../../mesh/sharing/claims.ts'
 import {
   confirmSettingsPath,
@@ -15,6 +15,7 @@ import {
   type GuestView,
 } from '../../../../wire/guests.ts'
 import type { ShareRow } from '../../../../wire/shares.ts'
+import { guestsOf } from '../../../catalog/guest-list.ts'
 import { guestUrl } from '../../../catalog/guest-urls.ts'
 import { describeCertificate } from '../../../peering/guest-certificates.ts'
 import { reportAccess } from '../../access/report.ts'
@@ -58,7 +59,7 @@ function list(call: Call): Reply {
   const tables = call.unfiltered
   const { domain = '', certificate = '' } = tables.configEntry('mesh', 'mesh').value?.guests ?? {}
   const asked = call.query.get('name').toLowerCase()
-  const guests = tables.peerings().value.filter(each => each.guest && !hasEnded(each) && (asked === '' || each.name === asked))
+  const guests = guestsOf(tables).filter(each => asked === '' || each.name === asked)
   const shares = sharesByPeer(call)
   const Gateways = [...new Set(tables.gateways().value.map(each => hostPort(wanAddress(each).address, wanAddress(each).port)))]
   const Guests = guests.map(each => viewOf(each, shares.get(each.name), call))

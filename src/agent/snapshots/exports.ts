@@ -103,10 +103,13 @@ export function sidecarExports(service: string, builder: SnapshotBuilder, contex
   const ofPartitions = new Map(Array.from(partitions, ([partition, exported]) => [resourceNames.partitionSource(partition), exported]))
   const { sources } = compileSources(name => builder.read(tables.configEntry('service-intentions', name)), service)
   const own = nameKey(service)
+  const isIndirect = ({ peer = '' }: { peer?: string | undefined }) => {
+    const exported = ofPartitions.get(peer) ?? peers.get(peer)
+    return exported !== undefined && !exported.has(own) && !exported.has('*')
+  }
   const found = new Map<string, ConsumerExports>()
-  for (const { peer: key = '' } of sources) {
-    const exported = ofPartitions.get(key) ?? peers.get(key)
-    if (exported === undefined || exported.has(own) || exported.has('*') || found.has(key)) continue
+  for (const key of new Set(sources.filter(isIndirect).map(each => each.peer!))) {
+    const exported = (ofPartitions.get(key) ?? peers.get(key))!
     if (!ofPartitions.has(key) && !isLive(builder.read(tables.peering(key)))) continue
     const via = builder
       .read(namesLeadingTo(tables, service))

@@ -26,6 +26,8 @@ export class BlockCache<Item extends object, Result, Context = void> {
         for (const item of items) this.#blocks.delete(item)
         this.#blocks.set(items[0]!, (block = { items, context, result: this.#derive(items, context) }))
       }
+      // Equal items may be other objects, which are slower to compare.
+      block.items = items
       results.push(block.result)
     }
     return results

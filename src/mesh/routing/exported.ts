@@ -18,9 +18,7 @@ const rowsByName = new NameIndex<ExportedServices['services'][number]>(row => [r
 export function consumersIn(entry: ExportedServices | undefined, service: string): string[] {
   if (entry === undefined || isSameName(service, neverExported)) return []
   const peers = new Set<string>()
-  for (const row of rowsByName.find(entry.services, service, '*')) {
-    for (const { peer } of row.consumers) if (peer) peers.add(peer)
-  }
+  for (const row of rowsByName.find(entry.services, service, '*')) row.consumers.forEach(({ peer }) => peer && peers.add(peer))
   return [...peers]
 }
 
@@ -57,10 +55,12 @@ function indexConsumers(rows: ExportedServices['services']): NamesByConsumer {
     const name = nameKey(row.name)
     // The consumers that have only this name have one set in common, which is copied before a name is added.
     const single = new Set([name])
-    row.consumers.forEach(({ peer, partition = '' }) => {
+    row.consumers.forEach(({ peer, partition }) => {
+      const consumer = peer || partition
+      if (!consumer) return
       const index = peer ? peers : partitions
-      const known = index.get(peer || partition)
-      index.set(peer || partition, known ? (known.size === 1 ? new Set(known) : known).add(name) : single)
+      const known = index.get(consumer)
+      index.set(consumer, known ? (known.size === 1 ? new Set(known) : known).add(name) : single)
     })
   }
   return { peers, partitions }
@@ -74,7 +74,7 @@ export function partitionConsumersIn(entry: ExportedServices | undefined, servic
 }
 
 export function exportsToPartitions(entry: ExportedServices | undefined): boolean {
-  return entry?.services.some(({ consumers }) => consumers.some(({ partition }) => partition)) ?? false
+  return namesByConsumer(entry).partitions.size > 0
 }
 
 export function isExportedToPartition(entry: ExportedServices | undefined, service: string, partition: string): boolean {

@@ -1,5 +1,6 @@
 /** The JSON documents of the admin server: the plan and the certificates of a proxy, without private keys. */
 import { X509Certificate } from 'node:crypto'
+import { compareText } from '../lib/collections/order.ts'
 import type { GatewayRoute } from '../mesh/plan/plan.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 import type { Control } from './control/control.ts'
@@ -64,7 +65,7 @@ export function gatewayView(control: Control): object {
 export function certsView(control: Control): object {
   const { identity, plan } = control
   const leaf = identity && new X509Certificate(identity.certPem)
-  const roots = plan ? [...plan.roots.values()] : []
+  const roots = plan ? [...plan.roots.values()].sort((a, b) => compareText(a.peer, b.peer)) : []
   return {
     leaf: leaf && {
       uri: identity.uri,

@@ -3,7 +3,7 @@
  * do not survive a reconnect. A map that was passed to `onSync` is never modified.
  */
 import * as z from 'zod'
-import { noteOrigin } from '../lib/collections/map-versions.ts'
+import { patched } from '../lib/collections/map-versions.ts'
 import { LineReader } from '../lib/text/line-reader.ts'
 import { resourceKey } from '../mesh/plan/plan.ts'
 import { Asks, resourceKinds, type Resource, type ResourceKind, type SyncMarker } from '../mesh/snapshot/snapshot.ts'
@@ -74,8 +74,9 @@ export class SnapshotReader<T> {
   readonly #options: SnapshotReaderOptions<T>
   readonly #lines = new LineReader(snapshotLineLimits.length, text => this.#read(text))
   #resources: ReadonlyMap<string, T> = new Map()
-  #staged: Map<string, T> | undefined
-  #stagedKeys = new Set<string>()
+  /** The changes since the last `sync`. A deleted resource has the value undefined. */
+  readonly #staged = new Map<string, T | undefined>()
+  #count = 0
   #size = 0
 
   constructor(options: SnapshotReaderOptions<T>) {
@@ -92,26 +93,24 @@ export class SnapshotReader<T> {
     if (json?.kind === 'sync') return this.#sync(Sync.parse(json))
     const line = ResourceLine.parse(json)
     const key = resourceKey(line)
-    const resource = this.#options.decode(line, text, (this.#staged ?? this.#resources).get(key))
-    if (resource === undefined) return
-    const staged = (this.#staged ??= new Map(this.#resources))
-    this.#stagedKeys.add(key)
-    this.#size -= this.#sizeOf(staged.get(key))
-    if (line.value === null) staged.delete(key)
-    else staged.set(key, resource)
-    this.#size += this.#sizeOf(staged.get(key))
-    if (staged.size > limits.maxResources || this.#stagedKeys.size > 2 * limits.maxResources || this.#size > limits.maxSize)
-      throw new Error('the snapshot is too large')
+    const before = (this.#staged.has(key) ? this.#staged : this.#resources).get(key)
+    const decoded = this.#options.decode(line, text, before)
+    const resource = line.value === null ? undefined : decoded
+    if (decoded === undefined || resource === before) return
+    if (resource === undefined && !this.#resources.has(key)) this.#staged.delete(key)
+    else this.#staged.set(key, resource)
+    this.#count += Number(resource !== undefined) - Number(before !== undefined)
+    this.#size += this.#sizeOf(resource) - this.#sizeOf(before)
+    if (this.#count > limits.maxResources || this.#size > limits.maxSize) throw new Error('the snapshot is too large')
   }
 
   #sync(sync: SyncMarker): void {
     const before = this.#resources
     const held = sync.isHeld ? this.#options.held : undefined
     if (held) this.#size = [...held.values()].reduce((sum, each) => sum + this.#sizeOf(each), 0)
-    this.#resources = held ?? this.#staged ?? before
-    if (this.#staged && before.size > 0) noteOrigin(this.#staged, before, this.#stagedKeys)
-    this.#staged = undefined
-    this.#stagedKeys = new Set()
+    this.#resources = held ?? patched(before, this.#staged.keys(), key => this.#staged.get(key))
+    this.#count = this.#resources.size
+    this.#staged.clear()
     this.#options.onSync(this.#resources, sync, this.#resources !== before)
   }
 

@@ -5,6 +5,7 @@
  * A caller from a peer or another partition is denied if no source matches it, even if the default allows local callers. Some identities
  * cannot be named by an intention (a gateway, a server, an unknown trust domain), and get no access in their own right.
  */
+import { BlockCache } from '../../lib/collections/block-cache.ts'
 import { expiryMsOf, type JwtRequirement } from '../config/intention-entry.ts'
 import { names, type Intentions } from '../snapshot/snapshot.ts'
 import { precedenceOf } from '../config/intention.ts'
@@ -194,10 +195,14 @@ export function compileIntentions(sources: readonly Source[], context: Authorize
     of: realm => local.get(realm) ?? ofPeer(realm),
     all: () => [...local.values(), ...[...context.peers.keys()].flatMap(realm => ofPeer(realm) ?? [])],
   }
-  const byPeer = groupByPeer(sources)
+  const blocks = blocksByPeer.of(sources)
   const sideWith = ({ key, ...origin }: Origin, decision: Decision) => {
     const side: Side = { ...origin, defaultAllow: decision.allow, named: new Map(), known: new Map(), otherwise: plainRule(decision) }
-    compileSide(side, byPeer.get(key) ?? [], context)
+    compileSide(
+      side,
+      blocks.flatMap(byPeer => byPeer.get(key) ?? []),
+      context,
+    )
     return side
   }
   return new CompiledAuthorizer(origins, origin => {
@@ -209,6 +214,8 @@ export function compileIntentions(sources: readonly Source[], context: Authorize
     return own
   })
 }
+
+const blocksByPeer = new BlockCache(groupByPeer)
 
 function groupByPeer(sources: readonly Source[]): Map<string, Source[]> {
   const groups = new Map<string, Source[]>()

@@ -2,6 +2,7 @@
  * Configures how an Envoy accepts calls for one service, as its sidecar or as a terminating gateway: TLS, the intentions, and forwarding to
  * a cluster.
  */
+import { compareText } from '../../lib/collections/order.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { allowedNames } from './allowed-names.ts'
@@ -50,7 +51,7 @@ export class Callers {
     this.#plan = plan
     this.#isRevoked = isRevoked && plan.l7
     const names = plan.l7 ? undefined : allowedNames(authorizer.callerRules(), into.problems)
-    const roots = [...new Set(plan.inboundRoots.values())]
+    const roots = [...new Set(plan.inboundRoots.values())].sort((a, b) => compareText(a.peer, b.peer))
     this.#tls = serverTls(alpnOf(self.protocol), addCallerRoots(into, `callers${suffix}`, roots, names), self.incomingTls, `leaf${suffix}`)
     this.#tokens = plan.l7 ? notingTokens(tokenProviders(into, jwtProviders)) : []
     this.#tracing = tracingOf(into, self)

@@ -26,13 +26,12 @@ import { compilePodRanges } from '../catalog/kubernetes.ts'
 import { isHttpLike } from '../config/protocol.ts'
 import { compileRoutes } from './gateway-routes.ts'
 import { Memo } from './memo.ts'
-import { defaultPartition, partitionNameProblem, partitionOf } from '../names/partition-name.ts'
+import { compileRoots, inboundRootsOf, rootsOf, type RootsPlan, type TrustedRoots } from './trusted-roots.ts'
 import { compileRouting, type RoutingPlan } from '../routing/routing.ts'
 import { isExternalSniOf } from '../names/sni.ts'
 import {
   addressOf,
   isBehindGateways,
-  names,
   type ChainResource,
   type Endpoint,
   type GuestResource,
@@ -47,8 +46,10 @@ import {
   type Self,
   type UpstreamResource,
 } from '../snapshot/snapshot.ts'
-import { partitionOfId, realmOf, trustDomainOf } from '../names/spiffe.ts'
+import { partitionOfId, trustDomainOf } from '../names/spiffe.ts'
 import { nameKey } from '../names/service-name.ts'
+
+export type { RootsPlan }
 
 /** The resources of a snapshot, by `resourceKey`. A deleted resource may be missing, or present with a null value. */
 export type Resources = ReadonlyMap<string, Resource>
@@ -60,22 +61,6 @@ export function resourceKey(resource: { kind: string; name: string }): string {
 /** The keys of the resources that were added, removed or changed. Equal content always has an equal version. */
 export function changedResources(before: Resources | undefined, after: Resources): string[] {
   return changedKeys(before, after, (a, b) => a.version === b.version && (a.value === null) === (b.value === null))
-}
-
-/** The CA roots of the local cluster, which are valid for all its partitions, or those of a peer, valid for its exported partition. */
-export interface RootsPlan {
-  trustDomain: string
-  /**
-   * The trust domain and partition that these roots verify, written like the prefix of a SPIFFE ID. For the local cluster, just the trust
-   * domain.
-   */
-  realm: string
-  /** Name of the peer; empty for the local cluster. */
-  peer: string
-  /** The partition that the peer exports from. Never empty. */
-  exportedPartition: string
-  pems: readonly string[]
-  version: string
 }
 
 export interface EndpointsPlan {
@@ -224,9 +209,16 @@ export type Plan = SidecarPlan | GatewayPlan
  * no `self` resource, which means that the proxy is not registered.
  */
 export function compile(resources: Resources, previous?: Plan, revision = 0): Plan | undefined {
-  const self = allOf(resources, 'self')[0]
+  const memo = new Memo(previous?.memo)
+  const changed = changedResources(previous?.resources, resources)
+  const isOther = (key: string) => !patchedKinds.has(key.slice(0, key.indexOf('/')))
+  const others = memo.store(
+    'others',
+    patched(memo.previous('others') as Resources | undefined, changed.filter(isOther), key => resources.get(key)),
+  )
+  const self = allOf(others, 'self')[0]
   if (self === undefined) return undefined
-  const compiler = new Compiler(resources, self.value, previous)
+  const compiler = new Compiler({ resources, others, changed, memo }, self.value, previous)
   const plan = self.value.kind === 'mesh-gateway' ? compiler.gateway(revision) : compiler.sidecar(revision)
   plan.memo.seal()
   return plan
@@ -252,59 +244,67 @@ function allOf<K extends ResourceKind>(resources: Resources, kind: K): Found<K>[
 }
 
 /** A proxy may have thousands of resources of these kinds. Only the changed ones are compiled. */
-const patchedKinds = new Set<ResourceKind>(['name', 'upstream', 'chain', 'endpoints', 'roots', 'guest'])
+const patchedKinds: ReadonlySet<string> = new Set<ResourceKind>(['name', 'upstream', 'chain', 'endpoints', 'roots', 'guest'])
 
-interface OfferedRoots {
-  plan: RootsPlan
-  isWellFormed: boolean
+interface Input {
+  resources: Resources
+  /** The resources that are not of `patchedKinds`. */
+  others: Resources
+  /** The keys of the resources that differ from those of the previous plan. */
+  changed: readonly string[]
+  memo: Memo
 }
 
 class Compiler {
   readonly #resources: Resources
-  /** The resources that are not of `patchedKinds`. */
-  readonly #others = new Map<string, Resource>()
+  readonly #others: Resources
   readonly #previous: Plan | undefined
   readonly #changed: readonly string[]
   readonly #self: Self
   readonly #memo: Memo
   readonly #problems: string[] = []
-  /** All roots in the snapshot, including refused ones, by resource name. */
-  readonly #offeredRoots: ReadonlyMap<string, OfferedRoots>
+  readonly #roots: TrustedRoots
 
-  constructor(resources: Resources, self: Self, previous: Plan | undefined) {
+  constructor({ resources, others, changed, memo }: Input, self: Self, previous: Plan | undefined) {
     this.#resources = resources
-    resources.forEach((resource, key) => patchedKinds.has(resource.kind) || this.#others.set(key, resource))
-    this.#previous = previous?.self.kind === self.kind ? previous : undefined
-    this.#changed = changedResources(this.#previous?.resources, resources)
+    this.#others = others
+    this.#previous = previous?.self.kind === self.kind && previous.self.trustDomain === self.trustDomain ? previous : undefined
+    this.#changed = this.#previous ? changed : [...resources.keys()]
     this.#self = self
-    this.#memo = new Memo(previous?.memo)
-    const before = this.#previous && (this.#memo.previous('roots') as Map<string, OfferedRoots> | undefined)
-    const offered = patched(before, this.#changedNames('roots'), name => compileRoots(valueOf(resources, 'roots', name)))
-    this.#offeredRoots = this.#memo.store('roots', offered)
+    this.#memo = memo
+    const roots = compileRoots(
+      this.#previousRoots,
+      this.#changedNames('roots'),
+      name => valueOf(resources, 'roots', name),
+      self.trustDomain,
+    )
+    this.#roots = memo.store('roots', roots)
     for (const { service, owner } of self.unreachable ?? []) {
       this.#problems.push(`service ${service}: unreachable, because ${owner} was registered first and differs only in case; rename one`)
     }
+    for (const problem of roots.problems.values()) this.#problems.push(problem)
+  }
+
+  get #previousRoots(): TrustedRoots | undefined {
+    return this.#previous && (this.#memo.previous('roots') as TrustedRoots)
   }
 
   sidecar(revision: number): SidecarPlan {
     const self = this.#self
-    const roots = this.#roots()
-    const inboundRoots = this.#inboundRoots(roots)
+    const previous = this.#previous as SidecarPlan | undefined
+    const before = previous && { self: previous.self, roots: this.#previousRoots!, inbound: previous.inboundRoots }
+    const inboundRoots = inboundRootsOf(self, this.#roots, before)
     return {
       kind: 'sidecar',
       revision,
       self,
       ...this.#authorizer(inboundRoots),
       l7: isHttpLike(self.protocol),
-      roots,
+      roots: this.#roots.accepted,
       inboundRoots,
-      upstreams: this.#upstreams(roots),
+      upstreams: this.#upstreams(),
       chains: this.#chains(),
-      names: patched(
-        (this.#previous as SidecarPlan | undefined)?.names,
-        this.#changedNames('name'),
-        name => valueOf(this.#resources, 'name', name)?.value,
-      ),
+      names: patched(previous?.names, this.#changedNames('name'), name => valueOf(this.#resources, 'name', name)?.value),
       ...this.#memo.part('captured', this.#version('captured', self.service), () => {
         const { addresses, podRanges = [] } = valueOf(this.#resources, 'captured', self.service)?.value ?? {}
         return { captured: new Set(addresses), mayBePod: compilePodRanges(podRanges) }
@@ -323,18 +323,17 @@ class Compiler {
     const rows = (['exported', 'server', 'internal', 'imported', 'peer-server'] as const).flatMap(scope =>
       allOf(this.#others, scope).map(({ version, value }) => ({ scope, version, value })),
     )
-    const roots = this.#roots()
-    const upstreams = this.#upstreams(roots)
+    const upstreams = this.#upstreams()
     const chains = this.#chains()
     const reverse = new Map<string, ReversePlan>()
     for (const { name, value } of allOf(this.#others, 'reverse')) {
-      const pinned = this.#rootsOf(name, roots)
+      const pinned = rootsOf(this.#roots, name)
       if (pinned !== undefined) reverse.set(name, { ...value, roots: pinned })
     }
     const { wan, lan, shared, problems } = compileRoutes(rows, {
       self,
       passesTo: peer => self.passesToPeers === true || reverse.get(peer)?.wasReverse === true,
-      rootsOf: peer => this.#rootsOf(peer, roots),
+      rootsOf: peer => rootsOf(this.#roots, peer),
       routableNames: new Set([...upstreams.keys(), ...chains.keys()]),
       memo: this.#memo,
       endpoints: name => this.#endpoints(name),
@@ -349,7 +348,7 @@ class Compiler {
       wan,
       lan,
       shared,
-      roots,
+      roots: this.#roots.accepted,
       upstreams,
       chains,
       reverse,
@@ -375,7 +374,7 @@ class Compiler {
     const linked = new Map<string, LinkedPlan>()
     const { draining, partition } = this.#self
     for (const { name, version, value } of allOf(this.#others, 'linked')) {
-      const roots = Array.from(this.#offeredRoots.keys(), each => `roots/${each}`)
+      const roots = Array.from(this.#roots.offered.keys(), each => `roots/${each}`)
       const keys = [...roots, `intentions/${name}`, ...value.jwtProviders.map(each => `jwt-provider/${each}`)]
       const own = keys.flatMap(key => this.#resources.get(key) ?? [])
       const part = this.#memo.part<LinkedPlan>(`linked/${name}`, [version, draining, ...own.map(each => each.version)].join(), before => {
@@ -395,47 +394,6 @@ class Compiler {
 
   #version(kind: ResourceKind, name: string): string {
     return valueOf(this.#resources, kind, name)?.version ?? ''
-  }
-
-  /**
-   * Returns the accepted roots. Each realm has one owner: every realm of the local trust domain belongs to this cluster, and a realm that
-   * two peers claim belongs to neither.
-   */
-  #roots(): Map<string, RootsPlan> {
-    const roots = new Map<string, RootsPlan>()
-    const contested = new Set<string>()
-    this.#offeredRoots.forEach(({ plan, isWellFormed }, name) => {
-      const { trustDomain, realm } = plan
-      const local = name === names.localRoots
-      if (local !== (trustDomain === this.#self.trustDomain))
-        this.#problems.push(`roots ${name}: the trust domain ${trustDomain} is ${local ? 'not that' : 'that'} of this cluster: refused`)
-      else if (!isWellFormed) this.#problems.push(`roots ${name}: the trust domain or the exported partition is malformed: refused`)
-      else if (roots.has(realm)) contested.add(realm)
-      else roots.set(realm, plan)
-    })
-    for (const realm of contested) roots.delete(realm)
-    for (const { plan, isWellFormed } of contested.size > 0 ? this.#offeredRoots.values() : [])
-      if (isWellFormed && contested.has(plan.realm))
-        this.#problems.push(`roots ${plan.peer}: the trust domain ${plan.realm} is claimed by several peers: refused`)
-    return roots
-  }
-
-  /** Returns a peer's roots if they are among the accepted `roots`. The empty name stands for the local cluster. */
-  #rootsOf(peer: string, roots: ReadonlyMap<string, RootsPlan>): RootsPlan | undefined {
-    const plan = this.#offeredRoots.get(peer || names.localRoots)?.plan
-    return plan?.peer === peer && roots.get(plan.realm) === plan ? plan : undefined
-  }
-
-  #inboundRoots(roots: ReadonlyMap<string, RootsPlan>): Map<string, RootsPlan> {
-    const { trustDomain, partition, inboundPartitions = [], inboundPeers } = this.#self
-    const inbound = new Map<string, RootsPlan>()
-    const local = roots.get(trustDomain)
-    if (local) for (const each of [partitionOf(partition), ...inboundPartitions]) inbound.set(realmOf(trustDomain, each), local)
-    inboundPeers.forEach(peer => {
-      const plan = peer === '' ? undefined : this.#rootsOf(peer, roots)
-      if (plan) inbound.set(plan.realm, plan)
-    })
-    return inbound
   }
 
   #authorizer(peers: ReadonlyMap<string, RootsPlan>): Pick<SidecarPlan, 'authorizer' | 'intentions'> {
@@ -493,16 +451,16 @@ class Compiler {
     return chains
   }
 
-  #upstreams(roots: ReadonlyMap<string, RootsPlan>): ReadonlyMap<string, UpstreamPlan> {
+  #upstreams(): ReadonlyMap<string, UpstreamPlan> {
     const previous = this.#previous?.upstreams
     const stale = this.#changedNames('upstream')
     const endpoints = new Set(this.#changedNames('endpoints'))
-    const hasOtherRoots = Boolean(previous?.size) && changedKeys(this.#previous?.roots, roots).length > 0
+    const hasOtherRoots = Boolean(previous?.size) && changedKeys(this.#previous?.roots, this.#roots.accepted).length > 0
     if (hasOtherRoots || endpoints.size > 0)
       previous?.forEach(({ resource }, name) => (hasOtherRoots || endpoints.has(resource.endpoints)) && stale.push(name))
     const upstreams = patched(previous, stale, name => {
       const found = valueOf(this.#resources, 'upstream', name)
-      return found && compileUpstream(found, this.#rootsOf(found.value.peer, roots), this.#resources, previous?.get(name))
+      return found && compileUpstream(found, rootsOf(this.#roots, found.value.peer), this.#resources, previous?.get(name))
     })
     upstreams.forEach(({ problem }, name) => problem && !isRefusal(problem) && this.#problems.push(`upstream ${name}: ${problem.text}`))
     return upstreams
@@ -512,16 +470,6 @@ class Compiler {
 function endpointsByAddress(resources: Resources): Map<string, Endpoint> {
   const lists = [...resources.values()].flatMap(each => (each.kind === 'endpoints' && each.value ? each.value.endpoints : []))
   return new Map(lists.map(each => [addressOf(each), each]))
-}
-
-function compileRoots(found: Found<'roots'> | undefined): OfferedRoots | undefined {
-  if (found === undefined) return undefined
-  const { name, version, value } = found
-  const { trustDomain, pems } = value
-  const local = name === names.localRoots
-  const exportedPartition = local ? defaultPartition : partitionOf(value.exportedPartition)
-  const plan = { trustDomain, realm: realmOf(trustDomain, exportedPartition), peer: local ? '' : name, exportedPartition, pems, version }
-  return { plan, isWellFormed: !trustDomain.includes('/') && partitionNameProblem(exportedPartition) === undefined }
 }
 
 /** Returns `before` if nothing has changed. The picker keeps its state when endpoints or settings change. */

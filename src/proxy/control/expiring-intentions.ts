@@ -1,8 +1,9 @@
 /** Turns expired intentions of a snapshot into denials, by this host's estimate of the cluster's time, so that an expiry needs no control plane. */
 import { BlockCache } from '../../lib/collections/block-cache.ts'
+import { changedKeys, patched } from '../../lib/collections/map-versions.ts'
 import { negligibleSkewMs, type ClusterClock } from '../../lib/time/cluster-clock.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
-import { resourceKey, type Resources } from '../../mesh/plan/plan.ts'
+import type { Resources } from '../../mesh/plan/plan.ts'
 import type { Intentions, Resource } from '../../mesh/snapshot/snapshot.ts'
 import { expiredMark } from '../../mesh/sharing/shares.ts'
 
@@ -14,6 +15,9 @@ const expiries = new BlockCache((sources: Source[]) => sources.map(expiryMsOf).f
 
 export class ExpiringIntentions {
   #timer: NodeJS.Timeout | undefined
+  /** The last snapshot, and its `intentions` resources. */
+  #received: Resources | undefined
+  #intentions: Resources | undefined
 
   /** Whether the last snapshot has an intention with an expiry. */
   get hasAny(): boolean {
@@ -29,16 +33,18 @@ export class ExpiringIntentions {
     const nowMs = clock.nowMs()
     const hostLeadMs = leadOfHost(nowMs)
     const ends: number[] = []
-    let changed: Map<string, Resource> | undefined
-    for (const resource of received.values()) {
+    const changed = new Map<string, Resource>()
+    const keys = changedKeys(this.#received, received).filter(key => key.startsWith('intentions/'))
+    this.#received = received
+    this.#intentions = patched(this.#intentions, keys, key => received.get(key))
+    for (const [key, resource] of this.#intentions) {
       if (resource.kind !== 'intentions' || !resource.value) continue
       const own = expiries.of(resource.value.sources).flat()
       ends.push(...own)
       if (own.every(endMs => endMs > nowMs && hostLeadMs === 0)) continue
       const sources = resource.value.sources.map(each => (expiryMsOf(each) > nowMs ? byHostClock(each, hostLeadMs) : denial(each)))
       const version = `${resource.version} ${sources.filter(each => each.expiresAt).length} ${hostLeadMs}`
-      changed ??= new Map(received)
-      changed.set(resourceKey(resource), { ...resource, version, value: { sources } })
+      changed.set(key, { ...resource, version, value: { sources } })
     }
     if (ends.length === 0) return received
     const lastMs = ends.reduce((last, each) => (each <= nowMs ? Math.max(last, each) : last), -Infinity)
@@ -49,7 +55,7 @@ export class ExpiringIntentions {
       this.close()
       onOutdated()
     }, pollMs).unref()
-    return changed ?? received
+    return patched(received, changed.keys(), key => changed.get(key))
   }
 
   close(): void {

@@ -29,17 +29,15 @@ const ownProtocols = [muxProtocol, tcpMuxProtocol, isthmusHttp2]
 const maxNamesLength = 63 * 1024
 
 export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrust {
-  const local = new Set<RootsPlan>()
-  const byPeer = new Map<string, RootsPlan>()
-  inboundRoots.forEach(roots => {
-    if (roots.peer === '') local.add(roots)
-    // A guest has no roots, and never connects to a sidecar itself.
-    else if (roots.pems.length > 0) byPeer.set(roots.peer, roots)
-  })
+  // Both are computed on first use, because many plans see no handshake.
+  let bundles: Bundles | undefined
   let widest: string | undefined
-  const widestGroup = () => (widest ??= namesLength([...local, ...byPeer.values()]) > maxNamesLength ? groups.local : groups.all)
+  const bundlesOfPlan = () => (bundles ??= bundlesOf(inboundRoots))
+  const widestGroup = () =>
+    (widest ??= namesLength([...bundles!.local, ...bundles!.byPeer.values()]) > maxNamesLength ? groups.local : groups.all)
   return {
     groupOf(received) {
+      const { byPeer } = bundlesOfPlan()
       if (byPeer.size === 0) return groups.local
       const hello = peekServerName(received)
       if (hello.state !== 'done') return widestGroup()
@@ -52,10 +50,26 @@ export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrus
       return ownProtocols.some(each => received.includes(each)) ? groups.local : widestGroup()
     },
     rootPemsOf(group) {
+      const { local, byPeer } = bundlesOfPlan()
       const ofPeers = group === groups.all ? byPeer.values() : [byPeer.get(group) ?? []].flat()
       return [...local, ...ofPeers].flatMap(({ pems }) => pems)
     },
   }
+}
+
+interface Bundles {
+  local: Set<RootsPlan>
+  byPeer: Map<string, RootsPlan>
+}
+
+function bundlesOf(inboundRoots: SidecarPlan['inboundRoots']): Bundles {
+  const bundles: Bundles = { local: new Set(), byPeer: new Map() }
+  inboundRoots.forEach(roots => {
+    if (roots.peer === '') bundles.local.add(roots)
+    // A guest has no roots, and never connects to a sidecar itself.
+    else if (roots.pems.length > 0) bundles.byPeer.set(roots.peer, roots)
+  })
+  return bundles
 }
 
 /** Estimates how many bytes the subject names of these roots take in a handshake. */

@@ -3,6 +3,7 @@
  * only once the server has accepted its certificate.
  */
 import type { EventEmitter } from 'node:events'
+import { changedKeys } from '../../lib/collections/map-versions.ts'
 import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import { FairShare } from '../../mesh/balance/fair-share.ts'
 import { limitOfPeer, type PeerLimit } from '../../mesh/config/quotas.ts'
@@ -34,6 +35,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
   readonly #quotaCounters: QuotaCounters
   readonly #capacity: number
   readonly #connections = new FairShare()
+  #guests: { all: GatewayPlan['guests']; names: string[] } | undefined
   #limits: readonly PeerLimit[] | undefined
   /** The bandwidth quotas of each peer: for bytes from it, and for bytes to it. */
   #bandwidth = new Map<string, QuotaKey[]>()
@@ -45,7 +47,10 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
 
   update({ self, wan, guests }: GatewayPlan): void {
     this.#limits = self.peerLimits
-    this.#connections.peers = [...new Set([...wan.values()].map(partyOf))].filter(Boolean).concat([...guests.keys()])
+    const before = this.#guests
+    const hasSameNames = before && changedKeys(before.all, guests).every(name => before.all.has(name) && guests.has(name))
+    this.#guests = { all: guests, names: hasSameNames ? before.names : [...guests.keys()] }
+    this.#connections.peers = [...new Set([...wan.values()].map(partyOf))].filter(Boolean).concat(this.#guests.names)
     this.#bandwidth = new Map()
     for (const peer of self.peerLimits ? this.#connections.peers : []) {
       const rate = this.#limitOf(peer)?.bytesPerSecond

@@ -3,7 +3,7 @@ import * as fc from 'fast-check'
 import t from 'tap'
 import { BlockCache, cachedJson } from '../../../src/lib/collections/block-cache.ts'
 import { commonEnds, nextVersion, spliced } from '../../../src/lib/collections/json-versions.ts'
-import { changedKeys, noteOrigin } from '../../../src/lib/collections/map-versions.ts'
+import { changedKeys, patched } from '../../../src/lib/collections/map-versions.ts'
 import { isDeepStrictEqual } from 'node:util'
 
 const { members } = fc.letrec(tie => ({
@@ -70,11 +70,36 @@ t.test('cached JSON is that of JSON.stringify, through any changes of a list', a
   t.doesNotThrow(() => fc.assert(fc.property(fc.array(edit, { minLength: 20, maxLength: 20 }), isExact), { seed: 1, numRuns: 100 }))
 })
 
-t.test('the origin of a map applies only to a comparison with that origin', async t => {
-  const first = new Map(Object.entries({ a: 1, b: 1, c: 1 }))
-  const second = new Map(Object.entries({ a: 2, b: 1, c: 1 }))
-  const third = new Map(Object.entries({ a: 2, b: 1, d: 1 }))
-  noteOrigin(third, second, new Set(['b', 'c', 'd', 'e']))
-  t.strictSame(changedKeys(second, third), ['c', 'd'], 'noted keys that are unchanged are left out')
-  t.strictSame(changedKeys(first, third).sort(), ['a', 'c', 'd'], 'an earlier version is compared in full')
+t.test('all versions of a patched map keep their entries, in order, and their differences are found', async t => {
+  const key = fc.nat(200).map(String)
+  const change = fc.dictionary(key, fc.option(fc.nat(2), { nil: undefined }), { maxKeys: 8 })
+  const first = Object.fromEntries(Array.from({ length: 100 }, (_, i) => [String(2 * i), 0]))
+  const isExact = (steps: [Record<string, number | undefined>, boolean][]) => {
+    const versions: { map?: ReadonlyMap<string, number>; model: Record<string, number | undefined> }[] = [{ model: {} }]
+    for (const [changes, isIterated] of [[first, false] as const, ...steps]) {
+      const before = versions.at(-1)!
+      const map = patched(before.map, Object.keys(changes), each => changes[each])
+      versions.push({ map, model: { ...before.model, ...changes } })
+      if (isIterated) map.keys()
+    }
+    return versions.slice(1).every(({ map, model }, at) => {
+      const keys = Object.keys(model).sort()
+      const entries = keys.flatMap(each => (model[each] === undefined ? [] : [[each, model[each]]]))
+      const isRead =
+        map!.size === entries.length && keys.every(each => map!.get(each) === model[each] && map!.has(each) === (model[each] !== undefined))
+      const isCompared = versions.slice(Math.max(0, at - 1), at + 1).every(earlier => {
+        const expected = keys.filter(each => earlier.model[each] !== model[each])
+        return isDeepStrictEqual(changedKeys(earlier.map, map!).sort(), expected)
+      })
+      return isRead && isCompared && isDeepStrictEqual([...map!], entries)
+    })
+  }
+  const steps = fc.array(
+    fc.tuple(
+      change,
+      fc.nat(30).map(n => n === 0),
+    ),
+    { minLength: 40, maxLength: 40 },
+  )
+  t.doesNotThrow(() => fc.assert(fc.property(steps, isExact), { seed: 1, numRuns: 60 }))
 })

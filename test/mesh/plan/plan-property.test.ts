@@ -20,6 +20,7 @@ const self = fc.record({
     service: fc.constant('web'),
     datacenter: fc.constant('dc1'),
     trustDomain: fc.constant(own),
+    inboundPartitions: fc.constantFrom(undefined, ['team']),
     protocol: fc.constantFrom('http', 'tcp'),
     listen: fc.constant({ address: '127.0.0.1', port: 1 }),
     wan: fc.constantFrom(undefined, { address: '127.0.0.1', port: 1 }, { address: '127.0.0.1', port: 2 }),

@@ -18,7 +18,7 @@ import { isHttpLike, protocolOf } from '../../mesh/config/protocol.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { importsFormat } from './open-store.ts'
-import type { Compare, Op, Store } from '../store/store.ts'
+import { storeLimits, type Compare, type Op, type Store } from '../store/store.ts'
 import { beginsChain, chainProblem, concernsChains } from './chains.ts'
 import { changeView, type ChangeView, type EntryChange } from './change-view.ts'
 import { commit, isSameRecord, putNextVersion, putRecord, unchanged, type Proposal } from './commit.ts'
@@ -35,6 +35,20 @@ import { refuseUnenforced } from './enforced-entries.ts'
  * proxy-defaults (see `keepProtocols`). No API shows the mark.
  */
 const saysTcp = { saysTcp: true }
+
+/** The rest of a transaction is for its conditions and audit records. */
+const maxChangeBytes = storeLimits.maxTxnBytes - 64 * 1024
+
+export interface ShareChange {
+  before?: ShareEntry
+  after: ShareEntry
+}
+
+interface ChangeOptions {
+  isDryRun?: boolean
+  /** Entries beyond `maxChangeBytes` are left unchanged, instead of failing the change. */
+  maySplit?: boolean
+}
 
 export class ConfigEntries {
   /**
@@ -84,15 +98,39 @@ export class ConfigEntries {
 
   /**
    * Changes shares (exports to a peer plus intentions for its callers): stores the entries that `compute` returns, in one transaction, and
-   * returns the entries that differ. The same transaction stores the suspensions that `suspends` returns. A suspension stops Kubernetes
-   * resources from exporting to a peer, so the change may override those resources for a suspended peer.
+   * returns the entries that differ.
    */
-  async changeShares(
+  async changeShares(compute: (entries: ShareEntries) => ShareEntry[], isDryRun = false): Promise<ShareChange[]> {
+    return (await this.#changeShares(compute, { isDryRun })).changes
+  }
+
+  /**
+   * Like `changeShares`, for a change that only ends access and so must not fail by its size. Entries that do not fit into the transaction
+   * follow in further ones, for which `compute` is called again. The first transaction stores the suspensions that `suspends` returns. A
+   * suspension stops Kubernetes resources from exporting to a peer, so the change may override those resources for a suspended peer.
+   */
+  async revokeShares(
     compute: (entries: ShareEntries) => ShareEntry[],
     isDryRun = false,
     suspends?: (entries: ChangeView) => Suspension[],
-  ): Promise<{ before?: ShareEntry; after: ShareEntry }[]> {
-    const changes = await this.#change(isDryRun, view => {
+  ): Promise<ShareChange[]> {
+    // The exports close the gateways. The intentions of `*` come next, or they would apply where a narrower source has been removed.
+    const rank = ({ kind, name }: ShareEntry) => (kind === 'exported-services' ? 0 : name === '*' ? 1 : 2)
+    const ordered = (entries: ShareEntries) => compute(entries).toSorted((a, b) => rank(a) - rank(b))
+    const all: ShareChange[] = []
+    for (;;) {
+      const { changes, isComplete } = await this.#changeShares(ordered, { isDryRun, maySplit: true }, suspends)
+      all.push(...changes)
+      if (isComplete) return all
+    }
+  }
+
+  async #changeShares(
+    compute: (entries: ShareEntries) => ShareEntry[],
+    options: ChangeOptions,
+    suspends?: (entries: ChangeView) => Suspension[],
+  ): Promise<{ changes: ShareChange[]; isComplete: boolean }> {
+    const { written, isComplete } = await this.#change(options, view => {
       const suspensions = suspends?.(view) ?? []
       const peers = suspensions.map(each => each.peer)
       const entries = compute(view).map(entry => {
@@ -107,12 +145,16 @@ export class ConfigEntries {
       })
       return { entries, suspensions }
     })
-    return changes.map(({ before, change }) => ({ ...(before && { before: before as ShareEntry }), after: change.entry ?? change.given }))
+    const changes = written.map(({ before, change }) => ({
+      ...(before && { before: before as ShareEntry }),
+      after: change.entry ?? change.given,
+    }))
+    return { changes, isComplete }
   }
 
   /** Stores entries in one transaction, with their claims (marks of the owning Kubernetes resources) as given. Used by the controller. */
   async changeClaimed(compute: (view: ChangeView) => EntryChange[]): Promise<void> {
-    await this.#change(false, view => {
+    await this.#change({}, view => {
       const entries = compute(view).map(({ kind, name, entry }) => ({
         kind,
         name,
@@ -141,9 +183,9 @@ export class ConfigEntries {
   }
 
   #change<C extends EntryChange>(
-    isDryRun: boolean,
+    { isDryRun, maySplit }: ChangeOptions,
     compute: (view: ChangeView) => { entries: C[]; suspensions: Suspension[] },
-  ): Promise<{ before: ItemEntry | undefined; change: C }[]> {
+  ): Promise<{ written: { before: ItemEntry | undefined; change: C }[]; isComplete: boolean }> {
     return this.#commit('exported-services', () => {
       const compare = new Map<string, Compare>()
       const view = changeView(this.#tables, compare)
@@ -152,13 +194,21 @@ export class ConfigEntries {
       const ops = suspensions.flatMap(each =>
         isSameRecord(view.suspension(each.peer), each) ? [] : putRecord(keys.suspension(each.peer), each),
       )
-      const result = entries.flatMap(change => {
+      let bytes = 0
+      let isComplete = true
+      const written = entries.flatMap(change => {
         const { kind, name, entry } = change
         const before = view.entry(kind, name)
         if (entry ? isSameRecord(before, entry) : before === undefined) return []
         for (const each of this.#checkTogether(kind, name, entry, entries, overridden)) compare.set(each.key, each)
         const key = keys.configEntry(kind, name)
-        ops.push(entry ? putEntry(key, before, entry) : { op: 'delete', key })
+        const op: Op = entry ? putEntry(key, before, entry) : { op: 'delete', key }
+        const isFirst = bytes === 0
+        bytes += key.length + (op.op === 'put' ? op.value.length : 0)
+        if (bytes > maxChangeBytes && !maySplit) throw tooLarge(entries)
+        if (bytes > maxChangeBytes && !isFirst && !isDryRun) isComplete = false
+        if (!isComplete) return []
+        ops.push(op)
         if (entry && beginsChain(kind)) {
           const claim = this.#virtualIps.claim('', name)
           ops.push(...claim.ops)
@@ -166,6 +216,7 @@ export class ConfigEntries {
         }
         return [{ before, change }]
       })
+      const result = { written, isComplete }
       return isDryRun ? { result } : { result, ops, compare: [...compare.values()] }
     })
   }
@@ -364,6 +415,16 @@ export class ConfigEntries {
     const global = kind === 'proxy-defaults' ? next : this.#tables.configEntry('proxy-defaults', 'global').value
     return protocolOf(own?.kind === 'service-defaults' ? own : undefined, global?.kind === 'proxy-defaults' ? global : undefined)
   }
+}
+
+function tooLarge(changes: readonly EntryChange[]): MeshError {
+  const services = changes.filter(each => each.kind === 'service-intentions').map(each => each.name)
+  const advice = services.length > 1 ? 'share these services one at a time' : 'first unshare callers that no longer need access'
+  const entries = `the exports and the intentions of ${services.join(', ') || 'its services'}`
+  return new MeshError(
+    'too-large',
+    `this change would write more than ${maxChangeBytes / 1024} KiB, because it rewrites ${entries}; ${advice}`,
+  )
 }
 
 function putEntry(key: string, stored: ConfigEntry | undefined, entry: ConfigEntry): Op {

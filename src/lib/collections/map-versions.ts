@@ -48,7 +48,7 @@ export function patched<T>(
 
 type Changes<T> = ReadonlyMap<string, T | undefined>
 
-/** A large map plus a few changes. Lookups need no copy of the map; the first iteration makes one. */
+/** A large map plus a few changes. Lookups need no copy of the map; the first iteration makes one. Deep comparisons cannot see its entries. */
 class OverlaidMap<T> implements ReadonlyMap<string, T> {
   readonly size: number
   #base: ReadonlyMap<string, T>

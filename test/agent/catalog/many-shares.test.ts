@@ -3,10 +3,11 @@ import { get } from 'node:http'
 import t, { type Test } from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import type { Resource } from '../../../src/mesh/snapshot/snapshot.ts'
+import { offboardPath } from '../../../src/wire/access-report.ts'
 import { auditPath, changeLines, type AuditRecord } from '../../../src/wire/audit.ts'
 import { guestsPath } from '../../../src/wire/guests.ts'
 import { internalApi } from '../../../src/wire/internal-api.ts'
-import { sharesPath } from '../../../src/wire/shares.ts'
+import { sharesPath, type ShareRow } from '../../../src/wire/shares.ts'
 import { deltasHeader } from '../../../src/wire/snapshot-deltas.ts'
 import { decodeChange, SnapshotReader } from '../../../src/wire/snapshot-reader.ts'
 import { agentWithHttp } from '../../support/agent-parts.ts'
@@ -44,7 +45,7 @@ async function scene(t: Test) {
     const stream = { bytes: 0, revision: 0, resources: new Map() as ReadonlyMap<string, Resource> }
     const reader = new SnapshotReader({
       decode: decodeChange,
-      onSync: (resources, { revision }) => Object.assign(stream, { resources, revision }),
+      onSync: (resources, { revision }) => Object.assign(stream, { resources: new Map(resources), revision }),
     })
     const request = get(agent.url + internalApi.snapshot('api-sidecar-proxy'), { headers }, response =>
       response.on('error', () => {}).on('data', (chunk: Buffer) => ((stream.bytes += chunk.length), reader.push(chunk))),
@@ -128,4 +129,24 @@ t.test('an invalid share among many is refused, with its position in the whole e
   const { send } = await scene(t)
   const refusal = await send('PUT', sharesPath, { Services: ['api'], Callers: ['w*b@guest-0'] })
   t.match(refusal.text, /Sources\[159\]\.Name: wildcard character/)
+})
+
+t.test('a share that is too large is refused with advice, and a revocation of any size succeeds', async t => {
+  const { send, ask } = await scene(t)
+  const services = ['a', 'b', 'c']
+  const Paths = Array.from({ length: 20 }, (_, i) => `/${String(i).repeat(50)}`)
+  const body = (Services: string[], names: string[]) => ({ Services, Callers: names.map(each => `web@${each}`), Paths })
+  for (const service of services) for (const at of [1, 51]) await ask('PUT', sharesPath, body([service], guests.slice(at, at + 50)))
+  const refusal = await send('PUT', sharesPath, body(services, ['guest-0']))
+  t.match(refusal, { status: 413, text: /more than 960 KiB.* a, b, c; share these services one at a time/ }, 'three services at once')
+  for (const service of services) await ask('PUT', sharesPath, body([service], ['guest-0']))
+
+  const sharesOf = async (peer: string) => (await ask('GET', sharesPath)).filter((row: ShareRow) => row.Peer === peer).length
+  t.equal(await sharesOf('guest-0'), 3, 'the advice works')
+  const { Diff } = await ask('DELETE', sharesPath, { Peers: ['guest-0'] })
+  t.equal(Diff.length, 6, 'unshare lists three exports and three intentions')
+  t.equal(await sharesOf('guest-0'), 0, 'after unshare')
+  await ask('POST', offboardPath, { Peer: 'guest-1' })
+  t.equal(await sharesOf('guest-1'), 0, 'after offboard')
+  t.equal(await sharesOf('guest-2'), 4, 'other guests keep their shares')
 })

@@ -39,7 +39,7 @@ async function offboard(call: Call): Promise<Reply> {
             : `peering ${peer}${hasEnded(peering) ? '' : ', with its secrets and imported services'}`,
         ]
       : []),
-    ...diffOf(await agent.configEntries.changeShares(compute, true)).map(line => line.slice('- '.length)),
+    ...diffOf(await agent.configEntries.revokeShares(compute, true)).map(line => line.slice('- '.length)),
     ...(hasCallers ? [`imported-services/${peer}: its callers`] : []),
     ...(hasLimits ? [`mesh/mesh: the limits of ${peer}`] : []),
   ]
@@ -48,7 +48,7 @@ async function offboard(call: Call): Promise<Reply> {
   if (request.dryRun) return json({ Removed } satisfies Removal)
   // Delete the peering first, because that alone revokes all access.
   if (peering) await agent.peerings.delete(peer)
-  await agent.configEntries.changeShares(compute)
+  await agent.configEntries.revokeShares(compute)
   if (mesh && hasLimits && !(await agent.configEntries.write({ ...mesh, peerLimits }, mesh.modifyIndex, { isComplete: true })))
     throw new MeshError('conflict', 'the mesh entry was changed at the same time; repeat the command')
   if (imports && hasCallers) {

@@ -27,6 +27,7 @@ import { isExportedToPeer, namesExportedTo } from '../../../../mesh/routing/expo
 import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult, type ShareRow } from '../../../../wire/shares.ts'
 import { refineActor } from '../../../audit/actor.ts'
+import type { ShareChange } from '../../../catalog/config-entries.ts'
 import { changeView, type ChangeView } from '../../../catalog/change-view.ts'
 import {
   callerOf,
@@ -120,7 +121,8 @@ async function put(call: Call): Promise<Reply> {
     call.unfiltered.configEntry('service-intentions', service).value?.sources.some(each => isCaller(each, caller) && expiryOf(each))
   if (expiresAt && !request.replace && services.every(service => callers.every(caller => hasExpiry(service, caller))))
     refineActor({ operation: 'share renewal' })
-  const result = await change(call, dryRun, entries => share(entries, services, callers, { ...request, members, expiresAt }))
+  const compute = (entries: ShareEntries) => permitted(call, share(entries, services, callers, { ...request, members, expiresAt }))
+  const result = resultOf(call, await call.agent.configEntries.changeShares(compute, dryRun))
   result.Warnings.push(...shareNotes({ services, callers, members }, notesSource(call)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
@@ -191,12 +193,13 @@ async function remove(call: Call): Promise<Reply> {
   const before = new Set(call.unfiltered.suspensions().value.map(suspensionLine))
   const suspensions = suspends(changeView(call.unfiltered))
   const Unmatched: string[] = []
-  const matches = async (services: readonly string[], callers: typeof named) =>
-    (await change(call, true, entries => revocation(entries, services, callers), suspends)).Diff.length > 0
+  const revoke = (services: readonly string[], callers: typeof named, isDryRun: boolean | undefined) =>
+    call.agent.configEntries.revokeShares(entries => permitted(call, revocation(entries, services, callers)), isDryRun, suspends)
+  const matches = async (services: readonly string[], callers: typeof named) => diffOf(await revoke(services, callers, true)).length > 0
   for (const service of request.services) if (!(await matches([service], named))) Unmatched.push(service)
   for (const each of named)
     if (!(await matches(request.services, [each]))) Unmatched.push(each.name ? `${each.name}@${each.peer}` : each.peer)
-  const result = await change(call, request.dryRun, entries => revocation(entries, request.services, named), suspends)
+  const result = resultOf(call, await revoke(request.services, named, request.dryRun))
   result.Diff.push(...suspensions.map(suspensionLine).flatMap(line => (before.has(line) ? [] : `+ ${line}`)))
   if (!request.dryRun) result.Warnings.push(...suspensions.map(each => `${suspensionText(each)}; ${resumeAdvice(each)}`))
   const unaware = suspensions.length > 0 ? call.agent.configEntries.unawareServers : []
@@ -215,13 +218,7 @@ async function remove(call: Call): Promise<Reply> {
   return json({ ...result, Unmatched })
 }
 
-async function change(
-  call: Call,
-  isDryRun: boolean | undefined,
-  compute: (entries: ShareEntries) => ShareEntry[],
-  suspends?: (view: ChangeView) => Suspension[],
-): Promise<ShareResult> {
-  const changes = await call.agent.configEntries.changeShares(entries => permitted(call, compute(entries)), isDryRun, suspends)
+function resultOf(call: Call, changes: readonly ShareChange[]): ShareResult {
   const Diff = diffOf(changes)
   // Warn only of Envoys that may exist now. `isthmus top` reports an Envoy that connects later.
   const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
@@ -237,7 +234,7 @@ function permitted({ caller }: Call, next: ShareEntry[]): ShareEntry[] {
   return next
 }
 
-export function diffOf(changes: readonly { before?: ShareEntry; after: ShareEntry }[]): string[] {
+export function diffOf(changes: readonly ShareChange[]): string[] {
   return changes.flatMap(each => {
     const [before, after] = withChangedPeers(each.before, each.after)
     const [old, next] = [new Set(before && linesOf(before)), new Set(linesOf(after))]
@@ -289,7 +286,7 @@ export const shareRoutes: Route[] = [
     path: sharesPath,
     needs: permission('mesh', 'write'),
     body: UnshareRequest,
-    what: 'revokes shares, atomically; also needs intentions:write',
+    what: 'revokes shares, atomically unless their entries exceed 960 KiB; also needs intentions:write',
     handler: remove,
   },
 ]

@@ -1,4 +1,5 @@
 /** The flags that enrol a proxy and define its service without a file. */
+import { setTimeout as delay } from 'node:timers/promises'
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { apiPath } from '../api-client/api-path.ts'
 import { doing } from '../api-client/errors.ts'
@@ -95,8 +96,8 @@ async function rememberSourceAddress({ client, flags: { as: name, sourceAddress 
 }
 
 /**
- * Writes --protocol to the service-defaults. A proxy with a cached configuration does not wait for the write, so that it can start while no
- * server is reachable.
+ * Writes --protocol to the service-defaults. A proxy must be able to start while no server is reachable, from its own cache or its client
+ * agent's, so the write is then retried in the background.
  */
 async function applyProtocol({ client, flags, context }: AgentCall<ServiceFlags>): Promise<void> {
   const { as: name, protocol: Protocol, cacheDir } = flags
@@ -107,6 +108,24 @@ async function applyProtocol({ client, flags, context }: AgentCall<ServiceFlags>
   const edit = () =>
     editEntry<{ Protocol: string }>(client, 'service-defaults', name!, entry => (entry.Protocol === Protocol ? undefined : { Protocol }))
   const setting = () => doing(`setting the protocol of ${name}`, edit())
-  if (isCached) void setting().catch((error: unknown) => say(messageOf(error)))
-  else await withStartingAgent(setting, { cacheDir, say })
+  const settingLater = async (): Promise<void> => {
+    try {
+      await setting()
+    } catch (error) {
+      if (!lacksServers(error)) return say(messageOf(error))
+      return delay(retryMs, undefined, { ref: false }).then(settingLater)
+    }
+  }
+  if (isCached) return void settingLater()
+  await withStartingAgent(setting, { cacheDir, say }).catch((error: unknown) => {
+    if (!lacksServers(error)) throw error
+    say(`The agent reaches no server. The protocol of ${name} will be set to ${Protocol} as soon as it does.`)
+    void settingLater()
+  })
+}
+
+const retryMs = 2000
+
+function lacksServers(error: unknown): boolean {
+  return messageOf(error).includes('No known Consul servers')
 }

@@ -76,3 +76,26 @@ t.test('the restart of a client agent loses no request to the services of its ho
   const meshOnly = { Kind: 'mesh', TransparentProxy: { MeshDestinationsOnly: true } }
   t.equal(await afterRollback(meshOnly, outside), 403, 'nor does it undo MeshDestinationsOnly')
 })
+
+t.test('a sidecar with --protocol restarts from the cache of its client agent while no server runs', async t => {
+  const server = await ClusterProcess.start('west', { server: true, encrypt })
+  t.teardown(() => server.stop())
+  const retry_join = [`127.0.0.1:${server.ports.server}`]
+  const client = await ClusterProcess.start('west', { node_name: 'host', server: false, retry_join, encrypt })
+  t.teardown(() => client.stop())
+  const app = await startApp()
+  t.teardown(() => (app.closeAllConnections(), app.close()))
+  const flags = ['--as', 'api', '--port', String((app.address() as AddressInfo).port), '--drain-time', '0']
+  const first = await client.proxy('api', 'sidecar', ...flags, '--protocol', 'http')
+  await server.killAgent()
+  await first.stop('SIGKILL')
+
+  const second = await client.proxy('api', 'sidecar', ...flags, '--protocol', 'http2')
+  t.match(second.log(), 'The protocol of api will be set to http2', 'it is ready, and says what is pending')
+  await server.restartAgent()
+  const protocol = async () => ((await server.api('GET', '/v1/config/service-defaults/api')).json as { Protocol: string }).Protocol
+  await t.resolves(
+    until('the protocol is set', async () => (await protocol()) === 'http2'),
+    'the write follows once a server runs',
+  )
+})

@@ -90,6 +90,7 @@ t.test('unshare fails and names a proxy that is frozen', async t => {
   await share(`${web},job@${eastName}`)
   await whileFrozen(west.proxies.get('db')!, async () => {
     const named = /Not confirmed: the sidecar of db on west-1 is connected, but has not confirmed/
+    t.match(await isthmus(`share db --with ${web} --for 1h`), { code: 1, stderr: /may still apply the former ones/ }, 'narrower terms')
     t.match(await isthmus(`unshare db --with ${web}`), { code: 1, stderr: named }, 'only the sidecar tells callers apart')
     t.match(await isthmus(`unshare db --with ${web}`), { code: 1, stderr: named }, 'a repetition checks again')
     t.match(await isthmus(`unshare db --peer ${eastName}`), { code: 0, stderr: named }, 'the gateway refuses the whole peer')

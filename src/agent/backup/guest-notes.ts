@@ -2,6 +2,7 @@
  * Describes what a restore changes for guests, the partners that call with client certificates. A restore can bring back a certificate that
  * was removed because it leaked. It can also remove a newer certificate, and the partner is not notified of that.
  */
+import { listed } from '../../lib/text/listed.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { fingerprintOf } from '../../lib/tls/fingerprint.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'
@@ -37,8 +38,9 @@ function* notesOf({ name, flag, present, saved }: RestoredPeering): Generator<st
   for (const [value, what] of after)
     if (before.get(value) !== what)
       yield `Open again: ${what} of the guest ${name}, as in the backup. To end it: isthmus guest update ${name} --remove ${shellWord(value)}${flag}`
-  const lost = [...before].filter(([value, what]) => after.get(value) !== what).map(([value, what]) => `${what} (${value.slice(0, 40)})`)
-  if (lost.length > 0) yield `The guest ${name} is now refused with ${listed(lost)}. To add it again: isthmus guest update ${name}${flag}`
+  const lost = [...before].filter(([value, what]) => after.get(value) !== what).map(([value, what]) => `${what} (${value})`)
+  if (lost.length > 0)
+    yield `The guest ${name} is now refused with ${listed(lost)}. To add a certificate again: isthmus guest update ${name} --caller NAME=@FILE${flag}`
 }
 
 /** Returns a description of each credential, by the value that `guest update --remove` accepts for it. */
@@ -50,8 +52,4 @@ function credentialsOf({ cas, callers }: Guest): Map<string, string> {
       ...subjectAltNames.map(each => [each, `a name of ${name}`] as const),
     ]),
   ])
-}
-
-function listed(items: readonly string[]): string {
-  return `${items.slice(0, maxNamed).join(', ')}${items.length > maxNamed ? ` and ${items.length - maxNamed} more` : ''}`
 }

@@ -2,6 +2,7 @@
  * `why`: explains a call by replaying it on the plans of the proxies on its path. Pure: the agent passes in all data (`WhyScene`), and
  * every decision is made by the function that the proxy uses.
  */
+import { listed } from '../../lib/text/listed.ts'
 import { nearName } from '../../lib/text/near-name.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { backendNamed, dialledName } from '../edge/sources.ts'
@@ -199,8 +200,10 @@ class Explanation {
       const text =
         consumers.length === 0
           ? `${destination.service} is not exported to any peer`
-          : `${destination.service} is exported to ${consumers.join(', ')}, not to ${source.peer}`
-      const next = `add ${JSON.stringify(row)} to the Services of ${exports}`
+          : `${destination.service} is exported to ${listed(consumers)}, not to ${source.peer}`
+      const next = peer?.guest
+        ? `isthmus share ${shellWord(destination.service)} --with ${shellWord(`${source.service}@${source.peer}`)}`
+        : `add ${JSON.stringify(row)} to the Services of ${exports}`
       const unknown = this.#scene.unknownConsumers(destination.service)
       const also = unknown.length === 0 ? '' : `; its export names ${unknown.join(', ')}, but there is no such peering`
       this.#add(

@@ -3,6 +3,7 @@
  * revokes the access.
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
+import { listed } from '../../lib/text/listed.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { auditMeta } from '../authorization/intention-sources.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
@@ -35,8 +36,6 @@ export interface Rule {
   service: string
   source: IntentionSource
 }
-
-const maxListed = 10
 
 export const originKey = ({ peer = '', partition = '' }: Origin) => `${peer}/${partition}`
 export const isLocal = ({ peer, partition }: Origin) => !peer && !partition
@@ -96,8 +95,7 @@ export function accessOfPeer(peer: string, changed: readonly string[], rules: Ac
   const isShared = ({ service, source }: Rule) => source.peer === peer && isInForce(source, rules) && rules.isExported(service, source)
   const shared = new Set(rulesOf(rules.intentions).flatMap(each => (isShared(each) ? each.service : [])))
   const others = [...shared].filter(each => !changed.some(name => overlaps(each, name)))
-  const listed = `${others.slice(0, maxListed).join(', ')}${others.length > maxListed ? ` and ${others.length - maxListed} more` : ''}`
-  const summary = { Text: `${peer} keeps its shares of ${listed}.`, Advice: `To end it: isthmus unshare --peer ${shellWord(peer)}` }
+  const summary = { Text: `${peer} keeps its shares of ${listed(others)}.`, Advice: `To end it: isthmus unshare --peer ${shellWord(peer)}` }
   return [...[...new Set(changed)].flatMap(service => accessOf(anyCaller, service, rules)), ...(others.length > 0 ? [summary] : [])]
 }
 
@@ -131,10 +129,25 @@ export function returnedAccess(before: AccessRules, after: AccessRules): OpenAcc
       const later = former.get(ruleKey(rule))
       const replaced =
         later && isInForce(later, before) && termsText(later) !== termsText(rule.source) ? ` instead of (${termsText(later)})` : ''
-      return allowed(rule.source, rule.service, `(${termsText(rule.source)})${replaced}, as in the backup`)
+      const { Text, Advice } = allowed(rule.source, rule.service, `(${termsText(rule.source)})${replaced}, as in the backup`)
+      // The terms of the backup may also be narrower than the later ones.
+      return { Text, Advice: replaced ? `If the later terms are right, set them again. ${Advice}` : Advice }
     }),
     ...liftedDenials.filter(each => !regranted.has(ruleKey(each))).flatMap(({ service, source }) => accessOf(source, service, after)),
   ]
+}
+
+/** The shares with peers that `before` had in force and `after` has not. */
+export function lostShares(before: AccessRules, after: AccessRules): OpenAccess[] {
+  const sharesOf = (rules: AccessRules) =>
+    rulesOf(rules.intentions).filter(({ service, source }) => source.peer && isInForce(source, rules) && rules.isExported(service, source))
+  const kept = new Set(sharesOf(after).map(ruleKey))
+  return sharesOf(before)
+    .filter(each => !kept.has(ruleKey(each)))
+    .map(({ service, source }) => ({
+      Text: `${callerText(source)} has lost its share of ${service} (${termsText(source)}).`,
+      Advice: 'If it needs that share, repeat the share command with these terms.',
+    }))
 }
 
 function termsText(source: IntentionSource): string {

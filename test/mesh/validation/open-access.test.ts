@@ -55,7 +55,11 @@ t.test('a restore returns grants, exports, wider terms and what a later denial h
   const unshare = ['unshare api --with web@east']
   t.strictSame(returned(rulesOf([]), rulesOf(shared)), unshare, 'a grant')
   t.strictSame(returned(rulesOf(shared, { isExported: () => false }), rulesOf(shared)), unshare, 'an export')
-  t.strictSame(returned(rulesOf(shared, {}, { expiresAt: '2099-01-01T00:00:00Z' }), rulesOf(shared)), unshare, 'a share without its expiry')
+  t.strictSame(
+    returned(rulesOf(shared, {}, { expiresAt: '2099-01-01T00:00:00Z' }), rulesOf(shared)),
+    [`If the later terms are right, set them again. ${unshare[0]}`],
+    'a share without its expiry',
+  )
   t.strictSame(returned(rulesOf(['allow *@east api', 'deny web@east api']), rulesOf(['allow *@east api'])), unshare, 'a denial')
   t.strictSame(returned(rulesOf(shared), rulesOf(shared)), [], 'nothing has changed')
   t.strictSame(returned(rulesOf(shared), rulesOf([])), [], 'a restore that revokes')

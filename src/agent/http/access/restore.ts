@@ -1,8 +1,10 @@
-/** Reports the access that restoring a backup reopens, in every partition, and the proxies that do not enforce the restored rules. */
+/** Reports the access that restoring a backup reopens or ends, in every partition, and the proxies that do not enforce the restored rules. */
 import { isSameJson } from '../../../lib/collections/same-json.ts'
+import { listed } from '../../../lib/text/listed.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
-import { returnedAccess, type OpenAccess } from '../../../mesh/validation/open-access.ts'
+import { lostShares, returnedAccess, type OpenAccess } from '../../../mesh/validation/open-access.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { accessLines } from '../../../wire/access-report.ts'
 import type { Tables } from '../../catalog/tables.ts'
@@ -51,10 +53,15 @@ function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise
         ...returnedAccess(former?.rules ?? { ...after.rules, intentions: [] }, after.rules),
         ...revertedEntries(former?.entries, after.entries),
       ]
+      const refused = former
+        ? [...revertedGuestSettings(former.guestSettings, after.guestSettings), ...lostShares(former.rules, after.rules)]
+        : []
       const { confirmed, unconfirmed } = signal
         ? await confirmChange(after.parts, { services: ['*'], meshGateways: true, ofImports: true }, managementAuthorizer, signal)
         : { confirmed: 0, unconfirmed: [] }
-      const lines = accessLines(reportOf(confirmed, unconfirmed, open)).map(line => line.replace(/^Still open/, 'Open again'))
+      const lines = accessLines(reportOf(confirmed, unconfirmed, open, false, refused)).map(line =>
+        line.replace(/^Still open/, 'Open again'),
+      )
       for (const { peer } of after.parts.tables.suspensions().value)
         lines.push(`The suspension of ${peer} stays: the shares of its Kubernetes resources end again as soon as the server has read them.`)
       if (partition === defaultPartition) return lines
@@ -71,20 +78,35 @@ function partitionsOf(cluster: Cluster): Parts[] {
 
 function stateOf({ tables, acl }: { tables: Tables; acl: Parts['acl'] }) {
   const entries = tables.configEntries().value.filter(each => restricting.has(each.kind))
+  const { domain, certificate = '' } = tables.configEntry('mesh', 'mesh').value?.guests ?? {}
+  const files = tables.configEntry('file-system-certificate', certificate).value
   return {
+    guestSettings: domain
+      ? ['--domain', domain, '--cert-file', ...(files ? [files.certificate, '--key-file', files.privateKey] : [''])]
+      : [],
     rules: accessRules(tables, acl, managementAuthorizer),
     entries: new Map(entries.map(each => [`${each.kind}/${configEntryName(each)}`, each as object])),
   }
+}
+
+/** The settings are arguments of `guest configure`; none if guests have no domain. */
+function revertedGuestSettings(before: readonly string[], after: readonly string[]): OpenAccess[] {
+  if (before.length === 0 || isSameJson(before, after)) return []
+  return [
+    {
+      Text: 'guests that rely on the domain or server certificate from after the backup can no longer connect.',
+      Advice: `To set them again: isthmus guest configure ${before.map(each => shellWord(each)).join(' ')}`,
+    },
+  ]
 }
 
 /** Reports the entries that the restore reverted or deleted, because they were changed or created after the backup. */
 function revertedEntries(before: ReadonlyMap<string, object> | undefined, after: ReadonlyMap<string, object>): OpenAccess[] {
   const names = [...(before ?? [])].filter(([name, entry]) => !isSameJson(entry, after.get(name), indexes)).map(([name]) => name)
   if (names.length === 0) return []
-  const listed = `${names.slice(0, maxNamed).join(', ')}${names.length > maxNamed ? ` and ${names.length - maxNamed} more` : ''}`
   return [
     {
-      Text: `restrictions that were added to these entries after the backup are gone: ${listed}.`,
+      Text: `restrictions that were added to these entries after the backup are gone: ${listed(names, maxNamed)}.`,
       Advice: 'To see the changes and repeat them: isthmus audit',
     },
   ]

@@ -20,6 +20,8 @@ export interface SettingsFlags {
 /** The name of the `file-system-certificate` that `--cert-file` writes. */
 const certificateName = 'guests'
 
+const stillStored =
+  "The settings stay stored. To present the certificate of the cluster's CA instead: isthmus guest configure --cert-file ''"
 const notConfirmed =
   'The settings are stored, but a gateway has not confirmed them, so calls of guests may fail there. Take the steps above, and repeat this command.'
 
@@ -66,6 +68,6 @@ export async function configure(call: AgentCall<SettingsFlags>, isQuiet = false)
 async function demandConfirmation(call: AgentCall<SettingsFlags>): Promise<void> {
   const { Access, Problems } = await doing('asking the gateways', call.client.json<SettingsConfirmation>('POST', confirmSettingsPath))
   printAccess(call, [Access])
-  if (Problems.length > 0) throw new UserError(`${Problems.map(each => each.Text).join('\n')}\n${Problems[0]!.Advice}`)
+  if (Problems.length > 0) throw new UserError(`${Problems.map(each => each.Text).join('\n')}\n${Problems[0]!.Advice}\n${stillStored}`)
   if (!Access.IsEnforced) throw new UserError(notConfirmed)
 }

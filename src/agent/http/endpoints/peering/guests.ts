@@ -165,7 +165,7 @@ export const guestRoutes: Route[] = [
     atLeader: true,
     needs: permission('mesh', 'write'),
     isLongPoll: true,
-    what: "waits until the mesh gateways have applied the guests' domain and certificate, and names those that have not",
+    what: "reports which mesh gateways have applied the guests' domain and certificate",
     handler: confirmSettings,
   },
   {

@@ -29,7 +29,7 @@ function planOf(self: Self, ...rows: Row[]) {
 const sidecar = sidecarSelf('west', 'api', 'http', 1, { inboundPeers: ['a', 'b'] })
 
 t.test('a peer has one partition of its trust domain', async t => {
-  const peersOf = (...rows: Row[]) => [...planOf(sidecar, ...rows).roots.values()].flatMap(({ peer }) => peer || [])
+  const peersOf = (...rows: Row[]) => [...planOf(sidecar, ...rows).roots.values()].flatMap(({ peer }) => peer || []).sort()
   t.same(peersOf(roots('a', 'a'), roots('b', '')), ['a', 'b'])
   t.same(peersOf(roots('a', 'default'), roots('b', '')), [])
   t.same(peersOf(roots('a', 'a'), roots('b', '', ['pem'], `${eastDomain}/ap/a`)), ['a'])

@@ -117,6 +117,9 @@ function parseLifetime(text: string): string {
   return durationText(text)
 }
 
+/** Matches the line for replaced terms that allowed calls, and so may be wider than the new ones. */
+const removedGrant = /^- service-intentions\/[^(]*\((?!expired at |denied)/
+
 async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: object): Promise<void> {
   const { client, flags, args, context } = call
   const format = checkFormat(flags.format)
@@ -131,8 +134,7 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   for (const warning of Warnings) context.stderr.write(`Warning: ${warning}\n`)
   if (result.Access) printAccess(call, [result.Access])
   if (method === 'DELETE') return demandRevoked(call, Services, result)
-  // New terms may be narrower than those that they replace.
-  if (result.Access?.IsEnforced === false && Diff.some(line => line.startsWith('- ')))
+  if (result.Access?.IsEnforced === false && Diff.some(line => removedGrant.test(line)))
     throw new UserError('The new terms are stored, but a proxy named above may still apply the former ones. Take the steps above.')
   // A server of an earlier release sends no access report, so look for sidecars with outdated rules separately.
   if (!result.Access && !flags.dryRun && !flags.resume && Diff.length > 0) await warnOfDetached(call, Services)

@@ -216,7 +216,8 @@ export function compile(resources: Resources, previous?: Plan, revision = 0): Pl
     'others',
     patched(memo.previous('others') as Resources | undefined, changed.filter(isOther), key => resources.get(key)),
   )
-  const self = allOf(others, 'self')[0]
+  // Read `self` from `resources`, because a process may adapt its value without changing its version.
+  const self = valueOf(resources, 'self', allOf(others, 'self')[0]?.name ?? '')
   if (self === undefined) return undefined
   const compiler = new Compiler({ resources, others, changed, memo }, self.value, previous)
   const plan = self.value.kind === 'mesh-gateway' ? compiler.gateway(revision) : compiler.sidecar(revision)

@@ -145,6 +145,11 @@ t.test('a new plan keeps the very objects of what did not change', t => {
   t.end()
 })
 
+t.test("a plan has the process's own changes to its settings, which do not change their version", async t => {
+  const first = compile(set(make('self', 'p', selfValue), localRoots))
+  t.equal(compile(set(make('self', 'p', { ...selfValue, draining: true }), localRoots), first)!.self.draining, true)
+})
+
 t.test('a change of who may come in makes new rules', t => {
   const base = [localRoots, roots('east', east), intentions('allow')]
   const first = sidecar(compile(set(self(), ...base)))

@@ -147,7 +147,7 @@ t.test('a proxy that starts while no server answers gets what was kept for its t
   const first = await open()
   const before = first.follow('secret-1')
   await before.arrived()
-  t.same(before.resources(), [self, endpoints('e1')])
+  t.same(before.resources(), [endpoints('e1'), self])
   t.equal(before.seen.lines().at(-1)!.ageMs, 0)
   t.same(server.asked, ['/v1/internal/isthmus/snapshot/web-sidecar-proxy?proxy-node=host-a secret-1'])
   cut()
@@ -158,7 +158,7 @@ t.test('a proxy that starts while no server answers gets what was kept for its t
   const again = await open()
   const after = again.follow('secret-1')
   await after.arrived()
-  t.same(after.resources(), [self, endpoints('e1')])
+  t.same(after.resources(), [endpoints('e1'), self])
   await eventually(() => (after.seen.lines().at(-1)!.ageMs ?? 0) > 4000)
 
   const other = again.follow('secret-2')
@@ -191,7 +191,7 @@ t.test('a break of the link neither ends the stream of a proxy nor repeats what 
   link.connect()
   await eventually(() => one.seen.text.includes('"r1"') && worker.seen.text.includes('"r1"'))
   const gone = { kind: 'self', name: proxyId, version: '', value: null }
-  t.same(one.resources(), [self, endpoints('e1'), ...server.resources, gone])
+  t.same(one.resources(), [endpoints('e1'), self, ...server.resources, gone])
   t.same(worker.resources(), one.resources())
   t.notOk(one.seen.ended)
   cut()
@@ -253,7 +253,7 @@ t.test('a server that does not know a proxy of this host yet is asked again; ano
   await eventually(() => server.asked.length > 1)
   server.refusals = {}
   await proxy.arrived()
-  t.same(proxy.resources(), [self, endpoints('e1')])
+  t.same(proxy.resources(), [endpoints('e1'), self])
   const other = follow('', 'other')
   await eventually(() => other.seen.ended)
   t.same(other.seen.status, 404, 'an unregistered proxy is not found')

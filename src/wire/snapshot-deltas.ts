@@ -9,7 +9,10 @@ import type { Resource, SnapshotLine } from '../mesh/snapshot/snapshot.ts'
 /** Header in the snapshot request of a proxy that reads deltas. A client agent does not forward it, because it caches whole lines. */
 export const deltasHeader = 'x-isthmus-deltas'
 
-/** These kinds are never downgraded or left out (snapshot-text.ts), so the receiver always has the version that was sent last. */
+/**
+ * The resource kinds that may be sent as deltas. A delta needs the receiver to hold the previous version exactly, so do not add a kind that
+ * snapshot-text.ts downgrades or leaves out.
+ */
 const kindsWithDeltas = new Set<SnapshotLine['kind']>(['self', 'intentions'])
 const limits = { leastKeptItems: 16, maxItems: 100_000 } as const
 

@@ -36,7 +36,7 @@ import { refuseUnenforced } from './enforced-entries.ts'
  */
 const saysTcp = { saysTcp: true }
 
-/** The rest of a transaction is for its conditions and audit records. */
+/** Maximum size of the entries in one change of shares. The rest of the transaction is for its conditions and audit records. */
 const maxChangeBytes = storeLimits.maxTxnBytes - 64 * 1024
 
 export interface ShareChange {

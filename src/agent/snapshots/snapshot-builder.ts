@@ -6,7 +6,7 @@
 import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
 import { cachedJson } from '../../lib/collections/block-cache.ts'
-import { commonEnds } from '../../lib/collections/json-versions.ts'
+import { withoutCommonEnds } from '../../lib/collections/json-versions.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
 import type { Resource, ResourceKind, ResourceValue } from '../../mesh/snapshot/snapshot.ts'
@@ -295,8 +295,7 @@ function hasSameResources({ resources: before }: Part, { resources: after }: Par
 }
 
 function regroupingBetween(before: readonly string[], after: readonly string[]): Regrouping {
-  const [head, tail] = commonEnds(before, after)
-  const [old, next] = [before, after].map(keys => new Set(keys.slice(head, keys.length - tail))) as [Set<string>, Set<string>]
+  const [old, next] = withoutCommonEnds(before, after).map(keys => new Set(keys)) as [Set<string>, Set<string>]
   return { drop: new Set([...old].filter(key => !next.has(key))), add: new Set([...next].filter(key => !old.has(key))) }
 }
 

@@ -99,7 +99,7 @@ function* ofRoots(tables: Tables, nowMs: number): Generator<Found> {
 }
 
 interface Gateway {
-  /** Its `proxyKey`. */
+  /** Identifies the gateway in traffic reports and confirmations (`proxyKey`). */
   key: string
   node: string
   service: string

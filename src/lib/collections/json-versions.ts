@@ -13,6 +13,12 @@ export function commonEnds(before: readonly unknown[], after: readonly unknown[]
   return [head, tail]
 }
 
+/** Returns both lists without the equal items at their start and end. */
+export function withoutCommonEnds<T>(before: readonly T[], after: readonly T[]): [T[], T[]] {
+  const [head, tail] = commonEnds(before, after)
+  return [before.slice(head, before.length - tail), after.slice(head, after.length - tail)]
+}
+
 /** Returns the first `head` items of `before`, then `middle`, then the last `tail` items of `before`. */
 export function spliced<T>(before: readonly T[], [head, tail]: readonly [number, number], middle: readonly T[]): T[] {
   return before.slice(0, head).concat(middle, before.slice(before.length - tail))

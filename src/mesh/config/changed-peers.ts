@@ -2,12 +2,12 @@
  * Reduces two versions of a config entry to the peers whose part has changed. The intentions of a service and the exports may name a
  * thousand peers, and a change for one of them should not validate, compare or record the others.
  */
-import { commonEnds } from '../../lib/collections/json-versions.ts'
+import { withoutCommonEnds } from '../../lib/collections/json-versions.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { ExportedServices } from './config-entry.ts'
 import type { ServiceIntentions } from './intention-entry.ts'
 
-/** An intention source or the consumer of an export. Those without a peer, such as local sources, count as one more peer. */
+/** An intention source or the consumer of an export. Items without a peer, such as local sources, together count as one more peer. */
 type Item = { peer?: string | undefined }
 
 type Rows = ExportedServices['services']
@@ -52,9 +52,9 @@ function changedSources<T extends Item>(before: T[], after: T[]): T[][] {
 }
 
 function changedRows(before: Rows, after: Rows): Rows[] {
-  const [head, tail] = commonEnds(before, after)
-  const changed = Array.from({ length: Math.max(before.length, after.length) - head - tail }, (_, at) => {
-    const [old, next] = [before, after].map(rows => (head + at < rows.length - tail ? rows[head + at] : undefined))
+  const [oldRows, newRows] = withoutCommonEnds(before, after)
+  const changed = Array.from({ length: Math.max(oldRows.length, newRows.length) }, (_, at) => {
+    const [old, next] = [oldRows[at], newRows[at]]
     return old && old.name === next?.name && old.namespace === next.namespace
       ? peersThatDiffer(old.consumers, next.consumers)
       : peersThatDiffer([], [...(old?.consumers ?? []), ...(next?.consumers ?? [])])
@@ -70,8 +70,7 @@ function changedRows(before: Rows, after: Rows): Rows[] {
 }
 
 function peersThatDiffer(before: readonly Item[], after: readonly Item[]): string[] {
-  const [head, tail] = commonEnds(before, after)
-  return [before, after].flatMap(items => items.slice(head, items.length - tail).map(each => each.peer ?? ''))
+  return withoutCommonEnds(before, after).flatMap(items => items.map(each => each.peer ?? ''))
 }
 
 function itemsOf<T extends Item>(peers: ReadonlySet<string>, items: readonly T[]): T[] {

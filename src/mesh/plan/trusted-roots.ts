@@ -3,7 +3,7 @@
  * domain belongs to this cluster, and a realm that two peers claim belongs to neither. A hub has roots for a thousand peers, so each
  * version is derived from the previous one.
  */
-import { commonEnds } from '../../lib/collections/json-versions.ts'
+import { withoutCommonEnds } from '../../lib/collections/json-versions.ts'
 import { changedKeys, patched } from '../../lib/collections/map-versions.ts'
 import { defaultPartition, partitionNameProblem, partitionOf } from '../names/partition-name.ts'
 import { realmOf } from '../names/spiffe.ts'
@@ -75,8 +75,7 @@ export function inboundRootsOf(
   roots: TrustedRoots,
   before: { self: Self; roots: TrustedRoots; inbound: ReadonlyMap<string, RootsPlan> } | undefined,
 ): ReadonlyMap<string, RootsPlan> {
-  const [head, tail] = commonEnds(before?.self.inboundPeers ?? [], self.inboundPeers)
-  const changedPeers = [before?.self.inboundPeers ?? [], self.inboundPeers].flatMap(peers => peers.slice(head, peers.length - tail))
+  const changedPeers = withoutCommonEnds(before?.self.inboundPeers ?? [], self.inboundPeers).flat()
   const local = localRealms(self)
   const realms = [
     ...local,

@@ -29,7 +29,7 @@ const ownProtocols = [muxProtocol, tcpMuxProtocol, isthmusHttp2]
 const maxNamesLength = 63 * 1024
 
 export function sidecarTrust({ self, inboundRoots }: SidecarPlan): HandshakeTrust {
-  // Both are computed on first use, because many plans see no handshake.
+  // The bundles and the widest group are computed on first use, because many plans see no handshake.
   let bundles: Bundles | undefined
   let widest: string | undefined
   const bundlesOfPlan = () => (bundles ??= bundlesOf(inboundRoots))

@@ -3,7 +3,7 @@ import { constants } from 'node:http2'
 import t from 'tap'
 import { nodeReads } from '../proxy/http1/node-reader.ts'
 import { slowClients } from '../proxy/http1/slow-clients.ts'
-import { answerAttacks } from '../proxy/http1/smuggling-answers.ts'
+import { answerAttacks, isDelayed } from '../proxy/http1/smuggling-answers.ts'
 import { Caller, liar, under, underLies } from '../proxy/http1/smuggling-runs.ts'
 import { smuggled } from '../proxy/http1/smuggling-words.ts'
 import { block, endHeaders, endStream, frame, frames, RawClient, request } from '../proxy/http2/frames.ts'
@@ -74,7 +74,7 @@ t.test('smuggling', async t => {
         await t.test(`${scheme}: after each answer of an app to HTTP/2, the next request gets its own`, async t => {
           for (const [nth, attack] of answerAttacks.entries()) {
             // What an app sends late may be the answer to the next request, for any proxy.
-            if (attack.pieces.some(piece => typeof piece === 'number')) continue
+            if (isDelayed(attack)) continue
             const stream = other.request({ ':path': `/attack/${nth}` }).on('error', () => {})
             await new Promise(resolve => stream.once('response', resolve).once('close', resolve))
             t.equal(await canary(), 'GET /canary/2', attack.name)

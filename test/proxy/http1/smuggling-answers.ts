@@ -5,8 +5,8 @@
 
 export interface AnswerAttack {
   name: string
-  /** Written one after another; a number is a pause in milliseconds, `end` ends the connection. */
-  pieces: readonly (string | number | { end: true })[]
+  /** Written one after another. A number is a pause in milliseconds, and `end` closes the connection. */
+  pieces: readonly (string | number | { end: true } | { untilCallerHas: string })[]
   /** What the caller sends, if not a GET. */
   ask?: (url: string) => string
   /** Statuses that the caller gets, interim ones too. */
@@ -25,6 +25,8 @@ const ok = head('Content-Length: 2\r\n') + 'ok'
 const forged = head('Content-Length: 6\r\n') + 'forged'
 const hints = 'HTTP/1.1 103 Early Hints\r\n\r\n'
 const end = { end: true } as const
+/** A proxy that reads a framing error together with the head responds with 502, so the error must wait until the response has begun. */
+const firstChunk = [`${head('Transfer-Encoding: chunked\r\n')}4\r\npart\r\n`, { untilCallerHas: 'part' }]
 
 /** A head that could be read in two ways, in front of what one of them is another answer. */
 const ambiguous: [name: string, head: string][] = [
@@ -73,6 +75,9 @@ const ambiguous: [name: string, head: string][] = [
   ],
   ['interim answers without end', hints.repeat(1100)],
 ]
+
+/** True if the app writes a part of the attack later than the rest. */
+export const isDelayed = ({ pieces }: AnswerAttack): boolean => pieces.some(piece => typeof piece !== 'string' && piece !== end)
 
 const post = (fields: string, body: string) => (url: string) => `POST ${url} HTTP/1.1\r\nHost: api\r\n${fields}\r\n${body}`
 
@@ -189,7 +194,7 @@ export const answerAttacks: readonly AnswerAttack[] = [
   { name: 'a body that breaks off', pieces: [`${head('Content-Length: 100\r\n')}part`, end], answers: [200], ends: true, holds: 'part' },
   {
     name: 'chunks that break their framing',
-    pieces: [`${head('Transfer-Encoding: chunked\r\n')}4\r\npart\r\n`, 5, `zz\r\n${forged}`],
+    pieces: [...firstChunk, `zz\r\n${forged}`],
     answers: [200],
     ends: true,
     holds: 'part',
@@ -197,7 +202,7 @@ export const answerAttacks: readonly AnswerAttack[] = [
   },
   {
     name: 'a chunk that is longer than said',
-    pieces: [`${head('Transfer-Encoding: chunked\r\n')}4\r\npart\r\n`, 5, `4\r\nmore${forged}\r\n0\r\n\r\n`],
+    pieces: [...firstChunk, `4\r\nmore${forged}\r\n0\r\n\r\n`],
     answers: [200],
     ends: true,
     lacks: 'forged',

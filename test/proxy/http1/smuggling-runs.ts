@@ -3,12 +3,13 @@ import assert from 'node:assert/strict'
 import { connect, type Socket } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import type { Test } from 'tap'
-import { answerAttacks, type AnswerAttack } from './smuggling-answers.ts'
+import { answerAttacks, isDelayed, type AnswerAttack } from './smuggling-answers.ts'
 import { attacks } from './smuggling-requests.ts'
 import type { Attack, Reached } from './smuggling-words.ts'
 import { nodeReads } from './node-reader.ts'
 import type { Backend, Backends } from '../../support/backends.ts'
 import type { Minted } from '../../support/mint.ts'
+import { eventually } from '../../support/until.ts'
 
 /** Time to wait for responses that must not arrive. */
 const quietMs = 15
@@ -171,6 +172,8 @@ export async function under(
 
 /** Resolves when all pieces of an attack have been written. */
 const told: Promise<void>[] = []
+/** The client whose request the current attack responds to. */
+let attacked: Caller | undefined
 
 /** Answers `/attack/...` with the pieces of that attack, and other paths with the request line. */
 export function liar(socket: Socket): void {
@@ -191,26 +194,20 @@ async function lie(socket: Socket, { pieces }: AnswerAttack): Promise<void> {
   for (const piece of pieces) {
     if (typeof piece === 'string') socket.write(piece, 'latin1')
     else if (typeof piece === 'number') await new Promise(resolve => setTimeout(resolve, piece))
-    else socket.end()
+    else if ('end' in piece) socket.end()
+    else await eventually(() => attacked!.heard.includes(piece.untilCallerHas))
   }
 }
 
 async function lied(backend: Tapped, nth: number, open: () => Caller, other: Caller): Promise<void> {
-  const {
-    ask = (url: string) => `GET ${url} HTTP/1.1\r\nHost: api\r\n\r\n`,
-    pieces,
-    answers,
-    ends,
-    holds,
-    lacks,
-    clean,
-  } = answerAttacks[nth]!
+  const attack = answerAttacks[nth]!
+  const { ask = (url: string) => `GET ${url} HTTP/1.1\r\nHost: api\r\n\r\n`, answers, ends, holds, lacks, clean } = attack
   backend.tap.forget()
-  const caller = open()
+  const caller = (attacked = open())
   caller.say(ask(`/attack/${nth}`))
   const enough = await caller.until(() => caller.statuses.length >= answers.length && (ends === undefined || caller.ended))
   // A late response must arrive on an idle connection. On a reused one it could be taken for the response to the next request.
-  if (pieces.some(piece => typeof piece === 'number')) {
+  if (isDelayed(attack)) {
     await told[nth]
     await new Promise(resolve => setTimeout(resolve, quietMs))
   }

@@ -6,7 +6,7 @@ import { MeshError, multiError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import { ownPortMark } from '../../mesh/acl/defaults-permissions.ts'
 import { keepClaims, withStandIns } from '../../mesh/sharing/claims.ts'
-import type { ItemEntry, ItemKind } from '../../mesh/sharing/entry-items.ts'
+import { itemKey, itemsOf, type ItemEntry, type ItemKind } from '../../mesh/sharing/entry-items.ts'
 import type { Suspension } from '../../mesh/sharing/suspension.ts'
 import { listsPeers, withChangedPeers } from '../../mesh/config/changed-peers.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
@@ -46,8 +46,18 @@ export interface ShareChange {
 
 interface ChangeOptions {
   isDryRun?: boolean
-  /** Entries beyond `maxChangeBytes` are left unchanged, instead of failing the change. */
+  /**
+   * Lets a change beyond `maxChangeBytes` take several transactions, so that a revocation cannot fail by its size. A change that adds an
+   * export is never split, because the export must not be stored without its intentions.
+   */
   maySplit?: boolean
+}
+
+type Compute<C> = (view: ChangeView) => { entries: C[]; suspensions: Suspension[] }
+
+interface Written<C> {
+  before: ItemEntry | undefined
+  change: C
 }
 
 export class ConfigEntries {
@@ -100,8 +110,8 @@ export class ConfigEntries {
    * Changes shares (exports to a peer plus intentions for its callers): stores the entries that `compute` returns, in one transaction, and
    * returns the entries that differ.
    */
-  async changeShares(compute: (entries: ShareEntries) => ShareEntry[], isDryRun = false): Promise<ShareChange[]> {
-    return (await this.#changeShares(compute, { isDryRun })).changes
+  changeShares(compute: (entries: ShareEntries) => ShareEntry[], isDryRun = false): Promise<ShareChange[]> {
+    return this.#changeShares(compute, { isDryRun })
   }
 
   /**
@@ -109,28 +119,20 @@ export class ConfigEntries {
    * follow in further ones, for which `compute` is called again. The first transaction stores the suspensions that `suspends` returns. A
    * suspension stops Kubernetes resources from exporting to a peer, so the change may override those resources for a suspended peer.
    */
-  async revokeShares(
+  revokeShares(
     compute: (entries: ShareEntries) => ShareEntry[],
     isDryRun = false,
     suspends?: (entries: ChangeView) => Suspension[],
   ): Promise<ShareChange[]> {
-    // The exports close the gateways. The intentions of `*` come next, or they would apply where a narrower source has been removed.
-    const rank = ({ kind, name }: ShareEntry) => (kind === 'exported-services' ? 0 : name === '*' ? 1 : 2)
-    const ordered = (entries: ShareEntries) => compute(entries).toSorted((a, b) => rank(a) - rank(b))
-    const all: ShareChange[] = []
-    for (;;) {
-      const { changes, isComplete } = await this.#changeShares(ordered, { isDryRun, maySplit: true }, suspends)
-      all.push(...changes)
-      if (isComplete) return all
-    }
+    return this.#changeShares(compute, { isDryRun, maySplit: true }, suspends)
   }
 
   async #changeShares(
     compute: (entries: ShareEntries) => ShareEntry[],
     options: ChangeOptions,
     suspends?: (entries: ChangeView) => Suspension[],
-  ): Promise<{ changes: ShareChange[]; isComplete: boolean }> {
-    const { written, isComplete } = await this.#change(options, view => {
+  ): Promise<ShareChange[]> {
+    const written = await this.#change(options, view => {
       const suspensions = suspends?.(view) ?? []
       const peers = suspensions.map(each => each.peer)
       const entries = compute(view).map(entry => {
@@ -145,16 +147,18 @@ export class ConfigEntries {
       })
       return { entries, suspensions }
     })
-    const changes = written.map(({ before, change }) => ({
+    return written.map(({ before, change }) => ({
       ...(before && { before: before as ShareEntry }),
       after: change.entry ?? change.given,
     }))
-    return { changes, isComplete }
   }
 
-  /** Stores entries in one transaction, with their claims (marks of the owning Kubernetes resources) as given. Used by the controller. */
+  /**
+   * Stores entries for the Kubernetes controller, with their claims (marks of the owning resources) as given. A large change is split like
+   * one of `revokeShares`.
+   */
   async changeClaimed(compute: (view: ChangeView) => EntryChange[]): Promise<void> {
-    await this.#change({}, view => {
+    await this.#change({ maySplit: true }, view => {
       const entries = compute(view).map(({ kind, name, entry }) => ({
         kind,
         name,
@@ -182,10 +186,15 @@ export class ConfigEntries {
     await this.#commit('exported-services', () => ({ result: undefined, ops: [{ op: 'delete', key: keys.suspension(suspension.peer) }] }))
   }
 
-  #change<C extends EntryChange>(
+  async #change<C extends EntryChange>(options: ChangeOptions, compute: Compute<C>): Promise<Written<C>[]> {
+    const { written, isComplete } = await this.#changeOnce(options, compute)
+    return isComplete ? written : [...written, ...(await this.#change(options, compute))]
+  }
+
+  #changeOnce<C extends EntryChange>(
     { isDryRun, maySplit }: ChangeOptions,
-    compute: (view: ChangeView) => { entries: C[]; suspensions: Suspension[] },
-  ): Promise<{ written: { before: ItemEntry | undefined; change: C }[]; isComplete: boolean }> {
+    compute: Compute<C>,
+  ): Promise<{ written: Written<C>[]; isComplete: boolean }> {
     return this.#commit('exported-services', () => {
       const compare = new Map<string, Compare>()
       const view = changeView(this.#tables, compare)
@@ -196,7 +205,8 @@ export class ConfigEntries {
       )
       let bytes = 0
       let isComplete = true
-      const written = entries.flatMap(change => {
+      let isAtomic: boolean | undefined
+      const written = (maySplit ? entries.toSorted((a, b) => revocationRank(a) - revocationRank(b)) : entries).flatMap(change => {
         const { kind, name, entry } = change
         const before = view.entry(kind, name)
         if (entry ? isSameRecord(before, entry) : before === undefined) return []
@@ -205,7 +215,8 @@ export class ConfigEntries {
         const op: Op = entry ? putEntry(key, before, entry) : { op: 'delete', key }
         const isFirst = bytes === 0
         bytes += key.length + (op.op === 'put' ? op.value.length : 0)
-        if (bytes > maxChangeBytes && !maySplit) throw tooLarge(entries)
+        if (bytes > maxChangeBytes) isAtomic ??= !maySplit || entries.some(each => addsExport(view.exports, each.entry))
+        if (isAtomic) throw tooLarge(entries)
         if (bytes > maxChangeBytes && !isFirst && !isDryRun) isComplete = false
         if (!isComplete) return []
         ops.push(op)
@@ -415,6 +426,20 @@ export class ConfigEntries {
     const global = kind === 'proxy-defaults' ? next : this.#tables.configEntry('proxy-defaults', 'global').value
     return protocolOf(own?.kind === 'service-defaults' ? own : undefined, global?.kind === 'proxy-defaults' ? global : undefined)
   }
+}
+
+/**
+ * The order in which a split change is written. The exports close the gateways. The intentions of `*` come next, or they would apply where
+ * a narrower source has been removed.
+ */
+function revocationRank({ kind, name }: EntryChange): number {
+  return kind === 'exported-services' ? 0 : name === '*' ? 1 : 2
+}
+
+function addsExport(stored: ItemEntry | undefined, next: ItemEntry | undefined): boolean {
+  if (next?.kind !== 'exported-services') return false
+  const present = new Set(itemsOf(stored).map(itemKey))
+  return itemsOf(next).some(item => item.type === 'export' && !present.has(itemKey(item)))
 }
 
 function tooLarge(changes: readonly EntryChange[]): MeshError {

@@ -9,7 +9,7 @@ import type { Logger } from '../../lib/log.ts'
 import { whenDue } from '../../lib/time/validity.ts'
 import { sourceMeta } from '../../mesh/sharing/claims.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
-import { expire, hasLostTerms } from '../../mesh/sharing/shares.ts'
+import { expire, hasLostTerms, type ShareEntries } from '../../mesh/sharing/shares.ts'
 import { actingAs } from '../audit/actor.ts'
 import type { ConfigEntries } from './config-entries.ts'
 import { withRecordedTerms, type RecordedChange } from './recorded-terms.ts'
@@ -107,8 +107,11 @@ export class ShareExpiry {
 
   async #expire(service: string): Promise<void> {
     const { configEntries, clock, logger } = this.#options
+    // A large change removes the exports in its first transaction, but the expired sources must record which members were exported.
+    let former: ShareEntries | undefined
+    const compute = (entries: ShareEntries) => expire(entries, service, clock.nowMs(), (former ??= entries))
     try {
-      await actingAs({ operation: 'share expiry' }, () => configEntries.changeShares(entries => expire(entries, service, clock.nowMs())))
+      await actingAs({ operation: 'share expiry' }, () => configEntries.revokeShares(compute))
       logger.info({ service }, 'a share has expired')
     } catch (error) {
       logger.warn(

@@ -1,6 +1,7 @@
 /**
  * Writes custom resources into config entries that commands and other resources also write. A part is the set of items (intention sources,
- * exports and so on) that one resource defines in one entry. All parts of a resource change in one transaction.
+ * exports and so on) that one resource defines in one entry. All parts of a resource change in one transaction, unless they
+ * are too large for one (see `changeClaimed`).
  */
 import { changeView, type ChangeView } from '../../agent/catalog/change-view.ts'
 import { MeshError } from '../../lib/errors.ts'

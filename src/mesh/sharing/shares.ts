@@ -322,14 +322,15 @@ export function deniedIfExpired(source: IntentionSource, nowMs: number, members:
   return { ...denial, beforeExpiry: { action, permissions, description, ...(members.length > 0 && { members }) } }
 }
 
-export function expire(entries: ShareEntries, service: string, nowMs: number): ShareEntry[] {
+/** Replaces the expired sources by denials, and removes their exports. The denials record the members that `former` exports. */
+export function expire(entries: ShareEntries, service: string, nowMs: number, former = entries): ShareEntry[] {
   const entry = entries.intentions(service)
   if (entry === undefined) return []
   const expired = entry.sources.filter(each => expiryMsOf(each) <= nowMs).map(({ name, peer }) => ({ name, peer: peer! }))
   const exports = unshare(entries, new Map([[service, expired]])).filter(each => each.kind === 'exported-services')
   return [
     ...exports,
-    { ...entry, sources: entry.sources.map(each => deniedIfExpired(each, nowMs, sharedMembers(entries, service, each.peer ?? ''))) },
+    { ...entry, sources: entry.sources.map(each => deniedIfExpired(each, nowMs, sharedMembers(former, service, each.peer ?? ''))) },
   ]
 }
 

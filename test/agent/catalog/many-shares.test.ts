@@ -2,6 +2,7 @@
 import { get } from 'node:http'
 import t, { type Test } from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
+import { hasExpired } from '../../../src/mesh/sharing/shares.ts'
 import type { Resource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { offboardPath } from '../../../src/wire/access-report.ts'
 import { auditPath, changeLines, type AuditRecord } from '../../../src/wire/audit.ts'
@@ -14,7 +15,7 @@ import { agentWithHttp } from '../../support/agent-parts.ts'
 import { issue } from '../../support/partner-pki.ts'
 import { call } from '../../support/processes.ts'
 import { seeded } from '../../support/seeded.ts'
-import { until } from '../../support/until.ts'
+import { eventually, until } from '../../support/until.ts'
 
 const guests = Array.from({ length: 160 }, (_, i) => `guest-${i}`)
 const { cert } = issue('web')
@@ -149,4 +150,21 @@ t.test('a share that is too large is refused with advice, and a revocation of an
   await ask('POST', offboardPath, { Peer: 'guest-1' })
   t.equal(await sharesOf('guest-1'), 0, 'after offboard')
   t.equal(await sharesOf('guest-2'), 4, 'other guests keep their shares')
+})
+
+t.test('an expiry is stored although the exports and the intentions do not fit into one transaction', async t => {
+  const { agent, ask, share } = await scene(t)
+  const { tables } = agent.parts
+  await share('PUT', ['west'], { Members: ['api-0'] })
+  const { Services } = await ask('GET', '/v1/config/exported-services/default')
+  const Consumers = guests.slice(1).map(Peer => ({ Peer }))
+  const others = Array.from({ length: 190 }, (_, i) => ({ Name: `service-${i}`, Consumers }))
+  await ask('PUT', '/v1/config', { Kind: 'exported-services', Name: 'default', Services: [...Services, ...others] })
+  const Paths = Array.from({ length: 20 }, (_, i) => `/${String(i).repeat(50)}`)
+  for (const at of [1, 51]) await share('PUT', guests.slice(at, at + 50), { Paths })
+  await share('PUT', ['west'], { TTL: '1s' })
+  const source = () => tables.configEntry('service-intentions', 'api').value!.sources.find(each => each.peer === 'west')!
+  await eventually(() => hasExpired(source()))
+  t.notMatch(JSON.stringify(tables.configEntry('exported-services', 'default').value), '"west"', 'the exports are removed')
+  t.match(source(), { beforeExpiry: { members: ['api-0'] } }, 'the members are recorded for a renewal')
 })

@@ -43,6 +43,8 @@ export interface ShareResult {
   Unmatched?: string[]
   /** After a PUT: the URLs at which guests call the services. */
   URLs?: string[]
+  /** After a PUT: set if it replaced terms that allowed calls. Those terms may be wider than the new ones. */
+  ReplacesTerms?: boolean
   /** Absent after a dry run, and after a PUT that changes nothing. */
   Access?: AccessReport | undefined
 }

@@ -117,9 +117,6 @@ function parseLifetime(text: string): string {
   return durationText(text)
 }
 
-/** Matches the line for replaced terms that allowed calls, and so may be wider than the new ones. */
-const removedGrant = /^- service-intentions\/[^(]*\((?!expired at |denied)/
-
 async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: object): Promise<void> {
   const { client, flags, args, context } = call
   const format = checkFormat(flags.format)
@@ -134,7 +131,7 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   for (const warning of Warnings) context.stderr.write(`Warning: ${warning}\n`)
   if (result.Access) printAccess(call, [result.Access])
   if (method === 'DELETE') return demandRevoked(call, Services, result)
-  if (result.Access?.IsEnforced === false && Diff.some(line => removedGrant.test(line)))
+  if (result.Access?.IsEnforced === false && result.ReplacesTerms)
     throw new UserError('The new terms are stored, but a proxy named above may still apply the former ones. Take the steps above.')
   // A server of an earlier release sends no access report, so look for sidecars with outdated rules separately.
   if (!result.Access && !flags.dryRun && !flags.resume && Diff.length > 0) await warnOfDetached(call, Services)

@@ -3,12 +3,14 @@ import { compareText } from '../../../../lib/collections/order.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { isOfCommand, kubectlName, resourcesOfItem } from '../../../../mesh/sharing/claims.ts'
 import { entryNotes } from '../../../../mesh/validation/entry-notes.ts'
+import { changedRules, rulesOf } from '../../../../mesh/validation/open-access.ts'
 import { withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
 import type { IntentionSource, ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { limitOfPeer, quotaText } from '../../../../mesh/config/quotas.ts'
 import {
   accessText,
   expiryOf,
+  grantsAccess,
   hasExpiredEarly,
   isCaller,
   renewalAdvice,
@@ -122,7 +124,8 @@ async function put(call: Call): Promise<Reply> {
   if (expiresAt && !request.replace && services.every(service => callers.every(caller => hasExpiry(service, caller))))
     refineActor({ operation: 'share renewal' })
   const compute = (entries: ShareEntries) => permitted(call, share(entries, services, callers, { ...request, members, expiresAt }))
-  const result = resultOf(call, await call.agent.configEntries.changeShares(compute, dryRun))
+  const changes = await call.agent.configEntries.changeShares(compute, dryRun)
+  const result = { ...resultOf(call, changes), ...(changes.some(replacesTerms) && { ReplacesTerms: true }) }
   result.Warnings.push(...shareNotes({ services, callers, members }, notesSource(call)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
@@ -131,6 +134,12 @@ async function put(call: Call): Promise<Reply> {
     services.flatMap(each => guestUrl(each, peer, call.unfiltered) ?? []),
   )
   return json({ ...result, ...(URLs.length > 0 && { URLs }), Access: await reportAccess(call) })
+}
+
+function replacesTerms(change: ShareChange): boolean {
+  const [before, after] = withChangedPeers(change.before, change.after)
+  if (before?.kind !== 'service-intentions' || after.kind !== 'service-intentions') return false
+  return changedRules(rulesOf([after]), rulesOf([before])).some(each => grantsAccess(each.source))
 }
 
 async function resumeResources(

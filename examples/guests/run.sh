@@ -47,7 +47,7 @@ await quietly check
 
 make_key billing
 isthmus guest create acme --domain partners.west.example --caller billing=@billing.pem
-isthmus share api --with billing@acme --rate 100/s --for 30d
+isthmus share api --with billing@acme --path /v1 --rate 100/s --for 30d
 isthmus guest instructions acme | tee acme.txt
 [ "$(wc -l <commands)" = 3 ]
 

@@ -5,10 +5,14 @@
 import { isIP } from 'node:net'
 import { doing } from '../../../api-client/errors.ts'
 import { splitHostPort } from '../../../lib/net/address.ts'
+import { visible } from '../../../lib/text/escaped-text.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
 import { certificateBlocks } from '../../../lib/tls/pem.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { guestNamePattern } from '../../../mesh/names/guest-names.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
 import type { GuestList, GuestView } from '../../../wire/guests.ts'
+import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
 import { say, type AgentCall } from '../../command.ts'
 import { printNotes } from '../../known-names.ts'
 import { readGuests } from './settings.ts'
@@ -24,6 +28,13 @@ export async function printInstructions({ client, context, args }: AgentCall): P
     ? undefined
     : await doing('reading the CA', client.call('GET', '/v1/connect/ca/roots', { query: { pem: 'true' } }))
   const caFile = roots && `${settings.Domain}-ca.pem`
+  const curl = (as: string) => `curl --cert ${as}.pem --key ${as}.key${caFile ? ` --cacert ${caFile}` : ''}`
+  const urls = Object.entries(guest?.URLs ?? {})
+  const rows = urls.length > 0 ? await doing('listing shares', client.json<ShareRow[]>('GET', sharesPath)) : []
+  const calls = urls.flatMap(([service, url]) => {
+    const shares = sharesOf(service, guest!, rows)
+    return shares.length === 0 ? `${curl(caller)} ${url}/` : shares.flatMap(each => callLines(curl(each.Caller), url, each))
+  })
   const steps = [
     certificateStep(name, caller, guest),
     ...(roots
@@ -36,7 +47,7 @@ export async function printInstructions({ client, context, args }: AgentCall): P
           ],
         ]
       : []),
-    callStep(`curl --cert ${caller}.pem --key ${caller}.key${caFile ? ` --cacert ${caFile}` : ''}`, name, guest, settings),
+    callStep(curl(caller), name, calls, settings),
   ]
   const text = steps.map(([title, ...commands], i) => `# ${i + 1}. ${title}\n${commands.join('\n')}`)
   say(
@@ -44,7 +55,7 @@ export async function printInstructions({ client, context, args }: AgentCall): P
     [`# How ${name} calls our services: HTTPS or gRPC with a client certificate. There is nothing to install.`, ...text].join('\n\n'),
   )
   if (guest === undefined) printNotes(context, [`there is no guest ${name} yet; create it when the partner has sent its certificate`])
-  else if (Object.keys(guest.URLs).length === 0) printNotes(context, [`nothing is shared with ${name} yet, so the text has no real URL`])
+  else if (calls.length === 0) printNotes(context, [`nothing is shared with ${name} yet, so the text has no real URL`])
 }
 
 function certificateStep(name: string, caller: string, guest: GuestView | undefined): string[] {
@@ -66,15 +77,33 @@ function certificateStep(name: string, caller: string, guest: GuestView | undefi
   ]
 }
 
-function callStep(curl: string, name: string, guest: GuestView | undefined, { Domain, Gateways }: GuestList): string[] {
+/** Returns the share that is in force for each of the guest's callers. */
+function sharesOf(service: string, { Name, Callers }: GuestView, all: readonly ShareRow[]): ShareRow[] {
+  const rows = all.filter(each => each.Peer === Name)
+  const rowOf = (called: string, caller: string) => rows.find(each => isSameName(each.Service, called) && each.Caller === caller)
+  return Callers.flatMap(({ Name: Caller }) => {
+    const row = rowOf(service, Caller) ?? rowOf(service, '*') ?? rowOf('*', Caller) ?? rowOf('*', '*')
+    const isInForce = row && row.Access !== 'denied' && !(Date.parse(row.ExpiresAt) <= Date.now())
+    return isInForce ? { ...row, Caller } : []
+  })
+}
+
+/** Returns the terms of a share, and a call that they allow. Only a GET is left uncommented, because partners run the text as a script. */
+function callLines(curl: string, url: string, { Caller, Access, Limits, ExpiresAt, Paths = [], Methods = [] }: ShareRow): string[] {
+  const terms = [Access === 'all' ? 'all requests' : Access, Limits && `${Limits} per instance`, ExpiresAt && `until ${ExpiresAt}`]
+  const isGet = Methods.length === 0 || Methods.includes('GET')
+  const call = `${isGet ? curl : `# ${curl} -X ${Methods[0]}`} ${shellWord(`${url}${Paths[0] ?? '/'}`)}`
+  return [`#    Allowed for ${Caller}: ${terms.filter(Boolean).join('; ')}`, call].map(visible)
+}
+
+function callStep(curl: string, name: string, calls: readonly string[], { Domain, Gateways }: GuestList): string[] {
   const gateway = splitHostPort(Gateways[0] ?? '')
-  const urls = Object.values(guest?.URLs ?? {})
-  if (urls.length === 0)
+  if (calls.length === 0)
     return ['Call a service once we have shared it.', `# ${curl} https://SERVICE--${name}.${Domain}:${gateway?.port ?? 8443}/`]
   const host = gateway && (isIP(gateway.host) === 6 ? `[${gateway.host}]` : gateway.host)
   return [
     'Call the services. A refused call gets status 403 with the reason, and a call over your quota gets 429.',
-    ...urls.map(url => `${curl} ${url}/`),
+    ...calls,
     '#    Send the host name both as the TLS server name (SNI) and as Host. A proxy needs settings for that:',
     '#      nginx: proxy_ssl_server_name on;   HAProxy: sni str(NAME), check-sni NAME, and http-request set-header Host NAME',
     ...(gateway ? [`#    If the name does not resolve yet, add: --connect-to ::${host}:${gateway.port}`] : []),

@@ -78,7 +78,8 @@ await t.test("the gateway's certificate file is reported", async t => {
   const other = issue('gateway', { names: ['*.other.example'] })
   const expiring = issue('gateway', { names: [`*.${domain}`], notAfterMs: Date.now() + 5.5 * dayMs })
   const [certFile, keyFile] = [file(''), file(other.key)]
-  await cli(`guest configure --cert-file ${certFile} --key-file ${keyFile}`)
+  await west.api('PUT', '/v1/config', { Kind: 'file-system-certificate', Name: 'guests', Certificate: certFile, PrivateKey: keyFile })
+  await west.api('PUT', '/v1/config', { Kind: 'mesh', Guests: { Domain: domain, Certificate: 'guests' } })
   t.equal((await problem(/presents to the guest acme cannot be loaded: /)).Severity, 'warning', 'the previous certificate is still usable')
   writeFileSync(certFile, other.cert)
   t.equal((await problem(/does not cover \*\.partners/)).Severity, 'warning')

@@ -9,6 +9,7 @@ import { text } from 'node:stream/consumers'
 import { connect as connectTls } from 'node:tls'
 import t from 'tap'
 import { oids } from '../../src/lib/tls/der.ts'
+import { certificateBlocks } from '../../src/lib/tls/pem.ts'
 import { externalSni } from '../../src/mesh/names/sni.ts'
 import { domain, startGuestScene } from '../support/guest-scene.ts'
 import { dayMs, issue, type Issued } from '../support/partner-pki.ts'
@@ -297,15 +298,32 @@ await t.test("clients that are refused do not use up a guest's connections", asy
 
 await t.test('gateways present a certificate from files, and follow its renewal', async t => {
   const [first, second] = [issue('public 1', { isCa: true }), issue('public 2', { isCa: true })]
-  const [leaf, renewed] = [first, second].map(issuer => issue('wildcard', { issuer, names: [`*.${domain}`] })) as [Issued, Issued]
+  const wildcard = (root: Issued) => issue('wildcard', { issuer: issue('issuing', { isCa: true, issuer: root }), names: [`*.${domain}`] })
+  const [leaf, renewed] = [wildcard(first), wildcard(second)]
+  const [leafAlone, formerIntermediate] = [certificateBlocks(renewed.cert)[0]!, certificateBlocks(leaf.cert)[1]!]
   const path = file(leaf.cert + leaf.key)
   const stream = await hold('api--acme', billing)
   const mistyped = await cli(`guest configure --cert-file ${path}x --key-file ${path}`)
   t.match(mistyped, { code: 1, stderr: /cannot be loaded.*previous one stays in use/ }, 'a mistyped path fails the command')
   t.equal(await status('api--acme', billing), 200, 'and locks no guest out')
+  t.match((await must('guest configure')).stdout, "issued by the cluster's CA", 'the former settings are stored again')
   const corrected = await cli(`guest configure --cert-file ${path} --key-file ${path}`)
   t.match(corrected, { code: 0, stderr: 'Confirmed by 1 proxy.' }, 'the problem with the former path does not fail the correction')
   t.equal(await status('api--acme', billing, { ca: first.cert }), 200, 'the file is presented when the command returns')
+  const incomplete = file(`${leafAlone}\n${renewed.key}`)
+  const refused = await cli(`guest configure --cert-file ${incomplete} --key-file ${incomplete}`)
+  t.match(refused, { code: 1, stderr: 'lacks the certificate of its issuer' }, 'a certificate without its intermediate fails the command')
+  t.match(
+    (await west.api('GET', '/v1/config/file-system-certificate/guests')).json,
+    { Certificate: path },
+    'the former files are named again',
+  )
+  await must(`guest configure --cert-file ${path} --key-file ${path}`)
+  writeFileSync(path, [leafAlone, formerIntermediate, renewed.key].join('\n'))
+  await until('check names the outdated intermediate', async () =>
+    (await cli('check')).stdout.includes('lacks the certificate of its issuer'),
+  )
+  t.equal(await status('api--acme', billing, { ca: first.cert }), 200, 'an incomplete renewal is not presented')
   writeFileSync(path, renewed.cert + renewed.key)
   await until('the renewed file is presented', async () => (await status('api--acme', billing, { ca: second.cert })) === 200)
   scene.release()
@@ -319,6 +337,19 @@ await t.test('gateways present a certificate from files, and follow its renewal'
   t.match((await must('guest configure')).stdout, domain, 'a mesh entry without Guests keeps the settings')
   await west.cli('guest', 'configure', '--cert-file', '')
   await until("the cluster's CA is used again", async () => (await status('api--acme', billing)) === 200)
+})
+
+await t.test('the instructions have a call that each share allows', async t => {
+  await must(`guest create told ${['denied', 'reader', 'writer'].map(each => pin(each, issue(each))).join(' ')}`)
+  await must("share api --with *@told --path /v1/it's --rate 5/s")
+  await must('share api --with writer@told --path /v2 --method POST')
+  await must('unshare api --with denied@told')
+  const { stdout } = await must('guest instructions told')
+  t.match(stdout, /^# +Allowed for reader: .*5\/s per instance$/m, 'the terms of a wildcard share')
+  t.match(stdout, /^curl --cert reader\.pem .* 'https:\S+\/v1\/it'\\''s'$/m, 'a GET of the shared path, quoted for a shell')
+  t.match(stdout, /^# curl --cert writer\.pem .* -X POST https:\S+\/v2$/m, 'a POST is not sent by running the text')
+  t.notMatch(stdout, 'curl --cert denied.pem', 'a denied caller gets no call')
+  await must('guest delete told')
 })
 
 await t.test('TLS sessions are not resumed', async t => {

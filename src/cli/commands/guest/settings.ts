@@ -17,11 +17,20 @@ export interface SettingsFlags {
   keyFile?: string
 }
 
+interface Files {
+  Certificate: string
+  PrivateKey: string
+}
+
+/** Fields of the `mesh` entry's `Guests` and of the `file-system-certificate`, as the HTTP API names them. */
+interface Settings {
+  guests: { Domain?: string; Certificate?: string }
+  files?: Files | undefined
+}
+
 /** The name of the `file-system-certificate` that `--cert-file` writes. */
 const certificateName = 'guests'
 
-const stillStored =
-  "The settings stay stored. To present the certificate of the cluster's CA instead: isthmus guest configure --cert-file ''"
 const notConfirmed =
   'The settings are stored, but a gateway has not confirmed them, so calls of guests may fail there. Take the steps above, and repeat this command.'
 
@@ -43,31 +52,44 @@ export async function configure(call: AgentCall<SettingsFlags>, isQuiet = false)
   if (domain === '') throw new UserError('--domain needs a name, such as partners.example.com')
   if ((certFile || keyFile !== undefined) && ![certFile, keyFile].every(each => isAbsolute(each ?? '')))
     throw new UserError("Give both --cert-file and --key-file, as absolute paths on the gateways' hosts")
-  if (certFile) {
-    const files = { Certificate: certFile, PrivateKey: keyFile }
-    await doing(
-      'writing the certificate',
-      editEntry(client, 'file-system-certificate', certificateName, () => files),
-    )
-  }
   const Certificate = certFile && certificateName
   const given = { ...(domain && { Domain: domain.toLowerCase() }), ...(Certificate !== undefined && { Certificate }) }
-  const editing = editEntry<{ Guests: object }>(client, 'mesh', 'mesh', ({ Guests }) =>
-    Object.keys(given).length === 0 ? undefined : { Guests: { ...Guests, ...given } },
-  )
-  await doing('configuring guests', editing)
+  const files = certFile ? { Certificate: certFile, PrivateKey: keyFile! } : undefined
+  const former = Object.keys(given).length > 0 ? await write(client, { guests: given, files }) : undefined
   if (isQuiet) return
+  if (former) await demandConfirmation(call, former)
   const now = await readGuests(client)
   if (now.Domain === '') return say(context, 'Guests have no domain yet. Set it with: isthmus guest configure --domain DOMAIN')
   say(context, `Domain:       ${now.Domain}\nDNS record:   *.${now.Domain} must lead to ${now.Gateways.join(', ') || 'the mesh gateways'}`)
   say(context, `Certificate:  ${now.Certificate ? `file-system-certificate/${now.Certificate}` : "issued by the cluster's CA"}`)
-  if (Object.keys(given).length > 0) await demandConfirmation(call)
 }
 
-/** Throws if a gateway has not confirmed the settings, or cannot use the certificate files, which only the gateways can read. */
-async function demandConfirmation(call: AgentCall<SettingsFlags>): Promise<void> {
+/** Writes the given fields, and returns the settings that they have replaced. */
+async function write(client: AgentClient, { guests, files }: Settings): Promise<Settings> {
+  const former: Settings = { guests: {} }
+  const editFiles = ({ Certificate, PrivateKey }: Partial<Files>) => {
+    if (Certificate && PrivateKey) former.files = { Certificate, PrivateKey }
+    return files
+  }
+  const editMesh = ({ Guests }: { Guests?: Settings['guests'] }) => {
+    former.guests = { Certificate: '', ...Guests }
+    return { Guests: { ...Guests, ...guests } }
+  }
+  if (files) await doing('writing the certificate', editEntry<Files>(client, 'file-system-certificate', certificateName, editFiles))
+  await doing('configuring guests', editEntry(client, 'mesh', 'mesh', editMesh))
+  return former
+}
+
+/**
+ * Throws if a gateway has not confirmed the settings, or cannot use the certificate files, which only the gateways can read. Unusable
+ * settings are replaced by `former`, because they would lock all guests out when a gateway restarts.
+ */
+async function demandConfirmation(call: AgentCall<SettingsFlags>, former: Settings): Promise<void> {
   const { Access, Problems } = await doing('asking the gateways', call.client.json<SettingsConfirmation>('POST', confirmSettingsPath))
+  if (Problems.length > 0) {
+    await write(call.client, former)
+    throw new UserError([...Problems.map(each => each.Text), 'The former settings are stored again.', Problems[0]!.Advice].join('\n'))
+  }
   printAccess(call, [Access])
-  if (Problems.length > 0) throw new UserError(`${Problems.map(each => each.Text).join('\n')}\n${Problems[0]!.Advice}\n${stillStored}`)
   if (!Access.IsEnforced) throw new UserError(notConfirmed)
 }

@@ -1,14 +1,15 @@
 /**
  * Chooses the certificate that a mesh gateway presents to guests (partners that call with client certificates): its own leaf, or one from
- * files. While the configured certificate cannot be loaded or does not cover the guests' domain, the last usable one stays in use, so a
- * mistyped path locks nobody out.
+ * files. While the configured certificate cannot be loaded, does not cover the guests' domain or lacks its issuer, the last usable one stays
+ * in use, so a mistyped path or an incomplete renewal locks nobody out.
  */
 import { X509Certificate } from 'node:crypto'
 import type { Self } from '../../../mesh/snapshot/snapshot.ts'
 import { guestSettingsKey, reportLimits, type GuestsReport } from '../../../wire/traffic-report.ts'
 import { Certificates, type CertificatesOptions, type KeyPair } from '../../control/certificates.ts'
+import { readBundle } from '../../identity/peer-identity.ts'
 
-const leaves = new WeakMap<KeyPair, X509Certificate>()
+const chains = new WeakMap<KeyPair, { leaf: X509Certificate; hasIssuer: boolean }>()
 
 export class GuestCertificate {
   readonly #certificates: Certificates
@@ -35,7 +36,7 @@ export class GuestCertificate {
   /** Returns the same object until the certificate changes. */
   current(): KeyPair | undefined {
     const configured = this.#settings && this.#certificates.pair(this.#settings.certificate)
-    if (this.#coversDomain(configured)) this.#lastUsable = configured
+    if (configured && this.#problemOf(configured) === undefined) this.#lastUsable = configured
     return this.#coversDomain(this.#lastUsable) ? this.#lastUsable : configured
   }
 
@@ -44,15 +45,14 @@ export class GuestCertificate {
     const { domain = '', certificate } = this.#settings ?? {}
     if (certificate === undefined || certificate.source === 'mesh') return undefined
     const [pair, failure] = [this.#certificates.pair(certificate), this.#certificates.problem(certificate)]
-    const mismatch = pair && !this.#coversDomain(pair) ? `does not cover *.${domain}` : undefined
-    const problem = failure ? `cannot be loaded${pair ? ' again' : ''}: ${failure}` : mismatch
+    const problem = failure ? `cannot be loaded${pair ? ' again' : ''}: ${failure}` : pair && this.#problemOf(pair)
     const presented = this.current()
     const tried = this.#certificates.tried(certificate)
     return {
       settings: tried?.source === 'files' ? guestSettingsKey(domain, tried.certFile, tried.keyFile) : undefined,
-      notAfterMs: presented && Date.parse(leafOf(presented).validTo),
+      notAfterMs: presented && Date.parse(chainOf(presented).leaf.validTo),
       problem: problem?.slice(0, reportLimits.nameLength),
-      isUsable: this.#coversDomain(presented),
+      isUsable: this.#coversDomain(this.#lastUsable),
     }
   }
 
@@ -60,13 +60,24 @@ export class GuestCertificate {
     this.#certificates.close()
   }
 
+  #problemOf(configured: KeyPair): string | undefined {
+    if (!this.#coversDomain(configured)) return `does not cover *.${this.#settings?.domain}`
+    // Only guests know which roots they trust, so an omitted private root cannot be told from an omitted intermediate.
+    if (this.#settings?.certificate.source === 'mesh' || chainOf(configured).hasIssuer) return undefined
+    return 'lacks the certificate of its issuer, an intermediate or a private root, which must follow it in the file'
+  }
+
   #coversDomain(pair: KeyPair | undefined): boolean {
-    const names = pair && leafOf(pair).subjectAltName?.toLowerCase().split(', ')
+    const names = pair && chainOf(pair).leaf.subjectAltName?.toLowerCase().split(', ')
     return names?.includes(`dns:*.${this.#settings?.domain}`) === true
   }
 }
 
-function leafOf(pair: KeyPair): X509Certificate {
-  if (!leaves.has(pair)) leaves.set(pair, new X509Certificate(pair.certPem))
-  return leaves.get(pair)!
+/** A self-signed certificate is its own issuer. */
+function chainOf(pair: KeyPair) {
+  if (!chains.has(pair)) {
+    const leaf = new X509Certificate(pair.certPem)
+    chains.set(pair, { leaf, hasIssuer: readBundle([pair.certPem]).some(each => leaf.verify(each.publicKey)) })
+  }
+  return chains.get(pair)!
 }

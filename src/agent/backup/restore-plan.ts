@@ -3,6 +3,7 @@
  * because any local user can send an archive, and every certificate depends on the CA. Peerings that lose their CA or their secrets need
  * new tokens.
  */
+import { listed } from '../../lib/text/listed.ts'
 import { filterInSlices } from '../../lib/time/slices.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
 import { type AclMode, aclModes } from '../../mesh/acl/settings.ts'
@@ -167,11 +168,7 @@ function takeoverNotes({ saved }: RestoreRequest): string[] {
     (parse(value) as { isServer?: boolean }).isServer ? [] : (parse(value) as { name: string }).name,
   )
   const note = (names: string[], what: string, command: string) =>
-    names.length === 0
-      ? []
-      : [
-          `${what}: ${names.slice(0, maxNamedTokens).join(', ')}${names.length > maxNamedTokens ? ` and ${names.length - maxNamedTokens} more` : ''}. For each that was removed since: isthmus ${command}`,
-        ]
+    names.length === 0 ? [] : [`${what}: ${listed(names, maxNamedTokens)}. For each that was removed since: isthmus ${command}`]
   return [
     ...note(peerings, 'Peerings of the backup', 'peering offboard --name NAME'),
     ...note(usable, 'Join tokens of the backup that can be used', 'join-token revoke ID'),

@@ -2,13 +2,12 @@
  * Lists the guests of a partition, for problem reports, metrics and the reports of the CA. A guest is a partner that runs no mesh, and
  * calls shared services over HTTPS with client certificates.
  */
+import { listed } from '../../lib/text/listed.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'
 import { hasEnded, type StoredPeering } from '../../mesh/peering/peering.ts'
 import type { Tables } from './tables.ts'
 
 export type GuestPeering = StoredPeering & { guest: Guest }
-
-const maxNamed = 10
 
 export function guestsOf(tables: Tables): GuestPeering[] {
   return tables.peerings().value.filter((each): each is GuestPeering => each.guest !== undefined && !hasEnded(each))
@@ -25,6 +24,5 @@ export function guestsTrustingRoots(tables: Tables): string[] {
 /** Returns a text such as `the guests acme, globex`. */
 export function namedGuests(given: readonly string[]): string {
   const names = [...new Set(given)]
-  const more = names.length > maxNamed ? ` and ${names.length - maxNamed} more` : ''
-  return `the guest${names.length > 1 ? 's' : ''} ${names.slice(0, maxNamed).join(', ')}${more}`
+  return `the guest${names.length > 1 ? 's' : ''} ${listed(names)}`
 }

@@ -1,11 +1,9 @@
 /** Warnings of a peering for operators: what is missing or refused, and what to do about it. */
+import { listed } from '../../lib/text/listed.ts'
 import type { Peering, PeeringFreshness } from '../../mesh/peering/peering.ts'
 import { messageLimits } from '../../wire/peer-stream.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { SessionStatus } from './session-state.ts'
-
-/** A warning lists at most this many names. */
-const maxNamed = 10
 
 /** The next step, for errors that only an operator can resolve. */
 function adviceOn(error: string): string {
@@ -60,12 +58,11 @@ export function warningsOf(
   if (lastRefusal && lastRefusal.message !== status.refusedBundle)
     warnings.push(`refused ${lastRefusal.id} from the peer: ${lastRefusal.message}`)
   // Services that are still being stored or deleted are not missing.
-  const listed = status.storing ? [] : (status.importedServices ?? [])
-  const empty = listed.filter(name => tables.instances(name, peer).value.length === 0)
+  const imported = status.storing ? [] : (status.importedServices ?? [])
+  const empty = imported.filter(name => tables.instances(name, peer).value.length === 0)
   if (empty.length > 0) {
-    const more = empty.length > maxNamed ? ` and ${empty.length - maxNamed} more` : ''
     warnings.push(
-      `exported by the peer, but no instance was received: ${empty.slice(0, maxNamed).join(', ')}${more}; not registered there, or too large to be sent: its operator sees which`,
+      `exported by the peer, but no instance was received: ${listed(empty)}; not registered there, or too large to be sent: its operator sees which`,
     )
   }
   return warnings

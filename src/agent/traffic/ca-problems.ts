@@ -1,4 +1,5 @@
 /** Reports a CA that needs its operator. A supplied CA is never replaced automatically, so it expires if these problems are ignored. */
+import { listed } from '../../lib/text/listed.ts'
 import { X509Certificate } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
@@ -39,10 +40,9 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
     }
   }
   if (awaited.length > 0) {
-    const more = awaited.length > maxNamed ? ` and ${awaited.length - maxNamed} more` : ''
     yield {
       kind: 'certificate-staged',
-      text: `The new root of the CA waits for ${awaited.slice(0, maxNamed).join(', ')}${more}.`,
+      text: `The new root of the CA waits for ${listed(awaited, maxNamed)}.`,
       advice: 'Reconnect, upgrade or remove them. To go on without them: isthmus connect ca set-config --force-without-cross-signing',
     }
   }

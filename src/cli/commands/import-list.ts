@@ -13,7 +13,7 @@ import { endAdvice, endText } from '../../mesh/sharing/terms.ts'
 import { importsPath, type ImportRow } from '../../wire/imports.ts'
 import { checkFormat, say, table, type AgentCall } from '../command.ts'
 import { printNotes } from '../known-names.ts'
-import { groupsOf, listed, ok, warning, type Result } from './check/result.ts'
+import { groupsOf, listedOnce, ok, warning, type Result } from './check/result.ts'
 
 const warnsMs = 7 * 86_400_000
 
@@ -89,7 +89,7 @@ export function checkTerms(rows: readonly ImportRow[], nowMs: number): Result[] 
   const allowed = rows.filter(each => each.Consent !== 'refused')
   return groupsOf(allowed, row => `${row.Consent === 'listed'} ${row.Share} ${row.EndsAt}`).flatMap(group => {
     const { Service, Peer, Caller, Consent, Share, EndsAt } = group[0]
-    const names = visible(listed(group.map(row => `${row.Service}@${Peer} for ${row.Caller}`)))
+    const names = visible(listedOnce(group.map(row => `${row.Service}@${Peer} for ${row.Caller}`)))
     const remove = visible(`or remove the import: isthmus unimport ${shellWord(`${Service}@${Peer}`)} --for ${shellWord(Caller)}`)
     if (Share === 'active' && Date.parse(EndsAt) - nowMs < warnsMs)
       return warning(`${names}: the share expires at ${EndsAt}`, `ask the operator of ${Peer} to extend it`)

@@ -1,7 +1,7 @@
 /** Makes `check` report each root cause once. Failures that follow from a reported problem are listed under it and get no line of their own. */
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import type { Problem } from '../../../mesh/records/traffic-summary.ts'
-import { groupsOf, listed, resultOf, type Result } from './result.ts'
+import { groupsOf, listedOnce, resultOf, type Result } from './result.ts'
 
 const downKinds = new Set(['app-down', 'proxy-down', 'agent-lost', 'token-refused'])
 const callKinds = new Set(['upstream-failing', 'upstream-slow'])
@@ -33,7 +33,7 @@ export class Causes {
       const State = others.some(each => each.severity === 'critical') ? 'failed' : result.State
       return others.length === 0
         ? result
-        : { ...result, State, Text: `${result.Text}\nThe same cause fails the calls from ${listed(calls)}.` }
+        : { ...result, State, Text: `${result.Text}\nThe same cause fails the calls from ${listedOnce(calls)}.` }
     })
   }
 

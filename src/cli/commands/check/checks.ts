@@ -19,7 +19,7 @@ import { completeSummary } from '../top/top.ts'
 import { probeEndpoints } from '../why/endpoint-probe.ts'
 import { Causes } from './causes.ts'
 import { passingDespite, pathResults, type ServiceProbe } from './peer-paths.ts'
-import { failed, groupsOf, listed, ok, warning, type Result } from './result.ts'
+import { failed, groupsOf, listedOnce, ok, warning, type Result } from './result.ts'
 import { someCaller } from '../../../mesh/names/service-name.ts'
 
 const dayMs = 86_400_000
@@ -99,7 +99,7 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
 function checkGuests({ peers }: TrafficSummary, causes: Causes): Result[] {
   const names = peers.flatMap(each => (each.isGuest ? each.peer : []))
   return [
-    ...(names.length > 0 ? [ok(`registered: ${listed(names)}`)] : []),
+    ...(names.length > 0 ? [ok(`registered: ${listedOnce(names)}`)] : []),
     ...causes.take(/^guest-refused$/).map(({ Text, Next }) => ok(`${Text}\n${Next}`)),
     ...causes.take(/^guest-/),
   ]
@@ -217,7 +217,7 @@ async function checkImports(
     ({ report }) => noGateway ?? (report.code === 'peering-down' || report.code === 'no-gateway' ? report.code : report.text),
   ).map(group =>
     failed(
-      `${listed(group.map(each => each.name))}: ${noGateway?.text ?? group[0].report.text}`,
+      `${listedOnce(group.map(each => each.name))}: ${noGateway?.text ?? group[0].report.text}`,
       noGateway?.advice ?? group[0].report.next,
     ),
   )
@@ -253,7 +253,7 @@ async function checkShares(
     // exported may be needed because an exported service routes to it.
     const isHarmless = report.code === 'not-exported' || group.every(each => each.row.Caller === '')
     const cause = isHarmless ? undefined : causes.takeCause(row.Service, report.code)
-    const text = `${listed(group.map(each => each.name))}: ${report.text}${cause ? `\n${cause.text}` : ''}`
+    const text = `${listedOnce(group.map(each => each.name))}: ${report.text}${cause ? `\n${cause.text}` : ''}`
     results.push((isHarmless ? warning : failed)(text, cause?.advice ?? report.next))
   }
   return groupsOf(results, each => each.Text).map(([each]) => Object.assign(each, { Next: each.Next && withFlags(each.Next, sameAgent) }))

@@ -5,7 +5,7 @@ import type { TrafficSummary } from '../../../mesh/records/traffic-summary.ts'
 import { trafficWindowMs } from '../../../wire/traffic-report.ts'
 import type { EndpointProbe } from '../why/endpoint-probe.ts'
 import type { Causes } from './causes.ts'
-import { failed, groupsOf, listed, ok, warning, type Result } from './result.ts'
+import { failed, groupsOf, listedOnce, ok, warning, type Result } from './result.ts'
 
 export type ServiceProbe = EndpointProbe & { service: string }
 
@@ -24,7 +24,7 @@ export function pathResults(peer: string, probes: readonly ServiceProbe[], passi
   ).map(group => {
     const { at, code, text, fault = text, next } = group[0]
     const services = group.map(each => each.service)
-    const line = `${listed(services.map(each => `${each}@${peer}`))}: ${at} ${group.length > 1 ? fault : text}`
+    const line = `${listedOnce(services.map(each => `${each}@${peer}`))}: ${at} ${group.length > 1 ? fault : text}`
     const advice = next ?? `ask the operator of ${peer} to run isthmus check`
     const cutOff = services.filter(each => !reachable.has(each))
     // A path MTU fault is not merely a warning, because a gateway that loses large packets still receives its portion of the calls.

@@ -1,4 +1,5 @@
 /** A line of `isthmus check`. */
+import { listed } from '../../../lib/text/listed.ts'
 import type { Problem } from '../../../mesh/records/traffic-summary.ts'
 
 export interface Result {
@@ -17,9 +18,8 @@ export function resultOf({ severity, text, advice }: Problem): Result {
   return (severity === 'critical' ? failed : warning)(text, advice)
 }
 
-export function listed(names: readonly string[]): string {
-  const all = [...new Set(names)]
-  return `${all.slice(0, maxNamed).join(', ')}${all.length > maxNamed ? ` and ${all.length - maxNamed} more` : ''}`
+export function listedOnce(names: readonly string[]): string {
+  return listed([...new Set(names)], maxNamed)
 }
 
 /** Groups the items by key. The groups are in the order of their first items. */

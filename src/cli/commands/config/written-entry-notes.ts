@@ -1,4 +1,5 @@
 /** Builds the notes that `isthmus config write` prints for intentions and exports: the rules that the write removed, and likely typos. */
+import { listed } from '../../../lib/text/listed.ts'
 import { nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
@@ -33,9 +34,8 @@ export async function storedRules(client: AgentClient, kind: string, name: strin
 export async function writtenEntryNotes(label: string, before: Rule[], after: Rule[], known: KnownNames): Promise<string[]> {
   const removed = without(before, after).map(({ text }) => text)
   const added = without(after, before)
-  const more = removed.length > maxListed ? ` and ${removed.length - maxListed} more` : ''
   return [
-    ...(removed.length === 0 ? [] : [`${label} was replaced as a whole, which removed: ${removed.slice(0, maxListed).join(', ')}${more}`]),
+    ...(removed.length === 0 ? [] : [`${label} was replaced as a whole, which removed: ${listed(removed, maxListed)}`]),
     ...(await known.serviceNotes(
       added.flatMap(({ services }) => services),
       { onlyTypos: true },

@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
-import { cachedJson } from '../../lib/collections/block-cache.ts'
+import { encodeCached } from '../../lib/collections/block-cache.ts'
 import { nextVersion } from '../../lib/collections/json-versions.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { Compare, Op, Store } from '../store/store.ts'
@@ -116,7 +116,7 @@ export function putRecord(key: string, record: object): Op {
 /** Like `putRecord`, for a record that may be large and mostly equal to its stored version `before`. */
 export function putNextVersion(key: string, before: object | undefined, record: object): Op {
   const next = nextVersion(before, bare(record))
-  const value = encoder.encode(cachedJson(next))
+  const value = encodeCached(next)
   rememberRecord(value, next)
   return { op: 'put', key, value }
 }

@@ -5,11 +5,11 @@
  */
 import { hash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
-import { cachedJson } from '../../lib/collections/block-cache.ts'
+import { BlockCache } from '../../lib/collections/block-cache.ts'
 import { withoutCommonEnds } from '../../lib/collections/json-versions.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
-import type { Resource, ResourceKind, ResourceValue } from '../../mesh/snapshot/snapshot.ts'
+import type { Intentions, Resource, ResourceKind, ResourceValue } from '../../mesh/snapshot/snapshot.ts'
 import type { NameChange } from '../../wire/name-subscriptions.ts'
 import { ReadSet } from '../catalog/read-set.ts'
 import type { Tables } from '../catalog/tables.ts'
@@ -133,7 +133,8 @@ export class SnapshotBuilder extends ReadSet {
     if (this.#resources.has(key)) return
     if (kind === 'endpoints' && this.#endpointsLength <= maxEndpointsLength) this.#endpointsLength += digestOf(value).length
     const fitting = kind === 'endpoints' && this.#endpointsLength > maxEndpointsLength ? { endpoints: [] } : value
-    this.#resources.set(key, { kind, name, version: versionOf(fitting), value: fitting } as Resource)
+    const version = kind === 'intentions' ? intentionsVersion(value as Intentions) : versionOf(fitting)
+    this.#resources.set(key, { kind, name, version, value: fitting } as Resource)
   }
 
   /**
@@ -306,10 +307,17 @@ export function versionOf(value: object): string {
   return digestOf(value).version
 }
 
+const blockVersions = new BlockCache(versionOf)
+
+/** Intentions may name a thousand peers, so a change hashes only the blocks of sources that differ. */
+function intentionsVersion(value: Intentions): string {
+  return versionOf({ ...value, sources: blockVersions.of(value.sources) })
+}
+
 function digestOf(value: object): { version: string; length: number } {
   let digest = digests.get(value)
   if (digest === undefined) {
-    const text = 'sources' in value ? cachedJson(value) : JSON.stringify(value)
+    const text = JSON.stringify(value)
     digests.set(value, (digest = { version: hash('sha256', text, 'base64url').slice(0, 22), length: text.length }))
   }
   return digest

@@ -34,14 +34,21 @@ export class BlockCache<Item extends object, Result, Context = void> {
   }
 }
 
-const texts = new BlockCache(block => JSON.stringify(block).slice(1, -1))
+const encoder = new TextEncoder()
+/** The items of a block as JSON, each after a comma. */
+const encodedBlocks = new BlockCache(block => encoder.encode(`,${JSON.stringify(block).slice(1, -1)}`))
 
-/** Like `JSON.stringify`, but caches the text of the members that are long lists of objects. */
-export function cachedJson(value: object): string {
-  if (Array.isArray(value) || !Object.values(value).some(isLongList)) return JSON.stringify(value)
+/** Encodes a value as JSON in UTF-8, and caches the bytes of the members that are long lists of objects. */
+export function encodeCached(value: object): Uint8Array {
+  if (Array.isArray(value) || !Object.values(value).some(isLongList)) return encoder.encode(JSON.stringify(value))
   const members = Object.entries(value).filter(([, member]) => member !== undefined)
-  const textOf = (member: unknown) => (isLongList(member) ? `[${texts.of(member).join()}]` : JSON.stringify(member))
-  return `{${members.map(([name, member]) => `${JSON.stringify(name)}:${textOf(member)}`).join()}}`
+  const pieces = members.flatMap(([name, member], at) => {
+    const key = `${at === 0 ? '{' : ','}${JSON.stringify(name)}:`
+    if (!isLongList(member)) return Buffer.from(key + JSON.stringify(member))
+    const [first, ...others] = encodedBlocks.of(member)
+    return [Buffer.from(`${key}[`), first!.subarray(1), ...others, Buffer.from(']')]
+  })
+  return Buffer.concat([...pieces, Buffer.from('}')])
 }
 
 function isLongList(value: unknown): value is object[] {

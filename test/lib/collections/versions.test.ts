@@ -1,7 +1,7 @@
 // Values that are derived from an earlier version equal those that are computed anew, and reuse what has not changed.
 import * as fc from 'fast-check'
 import t from 'tap'
-import { BlockCache, cachedJson } from '../../../src/lib/collections/block-cache.ts'
+import { BlockCache, encodeCached } from '../../../src/lib/collections/block-cache.ts'
 import { commonEnds, nextVersion, spliced } from '../../../src/lib/collections/json-versions.ts'
 import { changedKeys, patched } from '../../../src/lib/collections/map-versions.ts'
 import { isDeepStrictEqual } from 'node:util'
@@ -64,7 +64,7 @@ t.test('cached JSON is that of JSON.stringify, through any changes of a list', a
     return edits.every(([at, removed, added]) => {
       list = list.toSpliced(at, removed, ...added)
       const value = { first: 'a"', list, absent: undefined, last: [1] }
-      return isDeepStrictEqual(JSON.parse(cachedJson(value)), read(value))
+      return isDeepStrictEqual(JSON.parse(new TextDecoder().decode(encodeCached(value))), read(value))
     })
   }
   t.doesNotThrow(() => fc.assert(fc.property(fc.array(edit, { minLength: 20, maxLength: 20 }), isExact), { seed: 1, numRuns: 100 }))

@@ -97,6 +97,8 @@ await t.test('guest configure fails if a gateway has not confirmed the files', a
   const { code, stderr } = await cli(`guest configure --cert-file ${path} --key-file ${path}`)
   t.equal(code, 1, 'the command fails')
   t.match(stderr, /^Confirmed by 1 proxy\.\nNot confirmed: the gateway cut-off on west-1 /, 'it names the gateway')
+  const mistyped = await cli(`guest configure --cert-file ${path}x --key-file ${path}`)
+  t.match(mistyped.stderr, /Not confirmed: the gateway cut-off .*cannot be loaded/s, 'it also does if another gateway cannot use the files')
 })
 
 await t.test(

@@ -86,10 +86,10 @@ async function write(client: AgentClient, { guests, files }: Settings): Promise<
  */
 async function demandConfirmation(call: AgentCall<SettingsFlags>, former: Settings): Promise<void> {
   const { Access, Problems } = await doing('asking the gateways', call.client.json<SettingsConfirmation>('POST', confirmSettingsPath))
+  printAccess(call, [Access])
   if (Problems.length > 0) {
     await write(call.client, former)
     throw new UserError([...Problems.map(each => each.Text), 'The former settings are stored again.', Problems[0]!.Advice].join('\n'))
   }
-  printAccess(call, [Access])
   if (!Access.IsEnforced) throw new UserError(notConfirmed)
 }

@@ -340,15 +340,18 @@ await t.test('gateways present a certificate from files, and follow its renewal'
 })
 
 await t.test('the instructions have a call that each share allows', async t => {
-  await must(`guest create told ${['denied', 'reader', 'writer'].map(each => pin(each, issue(each))).join(' ')}`)
+  await must(`guest create told ${['denied', 'expired', 'reader', 'writer'].map(each => pin(each, issue(each))).join(' ')}`)
   await must("share api --with *@told --path /v1/it's --rate 5/s")
   await must('share api --with writer@told --path /v2 --method POST')
   await must('unshare api --with denied@told')
+  await must('share api --with expired@told --for 1s')
+  await until('the share has expired', async () => /expired@told +expired at/.test((await must('share api')).stdout))
   const { stdout } = await must('guest instructions told')
   t.match(stdout, /^# +Allowed for reader: .*5\/s per instance$/m, 'the terms of a wildcard share')
   t.match(stdout, /^curl --cert reader\.pem .* 'https:\S+\/v1\/it'\\''s'$/m, 'a GET of the shared path, quoted for a shell')
   t.match(stdout, /^# curl --cert writer\.pem .* -X POST https:\S+\/v2$/m, 'a POST is not sent by running the text')
   t.notMatch(stdout, 'curl --cert denied.pem', 'a denied caller gets no call')
+  t.notMatch(stdout, 'curl --cert expired.pem', 'a caller whose share has expired gets no call')
   await must('guest delete told')
 })
 

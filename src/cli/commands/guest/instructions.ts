@@ -11,6 +11,7 @@ import { certificateBlocks } from '../../../lib/tls/pem.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { guestNamePattern } from '../../../mesh/names/guest-names.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
+import { expiredMark } from '../../../mesh/sharing/shares.ts'
 import type { GuestList, GuestView } from '../../../wire/guests.ts'
 import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
 import { say, type AgentCall } from '../../command.ts'
@@ -83,7 +84,7 @@ function sharesOf(service: string, { Name, Callers }: GuestView, all: readonly S
   const rowOf = (called: string, caller: string) => rows.find(each => isSameName(each.Service, called) && each.Caller === caller)
   return Callers.flatMap(({ Name: Caller }) => {
     const row = rowOf(service, Caller) ?? rowOf(service, '*') ?? rowOf('*', Caller) ?? rowOf('*', '*')
-    const isInForce = row && row.Access !== 'denied' && !(Date.parse(row.ExpiresAt) <= Date.now())
+    const isInForce = row && row.Access !== 'denied' && !row.Access.startsWith(expiredMark)
     return isInForce ? { ...row, Caller } : []
   })
 }

@@ -133,7 +133,7 @@ export class SnapshotBuilder extends ReadSet {
     if (this.#resources.has(key)) return
     if (kind === 'endpoints' && this.#endpointsLength <= maxEndpointsLength) this.#endpointsLength += digestOf(value).length
     const fitting = kind === 'endpoints' && this.#endpointsLength > maxEndpointsLength ? { endpoints: [] } : value
-    const version = kind === 'intentions' ? intentionsVersion(value as Intentions) : versionOf(fitting)
+    const { version } = kind === 'intentions' ? digestOf(value as Intentions, intentionsText) : digestOf(fitting)
     this.#resources.set(key, { kind, name, version, value: fitting } as Resource)
   }
 
@@ -310,14 +310,14 @@ export function versionOf(value: object): string {
 const blockVersions = new BlockCache(versionOf)
 
 /** Intentions may name a thousand peers, so a change hashes only the blocks of sources that differ. */
-function intentionsVersion(value: Intentions): string {
-  return versionOf({ ...value, sources: blockVersions.of(value.sources) })
+function intentionsText(value: Intentions): string {
+  return JSON.stringify({ ...value, sources: blockVersions.of(value.sources) })
 }
 
-function digestOf(value: object): { version: string; length: number } {
+function digestOf<T extends object>(value: T, textOf: (value: T) => string = JSON.stringify): { version: string; length: number } {
   let digest = digests.get(value)
   if (digest === undefined) {
-    const text = JSON.stringify(value)
+    const text = textOf(value)
     digests.set(value, (digest = { version: hash('sha256', text, 'base64url').slice(0, 22), length: text.length }))
   }
   return digest

@@ -1,7 +1,7 @@
 /** Reports a CA that needs its operator. A supplied CA is never replaced automatically, so it expires if these problems are ignored. */
-import { listed } from '../../lib/text/listed.ts'
 import { X509Certificate } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
+import { listed } from '../../lib/text/listed.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { CaCondition } from '../ca/condition.ts'
 import type { Tables } from '../catalog/tables.ts'

@@ -7,7 +7,7 @@ import { doing } from '../../api-client/errors.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
-import type { ShareResult, ShareRow } from '../../wire/shares.ts'
+import { sharesPath, type ShareResult, type ShareRow } from '../../wire/shares.ts'
 import {
   agentCommand,
   checkFormat,
@@ -40,7 +40,6 @@ interface Flags extends QuotaFlags {
   format: string
 }
 
-const sharesPath = '/v1/isthmus/shares'
 const callers = [
   '--with <caller>',
   "SERVICE@PEER, or '*@PEER' for any service of the peer; comma-separated or repeated",

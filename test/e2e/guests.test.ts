@@ -280,6 +280,37 @@ await t.test('a guest learns that its share has ended, also if the sidecar knows
   await must('share api --with billing@acme')
 })
 
+await t.test('a request that waits for its response when the share ends gets the cause, from the gateway or the sidecar', async t => {
+  const late = await scene.addGateway(t, 'behind')
+  const overHttp1 = (port: number) => call('api--acme', billing, { port, path: '/stall' })
+  const overHttp2 = async (port: number) => {
+    const session = scene.http2('api--acme', billing, port)
+    t.teardown(() => session.destroy())
+    const stream = session.request({ ':path': '/stall' })
+    const [headers] = await once(stream, 'response')
+    return { status: headers[':status'], body: await text(stream) }
+  }
+  const pauseSidecar = () => {
+    process.kill(west.pid('api'), 'SIGSTOP')
+    return () => process.kill(west.pid('api'), 'SIGCONT')
+  }
+  const orders = [
+    { first: 'the gateway', port: scene.port, delayOther: pauseSidecar },
+    { first: 'the sidecar', port: late.port, delayOther: () => late.relay.blackOut() },
+  ]
+  for (const { first, port, delayOther } of orders) {
+    scene.release()
+    const responses = Promise.all([overHttp1(port), overHttp2(port)])
+    await until('the app has both requests', async () => scene.held.length === 2)
+    const resume = delayOther()
+    const unshared = must('unshare api --with billing@acme')
+    for (const response of await within('the requests are refused', responses).finally(resume))
+      t.match(response, { status: 403, body: /not shared with this guest, or its share has expired/ }, `${first} names the cause`)
+    await unshared
+    await must('share api --with billing@acme')
+  }
+})
+
 await t.test("clients that are refused do not use up a guest's connections", async t => {
   for (const limits of ['--connections 1', '--connections 1 --bandwidth 10MB/s']) {
     await must(`guest create limited ${pin('billing', billing)}`)

@@ -40,12 +40,15 @@ interface OwnPorts {
 
 export type GuestScene = Awaited<ReturnType<typeof startGuestScene>>
 
-/** The apps return the request's headers as JSON. `/hold` begins a response, which `release` ends. `/echo` upgrades to an echo. */
+/**
+ * The apps return the request's headers as JSON. `/hold` begins a response and `/stall` sends nothing; `release` ends both. `/echo` upgrades
+ * to an echo.
+ */
 export async function startGuestScene(gatewayFlags: string[] = [], config: Record<string, unknown> = {}, ports: OwnPorts = {}) {
   const held: { end(last: string): unknown }[] = []
   const serve = (incoming: { url?: string | undefined; headers: object }, response: any) => {
-    if (incoming.url !== '/hold') return void response.end(JSON.stringify(incoming.headers))
-    response.write('begun')
+    if (incoming.url === '/hold') response.write('begun')
+    else if (incoming.url !== '/stall') return void response.end(JSON.stringify(incoming.headers))
     held.push(response)
   }
   const api = createServer(serve).on('upgrade', (_incoming, socket: Socket) => {
@@ -128,10 +131,11 @@ export async function startGuestScene(gatewayFlags: string[] = [], config: Recor
       if (response.statusCode !== 200) throw new Error(`status ${response.statusCode}: ${await text(response)}`)
       return { ended: text(response).catch(() => 'cut') }
     },
+    held,
     release: () => held.splice(0).forEach(each => each.end(' and ended')),
-    http2(label: string, as: Issued | undefined) {
-      const createConnection = () => connectTls({ ...tlsOptions(label, as), ALPNProtocols: ['h2'] })
-      return connectHttp2(`https://${label}.${domain}:${port}`, { createConnection }).on('error', () => {})
+    http2(label: string, as: Issued | undefined, at = port) {
+      const createConnection = () => connectTls({ ...tlsOptions(label, as), port: at, ALPNProtocols: ['h2'] })
+      return connectHttp2(`https://${label}.${domain}:${at}`, { createConnection }).on('error', () => {})
     },
     async stop() {
       await west.stop()

@@ -13,7 +13,7 @@ import { isHttpLike } from '../../mesh/config/protocol.ts'
 import type { RequestLimits } from '../../mesh/routing/routing.ts'
 import type { Carried, JwtVerifier } from '../../wire/jwt-verifier.ts'
 import type { FailureLog } from '../telemetry/failure-log.ts'
-import { noWebSockets, type Refused } from '../http1/request-handler.ts'
+import { denied, noWebSockets, type Refused } from '../http1/request-handler.ts'
 import { refuseUntranslatable } from '../outbound/any-http.ts'
 import type { RequestTallies } from '../telemetry/metrics.ts'
 import { unrouted, type Admission, type AdmittedHead, type OutboundOptions } from '../outbound/outbound-request.ts'
@@ -117,8 +117,8 @@ export class EdgeCall implements OutboundOptions, Admission {
     for (const edit of this.#target!.responseHeaders) applyHeaderEdit(edit, head, this.#client.address)
   }
 
-  stillAdmits(): boolean {
-    return tokenRefusal(this.#changedRequirements() ?? this.#proof?.needed ?? [], this.#proof?.carried) === undefined
+  readmit(): Refused | undefined {
+    return tokenRefusal(this.#changedRequirements() ?? this.#proof?.needed ?? [], this.#proof?.carried) === undefined ? undefined : denied
   }
 
   /**

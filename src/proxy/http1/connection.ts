@@ -10,7 +10,7 @@ import type { ServedConnection } from '../io/served-connection.ts'
 import { resetStream } from '../io/reset-stream.ts'
 import { CR, LF } from './chars.ts'
 import { TimerWheel, sharedTimers, type Watched } from '../io/timer-wheel.ts'
-import type { RequestHandler, UpstreamStream } from './request-handler.ts'
+import { denied, type Refused, type RequestHandler, type UpstreamStream } from './request-handler.ts'
 import { Exchange, type ExchangeOwner } from './exchange.ts'
 import type { Http1Limits } from './limits.ts'
 import type { StreamListeners } from './stream-listeners.ts'
@@ -136,18 +136,15 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     if (this.tunnel === undefined && this.phase !== exchanging) return
     // Read the expiry before authorizing, so that a token that expires in between is noticed.
     this.exchange.allowedUntilMs = this.handler.allowedUntilMs?.() ?? Infinity
-    if (this.stillAllowed()) return
-    if (this.tunnel === undefined) this.exchange.deny()
-    else this.tunnel.close('denied')
-  }
-
-  private stillAllowed(): boolean {
+    let refusal: Refused | undefined = denied
     try {
-      return this.handler.stillAllowed?.() !== false
+      refusal = this.handler.reauthorize?.()
     } catch (error) {
       this.handler.internalError?.(error)
-      return false
     }
+    if (refusal === undefined) return
+    if (this.tunnel === undefined) this.exchange.deny(refusal)
+    else this.tunnel.close('denied')
   }
 
   nowMs(): number {

@@ -8,7 +8,6 @@ import type { ByteStream } from '../io/byte-stream.ts'
 import { BodyReader } from './body.ts'
 import type { AttemptEnd } from '../../mesh/balance/request-attempts.ts'
 import {
-  denied,
   internalErrorFailure,
   internalErrorRefusal,
   type ConnectFailure,
@@ -204,8 +203,8 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   }
 
   /** Fails the request because its permission was revoked. */
-  deny(): void {
-    if (this.active) this.fail(denied.status, denied.body, 'internal', denied.reason)
+  deny({ status, body, reason, headers }: Refused): void {
+    if (this.active) this.fail(status, body, 'internal', reason, headers)
   }
 
   clientDrain(): void {

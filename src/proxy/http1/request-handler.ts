@@ -22,9 +22,9 @@ export interface RequestHandler {
   open(head: RequestHead, startedMs: number): Opened | Refused
   /** Called before the final response head is forwarded. May edit it. */
   editResponse?(head: ResponseHead): void
-  /** Returns whether the current request or its tunnel is still allowed. Called when the plan has changed. */
-  stillAllowed?(): boolean
-  /** Returns the wall-clock time at which `stillAllowed` must be called even if the plan has not changed. */
+  /** Returns the refusal if the current request or its tunnel is no longer allowed. Called when the plan has changed. */
+  reauthorize?(): Refused | undefined
+  /** Returns the wall-clock time at which `reauthorize` must be called even if the plan has not changed. */
   allowedUntilMs?(): number
   /** Called once for every `open`, also for refused requests. `outcome` is reused and must not be stored. */
   finished(outcome: Outcome): void
@@ -35,7 +35,7 @@ export interface RequestHandler {
   tunnel?(authority: string, head: string): void
   /** Called for a message that could not be parsed. */
   malformed?(status: number, reason: string): void
-  /** Called when `open`, `connect` or `stillAllowed` has thrown. The request fails. */
+  /** Called when `open`, `connect` or `reauthorize` has thrown. The request fails. */
   internalError?(error: unknown): void
 }
 

@@ -5,7 +5,14 @@
  */
 import { RequestAttempts, type AttemptEnd } from '../../mesh/balance/request-attempts.ts'
 import { ByteQueue } from '../io/byte-queue.ts'
-import { internalErrorFailure, internalErrorRefusal, type ConnectFailure, type Outcome } from '../http1/request-handler.ts'
+import {
+  denied,
+  internalErrorFailure,
+  internalErrorRefusal,
+  type ConnectFailure,
+  type Outcome,
+  type Refused,
+} from '../http1/request-handler.ts'
 import { isAppUnreached, unreachedFields } from '../http1/app-unreached.ts'
 import { InterimRate } from '../http1/interim-rate.ts'
 import { resetText } from '../http1/writer.ts'
@@ -34,7 +41,7 @@ const internalErrorRequest: HandledRequest = {
   refused: internalErrorRefusal,
   attempts: new RequestAttempts(),
   connect: () => internalErrorFailure,
-  stillAllowed: () => true,
+  reauthorize: () => undefined,
   finished: () => {},
 }
 
@@ -132,15 +139,16 @@ export class Exchange implements StreamOwner, AttemptOwner {
     if (this.isFinished) return
     // Read the expiry before authorizing, so that a token that expires in between is noticed.
     this.allowedUntilMs = this.request.allowedUntilMs?.() ?? Infinity
-    let allowed = false
+    let refusal: Refused | undefined = denied
     try {
-      allowed = this.request.stillAllowed()
+      refusal = this.request.reauthorize()
     } catch (error) {
       this.handler.internalError(error)
     }
-    if (allowed) return
+    if (refusal === undefined) return
     // gRPC clients report INADEQUATE_SECURITY as PERMISSION_DENIED.
-    this.fail(403, 'RBAC: access denied', 'internal', 'denied', this.fields.grpc ? errorCode.inadequateSecurity : errorCode.cancel)
+    const code = this.fields.grpc ? errorCode.inadequateSecurity : errorCode.cancel
+    this.fail(refusal.status, refusal.body, 'internal', refusal.reason, code, refusal.headers)
   }
 
   /** Called periodically to check timeouts, with the monotonic and the wall clock. */

@@ -26,7 +26,7 @@ export interface Http2RequestHandler {
   readonly expectsHttp1?: boolean
   /** Called when the connection is closed because the client exceeded a limit on what it may do. */
   flooded?(): void
-  /** Called when `open`, `connect` or `stillAllowed` has thrown. The request is answered 500. */
+  /** Called when `open`, `connect` or `reauthorize` has thrown. The request is answered 500. */
   internalError(error: unknown): void
 }
 
@@ -45,9 +45,9 @@ export interface HandledRequest {
   connect(fresh: boolean): Carrier | ConnectFailure | Promise<Carrier | ConnectFailure>
   /** Called before the final response head is forwarded. May edit it. */
   editResponse?(head: EditableResponse): void
-  /** Returns whether the request is still allowed. Called when the plan has changed. */
-  stillAllowed(): boolean
-  /** Returns the wall-clock time at which `stillAllowed` must be called even if the plan has not changed. */
+  /** Returns the refusal if the request is no longer allowed. Called when the plan has changed. */
+  reauthorize(): Refused | undefined
+  /** Returns the wall-clock time at which `reauthorize` must be called even if the plan has not changed. */
   allowedUntilMs?(): number
   /** Called once. `outcome` may be stored. */
   finished(outcome: Outcome): void

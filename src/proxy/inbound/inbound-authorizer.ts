@@ -138,14 +138,17 @@ export class InboundAuthorizer {
     return tokens === undefined ? Infinity : tokens.endsMs
   }
 
-  stillAllows(request: RequestAuthorization): boolean {
-    const { tlsPeer, binding } = this.#options
+  /** Authorizes an in-flight request with the current plan. Returns the refusal, if any. */
+  reauthorize(request: RequestAuthorization): Refused | undefined {
+    const { tlsPeer, binding, countDecision } = this.#options
+    const { authorizer } = binding().plan
     const { headers } = request.head
     // Leave out the X-Forwarded-Client-Cert that this proxy added, because the first decision did not see it.
     const head = { ...asSent(request.head), headers: headers.filter((_, i) => headers[i - (i % 2)] !== xfccHeader) }
-    const decision = this.#decide(binding().plan.authorizer.identify(tlsPeer.uri), { ...request, head }, 'forOpenRequests')
-    if (!decision.allow) request.decision = this.#options.countDecision(decision, request.xfcc)
-    return decision.allow
+    const decision = this.#decide(authorizer.identify(tlsPeer.uri), { ...request, head }, 'forOpenRequests')
+    if (decision.allow) return undefined
+    request.decision = countDecision(decision, request.xfcc)
+    return guestDenial(decision, request.xfcc, authorizer) ?? refusalOf(decision)
   }
 
   #decide(principal: Principal | undefined, request: RequestAuthorization, stage: 'forNewRequests' | 'forOpenRequests'): Decision {

@@ -97,8 +97,8 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     if (this.rewritten !== undefined) restoreHost(head, this.rewritten.host, this.rewritten.asked)
   }
 
-  stillAllowed(): boolean {
-    return this.options.authorizer.stillAllows(this)
+  reauthorize(): Refused | undefined {
+    return this.options.authorizer.reauthorize(this)
   }
 
   allowedUntilMs(): number {

@@ -34,8 +34,8 @@ export class OutboundHttp1 implements RequestHandler {
     this.#request.editResponse(head)
   }
 
-  stillAllowed(): boolean {
-    return this.#request.stillAllowed()
+  reauthorize(): Refused | undefined {
+    return this.#request.reauthorize()
   }
 
   allowedUntilMs(): number {

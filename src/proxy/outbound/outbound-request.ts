@@ -73,8 +73,9 @@ export interface Admission {
   /** Called before the request is routed. May edit it. */
   admit(head: AdmittedHead): Refused | undefined
   editResponse(head: EditableHead & ReadableHead): void
-  /** Whether the request has the tokens that the current rules require, and the wall-clock time until which that holds. */
-  stillAdmits(): boolean
+  /** Returns the refusal if the current rules no longer admit the request. */
+  readmit(): Refused | undefined
+  /** Returns the wall-clock time at which one of the request's tokens expires. */
   admitsUntilMs(): number
 }
 
@@ -188,11 +189,11 @@ export class OutboundRequest<S extends { stream: unknown }> {
   }
 
   /**
-   * Checks only the admission of an edge gateway. The server's identity needs no check here: when it is no longer trusted, its connection
+   * Checks only the admission of a gateway. The server's identity needs no check here: when it is no longer trusted, its connection
    * is closed.
    */
-  stillAllowed(): boolean {
-    return this.options.admission?.stillAdmits() !== false
+  reauthorize(): Refused | undefined {
+    return this.options.admission?.readmit()
   }
 
   allowedUntilMs(): number {

@@ -20,6 +20,7 @@ import {
 } from '../../../src/proxy/http1/connection.ts'
 import { RequestHead as Request, ResponseHead as Response, type Framing } from '../../../src/proxy/http1/head.ts'
 import { refusalOf } from '../../../src/proxy/http1/refusals.ts'
+import { denied } from '../../../src/proxy/http1/request-handler.ts'
 
 export const limits: Http1Limits = { ...defaultHttp1Limits }
 
@@ -229,8 +230,8 @@ export class TestHandler implements RequestHandler {
     return { ok: true, connect: fresh => this.pool.get(fresh), attempts: new TestAttempts(retry, timeoutMs, idleTimeoutMs), ...more }
   }
 
-  stillAllowed(): boolean {
-    return this.allowed
+  reauthorize() {
+    return this.allowed ? undefined : denied
   }
 
   finished({ status, source, reason, requestBytes, responseBytes, retried }: Outcome): void {

@@ -63,7 +63,7 @@ async function load(): Promise<number> {
   pool.setMinConnections(4)
   const open = () => {
     const attempts = new RequestAttempts()
-    return { refused: undefined, attempts, connect: () => pool.acquire(attempts), stillAllowed: () => true, finished: () => {} }
+    return { refused: undefined, attempts, connect: () => pool.acquire(attempts), reauthorize: () => undefined, finished: () => {} }
   }
   const door = { internalError: () => {}, flooded: () => {}, open }
   const port = await listening(createServer((socket: Socket) => void serveHttp2(socket, door, defaultHttp2Limits)))

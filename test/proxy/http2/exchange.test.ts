@@ -17,7 +17,7 @@ const refusing: Http2RequestHandler = {
     refused: { ok: false, status: 404, body: 'nowhere', reason: 'no-route' },
     attempts: new RequestAttempts(),
     connect: () => ({ reset: 'remote connection failure' }),
-    stillAllowed: () => true,
+    reauthorize: () => undefined,
     finished: () => {},
   }),
   internalError: error => t.fail(String(error)),

@@ -7,6 +7,7 @@ import type { Logger } from '../../../lib/log.ts'
 import { isHttp2 } from '../../../mesh/config/protocol.ts'
 import { noWebSockets, type Refused } from '../../http1/request-handler.ts'
 import { xfccHeader } from '../../identity/xfcc.ts'
+import { notExportedToGuest } from '../../inbound/guest-denial.ts'
 import { refuseUntranslatable } from '../../outbound/any-http.ts'
 import type { Admission, AdmittedHead, OutboundOptions } from '../../outbound/outbound-request.ts'
 import { noRouter, type Router } from '../../outbound/router.ts'
@@ -52,6 +53,8 @@ const misdirected: Refused = {
   reason: 'malformed-request',
 }
 
+const notExported: Refused = { ok: false, status: 403, body: `isthmus: ${notExportedToGuest}\n`, reason: 'share-ended' }
+
 export class GuestCall implements OutboundOptions, Admission {
   name = ''
   readonly entry = ''
@@ -96,8 +99,8 @@ export class GuestCall implements OutboundOptions, Admission {
 
   editResponse(): void {}
 
-  stillAdmits(): boolean {
-    return this.#connection.isExported()
+  readmit(): Refused | undefined {
+    return this.#connection.isExported() ? undefined : notExported
   }
 
   admitsUntilMs(): number {

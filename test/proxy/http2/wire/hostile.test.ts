@@ -523,7 +523,7 @@ async function serving(limits: Partial<Http2Limits>): Promise<{ socket: HandSock
     open: () => {
       const attempts = new RequestAttempts()
       attempts.timeoutMs = 0
-      return { refused: undefined, attempts, connect: () => new Promise<never>(() => {}), stillAllowed: () => true, finished: () => {} }
+      return { refused: undefined, attempts, connect: () => new Promise<never>(() => {}), reauthorize: () => undefined, finished: () => {} }
     },
     internalError: (error: unknown) => t.error(error),
   }

@@ -121,8 +121,9 @@ function renewed(entry: ServiceIntentions, source: IntentionSource, terms: Share
 function sharedSource(caller: PeerCaller, before: IntentionSource | undefined, terms: ShareTerms): IntentionSource {
   const kept = terms.replace ? undefined : before
   const keptPermissions = terms.replaceRequests ? undefined : kept?.permissions
-  const permissions = permissionsOf(terms)
-  if (permissions && keptPermissions?.some(each => wouldBeWidened(each, terms)))
+  const requests = withKeptRequests(terms, keptPermissions && requestTermsOf(kept!))
+  const permissions = permissionsOf(requests)
+  if (permissions && keptPermissions?.some(each => wouldBeWidened(each, requests)))
     throw new MeshError(
       'bad-request',
       `this would remove restrictions of ${caller.name}@${caller.peer}: give both --path and --method, or add --replace to discard the present terms`,
@@ -136,6 +137,11 @@ function sharedSource(caller: PeerCaller, before: IntentionSource | undefined, t
     expiresAt: terms.expiresAt ?? kept?.expiresAt,
     limits: limits.length > 0 ? Object.fromEntries(limits) : undefined,
   })
+}
+
+/** New paths keep the present methods, and new methods keep the present paths. */
+function withKeptRequests({ paths, methods }: ShareTerms, kept: ShareTerms | undefined): ShareTerms {
+  return { paths: paths?.length ? paths : kept?.paths, methods: methods?.length ? methods : kept?.methods }
 }
 
 function wouldBeWidened({ action, jwt, http = {} }: Permission, { paths, methods }: ShareTerms): boolean {

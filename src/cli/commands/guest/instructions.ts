@@ -32,10 +32,8 @@ export async function printInstructions({ client, context, args }: AgentCall): P
   const curl = (as: string) => `curl --cert ${as}.pem --key ${as}.key${caFile ? ` --cacert ${caFile}` : ''}`
   const urls = Object.entries(guest?.URLs ?? {})
   const rows = urls.length > 0 ? await doing('listing shares', client.json<ShareRow[]>('GET', sharesPath)) : []
-  const calls = urls.flatMap(([service, url]) => {
-    const shares = sharesOf(service, guest!, rows)
-    return shares.length === 0 ? `${curl(caller)} ${url}/` : shares.flatMap(each => callLines(curl(each.Caller), url, each))
-  })
+  if (client.wasFiltered) printNotes(context, ['the token may not read all intentions, so calls are missing'])
+  const calls = urls.flatMap(([service, url]) => sharesOf(service, guest!, rows).flatMap(each => callLines(curl(each.Caller), url, each)))
   const steps = [
     certificateStep(name, caller, guest),
     ...(roots
@@ -56,7 +54,7 @@ export async function printInstructions({ client, context, args }: AgentCall): P
     [`# How ${name} calls our services: HTTPS or gRPC with a client certificate. There is nothing to install.`, ...text].join('\n\n'),
   )
   if (guest === undefined) printNotes(context, [`there is no guest ${name} yet; create it when the partner has sent its certificate`])
-  else if (calls.length === 0) printNotes(context, [`nothing is shared with ${name} yet, so the text has no real URL`])
+  else if (calls.length === 0) printNotes(context, [`no caller of ${name} has a share, so the text has no real URL`])
 }
 
 function certificateStep(name: string, caller: string, guest: GuestView | undefined): string[] {

@@ -88,6 +88,25 @@ await t.test("the gateway's certificate file is reported", async t => {
   t.equal((await problem(/presents to the guest acme expires in 5d/)).Severity, 'warning')
 })
 
+await t.test('why fails while a gateway has no usable certificate for guests', async t => {
+  const pinned = issue('billing')
+  await must(`guest update acme --caller billing=@${file(pinned.cert)}`)
+  const { cert, key } = issue('gateway', { names: [`*.${domain}`] })
+  const path = file(cert + key)
+  await must(`guest configure --cert-file ${path} --key-file ${path}`)
+  writeFileSync(path, '')
+  const why = async () => (await must('why billing@acme api')).stdout
+  t.match(await why(), /^allow: /m, 'it passes while the gateway keeps the previous certificate')
+  const { port } = await scene.addGateway(t, 'new')
+  await t.rejects(call('api--acme', pinned, { port, ca: cert }), 'a gateway that starts now has none')
+  await problem(/cannot be loaded: /)
+  t.match(await why(), /^unreachable: The certificate that the mesh gateway on west-1 .* cannot be loaded/m, 'why names the cause')
+  t.equal((await cli('check')).stdout.match(/cannot be loaded: /g)?.length, 1, 'check reports it once')
+  writeFileSync(path, cert + key)
+  await until('why passes again', async () => /^allow: /m.test(await why()))
+  t.equal((await call('api--acme', pinned, { port, ca: cert })).status, 200, 'and so does the call')
+})
+
 await t.test('guest configure fails if a gateway has not confirmed the files', async t => {
   const { cert, key } = issue('gateway', { names: [`*.${domain}`] })
   const path = file(cert + key)

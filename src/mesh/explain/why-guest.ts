@@ -44,6 +44,12 @@ export function guestCredentialStep({ service, peer }: ServiceName, guest: Guest
   return { step: 'trust', state: 'failed', code: 'certificate-expired', text, certificates, next }
 }
 
+/** Returns undefined unless the certificate that a gateway presents to guests makes their calls fail. */
+export function guestCertificateStep({ guestCertificateFailure: failure }: WhyScene): WhyStep | undefined {
+  const code = failure?.isExpired ? 'certificate-expired' : 'gateway-route-missing'
+  return failure && { step: 'gateway', state: 'failed', code, text: failure.text, next: failure.next }
+}
+
 /** `upstream` is the upstream or chain that the gateway routes the requests by; undefined if it does not serve the guest. */
 export function guestGatewayStep(service: string, guest: string, proxyId: string, plan: GatewayPlan): { step: WhyStep; upstream?: string } {
   const failed = (text: string, next: string) => ({

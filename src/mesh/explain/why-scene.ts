@@ -99,6 +99,8 @@ export interface WhyScene {
   calledSidecar(service: string): CalledSidecar | undefined
   links(service: string): readonly LinkFacts[]
   gateways(): readonly { proxyId: string; isDown: boolean; plan: GatewayPlan }[]
+  /** Set if the caller is a guest, and a mesh gateway has reported that it has no usable server certificate for guests. */
+  guestCertificateFailure?: { text: string; next: string; isExpired: boolean } | undefined
   health(service: string, peer: string, endpoint: Endpoint): string
   certificates(pems: readonly string[]): WhyCertificate[]
 }

@@ -30,7 +30,7 @@ import { provenanceOf, type CallerFacts, type PeerFacts, type WhyScene } from '.
 import { clientOnlyService } from '../catalog/client-only.ts'
 import { hostOf } from '../plan/mesh-names.ts'
 import { partitionOf } from '../names/partition-name.ts'
-import { guestCredentialStep, guestGatewayStep } from './why-guest.ts'
+import { guestCertificateStep, guestCredentialStep, guestGatewayStep } from './why-guest.ts'
 
 export interface Question {
   source: ServiceName
@@ -431,7 +431,7 @@ class Explanation {
     const { proxyId, plan } = serving
     if (isGuest) {
       const { step, upstream } = guestGatewayStep(destination.service, source.peer, proxyId, plan)
-      this.#add(step)
+      this.#add(guestCertificateStep(this.#scene) ?? step)
       return upstream === undefined ? this.#passedThrough(undefined) : this.#routedAtGateway(upstream, plan)
     }
     const found = plan.wan.get(sni.toLowerCase())

@@ -65,7 +65,7 @@ const definitions = {
     call: { flag: 'UH', cause: 'a partition on the route has no mesh gateway' },
   },
   'gateway-route-missing': {
-    why: 'the mesh gateway does not serve the name of the service',
+    why: 'the mesh gateway does not serve the name of the service, or has no usable certificate for guests',
     call: { flag: 'NR', cause: 'the mesh gateway does not serve the server name' },
   },
   'gateway-unreachable': {

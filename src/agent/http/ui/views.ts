@@ -113,7 +113,12 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
       return entry ? entryJson(entry) : null
     },
   },
-  why: { needs: everythingRead, isVolatile: true, readsToken: true, read: call => ({ ...whyReport(call), probe: undefined }) },
+  why: {
+    needs: everythingRead,
+    isVolatile: true,
+    readsToken: true,
+    read: async call => ({ ...(await whyReport(call)), probe: undefined }),
+  },
   keys: {
     needs: (query, { acl }) => (acl.settings.enableKeyListPolicy ? [{ resource: 'key', access: 'list', name: query.get('name') }] : []),
     read({ agent, query }, reads) {

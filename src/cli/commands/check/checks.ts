@@ -259,12 +259,18 @@ async function checkShares(
   return groupsOf(results, each => each.Text).map(([each]) => Object.assign(each, { Next: each.Next && withFlags(each.Next, sameAgent) }))
 }
 
+/** For each code of `why`, the kinds of problems in the summary that can have the same cause. */
+const guestProblemKinds: Record<string, string[]> = {
+  'guest-refused': ['guest-unserved'],
+  'gateway-route-missing': ['guest-unserved', 'guest-certificate'],
+  'certificate-expired': ['certificate-expired'],
+}
+
 /** True if the summary has already reported why this guest cannot call. */
 function isGuestProblem(peer: string, { code }: WhyReport, { peers, problems }: TrafficSummary): boolean {
-  const kind = code === 'guest-refused' || code === 'gateway-route-missing' ? 'guest-unserved' : code === 'certificate-expired' && code
-  return (
-    peers.some(each => each.isGuest && each.peer === peer) && problems.some(each => each.kind === kind && [peer, ''].includes(each.peer))
-  )
+  const kinds = (code && guestProblemKinds[code]) ?? []
+  const isCause = (each: TrafficSummary['problems'][number]) => kinds.includes(each.kind) && [peer, ''].includes(each.peer)
+  return peers.some(each => each.isGuest && each.peer === peer) && problems.some(isCause)
 }
 
 async function checkMembers(client: AgentClient, { Service, Caller, Peer, Members = [] }: ShareRow): Promise<Result[]> {

@@ -1,9 +1,9 @@
 /**
- * Waits until the mesh gateways have applied the settings for guests (partners that call with client certificates). A gateway confirms a
- * snapshot before it has read the certificate files that the snapshot names, so it counts as confirmed only once its traffic report is
- * about those files.
+ * Asks the mesh gateways about the settings for guests (partners that call with client certificates). Only a gateway can read the
+ * certificate files that the settings name, and it describes them in its traffic reports.
  */
 import { setTimeout as delay } from 'node:timers/promises'
+import type { WhyScene } from '../../../../mesh/explain/why-scene.ts'
 import type { SettingsConfirmation } from '../../../../wire/guests.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { confirmationLimits } from '../../../traffic/confirmations.ts'
@@ -17,6 +17,10 @@ const pollMs = 250
 /** Time for a gateway to read the files again and report the result. Until then, a problem may be one that the operator has just fixed. */
 const rereadMs = 5000
 
+/**
+ * Waits until the gateways have applied the settings. A gateway confirms a snapshot before it has read the certificate files, so it counts
+ * as confirmed only once its traffic report is about those files.
+ */
 export async function confirmSettings(call: Call): Promise<Reply> {
   const [by, beganMs] = [viewerOf(call), performance.now()]
   const read = async () => certificateFileReports(await call.agent.traffic.scene(), by)
@@ -38,4 +42,17 @@ export async function confirmSettings(call: Call): Promise<Reply> {
     Access: reportOf(confirmed - silent.length, [...unconfirmed, ...silent], []),
     Problems: files.problems.map(({ text, advice }) => ({ Text: text, Advice: advice })),
   } satisfies SettingsConfirmation)
+}
+
+/** Returns a problem with the certificate files that makes the calls of guests fail at some gateway. Waits for the gateways' first reports. */
+export async function failingCertificate({ agent, caller }: Pick<Call, 'agent' | 'caller'>): Promise<WhyScene['guestCertificateFailure']> {
+  if (!agent.tables.configEntry('mesh', 'mesh').value?.guests?.certificate) return undefined
+  const deadlineMs = performance.now() + confirmationLimits.longestMs
+  for (; ; await delay(pollMs)) {
+    const scene = await agent.traffic.scene()
+    const { unreported, problems } = certificateFileReports(scene, caller.authorizer)
+    const failing = problems.find(each => each.severity === 'critical')
+    if (failing) return { text: failing.text, next: failing.advice, isExpired: failing.kind === 'certificate-expired' }
+    if (unreported.length === 0 || scene.heard.every(each => each.complete) || performance.now() > deadlineMs) return undefined
+  }
 }

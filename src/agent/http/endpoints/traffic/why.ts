@@ -1,5 +1,5 @@
 /**
- * GET /v1/isthmus/why: explains step by step what would happen to a call. It only reads tables. The response repeats the names of the given
+ * GET /v1/isthmus/why: explains step by step what would happen to a call. It makes no call. The response repeats the names of the given
  * headers, not their values.
  */
 import { isGranted, type Permission } from '../../../../mesh/acl/permission.ts'
@@ -17,6 +17,7 @@ import { json, type Reply } from '../../reply.ts'
 import type { Call, Route } from '../../route.ts'
 import { permissions } from '../../needs.ts'
 import { whatifRoutes } from '../config/whatif.ts'
+import { failingCertificate } from '../peering/guest-confirmation.ts'
 import { relativeTo } from '../../../../mesh/config/entry-partition.ts'
 import { isEdgeKind } from '../../../../mesh/snapshot/edge-listener.ts'
 import { importedHosts } from '../../../../mesh/authorization/imports.ts'
@@ -29,12 +30,12 @@ import { mayEnter } from '../../partition-choice.ts'
 
 const limits = { headers: 64, pathLength: 8192 } as const
 
-function why(call: Call): Reply {
-  return json(encode(WhyReport, whyReport(call)))
+async function why(call: Call): Promise<Reply> {
+  return json(encode(WhyReport, await whyReport(call)))
 }
 
 /** Builds the explanation of a call. Without `token`, it shows nothing of other partitions except their exports. */
-export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfiltered'> & { token?: string }): WhyReport {
+export async function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfiltered'> & { token?: string }): Promise<WhyReport> {
   const { agent, caller, query, token } = call
   const source = relativeTo(nameOf(call, 'source'), call.unfiltered.partitionName)
   // The report for an API gateway includes its routes, which need `mesh:read`.
@@ -42,10 +43,9 @@ export function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 'unfil
     caller.demand('mesh', 'read')
   const asked = query.get('url') === '' ? callQuestion(call, source) : urlQuestion(call, source)
   const question = agent.snapshots.asRegistered(isUnregisteredImporter(asked, call.unfiltered) ? { ...asked, isByName: true } : asked)
-  return explain(
-    question,
-    agent.snapshots.why(question, agent.peerings, name => (token === undefined ? undefined : tablesShown({ agent, token }, name))),
-  )
+  const guestCertificateFailure = call.unfiltered.peering(source.peer).value?.guest && (await failingCertificate(call))
+  const enter = (partition: string) => (token === undefined ? undefined : tablesShown({ agent, token }, partition))
+  return explain(question, { ...agent.snapshots.why(question, agent.peerings, enter), guestCertificateFailure })
 }
 
 /**

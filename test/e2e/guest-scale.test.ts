@@ -1,8 +1,8 @@
-// What a mesh gateway retains for many guests, with real processes. Each retained guest has a connection of its own to the sidecar.
+// Many guests, with real processes. Each guest that a mesh gateway retains has a connection of its own to the sidecar.
 import t from 'tap'
 import { maxIdleTerminators } from '../../src/proxy/gateway/guests/guest-terminators.ts'
 import { domain, startGuestScene } from '../support/guest-scene.ts'
-import { issue } from '../support/partner-pki.ts'
+import { dayMs, issue } from '../support/partner-pki.ts'
 import { call as callPort, until, within } from '../support/processes.ts'
 
 const scene = await startGuestScene()
@@ -40,4 +40,13 @@ await t.test('the gateway retains only the guests that are connected or have cal
   t.equal((await call('api--g0', job)).status, 200, 'such a guest is served again')
   scene.release()
   t.equal(await stream.ended, 'begun and ended', 'a connected guest is not affected')
+})
+
+await t.test('check examines the guests of a service together, and still finds the one that cannot call', async t => {
+  const early = issue('job', { notBeforeMs: Date.now() + dayMs })
+  await west.api('PUT', '/v1/isthmus/guests/g7', { Callers: [{ Name: 'job', Certificates: [early.cert] }] })
+  const { code, stdout } = await scene.cli('check')
+  t.equal(code, 1, 'check fails')
+  t.match(stdout, /failed +api for job@g7: .* valid only from /, 'it names the guest')
+  t.match(stdout, new RegExp(`ok +api for job@.* and ${names.length - 5} more has a gateway`), 'one line covers all others')
 })

@@ -18,6 +18,7 @@ import type { TokenView } from '../join-token.ts'
 import { completeSummary } from '../top/top.ts'
 import { probeEndpoints } from '../why/endpoint-probe.ts'
 import { Causes } from './causes.ts'
+import { soundGuestShares } from './guest-shares.ts'
 import { passingDespite, pathResults, type ServiceProbe } from './peer-paths.ts'
 import { failed, groupsOf, listedOnce, ok, warning, type Result } from './result.ts'
 import { someCaller } from '../../../mesh/names/service-name.ts'
@@ -25,6 +26,7 @@ import { someCaller } from '../../../mesh/names/service-name.ts'
 const dayMs = 86_400_000
 const warnsMs = { backup: 7 * dayMs, share: 3 * dayMs }
 const probesAtOnce = 16
+const isServed = 'has a gateway and a healthy instance'
 
 const unchecked = (error: unknown) => [failed(`cannot be checked: ${messageOf(error)}`)]
 
@@ -240,13 +242,26 @@ async function checkShares(
 ): Promise<Result[]> {
   const results: Result[] = []
   const unreachable: (Unreachable & { row: ShareRow })[] = []
-  for (const row of await client.json<ShareRow[]>('GET', sharesPath)) {
+  const rows = await client.json<ShareRow[]>('GET', sharesPath)
+  const sound = summary.peers.some(each => each.isGuest) ? await soundGuestShares(client, rows, nowMs) : new Set()
+  const reports = new Map<string, WhyReport>()
+  const explain = async (row: ShareRow) => {
+    const query = { source: `${row.Caller.replace('*', '') || someCaller}@${row.Peer}`, destination: row.Service }
+    if (!sound.has(row)) return why(client, query)
+    if (!reports.has(row.Service)) reports.set(row.Service, await why(client, query))
+    return reports.get(row.Service)!
+  }
+  const healthy: ShareRow[] = []
+  for (const row of rows) {
     if (row.Suspension) results.push(warning(row.Suspension.Text, row.Suspension.Advice))
-    const result = row.Access !== 'denied' && (await checkShare(client, row, nowMs))
+    const result = row.Access !== 'denied' && (await checkShare(row, nowMs, () => explain(row)))
     if (result && 'report' in result && isGuestProblem(row.Peer, result.report, summary)) continue
     if (result && 'report' in result) unreachable.push({ ...result, row })
+    else if (result && result.State === 'ok' && sound.has(row)) healthy.push(row)
     else if (result) results.push(result, ...(result.State === 'ok' ? await checkMembers(client, row) : []))
   }
+  for (const group of groupsOf(healthy, each => each.Service))
+    results.push(ok(`${group[0].Service} for ${listedOnce(group.map(each => `${each.Caller}@${each.Peer}`))} ${isServed}`))
   for (const group of groupsOf(unreachable, ({ report }) => (report.code === 'no-gateway' ? report.code : report.text))) {
     const { report, row } = group[0]
     // Two cases are only warnings. An export without a caller may be meant for discovery only. An intention for a service that is not
@@ -284,9 +299,9 @@ async function checkMembers(client: AgentClient, { Service, Caller, Peer, Member
 }
 
 async function checkShare(
-  client: AgentClient,
   { Service, Caller, Peer, Access, ExpiresAt, ExpiredEarly, Renewal }: ShareRow,
   nowMs: number,
+  explain: () => Promise<WhyReport>,
 ): Promise<Result | Unreachable | undefined> {
   const name = `${Service} for ${Caller && `${Caller}@`}${Peer}`
   const pair = `${shellWord(Service)} --with ${shellWord(`${Caller || 'SERVICE'}@${Peer}`)}`
@@ -298,9 +313,9 @@ async function checkShare(
       ? warning(`${name} expires at ${ExpiresAt}`, Renewal ?? `to extend it: ${share} --for 30d`)
       : undefined
   if (Service === '*') return expiring
-  const report = await why(client, { source: `${Caller.replace('*', '') || someCaller}@${Peer}`, destination: Service })
+  const report = await explain()
   const { verdict } = report
   if (verdict === 'unreachable') return { name, report }
   if (Caller === '' && verdict === 'deny') return warning(`${name} is exported without an intention of its own`, share)
-  return expiring ?? ok(`${name} has a gateway and a healthy instance`)
+  return expiring ?? ok(`${name} ${isServed}`)
 }

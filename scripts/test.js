@@ -20,7 +20,7 @@ const files = args.filter(arg => !arg.startsWith('--')).map(compiledTest)
 /** Source maps add a quarter to the time in which a file loads. A run of all files names lines of dist; the command that repeats the failed ones, those of the sources. */
 const nodeFlags = files.length > 0 || args.includes('--changed') ? ['--enable-source-maps'] : []
 /** Many tests mostly wait. One more file starts when the processors were idle for `idleShare` of the last `everyMs`. */
-const lanes = { least: 2, most: 4, idleShare: 0.3, everyMs: 500 }
+const lanes = { least: 2, most: 6, idleShare: 0.3, everyMs: 500 }
 const inProcess = '@in-process'
 /** Intentions, identity, failover and rotation. With --deep, every test of sidecars runs over the mesh inside an app, too; h2spec is a program of its own and can only dial ports. */
 const alsoInProcess = deep

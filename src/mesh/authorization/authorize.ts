@@ -445,6 +445,14 @@ function decide(rule: Rule, request: HttpFacts | undefined, tokens: TokenReader 
  * field, unquoted, and not its only one. Otherwise the header names no caller, and the result is undefined.
  */
 export function forwardedUri(xfcc: string): string | undefined {
+  if (xfcc !== lastForwarded.xfcc) lastForwarded = { xfcc, uri: parseForwardedUri(xfcc) }
+  return lastForwarded.uri
+}
+
+/** Each request asks several times, and consecutive requests often have the same caller. */
+let lastForwarded: { xfcc: string; uri: string | undefined } = { xfcc: '', uri: undefined }
+
+function parseForwardedUri(xfcc: string): string | undefined {
   const comma = xfcc.indexOf(',')
   const first = comma === -1 ? xfcc : xfcc.slice(0, comma)
   const at = first.lastIndexOf(';URI=')

@@ -70,6 +70,13 @@ function nameCaller(head: EditableRequest, by: string, uri: string | undefined):
   if (uri !== undefined) head.append(callerHeader, `By=${by};URI=${uri}`)
 }
 
+type ReceivedRequest = EditableRequest & { hasSeveral(name: string): boolean }
+
+/** Avoids `headers` in the usual case, because an HTTP/1.1 head builds that list on demand. */
+function receivedXfcc(head: ReceivedRequest): string | undefined {
+  return head.hasSeveral(xfccHeader) ? xfccOf(head.headers) : head.get(xfccHeader)
+}
+
 let requestIds: string[] = []
 
 /**
@@ -89,18 +96,20 @@ export class InboundAuthorizer {
   /** The XFCC element for the TLS peer, and the URI of this proxy that it was built with. */
   #element = ''
   #elementBy = ''
+  /** The last XFCC from a gateway, and the value that the app gets for it. Joining the two again would copy kilobytes for each request. */
+  #forwarded: { xfcc: string; toApp: string } | undefined
 
   constructor(options: InboundAuthorizerOptions) {
     this.#options = options
   }
 
   /** Authorizes a request and edits its head for the app. Records in `request` what the decision was based on. Returns the refusal, if any. */
-  authorize(head: EditableRequest, request: RequestAuthorization): Refused | undefined {
+  authorize(head: ReceivedRequest, request: RequestAuthorization): Refused | undefined {
     const { tlsPeer, countDecision, binding } = this.#options
     const { plan, identity, tokens } = binding()
     // The chain was verified when the connection began, and may have expired since.
     const principal = Date.now() < tlsPeer.validUntilMs ? plan.authorizer.identify(tlsPeer.uri) : undefined
-    request.xfcc = principal !== undefined && isOwnGateway(principal) ? xfccOf(head.headers) : undefined
+    request.xfcc = principal !== undefined && isOwnGateway(principal) ? receivedXfcc(head) : undefined
     head.remove(xfccHeader)
     const abnormal = normalizeInbound(plan.self.requestNormalization, head, newRequestId)
     request.head = head
@@ -125,8 +134,11 @@ export class InboundAuthorizer {
     if (this.#elementBy !== identity.uri) {
       this.#elementBy = identity.uri
       this.#element = xfccElement(identity.uri, tlsPeer)
+      this.#forwarded = undefined
     }
-    head.append(xfccHeader, request.xfcc === undefined ? this.#element : `${request.xfcc},${this.#element}`)
+    const { xfcc } = request
+    if (xfcc !== undefined && xfcc !== this.#forwarded?.xfcc) this.#forwarded = { xfcc, toApp: `${xfcc},${this.#element}` }
+    head.append(xfccHeader, xfcc === undefined ? this.#element : this.#forwarded!.toApp)
     return undefined
   }
 

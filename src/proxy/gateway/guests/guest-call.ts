@@ -65,6 +65,7 @@ export class GuestCall implements OutboundOptions, Admission {
   readonly logger: Logger
   readonly #connection: GuestConnection
   #router = noRouter
+  #checkedHost = ''
 
   constructor(connection: GuestConnection) {
     this.#connection = connection
@@ -81,7 +82,9 @@ export class GuestCall implements OutboundOptions, Admission {
     const connection = this.#connection
     this.name = ''
     this.requests = connection.unrouted
-    if (!isHost(head.host ?? head.authority ?? '', connection.serverName)) return misdirected
+    const host = head.host ?? head.authority ?? ''
+    if (host !== this.#checkedHost && !isHost(host, connection.serverName)) return misdirected
+    this.#checkedHost = host
     const service = connection.service()
     if ('ok' in service) return service
     this.name = service.name

@@ -18,7 +18,7 @@ import type { TokenView } from '../join-token.ts'
 import { completeSummary } from '../top/top.ts'
 import { probeEndpoints } from '../why/endpoint-probe.ts'
 import { Causes } from './causes.ts'
-import { soundGuestShares } from './guest-shares.ts'
+import { usableGuestShares } from './guest-shares.ts'
 import { passingDespite, pathResults, type ServiceProbe } from './peer-paths.ts'
 import { failed, groupsOf, listedOnce, ok, warning, type Result } from './result.ts'
 import { someCaller } from '../../../mesh/names/service-name.ts'
@@ -26,7 +26,7 @@ import { someCaller } from '../../../mesh/names/service-name.ts'
 const dayMs = 86_400_000
 const warnsMs = { backup: 7 * dayMs, share: 3 * dayMs }
 const probesAtOnce = 16
-const isServed = 'has a gateway and a healthy instance'
+const healthyText = 'has a gateway and a healthy instance'
 
 const unchecked = (error: unknown) => [failed(`cannot be checked: ${messageOf(error)}`)]
 
@@ -243,11 +243,11 @@ async function checkShares(
   const results: Result[] = []
   const unreachable: (Unreachable & { row: ShareRow })[] = []
   const rows = await client.json<ShareRow[]>('GET', sharesPath)
-  const sound = summary.peers.some(each => each.isGuest) ? await soundGuestShares(client, rows, nowMs) : new Set()
+  const usable = summary.peers.some(each => each.isGuest) ? await usableGuestShares(client, rows, nowMs) : new Set()
   const reports = new Map<string, WhyReport>()
   const explain = async (row: ShareRow) => {
     const query = { source: `${row.Caller.replace('*', '') || someCaller}@${row.Peer}`, destination: row.Service }
-    if (!sound.has(row)) return why(client, query)
+    if (!usable.has(row)) return why(client, query)
     if (!reports.has(row.Service)) reports.set(row.Service, await why(client, query))
     return reports.get(row.Service)!
   }
@@ -257,11 +257,11 @@ async function checkShares(
     const result = row.Access !== 'denied' && (await checkShare(row, nowMs, () => explain(row)))
     if (result && 'report' in result && isGuestProblem(row.Peer, result.report, summary)) continue
     if (result && 'report' in result) unreachable.push({ ...result, row })
-    else if (result && result.State === 'ok' && sound.has(row)) healthy.push(row)
+    else if (result && result.State === 'ok' && usable.has(row)) healthy.push(row)
     else if (result) results.push(result, ...(result.State === 'ok' ? await checkMembers(client, row) : []))
   }
   for (const group of groupsOf(healthy, each => each.Service))
-    results.push(ok(`${group[0].Service} for ${listedOnce(group.map(each => `${each.Caller}@${each.Peer}`))} ${isServed}`))
+    results.push(ok(`${group[0].Service} for ${listedOnce(group.map(each => `${each.Caller}@${each.Peer}`))} ${healthyText}`))
   for (const group of groupsOf(unreachable, ({ report }) => (report.code === 'no-gateway' ? report.code : report.text))) {
     const { report, row } = group[0]
     // Two cases are only warnings. An export without a caller may be meant for discovery only. An intention for a service that is not
@@ -317,5 +317,5 @@ async function checkShare(
   const { verdict } = report
   if (verdict === 'unreachable') return { name, report }
   if (Caller === '' && verdict === 'deny') return warning(`${name} is exported without an intention of its own`, share)
-  return expiring ?? ok(`${name} ${isServed}`)
+  return expiring ?? ok(`${name} ${healthyText}`)
 }

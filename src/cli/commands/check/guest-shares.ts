@@ -12,14 +12,14 @@ import { readGuests } from '../guest/settings.ts'
  * Returns the shares whose guest has an export, a valid host name and a valid credential for the caller. Calls under such a share can fail
  * only for a cause that affects all such shares of the service.
  */
-export async function soundGuestShares(client: AgentClient, rows: readonly ShareRow[], nowMs: number): Promise<Set<ShareRow>> {
+export async function usableGuestShares(client: AgentClient, rows: readonly ShareRow[], nowMs: number): Promise<Set<ShareRow>> {
   const guests = new Map((await readGuests(client)).Guests.map(each => [each.Name, each]))
   const isValid = ({ NotBefore, NotAfter }: GuestCertificate) => Date.parse(NotBefore) <= nowMs && nowMs < Date.parse(NotAfter)
-  const isSound = ({ Service, Caller, Peer, Exported }: ShareRow) => {
+  const isUsable = ({ Service, Caller, Peer, Exported }: ShareRow) => {
     const { Callers = [], CAs = [] } = guests.get(Peer) ?? {}
     const callers = Callers.filter(each => Caller === '*' || each.Name === Caller)
     const credentials = callers.flatMap(each => [...each.Certificates, ...(each.SubjectAltNames.length > 0 ? CAs : [])])
     return Exported && guestHostProblem(Service, Peer) === undefined && credentials.some(isValid)
   }
-  return new Set(rows.filter(isSound))
+  return new Set(rows.filter(isUsable))
 }

@@ -53,7 +53,7 @@ const misdirected: Refused = {
   reason: 'malformed-request',
 }
 
-const notExported: Refused = { ok: false, status: 403, body: `isthmus: ${notExportedToGuest}\n`, reason: 'share-ended' }
+export const notExported: Refused = { ok: false, status: 403, body: `isthmus: ${notExportedToGuest}\n`, reason: 'share-ended' }
 
 export class GuestCall implements OutboundOptions, Admission {
   name = ''

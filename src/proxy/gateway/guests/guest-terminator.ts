@@ -28,7 +28,7 @@ import { outsideLimits, serveAnyHttp } from '../../outbound/any-http.ts'
 import { Upstreams } from '../../outbound/upstreams.ts'
 import { FailureLog } from '../../telemetry/failure-log.ts'
 import type { TerminatorOptions } from '../terminator.ts'
-import { GuestCall, type GuestConnection, type SharedService } from './guest-call.ts'
+import { GuestCall, notExported, type GuestConnection, type SharedService } from './guest-call.ts'
 import { GuestCredentials, type GuestIdentity, type Unidentified } from './guest-identity.ts'
 
 export const guestConnectionLimits = {
@@ -195,13 +195,16 @@ export class GuestTerminator {
 
   #findService(key: string, serverName: string): SharedService | Refused {
     const plan = this.#plan
-    const refuse = (cause: string, reason: Refused['reason'], status: number): Refused => {
-      this.#report(cause, serverName)
-      return { ok: false, status, body: `isthmus: ${cause}\n`, reason }
+    if (!this.#isExported(key)) {
+      this.#report(notExportedToGuest, serverName)
+      return notExported
     }
-    if (!this.#isExported(key)) return refuse(notExportedToGuest, 'share-ended', 403)
     const name = plan.routable.get(key)
-    if (name === undefined) return refuse('the shared service does not exist, or does not speak HTTP', 'gateway-route-missing', 503)
+    if (name === undefined) {
+      const cause = 'the shared service does not exist, or does not speak HTTP'
+      this.#report(cause, serverName)
+      return { ok: false, status: 503, body: `isthmus: ${cause}\n`, reason: 'gateway-route-missing' }
+    }
     if (this.#upstreams === undefined) {
       this.#upstreams = new Upstreams(this.#options.metrics, defaultHttp2Limits)
       this.#upstreams.update(plan, this.#identity)

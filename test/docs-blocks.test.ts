@@ -6,24 +6,13 @@
 // - `<!-- not run: REASON -->` above a block leaves it out.
 // Ports are replaced by free ones, the same number by the same one all over the page.
 import { spawn, spawnSync } from 'node:child_process'
-import {
-  chmodSync,
-  closeSync,
-  mkdirSync,
-  mkdtempSync,
-  openSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  symlinkSync,
-  writeFileSync,
-} from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, closeSync, mkdirSync, openSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { transformSync } from 'esbuild'
 import t, { type Test } from 'tap'
 import { freePorts } from './support/free-ports.ts'
 import { cliPath, start, until, type Running } from './support/processes.ts'
+import { temporaryDirectory } from './support/temporary-directory.ts'
 
 interface Block {
   language: string
@@ -95,9 +84,8 @@ class Ports {
 }
 
 /** A directory with `isthmus` in its PATH and as a package. */
-function directory(t: Test): { home: string; env: NodeJS.ProcessEnv } {
-  const home = mkdtempSync(join(tmpdir(), 'isthmus-docs-'))
-  t.teardown(() => rmSync(home, { recursive: true, force: true }))
+function directory(): { home: string; env: NodeJS.ProcessEnv } {
+  const home = temporaryDirectory('docs')
   mkdirSync(join(home, 'bin'))
   writeFileSync(join(home, 'bin', 'isthmus'), `#!/bin/sh\nexec "${process.execPath}" "${cliPath}" "$@"\n`)
   chmodSync(join(home, 'bin', 'isthmus'), 0o755)
@@ -169,7 +157,7 @@ function prints(printed: string, wanted: string): boolean {
 }
 
 async function tryHere(t: Test, page: string, blocks: Block[]): Promise<void> {
-  const { home, env } = directory(t)
+  const { home, env } = directory()
   const hasAgent = blocks.some(({ language, text }) => language === 'ts' || /^isthmus agent /m.test(text))
   const ports = await new Ports().take(
     [...blocks.map(block => block.text), '127.0.0.1:8500 127.0.0.1:8501'],
@@ -288,7 +276,7 @@ const hostsOf = ({ first, others }: Network) => [first, ...Object.keys(others)]
 
 /** Runs blocks on hosts, which are namespaces that end with the page. */
 async function tryOnHosts(t: Test, page: string, blocks: Block[], { others, setUp }: Network): Promise<void> {
-  const { home, env } = directory(t)
+  const { home, env } = directory()
   // Each host is a shell with its own network and home; all have the same directory, where the operators hand the token over.
   const wrapped = blocks.map(block => {
     const other = others[block.host!]

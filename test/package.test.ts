@@ -1,17 +1,16 @@
 // The package as others get it: packed, put beside its own dependencies only, and compiled against with every check that TypeScript has.
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { chmodSync, cpSync, existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, cpSync, existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
+import { temporaryDirectory } from './support/temporary-directory.ts'
 import { until } from './support/until.ts'
 
 const root = resolve(import.meta.dirname, '../..')
 /** Outside the checkout, whose packages would be found from within. */
-const home = mkdtempSync(join(tmpdir(), 'isthmus-package-'))
-t.teardown(() => rmSync(home, { recursive: true, force: true }))
+const home = temporaryDirectory('package')
 const run = async (cwd: string, program: string, ...args: string[]) =>
   (await promisify(execFile)(program, args, { cwd, maxBuffer: 16 * 1024 * 1024 })).stdout
 /** Says what the compiler said. */
@@ -49,8 +48,7 @@ t.test('nothing is packed that only the development of isthmus needs', t => {
 })
 
 t.test('without the packages that build the program nothing is packed', async t => {
-  const clone = mkdtempSync(join(tmpdir(), 'isthmus-clone-'))
-  t.teardown(() => rmSync(clone, { recursive: true, force: true }))
+  const clone = temporaryDirectory('clone')
   mkdirSync(join(clone, 'scripts'))
   for (const path of ['package.json', 'README.md', 'scripts/prepare.js']) cpSync(join(root, path), join(clone, path))
   await t.rejects(run(clone, 'npm', 'pack'), /isthmus cannot be packed: .+ Run: npm ci/)

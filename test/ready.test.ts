@@ -1,11 +1,9 @@
 // ready() of an embedded proxy settles: it resolves when calls succeed, and else rejects with what hinders them. The proxy goes on trying.
 import { createServer, type Server } from 'node:net'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { silentLogger, startAgent, startGateway, startSidecar, type SidecarOptions } from '../src/index.ts'
 import { freePorts } from './support/free-ports.ts'
+import { temporaryDirectory } from './support/temporary-directory.ts'
 import { within } from './support/until.ts'
 
 const logger = silentLogger()
@@ -105,8 +103,7 @@ t.test('a proxy that is registered as another kind is refused', async t => {
 
 t.test('without an agent it serves from the cache, or names the address', async t => {
   const { register, web, sidecar, agent } = await scene(t)
-  const cacheDir = mkdtempSync(join(tmpdir(), 'isthmus-ready-'))
-  t.teardown(() => rmSync(cacheDir, { recursive: true, force: true }))
+  const cacheDir = temporaryDirectory('ready')
   await register(web)
   const first = await sidecar({ cacheDir })
   await first.ready()

@@ -1,19 +1,7 @@
 // What earlier releases stored and offered still works: each folder of test/golden/released holds one release's data, flags, routes and a
 // program. A new release is one more folder; nothing here names one.
 import { execFile } from 'node:child_process'
-import {
-  cpSync,
-  existsSync,
-  mkdirSync,
-  mkdtempSync,
-  readdirSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-  symlinkSync,
-  writeFileSync,
-} from 'node:fs'
-import { tmpdir } from 'node:os'
+import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, renameSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { Command } from 'commander'
@@ -28,6 +16,7 @@ import { against } from './cli/harness.ts'
 import { skipWithoutEtcd, startEtcd } from './support/etcd.ts'
 import { freePorts } from './support/free-ports.ts'
 import { missingFrom } from './support/missing-from.ts'
+import { temporaryDirectory } from './support/temporary-directory.ts'
 import { until } from './support/until.ts'
 
 /** A restore that omits nothing says only which access it brings back. */
@@ -46,12 +35,6 @@ function named(folder: string, end: string): string[] {
   return readdirSync(folder)
     .filter(file => file.endsWith(end))
     .map(file => file.slice(0, -end.length))
-}
-
-function temporaryDirectory(t: Test): string {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-released-'))
-  t.teardown(() => rmSync(directory, { recursive: true, force: true }))
-  return directory
 }
 
 /** An agent with the settings of the recording, on ports of its own. */
@@ -79,7 +62,7 @@ for (const { name: release } of releases) {
 
   for (const cluster of named(folder, '-data.tgz')) {
     t.test(`a data_dir of ${release} opens whole: ${cluster}`, async t => {
-      const directory = temporaryDirectory(t)
+      const directory = temporaryDirectory('released')
       await run('tar', ['-xzf', join(folder, `${cluster}-data.tgz`), '-C', directory])
       const agent = await agentOf(t, folder, cluster, join(directory, 'data'))
       t.same(await forgottenBy(agent, readJson(folder, `${cluster}-api.json`)), [])
@@ -90,7 +73,7 @@ for (const { name: release } of releases) {
     const etcd = await startEtcd()
     t.teardown(() => etcd.close())
     for (const cluster of named(folder, '-data.tgz')) {
-      const directory = temporaryDirectory(t)
+      const directory = temporaryDirectory('released')
       const [data, archive] = [join(directory, 'data'), join(directory, 'moved.tgz')]
       await run('tar', ['-xzf', join(folder, `${cluster}-data.tgz`), '-C', directory])
       const answers = readJson(folder, `${cluster}-api.json`)
@@ -129,7 +112,7 @@ for (const { name: release } of releases) {
   const hosts = join(folder, 'cluster')
   if (existsSync(hosts)) {
     t.test(`an etcd store and a client agent's data_dir of ${release} open whole`, { skip: skipWithoutEtcd }, async t => {
-      const directory = temporaryDirectory(t)
+      const directory = temporaryDirectory('released')
       await run('tar', ['-xzf', join(hosts, 'data.tgz'), '-C', directory])
       const [port] = (await freePorts(1)) as [number]
       const ports = { http: 0, dns: -1, grpc: -1 }
@@ -146,7 +129,7 @@ for (const { name: release } of releases) {
 
   for (const cluster of named(folder, '-snapshot.tgz')) {
     t.test(`snapshot restore takes an archive of ${release}: ${cluster}`, async t => {
-      const agent = await agentOf(t, folder, cluster, join(temporaryDirectory(t), 'data'))
+      const agent = await agentOf(t, folder, cluster, join(temporaryDirectory('released'), 'data'))
       const restored = await against(agent.httpUrl)(['snapshot', 'restore', join(folder, `${cluster}-snapshot.tgz`)])
       t.match(restored, { code: 0, stdout: restoredWhole, stderr: /^$/ })
       const answers = Object.entries(readJson(folder, `${cluster}-api.json`))
@@ -175,7 +158,7 @@ for (const { name: release } of releases) {
   })
 
   t.test(`a program written for ${release} compiles and runs`, { skip: !existsSync(join(folder, 'embed.ts')) }, async t => {
-    const directory = temporaryDirectory(t)
+    const directory = temporaryDirectory('released')
     cpSync(join(folder, 'embed.ts'), join(directory, 'embed.ts'))
     mkdirSync(join(directory, 'node_modules', '@types'), { recursive: true })
     symlinkSync(resolve('.'), join(directory, 'node_modules', 'isthmus'))

@@ -393,6 +393,16 @@ t.test('internal errors are logged with their stack, by logInternalError', t => 
   t.end()
 })
 
+t.test('tests get their directories from temporaryDirectory', t => {
+  const makesOwn = (path: string) => /mkdtemp(?:Sync)?\(join\(tmpdir/.test(readFileSync(path, 'utf8'))
+  // The campaign keeps its directory after a violation.
+  t.same(sources.filter(path => within(path, 'test') && makesOwn(path)).sort(), [
+    'test/campaign/journal.ts',
+    'test/support/temporary-directory.ts',
+  ])
+  t.end()
+})
+
 t.test('every source file is reached from an entry', t => {
   const entries = sources.filter(
     path =>

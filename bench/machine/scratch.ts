@@ -2,18 +2,15 @@
  * Ends the processes of a benchmark and removes its directory, however it ends. It handles signals itself, because a signal to npm alone would leave the processes
  * running.
  */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { tree } from './process.ts'
 import type { Running } from '../../test/support/processes.ts'
+import { temporaryDirectory } from '../../test/support/temporary-directory.ts'
 
 const running = new Set<Running>()
-const directories = new Set<string>()
 
-process.on('exit', () => {
+// Before the directories are removed.
+process.prependListener('exit', () => {
   for (const { child } of running) killAll(child.pid!)
-  for (const directory of directories) rmSync(directory, { recursive: true, force: true })
 })
 for (const [signal, code] of [
   ['SIGINT', 130],
@@ -51,7 +48,5 @@ export async function wholly<T>(run: () => Promise<T>): Promise<T> {
 }
 
 export function scratchDirectory(): string {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-bench-'))
-  directories.add(directory)
-  return directory
+  return temporaryDirectory('bench')
 }

@@ -1,15 +1,14 @@
 /** The config entries of an agent's configuration: written if they are missing, kept if they exist; the log says which differ. */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { startAgent } from '../../src/agent/agent.ts'
 import { createLogger } from '../../src/lib/log.ts'
 import { against } from '../cli/harness.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 t.test('a start writes entries that are missing and names those that differ; a reload says so', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-bootstrap-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('bootstrap')
   const file = join(dir, 'agent.json')
   const write = (...bootstrap: object[]) => {
     const ports = { http: 0, dns: 0, grpc: -1, grpc_tls: 0 }

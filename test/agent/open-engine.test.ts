@@ -104,7 +104,6 @@ t.test('a server waits for an etcd that does not answer yet, and says so', optio
 
 t.test('a start that an operator has to mend ends with what to change', options, async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const [ca, other] = [await mint.root('etcd'), await mint.root('other')]
   const [server, client, stranger] = [
     await mint.leaf(ca, { san: 'IP:127.0.0.1' }),

@@ -1,16 +1,15 @@
 /** What a running agent takes over when its configuration is read again. */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { Resolver } from 'node:dns/promises'
 import t from 'tap'
 import { startAgent } from '../../src/agent/agent.ts'
 import { createLogger } from '../../src/lib/log.ts'
 import { Writable } from 'node:stream'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 t.test('services, checks, node meta and DNS settings change at once, the rest is named', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-reload-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('reload')
   const file = join(dir, 'agent.json')
   const write = (more: object) =>
     writeFileSync(

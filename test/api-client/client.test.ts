@@ -1,12 +1,12 @@
 // How a command finds its agent, proves itself to it, and says what went wrong; against tiny real servers.
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import { createServer, type IncomingMessage, type RequestListener } from 'node:http'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { migrations } from '../../src/agent/catalog/open-store.ts'
 import { latestFormat } from '../../src/agent/store/migration.ts'
 import { isthmus } from '../cli/harness.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 async function serve(t: Test, listener: RequestListener, path?: string): Promise<{ port: number; seen: IncomingMessage[] }> {
   const seen: IncomingMessage[] = []
@@ -18,12 +18,6 @@ async function serve(t: Test, listener: RequestListener, path?: string): Promise
   await new Promise<void>(resolve => (path ? server.listen(path, resolve) : server.listen(0, '127.0.0.1', resolve)))
   const address = server.address()
   return { port: typeof address === 'object' && address ? address.port : 0, seen }
-}
-
-function directory(t: Test): string {
-  const made = mkdtempSync(join(tmpdir(), 'isthmus-cli-'))
-  t.teardown(() => rmSync(made, { recursive: true, force: true }))
-  return made
 }
 
 const emptyList: RequestListener = (_incoming, outgoing) => outgoing.end('[]')
@@ -39,7 +33,7 @@ void t.test('the address comes from the flag, then from ISTHMUS_HTTP_ADDR, then 
 })
 
 void t.test('an agent behind a unix socket is reached', async t => {
-  const path = join(directory(t), 'http.sock')
+  const path = join(temporaryDirectory('cli'), 'http.sock')
   const { seen } = await serve(t, emptyList, path)
   const outcome = await isthmus(['peering', 'list', `-http-addr=unix://${path}`])
   t.same(outcome, { code: 0, stdout: 'There are no peering connections.\n', stderr: '' })
@@ -50,7 +44,7 @@ void t.test('an agent behind a unix socket is reached', async t => {
 
 void t.test('a token comes from the flag, its file or the environment, goes in a header, and shows in no error', async t => {
   const { port, seen } = await serve(t, (_incoming, outgoing) => outgoing.writeHead(403).end('Permission denied'))
-  const file = join(directory(t), 'token')
+  const file = join(temporaryDirectory('cli'), 'token')
   writeFileSync(file, 'from-file\n')
   const env = { CONSUL_HTTP_ADDR: `127.0.0.1:${port}` }
   const runs: [string[], Record<string, string>][] = [

@@ -1,7 +1,6 @@
 /** Which agent a command without an address asks. The usual ports are replaced by free ones. */
-import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, mkdtempSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { startAgent } from '../../src/agent/agent.ts'
@@ -13,12 +12,12 @@ import { silentLogger } from '../../src/lib/log.ts'
 import { UserError } from '../../src/lib/user-error.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { eventually } from '../support/until.ts'
 import { isthmus } from '../cli/harness.ts'
 
 async function scene(t: Test) {
-  const home = mkdtempSync(join(tmpdir(), 'isthmus-home-'))
-  t.teardown(() => rmSync(home, { recursive: true, force: true }))
+  const home = temporaryDirectory('home')
   const [http = 0, https = 0, other = 0] = await freePorts(3)
   const ports = { http, https }
   const context = (env: Record<string, string> = {}) => ({ env: { HOME: home, ...env } }) as unknown as CliContext
@@ -103,7 +102,6 @@ t.test('the address and the CA of the user win, and the token is still found', a
 t.test('an agent with a certificate of a CA that it does not know gets the token when the user names that CA', async t => {
   const { home, ports, secure } = await scene(t)
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const ca = await mint.root('company')
   const other = await mint.root('other')
   const leaf = await mint.leaf(ca, { san: 'DNS:localhost' })

@@ -1,5 +1,6 @@
 // Two peered secure clusters under seeded changes of access and faults, while numbered calls flow: no call reaches an app after the mesh has reported
 // that it cannot. One round runs by default, and 30 minutes with ISTHMUS_DEEP=1. ISTHMUS_SEED repeats the choices of a run, but not its timing.
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { inOwnNetwork, missingForNetwork } from '../servers/network.ts'
@@ -32,7 +33,10 @@ async function runCampaign(given: Options): Promise<Result> {
   let printed = ''
   const code = await inOwnNetwork(join(import.meta.dirname, 'main.js'), [JSON.stringify(given)], text => (printed += text))
   if (code !== 0) throw new Error(`the campaign ended with exit code ${code}; ISTHMUS_SEED=${given.seed}`)
-  return JSON.parse(printed) as Result
+  const result = JSON.parse(printed) as Result
+  // The logs of unexpected violations are kept. All processes that wrote here have ended with their namespace.
+  if (given.droppedCaller || Object.keys(result.violations).length === 0) rmSync(result.directory, { recursive: true })
+  return result
 }
 
 t.test('access ends as reported, under faults', options, async t => {

@@ -2,7 +2,6 @@
  * Runs one campaign in a network of its own (campaign.test.ts). The argument is `Options` as JSON, and the output is `Result` as JSON.
  * A round runs all operations and faults under traffic. After each round the faults are gone, and every path must agree with the model.
  */
-import { rmSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import { Network } from '../servers/network.ts'
 import { until } from '../support/until.ts'
@@ -131,6 +130,5 @@ void new Network()
 await runCampaign().catch((error: unknown) => violation('the campaign cannot continue', String(error)))
 checkArrivals()
 const planned = [...chosenOperations.map(each => `operation: ${each.name}`), ...chosenFaults.map(each => `fault: ${each.name}`)]
-if (droppedCaller || Object.keys(violations).length === 0) rmSync(directory, { recursive: true, force: true, maxRetries: 5 })
 // All other processes of the namespace end with this one.
 process.stdout.write(JSON.stringify({ counts, violations, planned, directory } satisfies Result), () => process.exit(0))

@@ -1,11 +1,11 @@
 /** The script that mints development certificates, run as a person runs it. */
 import { spawnSync } from 'node:child_process'
 import { createPrivateKey, X509Certificate } from 'node:crypto'
-import { chmodSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import t from 'tap'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const script = fileURLToPath(new URL('../../certs/mint.js', import.meta.url))
 const run = (...args: string[]): { status: number | null; out: string } => {
@@ -14,8 +14,7 @@ const run = (...args: string[]): { status: number | null; out: string } => {
 }
 
 void t.test('it mints a root, a leaf and a server certificate that openssl accepts, with keys for their owner alone', t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-test-'))
-  t.teardown(() => rmSync(dir, { recursive: true }))
+  const dir = temporaryDirectory('test')
   const clusterId = '11111111-2222-3333-4444-555555555555'
   const { status, out } = run(dir, '--service', 'api', '--datacenter', 'dc9', '--cluster-id', clusterId)
   t.equal(status, 0, out)

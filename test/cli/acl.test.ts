@@ -1,19 +1,16 @@
 // `isthmus acl`, `login` and `logout` against an agent whose access control lists are on: what scripts read of `consul`.
 import { generateKeyPairSync, sign } from 'node:crypto'
-import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { agentWithHttp } from '../support/agent-parts.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { isthmus } from './harness.ts'
 
 const uuid = /[0-9a-f]{8}-(?:[0-9a-f]{4}-){3}[0-9a-f]{12}/g
 const agent = await agentWithHttp({ grpc: false, datacenter: 'dc3', acl: {} })
-const dir = mkdtempSync(join(tmpdir(), 'isthmus-cli-acl-'))
-t.teardown(async () => {
-  await agent.close()
-  rmSync(dir, { recursive: true, force: true })
-})
+const dir = temporaryDirectory('cli-acl')
+t.teardown(() => agent.close())
 
 /** What a command prints, with ids and times put aside. */
 async function run(args: string[], token = root): Promise<{ code: number; text: string }> {

@@ -6,22 +6,20 @@ import {
   cpSync,
   existsSync,
   mkdirSync,
-  mkdtempSync,
   readdirSync,
   readFileSync,
   renameSync,
-  rmSync,
   statSync,
   symlinkSync,
   truncateSync,
   writeFileSync,
 } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { crc32 } from 'node:zlib'
-import t, { type Test } from 'tap'
+import t from 'tap'
 import { cliPath } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { until } from '../support/until.ts'
 
 const user = process.getuid!()
@@ -36,9 +34,8 @@ interface Run {
 }
 
 /** The real launcher, with a bundle that prints a word. It has no HOME, and its own /tmp. */
-function install(t: Test) {
-  const root = mkdtempSync(join(tmpdir(), 'isthmus-cache-test-'))
-  t.teardown(() => rmSync(root, { recursive: true, force: true }))
+function install() {
+  const root = temporaryDirectory('cache-test')
   const [program, temporary] = [join(root, 'program'), join(root, 'tmp')]
   for (const folder of [program, temporary]) mkdirSync(folder)
   for (const folder of [root, program]) chmodSync(folder, 0o755)
@@ -75,7 +72,7 @@ function namesIn(folder: string): string[] {
 }
 
 t.test('the first run writes a cache beside the program, and later runs load it', async t => {
-  const { plant, run } = install(t)
+  const { plant, run } = install()
   const path = await plant()
   const { ino } = statSync(path)
   t.same(await run(), 'cached', 'the run loads the cache')
@@ -83,7 +80,7 @@ t.test('the first run writes a cache beside the program, and later runs load it'
 })
 
 t.test('each command has its own cache; help and failures do not write that of the command', async t => {
-  const { beside, run } = install(t)
+  const { beside, run } = install()
   await t.rejects(run({ args: ['members'], env: { CODE: '1' } }))
   for (const args of [['kv', 'get'], ['catalog', '--help'], ['../x'], []]) await run({ args })
   t.same(
@@ -93,7 +90,7 @@ t.test('each command has its own cache; help and failures do not write that of t
 })
 
 t.test('a process that keeps running writes its cache before it ends', async t => {
-  const { beside, start } = install(t)
+  const { beside, start } = install()
   const running = start({ env: { WAIT: '600000' } })
   await until('a cache is written', async () => namesIn(beside).length > 0)
   running.child.kill('SIGKILL')
@@ -101,7 +98,7 @@ t.test('a process that keeps running writes its cache before it ends', async t =
 })
 
 t.test('the cache of another bundle of the same length is replaced', async t => {
-  const { beside, write, run } = install(t)
+  const { beside, write, run } = install()
   await run()
   write('edited')
   t.same(await run(), 'edited', 'the first run executes the edited bundle')
@@ -131,14 +128,14 @@ function link(path: string): void {
 
 t.test('a cache is not loaded that', async t => {
   for (const [what, spoil] of Object.entries(spoilers)) {
-    const { plant, run } = install(t)
+    const { plant, run } = install()
     spoil(await plant())
     t.equal(await run(), 'source', what)
   }
 })
 
 t.test('other flags of Node have their own cache; source maps and NODE_DISABLE_COMPILE_CACHE have none', async t => {
-  const { beside, plant, run } = install(t)
+  const { beside, plant, run } = install()
   await plant()
   t.equal(await run({ env: { NODE_OPTIONS: '--enable-source-maps' } }), 'source')
   t.equal(await run({ env: { NODE_DISABLE_COMPILE_CACHE: '1' } }), 'source')
@@ -151,7 +148,7 @@ t.test('other flags of Node have their own cache; source maps and NODE_DISABLE_C
 const otherNodes = process.env['NODE_BINS']?.split(':') ?? []
 
 t.test('another Node has its own cache', { skip: otherNodes.length === 0 && 'NODE_BINS names no other Node' }, async t => {
-  const { beside, plant, run } = install(t)
+  const { beside, plant, run } = install()
   await plant()
   for (const node of otherNodes) t.same([await run({ node }), await run({ node })], ['source', 'source'], node)
   t.same(await run(), 'cached', 'this Node still loads its cache')
@@ -159,7 +156,7 @@ t.test('another Node has its own cache', { skip: otherNodes.length === 0 && 'NOD
 })
 
 t.test('processes that start at once leave one cache', async t => {
-  const { beside, ofUser, run } = install(t)
+  const { beside, ofUser, run } = install()
   const words = await Promise.all(Array.from({ length: 12 }, () => run()))
   t.same(new Set(words), new Set(['source']), 'every process runs the source')
   t.same(namesIn(beside).length, 1, 'one cache is left beside the program')
@@ -167,7 +164,7 @@ t.test('processes that start at once leave one cache', async t => {
 })
 
 t.test("if nothing can be written beside the program, the cache is in the user's folder, or nowhere", async t => {
-  const { root, beside, ofUser, plant, run } = install(t)
+  const { root, beside, ofUser, plant, run } = install()
   writeFileSync(beside, '')
   await plant(ofUser(user))
   t.same(await run(), 'cached', "the run loads the cache from the user's folder")
@@ -179,12 +176,12 @@ t.test("if nothing can be written beside the program, the cache is in the user's
 
 t.test('installed by root and run by another user', asOthers, async t => {
   await t.test("root's cache is loaded", async t => {
-    const { plant, run } = install(t)
+    const { plant, run } = install()
     chmodSync(await plant(), 0o644)
     t.equal(await run({ uid: nobody }), 'cached')
   })
   await t.test('without one the user writes a cache, which neither root nor a third user loads', async t => {
-    const { ofUser, plant, run } = install(t)
+    const { ofUser, plant, run } = install()
     await plant(ofUser(nobody), { uid: nobody })
     t.equal(await run({ uid: nobody }), 'cached')
     for (const uid of [nobody - 1, 0]) {

@@ -1,9 +1,9 @@
 // Each command against a real agent's HTTP door: what it prints and how it ends.
-import { mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { agentWithHttp } from '../support/agent-parts.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { against } from './harness.ts'
 
 async function agent(t: Test, options: Parameters<typeof agentWithHttp>[0] = {}) {
@@ -108,8 +108,7 @@ void t.test('peering: what is missing or wrong is said', async t => {
 
 void t.test('peering: a token is read from a file, too', async t => {
   const { run } = await agent(t)
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-cli-'))
-  t.teardown(() => rmSync(directory, { recursive: true, force: true }))
+  const directory = temporaryDirectory('cli')
   const file = join(directory, 'token')
   writeFileSync(file, '*\n')
   const outcome = await run(['peering', 'establish', '-name=x', `-peering-token=@${file}`])

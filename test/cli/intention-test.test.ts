@@ -1,14 +1,13 @@
 /** `isthmus intention test` and `isthmus whatif`: cases with entries of their own, and against what an agent holds. */
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { agentWithHttp } from '../support/agent-parts.ts'
 import { signingKey } from '../support/key-server.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { against, isthmus } from './harness.ts'
 
-const dir = mkdtempSync(join(tmpdir(), 'isthmus-cases-'))
-t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+const dir = temporaryDirectory('cases')
 
 const entries = `
 entries:

@@ -1,7 +1,6 @@
 /** `secure = true`: HTTPS and ACLs for everybody, and a command line that finds the way in for the agent's own user alone. */
-import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { cpSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:https'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { startAgent } from '../../src/agent/agent.ts'
@@ -9,11 +8,11 @@ import { silentLogger } from '../../src/lib/log.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
 import { cliPath, start, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { isthmus } from './harness.ts'
 
 async function scene(t: Test, { dev = true } = {}) {
-  const home = mkdtempSync(join(tmpdir(), 'isthmus-home-'))
-  t.teardown(() => rmSync(home, { recursive: true, force: true }))
+  const home = temporaryDirectory('home')
   const [https, grpc_tls] = await freePorts(2)
   const data = dev ? {} : { data_dir: join(home, 'data') }
   const flags = { secure: true, bind_addr: '127.0.0.1', ports: { https, dns: -1, grpc: -1, grpc_tls }, ...data }
@@ -92,7 +91,6 @@ t.test('the token is shown to the agent that wrote it, and to no other server at
   // As after a crash.
   cpSync(copy, folder, { recursive: true })
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const ca = await mint.root('other')
   const { certPem: cert, keyPem: key } = await mint.leaf(ca, { san: 'IP:127.0.0.1' })
   const heard: unknown[] = []

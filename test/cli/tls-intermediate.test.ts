@@ -7,7 +7,6 @@ import { isthmus } from './harness.ts'
 
 void t.test('an intermediate CA vouches for the agent and for its clients', async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const root = await mint.root('a.consul')
   const intermediate = await mint.leaf(root, { san: 'DNS:int.example', ca: true })
   const san = 'IP:127.0.0.1,DNS:localhost'

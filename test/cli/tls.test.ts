@@ -9,7 +9,6 @@ import { isthmus } from './harness.ts'
 
 void t.test('an agent behind TLS is believed only if the named CA vouches for it', async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const ca = await mint.root('a.consul')
   const other = await mint.root('b.consul')
   const server = await mint.leaf(ca, { san: 'DNS:agent.example,IP:127.0.0.1' })

@@ -55,7 +55,6 @@ async function scene(t: Test) {
   t.teardown(async () => {
     app.close()
     await agent.close()
-    mint.remove()
   })
   const put = async (path: string, body: object) => {
     const { status, text } = await call(agent.server.port, path, { method: 'PUT', body })

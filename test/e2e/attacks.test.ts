@@ -43,7 +43,6 @@ t.test('a sidecar and a gateway under attack', async t => {
   const south = await ClusterProcess.start('south')
   t.teardown(() => south.stop())
   const mint = new Mint()
-  t.teardown(() => mint.remove())
 
   const token = (await west.api('POST', '/v1/peering/token', { PeerName: 'south' })).json as { PeeringToken: string }
   await south.api('POST', '/v1/peering/establish', { PeerName: 'west', PeeringToken: token.PeeringToken })

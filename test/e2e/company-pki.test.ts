@@ -26,7 +26,6 @@ import { call, ClusterProcess, until } from '../support/processes.ts'
 import { eastName, peer, registerWeb, westName } from '../support/two-clusters.ts'
 
 const mint = new Mint()
-t.teardown(() => mint.remove())
 const root = await mint.root('company.example')
 const issuingCa = (trustDomain: string) => mint.leaf(root, { san: `URI:spiffe://${trustDomain}`, ca: true, days: 29 })
 const [ofHost, other] = [await issuingCa('host.example'), await issuingCa('other.example')]

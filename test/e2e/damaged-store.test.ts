@@ -1,12 +1,12 @@
 // Real agents whose data directory or file system fails: they report the cause, `isthmus check` fails meanwhile, and the advised step works.
 import { execFileSync, spawnSync } from 'node:child_process'
-import { copyFileSync, mkdirSync, mkdtempSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { copyFileSync, mkdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { isthmus } from '../cli/harness.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const check = (port: number) => isthmus(['check'], { env: { ISTHMUS_HTTP_ADDR: `127.0.0.1:${port}` } })
 
@@ -93,28 +93,24 @@ t.test('a client agent reports its damaged files, and returns after the advised 
 })
 
 /** A file system of its own; undefined if none can be mounted here. */
-function ext4(): { dir: string; abort(): void; mountAgain(): void; remove(): void } | undefined {
-  const root = mkdtempSync(join(tmpdir(), 'isthmus-disk-'))
+function ext4(): { dir: string; abort(): void; mountAgain(): void; unmount(): void } | undefined {
+  const root = temporaryDirectory('disk')
   const [image, dir] = [join(root, 'image'), join(root, 'mount')]
   const run = (command: string, ...args: string[]) => spawnSync(command, args).status === 0
   const unmount = () => void run('umount', '--lazy', dir)
-  const remove = () => (unmount(), rmSync(root, { recursive: true, force: true }))
   mkdirSync(dir)
-  if (!(run('mkfs.ext4', '-q', '-m', '0', image, '24M') && run('mount', '-o', 'loop', image, dir))) {
-    remove()
-    return undefined
-  }
+  if (!(run('mkfs.ext4', '-q', '-m', '0', image, '24M') && run('mount', '-o', 'loop', image, dir))) return undefined
   const mountAgain = () => {
     unmount()
     // A copy, because the mount namespace of another test may keep the failed file system alive.
     copyFileSync(image, `${image}-copy`)
     execFileSync('mount', ['-o', 'loop', `${image}-copy`, dir])
   }
-  return { dir, abort: () => void execFileSync('mount', ['-o', 'remount,abort', image, dir]), mountAgain, remove }
+  return { dir, abort: () => void execFileSync('mount', ['-o', 'remount,abort', image, dir]), mountAgain, unmount }
 }
 
 const disk = ext4()
-t.teardown(() => disk?.remove())
+t.teardown(() => disk?.unmount())
 
 t.test(
   'a full and then failing file system is reported, and loses no acknowledged write',

@@ -2,11 +2,9 @@
 // upheaval.test.ts has changes under traffic.
 import { Agent } from 'node:http'
 import { connect, type Socket } from 'node:net'
-import { mkdtemp, rm } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import t from 'tap'
 import { call, until, within } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { eastName, startTwoClusters, type TwoClusters } from '../support/two-clusters.ts'
 import { checkSpeed, targetMs } from '../support/speed.ts'
 
@@ -69,8 +67,7 @@ t.test('the data plane keeps what it has, and gives up what is taken back', asyn
   })
 
   await t.test('a sidecar that is restarted with its cache while its agent is down serves', async t => {
-    const cache = await mkdtemp(join(tmpdir(), 'isthmus-cache-'))
-    t.teardown(() => rm(cache, { recursive: true, force: true }))
+    const cache = temporaryDirectory('cache')
     await west.proxies.get('api')!.stop('SIGKILL')
     const args = ['sidecar', '--for', 'api', '--cache-dir', cache] as const
     const first = await west.proxy('api', ...args)

@@ -1,15 +1,13 @@
 // The demo, as `npm run demo -- --once` runs it: it completes quickly and leaves no processes or files.
-import { mkdtemp, readdir, rm } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { readdir } from 'node:fs/promises'
 import t from 'tap'
 import { ownNow } from '../support/own-time.ts'
 import { cliPath, start, within } from '../support/processes.ts'
 import { checkSpeed } from '../support/speed.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 t.test('the demo tells the whole story and leaves nothing behind', async t => {
-  const scratch = await mkdtemp(join(tmpdir(), 'isthmus-demo-'))
-  t.teardown(() => rm(scratch, { recursive: true, force: true }))
+  const scratch = temporaryDirectory('demo')
   const began = ownNow()
   const demo = start(process.execPath, [cliPath, 'dev', '--demo', '--once'], { TMPDIR: scratch })
   t.teardown(() => demo.stop('SIGKILL'))
@@ -23,8 +21,7 @@ t.test('the demo tells the whole story and leaves nothing behind', async t => {
 })
 
 t.test('dev stays until it is told to end, and ends in order', async t => {
-  const scratch = await mkdtemp(join(tmpdir(), 'isthmus-dev-'))
-  t.teardown(() => rm(scratch, { recursive: true, force: true }))
+  const scratch = temporaryDirectory('dev')
   const dev = start(process.execPath, [cliPath, 'dev'], { TMPDIR: scratch })
   t.teardown(() => dev.stop('SIGKILL'))
   const end = Date.now() + 30_000

@@ -1,14 +1,14 @@
 // One cluster of three servers with a real etcd, by one command: a killed server is replaced, and everything ends with the command.
 import { once } from 'node:events'
 import { readdirSync } from 'node:fs'
-import { mkdtemp, readdir, readFile, rm } from 'node:fs/promises'
+import { readdir, readFile } from 'node:fs/promises'
 import { createServer } from 'node:http'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
 import { skipWithoutEtcd } from '../support/etcd.ts'
 import { cliPath, start, within } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { eventually, until } from '../support/until.ts'
 
 const options = { skip: skipWithoutEtcd }
@@ -22,8 +22,7 @@ function isRunning(pid: number): boolean {
 }
 
 t.test('the demo kills the leader, another one leads, and nothing is left behind', options, async t => {
-  const scratch = await mkdtemp(join(tmpdir(), 'isthmus-demo-'))
-  t.teardown(() => rm(scratch, { recursive: true, force: true }))
+  const scratch = temporaryDirectory('demo')
   const demo = start(process.execPath, [cliPath, 'dev', '--servers', '3', '--demo', '--once'], { TMPDIR: scratch })
   t.teardown(() => demo.stop('SIGKILL'))
   const code = await within('the demo ends', new Promise(resolve => demo.child.once('exit', resolve)))
@@ -37,8 +36,7 @@ t.test('the demo kills the leader, another one leads, and nothing is left behind
 })
 
 t.test('all of its processes end with it, also when it is killed', options, async t => {
-  const scratch = await mkdtemp(join(tmpdir(), 'isthmus-dev-'))
-  t.teardown(() => rm(scratch, { recursive: true, force: true }))
+  const scratch = temporaryDirectory('dev')
   const dev = start(process.execPath, [cliPath, 'dev', '--servers', '2'], { TMPDIR: scratch })
   t.teardown(() => dev.stop('SIGKILL'))
   await until('it prints what to try', async () => /Ctrl-C ends all/.test(dev.log()))
@@ -51,8 +49,7 @@ t.test('all of its processes end with it, also when it is killed', options, asyn
 })
 
 t.test('another agent that takes a chosen port is not taken for a server of the cluster', options, async t => {
-  const scratch = await mkdtemp(join(tmpdir(), 'isthmus-dev-'))
-  t.teardown(() => rm(scratch, { recursive: true, force: true }))
+  const scratch = temporaryDirectory('dev')
   const dev = start(process.execPath, [cliPath, 'dev', '--servers', '2'], { TMPDIR: scratch })
   t.teardown(() => dev.stop('SIGKILL'))
   const file = () => readFile(join(scratch, readdirSync(scratch)[0]!, 'server-1.hcl'), 'utf8')

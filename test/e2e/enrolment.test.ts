@@ -1,14 +1,13 @@
 // Workloads and gateways of a secure cluster start with an enrolment file alone.
-import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { once } from 'node:events'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { cliPath, start, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-enrol-'))
-t.teardown(() => rmSync(directory, { recursive: true, force: true }))
+const directory = temporaryDirectory('enrol')
 const [https, grpc_tls, server, appPort, gatewayPort] = await freePorts(5)
 const file = (name: string, text?: string) => (text !== undefined && writeFileSync(join(directory, name), text), join(directory, name))
 function begin(host: string, words: string, ...more: string[]) {

@@ -1,21 +1,20 @@
 // A leaked enrolment file or join token in a secure cluster: the revocation names what it has admitted, and one command evicts that.
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { registerWeb } from '../support/two-clusters.ts'
 
 t.setTimeout(600_000)
 
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-evict-'))
+const directory = temporaryDirectory('evict')
 const [https, grpc_tls, server, upstream, strayUpstream, hostPort, gateway, fromPeer] = await freePorts(8)
 const file = (name: string, text?: string) => (text !== undefined && writeFileSync(join(directory, name), text), join(directory, name))
-t.teardown(() => rmSync(directory, { recursive: true, force: true }))
 
 function begin(host: string, words: string) {
   const env = { HOME: file(host), ...(host === 'server' && { ISTHMUS_HTTP_ADDR: `https://127.0.0.1:${https}` }) }

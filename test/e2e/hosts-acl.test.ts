@@ -1,17 +1,16 @@
 // The tokens of a cluster on another host, with the real programs: what a token may do there, its end, the report of the server, and a server that is gone.
-import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
+import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { request } from 'node:http'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, start, until, within } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const root = '0d6ff7e3-1c4b-4a0e-9d0a-5a9b6f1f3c21'
 
 t.test('a host judges its own requests by the tokens of the cluster', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-hosts-acl-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('hosts-acl')
   const [http, dns, grpc, node, http2, dns2] = (await freePorts(6)) as [number, number, number, number, number, number]
   const agent = (name: string, ports: string, more: string, flags: string[] = []) => {
     const config = `node_name = "${name}" bind_addr = "127.0.0.1" data_dir = "${join(dir, name)}" ports { ${ports} } ${more}`

@@ -1,16 +1,15 @@
 // Agents on several hosts, as processes with addresses of their own: a host joins with one command, its services are in the catalog of the server, and
 // its clients use the cluster as if they were on the server's host.
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { routes } from '../../src/agent/http/routes.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, start, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 t.test('a host joins with a token, and its services are those of the cluster', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-hosts-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('hosts')
   const [http, dns, grpc, node, http2, dns2] = (await freePorts(6)) as [number, number, number, number, number, number]
   const agent = (name: string, address: string, ports: string, more: string[]) => {
     const config = `node_name = "${name}" bind_addr = "${address}" data_dir = "${join(dir, name)}" ports { ${ports} }`

@@ -18,7 +18,6 @@ async function listen(server: Server): Promise<number> {
 }
 
 const mint = new Mint()
-t.teardown(() => mint.remove())
 const root = await mint.root('west.example')
 const leaf = await mint.leaf(root, { san: 'DNS:vault.west.example' })
 const vault = await listen(createHttpsServer({ cert: leaf.certPem, key: leaf.keyPem }, (_, response) => response.end('secret')))

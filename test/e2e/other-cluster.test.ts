@@ -1,7 +1,5 @@
 // The agent at the address of running proxies becomes another cluster: by a start with an empty data directory, by a restore, or by --dev.
-import { mkdtempSync, rmSync } from 'node:fs'
 import type { AddressInfo } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { createLogger, startAgent, startSidecar, type Agent } from '../../src/index.ts'
@@ -9,9 +7,10 @@ import { against } from '../cli/harness.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { registerPair, startApp } from '../support/one-cluster.ts'
 import { call, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 async function scene(t: Test) {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-other-'))
+  const dir = temporaryDirectory('other')
   const [http, apiPort, ...sidecars] = (await freePorts(4)) as [number, number, number, number]
   const url = `http://127.0.0.1:${http}`
   const app = await startApp()
@@ -23,7 +22,6 @@ async function scene(t: Test) {
     await agent?.close()
     app.closeAllConnections()
     app.close()
-    rmSync(dir, { recursive: true, force: true })
   })
   const cli = async (...args: string[]) => t.match(await against(url)(args), { code: 0 })
   return {

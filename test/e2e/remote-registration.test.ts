@@ -1,16 +1,16 @@
 // An app on another host has only its own token, and registers at an agent whose host runs api on loopback (SECURITY.md, "A service's token").
 import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { cliPath, start, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { enterNetwork, makePod, router, run } from '../transparent/network.ts'
 
 if (enterNetwork()) {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-remote-'))
+  const directory = temporaryDirectory('remote')
   const file = (name: string, text?: string) => (text !== undefined && writeFileSync(join(directory, name), text), join(directory, name))
   const [other, third] = [await makePod(2), await makePod(3)]
   const hosts = `127.0.0.1 localhost inner.test\n${other.ipv4} web.test\n${third.ipv4} third.test\n`
@@ -44,7 +44,6 @@ if (enterNetwork()) {
     response.writeHead(to ? 307 : 200, to ? { location: to } : {}).end('web at ' + request.headers.host)
   }).listen(9000)`
   const apps = [other, third].map(pod => start(pod.enter[0]!, [...pod.enter.slice(1), process.execPath, '-e', ownApp]))
-  t.teardown(() => rmSync(directory, { recursive: true, force: true, maxRetries: 5 }))
 
   const curl = async (enter: string[], token: string, port: number, path: string, body?: unknown, more: string[] = []) => {
     const put = body === undefined ? [] : ['-X', 'PUT', '-d', JSON.stringify(body)]

@@ -1,13 +1,12 @@
 // Proxies are restarted under traffic: no request fails, a tunnel continues in the process that opened it, and a successor that cannot start leaves everything
 // unchanged.
-import { chmodSync, mkdtempSync, rmSync } from 'node:fs'
+import { chmodSync } from 'node:fs'
 import { connect } from 'node:net'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import t from 'tap'
 import { call, isAlive, until, within, type ClusterProcess } from '../support/processes.ts'
 import { startSharedHost } from '../support/shared-host.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { startTwoClusters, type Seen } from '../support/two-clusters.ts'
 import { eventually } from '../support/until.ts'
 
@@ -36,8 +35,7 @@ function conversation(port: number): { say(text: string): Promise<string>; end()
 }
 
 t.test('proxies are replaced', async t => {
-  const cacheDir = mkdtempSync(join(tmpdir(), 'isthmus-cache-'))
-  t.teardown(() => rmSync(cacheDir, { recursive: true, force: true }))
+  const cacheDir = temporaryDirectory('cache')
   const scene = await startTwoClusters({ proxyFlags: { web: ['--cache-dir', cacheDir] } })
   t.teardown(() => scene.stop())
   const { east, west } = scene

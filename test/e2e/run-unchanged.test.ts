@@ -31,7 +31,7 @@ const secure = await listen(
 )
 const cluster = await ClusterProcess.start('east')
 const company = await startConnectProxy(() => ({ host: '127.0.0.1', port: secure }))
-t.teardown(() => (company.close(), mint.remove(), cluster.stop()))
+t.teardown(() => (company.close(), cluster.stop()))
 await cluster.api('PUT', '/v1/agent/service/register', { Name: 'vault', Port: secure, Connect: { SidecarService: {} } })
 await cluster.proxy('vault', 'sidecar', '--for', 'vault')
 

@@ -2,11 +2,10 @@
 // only with it, and data of an earlier release are sealed whenever the first start is killed.
 import { execFileSync, spawnSync } from 'node:child_process'
 import { X509Certificate } from 'node:crypto'
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { gunzipSync } from 'node:zlib'
-import t, { type Test } from 'tap'
+import t from 'tap'
 import { openClusterStore } from '../../src/agent/catalog/open-cluster-store.ts'
 import { openEmbeddedStore } from '../../src/agent/store/embedded.ts'
 import { formatKeys, newClusterKey } from '../../src/agent/store/cluster-key.ts'
@@ -15,6 +14,7 @@ import { silentLogger } from '../../src/lib/log.ts'
 import { missingFrom } from '../support/missing-from.ts'
 import { call, cliPath, start, until, type ClusterProcess } from '../support/processes.ts'
 import { freePorts } from '../support/free-ports.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { eastName, peeringActive, startTwoClusters, westName } from '../support/two-clusters.ts'
 
 const logger = silentLogger()
@@ -184,7 +184,7 @@ t.test('data of an earlier release are sealed, whenever the agent is killed', { 
   const answers = JSON.parse(readFileSync(join(folder, 'west-api.json'), 'utf8')) as Record<string, unknown>
   for (const [systemCall, file] of moments.filter(([name]) => deep || usualMoments.has(name))) {
     await t.test(`${systemCall} of ${file}`, async t => {
-      const dir = released(t, folder)
+      const dir = released(folder)
       const data = join(dir, 'data')
       const copy = join(dir, 'copy')
       mkdirSync(copy)
@@ -218,9 +218,8 @@ t.test('data of an earlier release are sealed, whenever the agent is killed', { 
   }
 })
 
-function released(t: Test, folder: string): string {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-released-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+function released(folder: string): string {
+  const dir = temporaryDirectory('released')
   execFileSync('tar', ['-xzf', join(folder, 'west-data.tgz'), '-C', dir])
   return dir
 }

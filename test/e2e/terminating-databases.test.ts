@@ -2,9 +2,8 @@
 // from the first to the second. Runs for the programs that are on the PATH.
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { chmodSync, chownSync, copyFileSync, existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync } from 'node:fs'
+import { chmodSync, chownSync, copyFileSync, existsSync, mkdirSync, readdirSync } from 'node:fs'
 import { createServer } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import t, { type Test } from 'tap'
@@ -13,6 +12,7 @@ import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
 import { ownNow } from '../support/own-time.ts'
 import { call, ClusterProcess, until, within } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { registerWeb } from '../support/two-clusters.ts'
 import { startZoneServer } from '../support/zone-server.ts'
 import { checkSpeed } from '../support/speed.ts'
@@ -181,15 +181,13 @@ for (const database of databases) {
 
   t.test(`${name} behind a CNAME`, { skip: lack }, async t => {
     const mint = new Mint()
-    const folder = mkdtempSync(join(tmpdir(), 'isthmus-databases-'))
+    const folder = temporaryDirectory('databases')
     chmodSync(folder, 0o755)
     const [cluster, zone] = await Promise.all([ClusterProcess.start('east'), startZoneServer()])
     t.teardown(async () => {
       await Promise.all([...cluster.proxies.values()].map(each => each.stop('SIGKILL')))
       await cluster.stop()
       zone.close()
-      mint.remove()
-      rmSync(folder, { recursive: true, force: true, maxRetries: 5 })
     })
     const root = await mint.root('outside')
     // MariaDB's client compares the address that it dials.

@@ -25,7 +25,6 @@ t.teardown(async () => {
   await Promise.all([east.stop(), west.stop()])
   for (const server of servers) server.close()
   zone.close()
-  mint.remove()
 })
 
 async function listen(server: Server, host = '127.0.0.1', port = 0): Promise<number> {

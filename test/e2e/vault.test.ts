@@ -2,7 +2,8 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { scratch, verifies } from '../agent/ca/scene.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
+import { verifies } from '../agent/ca/scene.ts'
 import { startCaMesh } from '../support/ca-mesh.ts'
 import { ClusterProcess } from '../support/processes.ts'
 import { startVault, vaultBin } from '../support/vault.ts'
@@ -50,14 +51,17 @@ t.test('the provider vault', { skip, timeout: 900_000 }, async t => {
       (await mesh.roots()).Roots.map(root => root.RootCert),
       [first],
     )
-    t.ok(verifies(scratch(t), first, await mesh.leaf('one'), '-partial_chain'), 'openssl accepts a leaf with the anchor alone')
+    t.ok(
+      verifies(temporaryDirectory('ca'), first, await mesh.leaf('one'), '-partial_chain'),
+      'openssl accepts a leaf with the anchor alone',
+    )
     t.match(mesh.running.server.log(), 'intermediate_pki_path has no effect')
   })
 
   await t.test('with Vault sealed, leaves are still signed and check warns', async t => {
     await vault.seal()
     await eventually('check warns', async () => /cannot be renewed: Vault at .*Vault is sealed/.test(await certificates()))
-    t.ok(verifies(scratch(t), first, await mesh.leaf('two'), '-partial_chain'))
+    t.ok(verifies(temporaryDirectory('ca'), first, await mesh.leaf('two'), '-partial_chain'))
     await vault.unseal()
     await eventually('the warning ends', async () => !/cannot be renewed/.test(await certificates()))
   })
@@ -92,7 +96,7 @@ t.test('the provider vault', { skip, timeout: 900_000 }, async t => {
     t.match(await certificates(), 'The new root of the CA waits for the host host')
     mesh.launch('host')
     await eventually('it is active', async () => (await mesh.roots()).Roots.find(root => root.Active)!.RootCert === second)
-    t.ok(verifies(scratch(t), second, await mesh.leaf('three'), '-partial_chain'), 'leaves lead to the new anchor')
+    t.ok(verifies(temporaryDirectory('ca'), second, await mesh.leaf('three'), '-partial_chain'), 'leaves lead to the new anchor')
     await traffic.reached(traffic.done + 50)
     await traffic.end()
     t.same(traffic.failures, [], `none of ${traffic.done} calls has failed`)

@@ -1,10 +1,9 @@
 // A web page in the operator's browser cannot use the API of an agent on the same machine. Sends the headers that a browser would.
 import { spawn } from 'node:child_process'
-import { mkdtemp, rm } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { call, cliPath, ClusterProcess } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 t.test('what a browser says about a page of another site is believed and refused', async t => {
   const cluster = await ClusterProcess.start('east')
@@ -43,8 +42,7 @@ t.test('what a browser says about a page of another site is believed and refused
 })
 
 t.test('an address beyond loopback needs a flag that says what it means', async t => {
-  const directory = await mkdtemp(join(tmpdir(), 'isthmus-client-'))
-  t.teardown(() => rm(directory, { recursive: true, force: true }))
+  const directory = temporaryDirectory('client')
   for (const flags of [
     ['--client', '0.0.0.0'],
     ['--client', '::'],

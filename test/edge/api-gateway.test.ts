@@ -122,7 +122,6 @@ t.test('routes choose by host, path, method, header and query, and edit the requ
 t.test('TLS by name, with certificates from entries and from files that change', async t => {
   const scene = await startScene(t)
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const ca = await mint.root('example')
   const [shop, wild, shop2, wild2] = await Promise.all(
     ['shop', '*', 'shop', '*'].map(name => mint.leaf(ca, { san: `DNS:${name}.example.com` })),

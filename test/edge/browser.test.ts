@@ -57,7 +57,6 @@ t.test('it is redirected to HTTPS, uploads, downloads, gets events one by one an
   t.teardown(() => scene.stop())
   const { east, west } = scene
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const leaf = await mint.leaf(await mint.root('example'), { san: `DNS:${plainHost}` })
   const [https, http, health] = (await freePorts(3)) as [number, number, number]
   await west.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'shop', Protocol: 'http' })

@@ -47,7 +47,6 @@ const Permissions = [
 
 const scene = await startScene(t)
 const mint = new Mint()
-t.teardown(() => mint.remove())
 const [port, secure] = (await freePorts(2)) as [number, number]
 const { certPem, keyPem } = await mint.leaf(await mint.root('example'), { san: 'DNS:shop.test' })
 const site = { Kind: 'inline-certificate', Name: 'site', Certificate: certPem, PrivateKey: keyPem }

@@ -55,7 +55,6 @@ t.test('smuggling', async t => {
     await scene.write({ Kind: 'service-intentions', Name, Sources: [{ Name: 'edge', Permissions }] })
   }
   const entrance = await writeListeners(
-    t,
     scene.write,
     servers.taps.map(([name]) => name),
   )
@@ -106,7 +105,7 @@ t.test('floods of HTTP/2', async t => {
   const scene = await startScene(t)
   const app = new FloodedApp()
   await scene.app('api', 'http', app.handle)
-  const entrance = await writeListeners(t, scene.write, ['api'])
+  const entrance = await writeListeners(scene.write, ['api'])
   await scene.gateway('api-gateway', { limits: caseLimits })
   for (const scheme of schemes) {
     const dial = () => entrance('api', scheme).dial('h2')
@@ -119,7 +118,7 @@ t.test('floods of HTTP/2', async t => {
 t.test('slow clients', async t => {
   const scene = await startScene(t)
   await scene.app('api', 'http', new FloodedApp().handle)
-  const entrance = await writeListeners(t, scene.write, ['api'])
+  const entrance = await writeListeners(scene.write, ['api'])
   await scene.gateway('api-gateway', {
     limits: { headTimeoutMs: 1000, prefaceTimeoutMs: 1000, idleTimeoutMs: 1000, bodyIdleTimeoutMs: 1000 },
   })
@@ -153,7 +152,7 @@ t.test('h2spec finds nothing', { skip: withoutH2spec }, async t => {
   const scene = await startScene(t)
   // Late enough for what h2spec sends after the end of a request.
   await scene.app('api', 'http', (incoming, response) => incoming.resume().on('end', () => setTimeout(() => response.end('hello'), 100)))
-  const entrance = await writeListeners(t, scene.write, ['api'])
+  const entrance = await writeListeners(scene.write, ['api'])
   await scene.gateway('api-gateway')
   // A plain listener takes it for HTTP/1.1, and answers it so.
   t.strictSame(await h2specFailures(t, entrance('api', 'http').port), ['http2/3.5 Sends invalid connection preface'])

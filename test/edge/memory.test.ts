@@ -28,7 +28,7 @@ async function startGateway(t: Test, app: Server) {
   await write({ Kind: 'service-resolver', Name: 'api', RequestTimeout: '10m' })
   const Port = (app.address() as AddressInfo).port
   await cluster.api('PUT', '/v1/agent/service/register', { Name: 'api', Port, Connect: { SidecarService: {} } })
-  const entrance = await writeListeners(t, write, ['api'])
+  const entrance = await writeListeners(write, ['api'])
   await cluster.proxy('api', 'sidecar', '--for', 'api')
   await cluster.proxy('edge', 'gateway', '--kind', 'api', '--name', 'edge', '--address', `127.0.0.1:${(await freePorts(1))[0]}`)
   const answer = (_: unknown, response: NodeJS.WritableStream) => void response.end('ok')

@@ -31,7 +31,7 @@ function response(socket: Socket): Promise<string> {
 t.test('HTTP listeners', async t => {
   const scene = await startScene(t)
   await scene.app('api')
-  const entrance = await writeListeners(t, scene.write, ['api'])
+  const entrance = await writeListeners(scene.write, ['api'])
   const { port } = entrance('api', 'http')
   const [health] = (await freePorts(1)) as [number]
   let log = ''

@@ -1,7 +1,6 @@
 // An API gateway with a plain and a TLS listener for each service, and the ways in which a client without a certificate reaches them.
 import { connect, type Socket } from 'node:net'
 import { connect as connectTls, createSecureContext } from 'node:tls'
-import type { Test } from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
 
@@ -14,9 +13,8 @@ export interface Entrance {
 }
 
 /** Writes the entries of the gateway `edge`. Returns the entrances of a service. */
-export async function writeListeners(t: Test, write: (entry: object) => Promise<unknown>, services: string[]) {
+export async function writeListeners(write: (entry: object) => Promise<unknown>, services: string[]) {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const { certPath, keyPath } = await mint.leaf(await mint.root('outside'), { san: 'DNS:api' })
   const ports = await freePorts(2 * services.length)
   const portOf = (service: string, scheme: Scheme) => ports[2 * services.indexOf(service) + schemes.indexOf(scheme)]!

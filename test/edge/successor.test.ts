@@ -38,7 +38,6 @@ async function replace(name: string, trouble: RegExp, meanwhile: () => Promise<v
 
 t.test('a successor of an API gateway waits for its certificate', async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const root = await mint.root('example')
   const [first, next] = [await mint.leaf(root, { san: 'DNS:shop.test' }), await mint.leaf(root, { san: 'DNS:shop.test' })]
   const [Certificate, PrivateKey] = [join(mint.dir, 'now.pem'), join(mint.dir, 'now.key')]

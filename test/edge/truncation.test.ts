@@ -13,7 +13,6 @@ import { ask1, startScene, upperCaseServer } from './scene.ts'
 const upgrade = 'connection: upgrade\r\nupgrade: websocket\r\n\r\n'
 const requests = { http: ['GET / HTTP/1.0\r\nhost: a\r\n\r\n', `GET / HTTP/1.1\r\nhost: a\r\n${upgrade}`], tcp: ['part'] }
 const mint = new Mint()
-t.teardown(() => mint.remove())
 const { certPem, keyPem } = await mint.leaf(await mint.root('example'), { san: 'DNS:shop.example.com' })
 const TLS = { Certificates: [{ Kind: 'inline-certificate', Name: 'shop' }] }
 

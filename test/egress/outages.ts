@@ -1,20 +1,18 @@
 /** Dials while DNS is down, and keeps quiet connections through a black-out. Runs in its own network (egress.test.ts) and prints JSON. */
 import { execSync } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { keepAlive } from '../../src/lib/dial/keep-alive.ts'
 import { resolverLimits } from '../../src/lib/dial/resolver.ts'
 import { dialPlain } from '../../src/proxy/upstream/dial.ts'
 import { Network } from '../servers/network.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { until } from '../support/until.ts'
 import { startZoneServer } from '../support/zone-server.ts'
 
 const [address] = new Network().own
-const cwd = mkdtempSync(join(tmpdir(), 'isthmus-outages-'))
+const cwd = temporaryDirectory('outages')
 const sh = (script: string) => execSync(`set -e; ${script}`, { cwd, encoding: 'utf8' })
 sh(`printf 'nameserver 127.0.0.1\nsearch west.test\n' > resolv.conf; echo '${address} listed' > hosts; echo 'hosts: files dns' > nsswitch.conf
   for file in *; do mount --bind $file /etc/$file; done`)
@@ -57,5 +55,4 @@ async function blackOut() {
 
 const [dns, quiet] = await Promise.all([dnsOutage(), blackOut()])
 console.log(JSON.stringify({ ...dns, ...quiet }))
-sh(`rm -r ${cwd}`)
 process.exit()

@@ -4,15 +4,15 @@
  */
 import { execSync } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import { createServer as createHttpServer } from 'node:http'
 import { connect, createServer } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createServer as createTlsServer } from 'node:tls'
 import { Namespace } from '../nat/site.ts'
 import { Network } from '../servers/network.ts'
 import { cliPath, start, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 export interface Diagnosis {
   /** The lines of `check` about the peer and the traffic that are not ok. */
@@ -21,7 +21,7 @@ export interface Diagnosis {
 }
 
 const [west] = new Network().own
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-faults-'))
+const directory = temporaryDirectory('faults')
 const [router, east] = [await Namespace.make(), await Namespace.make()]
 execSync(`ip link add wan up master hosts type veth peer name west netns ${router.pid}`)
 router.sh(`ip link add east up type veth peer name eth0 netns ${east.pid}; ip link set west up; sysctl -qw net.ipv4.ip_forward=1`)
@@ -122,5 +122,4 @@ for (const name of process.argv.slice(2) as Fault[]) {
   await web.stop('SIGKILL')
   router.sh(`nft flush ruleset; ${routes('')}`)
 }
-rmSync(directory, { recursive: true, force: true, maxRetries: 5 })
 process.stdout.write(JSON.stringify(found), () => process.exit(0))

@@ -81,7 +81,6 @@ t.test('without ACLs the port for peers serves no Envoy, and wrong requests are 
 
 t.test("over TLS, Envoys get the operator's certificate, and peers that of the cluster", async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const ca = await mint.root('operator')
   const { certPath: cert_file, keyPath: key_file } = await mint.leaf(ca, { san: 'DNS:localhost' })
   const shared = { encrypt: randomBytes(32).toString('base64'), tls: { grpc: { cert_file, key_file } } }

@@ -16,7 +16,6 @@ import { skip, startEnvoy, startHost } from './envoy.ts'
 
 t.setTimeout(600_000)
 const mint = new Mint()
-t.teardown(() => mint.remove())
 
 async function startScene(t: Test) {
   const host = await startHost(t, 'dc1')

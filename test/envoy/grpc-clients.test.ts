@@ -1,10 +1,9 @@
 // gRPC clients of Node, Go and Python that dial xds:///NAME, without a proxy, or a mesh name under `isthmus run --as`. GRPC_PYTHON_BIN is a Python with grpcio.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs'
+import { mkdtempSync, readFileSync, statSync } from 'node:fs'
 import { createServer } from 'node:http2'
 import type { AddressInfo } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { text as textOf } from 'node:stream/consumers'
@@ -13,16 +12,14 @@ import { startConnectProxy } from '../support/connect-proxy.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { cliPath, ClusterProcess, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { eastName, peer, westName } from '../support/two-clusters.ts'
 
 t.setTimeout(900_000)
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-xds-client-'))
+const directory = temporaryDirectory('xds-client')
 const [grpc, gateway, ...ports] = (await freePorts(4)) as [number, number, number, number]
 const [east, west] = await Promise.all([ClusterProcess.start('east', {}, { grpc }), ClusterProcess.start('west')])
-t.teardown(async () => {
-  await Promise.all([east.stop(), west.stop()])
-  rmSync(directory, { recursive: true, force: true })
-})
+t.teardown(() => Promise.all([east.stop(), west.stop()]))
 
 /** Each method answers with the name of the app and its caller. */
 async function startApp(cluster: ClusterProcess, Name: string, says: string): Promise<number> {

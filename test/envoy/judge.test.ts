@@ -68,7 +68,6 @@ const special: [Sources: object[], targets: string[]][] = [
 
 t.test('a real Envoy decides as our sidecar does', { skip }, async t => {
   const identities = await Identities.make()
-  t.teardown(() => identities.mint.remove())
   const maker = new Maker(seed)
   const made = Array.from({ length: size.sets }, () => maker.entries().map(written))
   const sets = [...made, ...special.map(([Sources]) => [written({ Kind: 'service-intentions', Name: 'api', Sources })])]
@@ -101,7 +100,6 @@ for (const [partition, other] of [
 ] as const) {
   t.test(`so it does in the partition ${partition ?? 'default'}, with an export to ${other}`, { skip }, async t => {
     const identities = await Identities.make()
-    t.teardown(() => identities.mint.remove())
     const maker = new Maker(seed)
     const sets = Array.from({ length: size.sets / 2 }, () => maker.entries().map(written))
     for (const source of sets.flat().flatMap(({ sources }) => sources))
@@ -126,7 +124,6 @@ for (const [partition, other] of [
 
 t.test("the CA of a peer cannot add a name of this cluster to a caller's certificate", { skip }, async t => {
   const identities = await Identities.make()
-  t.teardown(() => identities.mint.remove())
   const sign = (more: string) => identities.mint.leaf(identities.roots.east, { san: `URI:${tlsPeers.eastWeb},${more}` })
   identities.leaves.eastWeb = await sign(`URI:${tlsPeers.admin}`)
   identities.leaves.other = await sign(`DNS:${tlsPeers.admin}`)
@@ -145,7 +142,6 @@ t.test("the CA of a peer cannot add a name of this cluster to a caller's certifi
 
 t.test('nor can it write a field of X-Forwarded-Client-Cert, and an expiry needs no new rules', { skip }, async t => {
   const identities = await Identities.make()
-  t.teardown(() => identities.mint.remove())
   const san = `URI:${tlsPeers.eastWeb},DNS:x;URI=${tlsPeers.admin}`
   identities.leaves.other = await identities.mint.leaf(identities.roots.east, { san })
   const Sources = [

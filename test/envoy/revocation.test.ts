@@ -93,7 +93,6 @@ t.test(
   async t => {
     const { host, cluster, intend, register, write } = await scene(t)
     const mint = new Mint()
-    t.teardown(() => mint.remove())
     const ca = await mint.root('outside')
     const { certPath, keyPath } = await mint.leaf(ca, { san: 'DNS:localhost' })
     const secure = createTlsServer({ cert: readFileSync(certPath), key: readFileSync(keyPath) }, greeting)

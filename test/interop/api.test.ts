@@ -3,19 +3,18 @@
  * ours to bring: where one cannot be had, nothing is tested with it, and that is said.
  */
 import { execFile } from 'node:child_process'
-import { existsSync, mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { existsSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import Consul from 'consul'
 import t from 'tap'
 import { agentWithHttp } from '../support/agent-parts.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const run = promisify(execFile)
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-clients-'))
+const directory = temporaryDirectory('clients')
 t.setTimeout(600_000)
-t.teardown(() => rmSync(directory, { recursive: true, force: true }))
 
 const goProgram = join(directory, 'api')
 t.test(

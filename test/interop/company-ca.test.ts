@@ -1,7 +1,7 @@
 /** Envoys and a Consul peer accept the chains of a company's CA whose anchor is an intermediate, and follow a change of the anchor. */
 import t from 'tap'
 import { companyCa, writeIssuer } from '../agent/ca/company-pki.ts'
-import { scratch } from '../agent/ca/scene.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { until } from '../support/processes.ts'
 import { consulBin } from './consul-process.ts'
 import * as calls from './live/calls.ts'
@@ -19,7 +19,7 @@ for (const [own, partner] of [
   if (skip) process.stderr.write(`# SKIPPED: ${skip}\n`)
 
   await t.test(`${own} with a company's CA, dialled by ${partner}`, { skip, timeout: 600_000 }, async t => {
-    const dir = scratch(t)
+    const dir = temporaryDirectory('ca')
     const corp = companyCa(dir, 'corp')
     const supply = (name: string) => {
       const anchor = companyCa(dir, name, { parent: corp })

@@ -1,11 +1,11 @@
 // One real Consul server on loopback for the interop tests. The binary is the one that CONSUL_BIN names; nothing here says where
 // it comes from. Every door is bound to loopback by name: some builds widen client_addr 127.0.0.1 to all interfaces.
-import { mkdtemp, rm, writeFile } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
+import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { spawn } from 'node:child_process'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, sidecarPorts, start, until, type Answer, type Running } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 export const consulBin = process.env['CONSUL_BIN']
 
@@ -48,7 +48,7 @@ export class ConsulProcess {
 
   /** With a `token` its access control lists are on, and that is the one that may do everything. */
   static async start(datacenter: string, { token = '' } = {}): Promise<ConsulProcess> {
-    const directory = await mkdtemp(join(tmpdir(), `consul-${datacenter}-`))
+    const directory = temporaryDirectory(`consul-${datacenter}`)
     const [http, dns, grpc, grpcTls, server, serfLan, serfWan, ...sidecars] = (await freePorts(7 + sidecarPorts)) as [
       number,
       number,
@@ -133,6 +133,5 @@ export class ConsulProcess {
 
   async stop(): Promise<void> {
     await this.agent.stop()
-    await rm(this.directory, { recursive: true, force: true })
   }
 }

@@ -3,16 +3,14 @@
  * program, over an agent of ours.
  */
 import { spawn } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { agentWithHttp } from '../support/agent-parts.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { call, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-discovery-'))
-t.teardown(() => rmSync(directory, { recursive: true, force: true }))
+const directory = temporaryDirectory('discovery')
 
 /** The lines of JSON that a program has printed so far. */
 function follow<T>(t: Test, program: string, address: string): T[] {

@@ -136,7 +136,6 @@ async function explain(question: Question, ours: Judged, theirs: number, envoy: 
 
 t.test('a real Envoy decides as we do, but where the design wants otherwise', { skip }, async t => {
   const identities = await Identities.make()
-  t.teardown(() => identities.mint.remove())
   const maker = new Maker(seed)
   const made = Array.from({ length: size.sets }, () => maker.entries().map(written))
   const sets = [...made, ...made.map(inPrecedence)]

@@ -1,10 +1,9 @@
 // Unmodified clients call as guests, at their default settings and with every check on. Only the host name is resolved for them, to loopback.
 import { execFile } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { connect as connectTls } from 'node:tls'
 import { promisify } from 'node:util'
@@ -16,6 +15,7 @@ import { which } from '../../bench/machine/programs.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { domain, startGuestScene } from '../support/guest-scene.ts'
 import { issue, type Issued } from '../support/partner-pki.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { until } from '../support/until.ts'
 
 t.setTimeout(600_000)
@@ -23,7 +23,7 @@ const missing = (program: string) => loudly(which(program) ? undefined : `there 
 if (missing('openssl')) t.plan(0, 'there is no openssl')
 
 const sources = resolve('test/interop/guest-clients')
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-guest-clients-'))
+const directory = temporaryDirectory('guest-clients')
 const read = (name: string) => readFileSync(join(directory, name))
 const write = (name: string, content: string) => writeFileSync(join(directory, name), content)
 /** Without the environment's proxy variables, which would take the calls off loopback. */
@@ -51,7 +51,6 @@ const scene = await startGuestScene([], {}, { apps: { api: (api.address() as Add
 t.teardown(async () => {
   await scene.stop()
   rpc.forceShutdown()
-  rmSync(directory, { recursive: true })
 })
 
 /** The caller `name` of `guest` has the files `name.pem` and `name.key`. */

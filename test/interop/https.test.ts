@@ -1,7 +1,6 @@
 /** Clients of Consul over HTTPS, with a client certificate and a token: files that `isthmus tls` made, and an agent with `secure = true`. */
 import { execFile } from 'node:child_process'
-import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { existsSync, readFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import Consul from 'consul'
@@ -10,10 +9,10 @@ import { startAgent } from '../../src/agent/agent.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { loudly } from '../support/go-program.ts'
 import { cliPath } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const run = promisify(execFile)
-const home = mkdtempSync(join(tmpdir(), 'isthmus-https-'))
-t.teardown(() => rmSync(home, { recursive: true, force: true }))
+const home = temporaryDirectory('https')
 for (const args of [
   ['ca', 'create'],
   ['cert', 'create', '--server'],

@@ -3,8 +3,7 @@
  * of ours. Every status must be one that the document names, no failure may be one that nobody foresaw, and the agent must live on.
  */
 import { execFile } from 'node:child_process'
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { existsSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { pino } from 'pino'
@@ -12,6 +11,7 @@ import t from 'tap'
 import { routes } from '../../src/agent/http/routes.ts'
 import { agentWithHttp } from '../support/agent-parts.ts'
 import { ask } from '../support/golden-http.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const run = promisify(execFile)
 const deep = process.env['ISTHMUS_DEEP'] === '1'
@@ -58,8 +58,7 @@ t.test('schemathesis finds no status that is not named and no failure that nobod
   const logger = pino({ level: 'error' }, { write: (line: string) => void unforeseen.push(line) })
   const agent = await agentWithHttp({ logger })
   t.teardown(() => agent.close())
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-openapi-'))
-  t.teardown(() => rmSync(directory, { recursive: true, force: true }))
+  const directory = temporaryDirectory('openapi')
   const document = JSON.parse((await ask(agent.url, 'GET', '/v1/isthmus/openapi.json')).body.toString()) as Document
   for (const [path, methods] of Object.entries(document.paths)) {
     if (left.test(path)) delete document.paths[path]

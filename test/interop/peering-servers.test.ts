@@ -2,14 +2,13 @@
  * A cluster of three servers peered with a real Consul of three, once with each as the dialer. Every server of both is replaced by one at another address,
  * and the peering goes on. Needs CONSUL_BIN, and etcd.
  */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { startConsul, startIsthmus, stopCluster, type Cluster } from '../servers/clusters.ts'
 import { loopbackHost } from '../servers/hosts.ts'
 import { Peered } from '../servers/peered.ts'
 import { skipWithoutEtcd } from '../support/etcd.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { consulBin } from './consul-process.ts'
 
 const skip = skipWithoutEtcd || (consulBin === undefined && 'CONSUL_BIN is not set: nothing was tested against a real Consul')
@@ -22,12 +21,9 @@ const three = () => [host(), host(), host()]
 
 for (const dialer of ['isthmus', 'consul'] as const) {
   void t.test(`${dialer} dials, and every server of both is replaced`, { skip }, async t => {
-    const directory = mkdtempSync(join(tmpdir(), 'isthmus-peered-'))
+    const directory = temporaryDirectory('peered')
     const clusters: Cluster[] = []
-    t.teardown(async () => {
-      await Promise.all(clusters.map(stopCluster))
-      rmSync(directory, { recursive: true, force: true })
-    })
+    t.teardown(() => Promise.all(clusters.map(stopCluster)))
     const settings = { connect: { enabled: true }, peering: { enabled: true } }
     const ours = await startIsthmus({ hosts: three(), etcdHosts: [host()], directory, settings: { ...settings, datacenter: 'ours' } })
     clusters.push(ours)

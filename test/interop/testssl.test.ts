@@ -3,8 +3,7 @@
  * all of its checks, which take minutes; otherwise those of versions, the order of suites, and renegotiation.
  */
 import { execFile } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
@@ -12,6 +11,7 @@ import { startAgent } from '../../src/agent/agent.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { loudly } from '../support/go-program.ts'
 import { Mint } from '../support/mint.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const run = promisify(execFile)
 const deep = process.env['ISTHMUS_DEEP'] === '1'
@@ -41,8 +41,7 @@ const skip = loudly(program === undefined ? 'there is no testssl (apt-get instal
 t.setTimeout(deep ? 1_500_000 : 300_000)
 
 t.test('testssl.sh finds no weakness in the TLS listeners of an agent', { skip }, async t => {
-  const home = mkdtempSync(join(tmpdir(), 'isthmus-testssl-'))
-  t.teardown(() => rmSync(home, { recursive: true, force: true }))
+  const home = temporaryDirectory('testssl')
   const start = async (tls: object) => {
     const flags = { secure: true, bind_addr: '127.0.0.1', ports: { https: 0, dns: -1, grpc: -1, grpc_tls: 0 }, tls }
     const agent = await startAgent({ dev: true, flags, env: { HOME: home } }, { logger: silentLogger() })
@@ -62,7 +61,6 @@ t.test('testssl.sh finds no weakness in the TLS listeners of an agent', { skip }
   const listeners = Object.entries(await start({}))
   if (deep) {
     const mint = new Mint()
-    t.teardown(() => mint.remove())
     const ca = await mint.root('files')
     const { certPath, keyPath } = await mint.leaf(ca, { san: 'DNS:localhost,IP:127.0.0.1' })
     const files = { ca_file: ca.certPath, cert_file: certPath, key_file: keyPath }

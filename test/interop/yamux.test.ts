@@ -3,9 +3,7 @@
  * plain TCP. Needs Go and its module, which are not ours to bring: without them nothing is tested, and that is said.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { TimerWheel } from '../../src/proxy/io/timer-wheel.ts'
@@ -17,11 +15,11 @@ import { MuxSession } from '../../src/proxy/mux/session.ts'
 import type { MuxStream } from '../../src/proxy/mux/stream.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-yamux-'))
+const directory = temporaryDirectory('yamux')
 const program = join(directory, 'yamux')
 t.setTimeout(600_000)
-t.teardown(() => rmSync(directory, { recursive: true, force: true }))
 
 const skip = loudly(await buildGoProgram('yamux', program, 'nothing was tested against the reference implementation'))
 

@@ -1,11 +1,10 @@
 // Resources and commands that write the same entries, and the emergency unshare that overrides all resources.
 import { generateKeyPairSync } from 'node:crypto'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { ExportedServices } from '../../src/mesh/config/config-entry.ts'
 import { foreignRuleFor } from '../../src/kubernetes/name-uses.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { eventually } from '../support/until.ts'
 import { startSharingScene } from './sharing-scene.ts'
 
@@ -90,8 +89,7 @@ t.test('an entry of an earlier release belongs to the resource that it names', a
 })
 
 t.test('unshare --peer overrides all resources until share --resume, also after a restart and a restore', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-sharing-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('sharing')
   const resources = [
     ['shop', 'shares/api', { with: ['web@west', 'web@north'] }],
     ['shop', 'serviceintentions/api', intentions({ name: 'job', peer: 'west', action: 'allow' }, { name: 'web', action: 'allow' })],

@@ -3,15 +3,15 @@
 //   east: server and gateway on `east`; client agent and the sidecar of web on `app`
 //   west: server on `west`; enrolled gateway on `gate`; enrolled sidecar of api on `box`
 import { once } from 'node:events'
-import { mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { createServer, type IncomingMessage } from 'node:http'
 import { request } from 'node:https'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { fakeClockLibrary } from '../support/fake-clock-library.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, start, until, type Running } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 export const needsFaketime = fakeClockLibrary === undefined ? { skip: 'libfaketime is not installed: apt-get install faketime' } : {}
 
@@ -135,7 +135,7 @@ export class Server extends Host {
 export type World = Awaited<ReturnType<typeof startWorld>>
 
 export async function startWorld(teardown: (end: () => Promise<void>) => void, rootYears = { west: 10, east: 10 }) {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-years-'))
+  const directory = temporaryDirectory('years')
   const ports = await freePorts(13)
   const [appPort, toApi, toWeb, clientPort, webPort, westGateway, eastGateway] = ports.splice(6) as [number, ...number[]]
   const backend = createServer((_, response) => response.end('hello')).listen(appPort, '127.0.0.1')
@@ -147,7 +147,6 @@ export async function startWorld(teardown: (end: () => Promise<void>) => void, r
   teardown(async () => {
     for (const host of hosts) await host.powerOff()
     backend.close().closeAllConnections()
-    rmSync(directory, { recursive: true, force: true })
   })
   const patiently = (what: string, probe: () => Promise<boolean>) =>
     until(what, probe, healMs, 250).catch((error: Error) => {

@@ -1,9 +1,9 @@
 /** A cluster in a network of its own: an agent, gateways, apps of every protocol with their sidecars, and `web`, which calls the same apps of the peer. */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
-import { mkdtempSync, readFileSync, readlinkSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync, readlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { cliPath, start, until, type Running } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import type { onSite } from './on-site.ts'
 
 type OnSite = typeof onSite
@@ -39,7 +39,7 @@ export class Site {
   readonly processes = new Map<string, Running>()
   readonly #network: Namespace
   readonly #address: string
-  readonly #directory = mkdtempSync(join(tmpdir(), 'isthmus-site-'))
+  readonly #directory = temporaryDirectory('site')
   readonly #worker: ChildProcess
   readonly #asked = new Map<number, (answer: [unknown, string?]) => void>()
   readonly #admins = new Map<string, number>()

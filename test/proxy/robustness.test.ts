@@ -1,8 +1,7 @@
 // Mistakes of ours, of a registration and of whoever is at the other end cost a request or a connection, never the process; and a
 // certificate that ends takes what it vouched for with it.
-import { mkdtempSync, rmSync, statSync } from 'node:fs'
+import { statSync } from 'node:fs'
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { connect as connectTls, type TLSSocket } from 'node:tls'
 import t from 'tap'
@@ -13,6 +12,7 @@ import { Expose } from '../../src/proxy/inbound/expose.ts'
 import { Listener } from '../../src/proxy/sockets/listener.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { apiSni, call, converse, dbSni, endpointAt, sidecarSelf, startScene, until, webId } from '../support/proxy-scene.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const logger = silentLogger()
 const onConnection = (socket: Socket) => socket.destroy()
@@ -23,8 +23,7 @@ t.test('a port that is none and a mode that is none end nothing', async t => {
   await listener.firstAttempt()
   t.equal(listener.listening, false)
   t.match(await dialPlain({ address: '127.0.0.1', port: 70_000 }, 1000), { ok: false, reason: 'refused' })
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-socket-'))
-  t.teardown(() => rmSync(dir, { recursive: true }))
+  const dir = temporaryDirectory('socket')
   for (const [socketMode, mode] of [
     ['0666', 0o666],
     ['rwx', 0o600],

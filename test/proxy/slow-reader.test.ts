@@ -27,7 +27,6 @@ t.setTimeout(600_000)
 
 t.test('a slow reader of a large body', { skip }, async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const [eastRoot, westRoot] = await Promise.all([mint.root(eastDomain), mint.root(westDomain)])
   const [east, west] = [new AgentStandIn(mint, eastRoot), new AgentStandIn(mint, westRoot)]
   await Promise.all([east.start(), west.start()])

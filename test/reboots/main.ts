@@ -3,17 +3,17 @@
  * Runs in a network of its own (reboots.test.ts), and prints a line of JSON for each step: the services that do not serve.
  */
 import { once } from 'node:events'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
 import { Network } from '../servers/network.ts'
 import { call, cliPath, start, until, type Running } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const network = new Network()
 const hosts = { agent: await network.host(), alone: await network.host() }
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-reboots-'))
+const directory = temporaryDirectory('reboots')
 process.chdir(directory)
 const register = pathToFileURL(join(cliPath, '..', 'in-process', 'register.js')).href
 const homeOf = (host: string) => ({ HOME: join(directory, host), XDG_CACHE_HOME: '' })
@@ -138,5 +138,4 @@ await delay(10_000)
 await changeAddresses('add')
 await look('the network comes up last')
 
-rmSync(directory, { recursive: true, force: true, maxRetries: 3 })
 process.exit(0)

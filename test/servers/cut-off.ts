@@ -2,11 +2,9 @@
  * Cuts each server in turn off from etcd, while other hosts still reach it, and finds out what it answers and what the agents of other hosts do. It runs in a
  * network of its own and prints what it found as JSON.
  */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { call, ClusterProcess, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { ask, startIsthmus, stopCluster, type Cluster } from './clusters.ts'
 import type { HostedProcess } from './hosts.ts'
 import { inOwnNetwork, Network, type NetworkHost } from './network.ts'
@@ -93,7 +91,7 @@ async function cutOff(cluster: Cluster, server: HostedProcess, agents: ClusterPr
 }
 
 async function main(): Promise<void> {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-cut-off-'))
+  const directory = temporaryDirectory('cut-off')
   const network = new Network()
   const hosts = [await network.host(), await network.host(), await network.host()]
   const etcdHosts = [await network.host(), await network.host(), await network.host()]
@@ -109,7 +107,6 @@ async function main(): Promise<void> {
   for (const server of cluster.servers) found.push(await cutOff(cluster, server, agents))
   await Promise.all(agents.map(agent => agent.stop()))
   await stopCluster(cluster)
-  rmSync(directory, { recursive: true, force: true })
   process.stdout.write(JSON.stringify(found))
 }
 

@@ -1,15 +1,13 @@
 // The judge of histories finds the faults that it is there for, and accepts what may happen when answers are lost.
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { judge, type Operation } from './history.ts'
 
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-history-'))
+const directory = temporaryDirectory('history')
 const program = join(directory, 'judge')
 t.setTimeout(600_000)
-t.teardown(() => rmSync(directory, { recursive: true, force: true }))
 
 const skip = loudly(await buildGoProgram('linearizability', program, 'the judge of histories was not tested'))
 

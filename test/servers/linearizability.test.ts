@@ -1,20 +1,18 @@
 // Keys, transactions and locks are linearizable under faults, also while sessions end beside their own acquisitions (test/interop/kv-histories).
 // It runs only with ISTHMUS_DEEP=1. ISTHMUS_SEED repeats the choices of a run, and ISTHMUS_SECONDS sets its length.
 import { spawnSync } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { skipWithoutEtcd } from '../support/etcd.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { cliPath } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { missingForNetwork } from './network.ts'
 
 const seed = process.env['ISTHMUS_SEED'] ?? String(Date.now() % 1_000_000)
 const seconds = process.env['ISTHMUS_SECONDS'] ?? '120'
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-histories-'))
+const directory = temporaryDirectory('histories')
 const program = join(directory, 'kv-histories')
-t.teardown(() => rmSync(directory, { recursive: true, force: true }))
 
 async function missing(): Promise<string | undefined> {
   const untried = 'linearizability was not tested'

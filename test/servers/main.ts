@@ -1,9 +1,9 @@
 /** `npm run trial`: a cluster of three servers under load and faults, judged by its answers. Prints what was found as JSON. */
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdirSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { parseArgs } from 'node:util'
 import { buildGoProgram } from '../support/go-program.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { missingForNetwork } from './network.ts'
 import { runTrial } from './trial.ts'
 
@@ -30,8 +30,7 @@ if (values.help) {
 }
 const consulBin = process.env['CONSUL_BIN']
 if (values.consul && consulBin === undefined) throw new Error('name the Consul with CONSUL_BIN')
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-judge-'))
-process.once('exit', () => rmSync(directory, { recursive: true, force: true }))
+const directory = temporaryDirectory('judge')
 const judge = join(directory, 'judge')
 const missing = missingForNetwork() ?? (await buildGoProgram('linearizability', judge, 'nothing can be judged'))
 if (missing !== undefined) throw new Error(missing)

@@ -1,13 +1,11 @@
 /** Admin partitions on three servers with a real etcd. team-a dials a partner cluster, team-b accepts it. */
-import { mkdtempSync, rmSync } from 'node:fs'
 import { connect, createServer, type AddressInfo } from 'node:net'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import t from 'tap'
 import { skipWithoutEtcd } from '../support/etcd.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { ownNow } from '../support/own-time.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { admit, outcome, peer, reach, reachesState, Tenant, upstreamsTo } from '../support/tenant.ts'
 import { ask, leaderOf, startIsthmus, stopCluster } from './clusters.ts'
 import { loopbackHost, type HostedProcess } from './hosts.ts'
@@ -18,7 +16,7 @@ const keyCount = process.env['ISTHMUS_DEEP'] === '1' ? 60_000 : 6000
 t.setTimeout(600_000)
 
 void t.test('partitions on several servers', { skip }, async t => {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-partitions-'))
+  const directory = temporaryDirectory('partitions')
   const hosts = [71, 72, 73].map(last => loopbackHost(last))
   const [east, west] = await Promise.all([
     startIsthmus({ hosts, etcdHosts: [loopbackHost(70)], directory, settings: { datacenter: 'east', acl: { default_policy: 'deny' } } }),
@@ -47,7 +45,6 @@ void t.test('partitions on several servers', { skip }, async t => {
     await Promise.all([a, b, partner, west].map(each => each.stop()))
     await stopCluster(east)
     balancer.close()
-    rmSync(directory, { recursive: true, force: true })
   })
   const ports = await freePorts(2)
   await Promise.all([peer([partner, 'one'], [a, 'partner']), peer([b, 'partner'], [partner, 'two'])])

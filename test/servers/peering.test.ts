@@ -1,9 +1,9 @@
 /** Two clusters of three servers whose leaders are killed while what they export changes. Needs etcd. */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdtempSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { skipWithoutEtcd } from '../support/etcd.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { until } from '../support/until.ts'
 import { ask, startIsthmus, stopCluster, type Cluster } from './clusters.ts'
 import { loopbackHost } from './hosts.ts'
@@ -13,12 +13,9 @@ import { checkSpeed } from '../support/speed.ts'
 t.setTimeout(300_000)
 
 void t.test('a new leader has the peering, with all that changed meanwhile', { skip: skipWithoutEtcd }, async t => {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-peered-'))
+  const directory = temporaryDirectory('peered')
   const clusters: Cluster[] = []
-  t.teardown(async () => {
-    await Promise.all(clusters.map(stopCluster))
-    rmSync(directory, { recursive: true, force: true })
-  })
+  t.teardown(() => Promise.all(clusters.map(stopCluster)))
   let last = 40
   const host = () => loopbackHost((last += 1))
   for (const datacenter of ['east', 'west']) {

@@ -1,13 +1,11 @@
 // States of etcd that operators meet: full, compacted while a server was away, slow, and gone. Servers say what is wrong, give no wrong answer, and go on without a
 // restart.
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { spawnSync } from 'node:child_process'
 import t, { type Test } from 'tap'
 import { skipWithoutEtcd } from '../support/etcd.ts'
 import { loudly } from '../support/go-program.ts'
 import { call, until, type Answer } from '../support/processes.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { ask, startIsthmus, stopCluster, type Cluster, type IsthmusOptions } from './clusters.ts'
 import { loopbackHost, type HostedProcess } from './hosts.ts'
 
@@ -16,8 +14,7 @@ const skip = skipWithoutEtcd
 const slowWrites = process.env['ISTHMUS_DEEP'] === '1' ? 30 : 6
 
 async function start(t: Test, options: Omit<IsthmusOptions, 'hosts' | 'directory'> = {}): Promise<Cluster> {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-states-'))
-  t.teardown(() => rmSync(directory, { recursive: true, force: true }))
+  const directory = temporaryDirectory('states')
   const cluster = await startIsthmus({ hosts: [31, 32, 33].map(last => loopbackHost(last)), directory, ...options })
   t.teardown(() => stopCluster(cluster))
   return cluster

@@ -1,20 +1,18 @@
 // Ten minutes in which every 15 s a server or a member of etcd is killed, frozen or cut off: no acknowledged write is lost, each answer is one that a single
 // server would give, no lock is held twice, and no request through two sidecars fails. ISTHMUS_SEED repeats the faults of a run.
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { skipWithoutEtcd } from '../support/etcd.ts'
 import { fakeClockLibrary } from '../support/fake-clock-library.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { missingForNetwork } from './network.ts'
 import { runTrial, type TrialOptions } from './trial.ts'
 
 const seconds = 600
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-judge-'))
+const directory = temporaryDirectory('judge')
 const judge = join(directory, 'judge')
 t.setTimeout((seconds + 900) * 1000)
-t.teardown(() => rmSync(directory, { recursive: true, force: true }))
 
 async function missing(): Promise<string | undefined> {
   if (skipWithoutEtcd) return skipWithoutEtcd

@@ -2,12 +2,12 @@
  * A cluster of three servers under load, while its processes are killed, frozen and cut off from the network. Run as a program, it is the inner part: in a
  * network of its own, with its options as JSON.
  */
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { withFakeClock } from '../support/fake-clock-library.ts'
 import { seeded } from '../support/seeded.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { allReady, startConsul, startIsthmus, stopCluster, type Cluster } from './clusters.ts'
 import { ClusterClient } from './cluster-client.ts'
 import { inflictAll } from './faults.ts'
@@ -51,14 +51,10 @@ export interface Findings {
 
 /** `onProgress` is told of each fault. */
 export async function runTrial(options: TrialOptions, onProgress: (text: string) => void): Promise<Findings> {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-trial-'))
-  try {
-    const code = await inOwnNetwork(self, [JSON.stringify(options), directory], onProgress)
-    if (code !== 0) throw new Error(`the trial ended with ${code}`)
-    return JSON.parse(readFileSync(join(directory, 'findings.json'), 'utf8')) as Findings
-  } finally {
-    rmSync(directory, { recursive: true, force: true })
-  }
+  const directory = temporaryDirectory('trial')
+  const code = await inOwnNetwork(self, [JSON.stringify(options), directory], onProgress)
+  if (code !== 0) throw new Error(`the trial ended with ${code}`)
+  return JSON.parse(readFileSync(join(directory, 'findings.json'), 'utf8')) as Findings
 }
 
 /** Reads each key at each server. An acknowledged write that was lost is missing here at the latest. */

@@ -2,9 +2,6 @@
  * A complete agent for tests, wired by agent.ts, with a store in a temporary directory and free loopback ports. `close` removes everything. `agentWithHttp`
  * also starts the HTTP server; other servers are started by the tests that need them.
  */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { wireAgent } from '../../src/agent/server-agent.ts'
 import { type AgentConfig, loadConfig } from '../../src/agent/config/load.ts'
 import { httpOptions } from '../../src/agent/http-api.ts'
@@ -14,6 +11,7 @@ import type { Store } from '../../src/agent/store/store.ts'
 import type { Clock } from '../../src/lib/clock.ts'
 import { type Logger, type LogTap, silentLogger } from '../../src/lib/log.ts'
 import type { AclSettings } from '../../src/mesh/acl/settings.ts'
+import { temporaryDirectory } from './temporary-directory.ts'
 
 export interface AgentPartsOptions {
   datacenter?: string
@@ -48,10 +46,7 @@ export interface TestAgent {
 
 export async function agentParts(options: AgentPartsOptions = {}): Promise<TestAgent> {
   const { datacenter = 'dc1', nodeName = 'alpha', sidecarPorts, logger = silentLogger(), clock } = options
-  const dir = options.dir ?? mkdtempSync(join(tmpdir(), 'isthmus-agent-'))
-  const forget = () => {
-    if (options.dir === undefined) rmSync(dir, { recursive: true, force: true })
-  }
+  const dir = options.dir ?? temporaryDirectory('agent')
   const flags = {
     datacenter,
     node_name: nodeName,
@@ -70,22 +65,13 @@ export async function agentParts(options: AgentPartsOptions = {}): Promise<TestA
     ...(options.acl && { acl: inFile({ enabled: true, defaultPolicy: 'deny', ...options.acl }) }),
     ...options.config,
   }
-  try {
-    const config = loadConfig({ flags, dev: options.dev ?? false })
-    const { parts, store, grpcTlsPort, closing } = await wireAgent(config, {
-      logger,
-      ...(clock && { clock }),
-      ...(options.logs && { logs: options.logs }),
-    })
-    const close = async () => {
-      await closing.close()
-      forget()
-    }
-    return { parts, store, dir, config, grpcTlsPort, close }
-  } catch (error) {
-    forget()
-    throw error
-  }
+  const config = loadConfig({ flags, dev: options.dev ?? false })
+  const { parts, store, grpcTlsPort, closing } = await wireAgent(config, {
+    logger,
+    ...(clock && { clock }),
+    ...(options.logs && { logs: options.logs }),
+  })
+  return { parts, store, dir, config, grpcTlsPort, close: () => closing.close() }
 }
 
 /** Settings with the keys of a file. */

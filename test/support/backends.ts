@@ -2,10 +2,9 @@
  * Servers behind a real pair of sidecars: node:http, nginx, and HAProxy, the latter two in front of the same application. Records what the sidecar sends to the
  * server, and what the application receives. Programs that are not installed are left out.
  */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import { createServer as createApp } from 'node:http'
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { which } from '../../bench/machine/programs.ts'
 import { listening } from '../../bench/path/listening.ts'
@@ -19,6 +18,7 @@ import { freePorts } from './free-ports.ts'
 import { Mint, type Minted } from './mint.ts'
 import { start, type Running } from './processes.ts'
 import { eastDomain, endpointAt, sidecarSelf, source, upstreamOf, webId, westDomain, westResources } from './proxy-scene.ts'
+import { temporaryDirectory } from './temporary-directory.ts'
 
 /** Denied by the intentions of all backends; other paths are allowed. */
 export const deniedPath = '/denied'
@@ -184,7 +184,7 @@ export interface Servers extends Pick<Backends, 'missing' | 'takeSeen' | 'close'
 
 /** `raw` has further servers that the test implements itself. */
 export async function startServers(raw: Record<string, (socket: Socket) => void>): Promise<Servers> {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-backends-'))
+  const directory = temporaryDirectory('backends')
   const seen: AppRequest[] = []
   const app = await startApp(seen)
   const programs = { nginx: which('nginx'), haproxy: which('haproxy') }
@@ -205,7 +205,6 @@ export async function startServers(raw: Record<string, (socket: Socket) => void>
       for (const [, tap] of taps) tap.close()
       await Promise.all(running.map(each => each.stop()))
       app.close()
-      rmSync(directory, { recursive: true, force: true })
     },
   }
 }
@@ -256,7 +255,6 @@ export async function startBackends(raw: Record<string, (socket: Socket) => void
       await Promise.all([web, ...inbound].map(each => each.close()))
       await servers.close()
       await Promise.all([east.stop(), west.stop()])
-      mint.remove()
     },
   }
 }

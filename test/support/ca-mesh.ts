@@ -3,15 +3,15 @@
  * it, and its service web calls api.
  */
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { Test } from 'tap'
 import { freePorts } from './free-ports.ts'
 import { call, cliPath, ClusterProcess, start, until, type Running } from './processes.ts'
 import { SteadyTraffic } from './steady-traffic.ts'
+import { temporaryDirectory } from './temporary-directory.ts'
 import { registerWeb } from './two-clusters.ts'
 
 export const patienceMs = 180_000
@@ -25,13 +25,10 @@ export interface Root {
 
 /** `hcl` is added to the configuration of west's server. */
 export async function startCaMesh(t: Test, hcl: (directory: string) => string = () => '') {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-ca-'))
+  const directory = temporaryDirectory('ca')
   const [https, grpc_tls, server, hostPort, gateway, upstream] = (await freePorts(6)) as [number, number, number, number, number, number]
   const started: Running[] = []
-  t.teardown(async () => {
-    await Promise.all(started.map(each => each.stop('SIGKILL')))
-    rmSync(directory, { recursive: true, force: true })
-  })
+  t.teardown(() => Promise.all(started.map(each => each.stop('SIGKILL'))))
   const file = (name: string, text?: string) => (text !== undefined && writeFileSync(join(directory, name), text), join(directory, name))
   const begin = (host: string, words: string) => {
     const env = { HOME: file(host), ...(host === 'server' && { ISTHMUS_HTTP_ADDR: `https://127.0.0.1:${https}` }) }

@@ -1,7 +1,4 @@
 /** A store in a temporary directory with the tables and the writers of the catalog over it; `close` leaves nothing behind. */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { Backup } from '../../src/agent/backup/backup.ts'
 import { Catalog } from '../../src/agent/catalog/catalog.ts'
 import { ConfigEntries } from '../../src/agent/catalog/config-entries.ts'
@@ -15,6 +12,7 @@ import type { Store } from '../../src/agent/store/store.ts'
 import { openSealedStore } from '../../src/agent/store/open-sealed.ts'
 import { systemClock, type Clock } from '../../src/lib/clock.ts'
 import { silentLogger } from '../../src/lib/log.ts'
+import { temporaryDirectory } from './temporary-directory.ts'
 
 export interface CatalogScene {
   store: Store
@@ -32,7 +30,7 @@ export interface CatalogScene {
 
 /** Leases run by `clock`; everything else by the system's. */
 export async function catalogScene(clock: Clock = systemClock): Promise<CatalogScene> {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-catalog-'))
+  const dir = temporaryDirectory('catalog')
   const open = async () => {
     const store = await openSealedStore({ dir, logger: silentLogger(), secretsOf, openEngine: options => openStore({ ...options, clock }) })
     const tables = await Tables.open(store)
@@ -70,7 +68,6 @@ export async function catalogScene(clock: Clock = systemClock): Promise<CatalogS
     },
     async close() {
       await shut()
-      rmSync(dir, { recursive: true, force: true })
     },
   }
   return scene

@@ -1,11 +1,11 @@
 // Runs a real etcd on loopback, with one member or several, in a temporary directory. `ETCD_BIN` names another program than the one in the PATH.
 import { spawn, type ChildProcess } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { rmSync } from 'node:fs'
 import { get } from 'node:http'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { which } from '../../bench/machine/programs.ts'
 import { freePorts } from './free-ports.ts'
+import { temporaryDirectory } from './temporary-directory.ts'
 import { until } from './until.ts'
 
 const program = process.env.ETCD_BIN ?? which('etcd')
@@ -50,7 +50,7 @@ export interface EtcdCluster {
 }
 
 export async function startEtcd({ members: count = 1, tls, flags = {} }: EtcdOptions = {}): Promise<EtcdCluster> {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-etcd-'))
+  const directory = temporaryDirectory('etcd')
   const ports = await freePorts(3 * count)
   const scheme = tls ? 'https' : 'http'
   const peers = Array.from({ length: count }, (_, i) => `m${i}=http://127.0.0.1:${ports[3 * i + 1]}`).join(',')
@@ -105,6 +105,7 @@ export async function startEtcd({ members: count = 1, tls, flags = {} }: EtcdOpt
     members,
     async close() {
       await Promise.all(members.map(member => member.stop()))
+      // Not left until the exit: each member has reserved 128 MB for its log.
       rmSync(directory, { recursive: true, force: true })
     },
   }

@@ -1,11 +1,10 @@
 // A cluster of real processes that guests call: a mesh gateway, and sidecars for api (http), rpc (grpc) and db (tcp). The apps run in the test.
 import { once } from 'node:events'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import { createServer, type IncomingHttpHeaders } from 'node:http'
 import { connect as connectHttp2, createServer as createHttp2Server } from 'node:http2'
 import { request, type Agent } from 'node:https'
 import { createServer as createTcpServer, type AddressInfo, type Socket } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { connect as connectTls, type ConnectionOptions } from 'node:tls'
@@ -14,6 +13,7 @@ import { freePorts } from './free-ports.ts'
 import type { Issued } from './partner-pki.ts'
 import { ClusterProcess, until } from './processes.ts'
 import { startRelay } from './relay.ts'
+import { temporaryDirectory } from './temporary-directory.ts'
 
 export const domain = 'partners.west.example'
 
@@ -56,7 +56,7 @@ export async function startGuestScene(gatewayFlags: string[] = [], config: Recor
     socket.pipe(socket)
   })
   const apps = { api: ['http', api], rpc: ['grpc', createHttp2Server(serve)], db: ['tcp', createTcpServer()] } as const
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-guests-'))
+  const directory = temporaryDirectory('guests')
   const west = await ClusterProcess.start('west', config, ports.agent)
   const [port] = (await freePorts(1)) as [number]
   const startGateway = () => west.proxy('gateway', 'gateway', '--address', `127.0.0.1:${port}`, '--drain-time', '0', ...gatewayFlags)
@@ -140,7 +140,6 @@ export async function startGuestScene(gatewayFlags: string[] = [], config: Recor
     async stop() {
       await west.stop()
       api.closeAllConnections()
-      rmSync(directory, { recursive: true })
     },
   }
 }

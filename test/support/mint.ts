@@ -3,12 +3,12 @@
  * that `remove` deletes.
  */
 import { createPublicKey, generateKeyPairSync, hash, sign, X509Certificate, type KeyObject } from 'node:crypto'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type forge from 'node-forge'
 import { addressBytes } from '../../src/lib/net/address-bytes.ts'
+import { temporaryDirectory } from './temporary-directory.ts'
 
 const asn1 = createRequire(import.meta.url)('node-forge/lib/asn1.js') as typeof forge.asn1
 
@@ -57,7 +57,7 @@ export interface LeafOptions {
 }
 
 export class Mint {
-  readonly dir = mkdtempSync(join(tmpdir(), 'isthmus-mint-'))
+  readonly dir = temporaryDirectory('mint')
   #count = 0
 
   /** A self-signed root, like that of a cluster's CA. */
@@ -127,10 +127,6 @@ export class Mint {
     const paths = this.#paths()
     writeFileSync(paths.certPath, [leaf, ...issuers].map(each => each.certPem).join(''))
     return this.#minted({ certPath: paths.certPath, keyPath: leaf.keyPath })
-  }
-
-  remove(): void {
-    rmSync(this.dir, { recursive: true, force: true })
   }
 
   #paths(): { certPath: string; keyPath: string } {

@@ -2,12 +2,12 @@
 // messages, and each is ended by its own process id.
 import { spawn, type ChildProcess } from 'node:child_process'
 import { readFileSync } from 'node:fs'
-import { mkdtemp, rm, writeFile } from 'node:fs/promises'
+import { writeFile } from 'node:fs/promises'
 import { request, type Agent as HttpAgent } from 'node:http'
-import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { freePorts } from './free-ports.ts'
+import { temporaryDirectory } from './temporary-directory.ts'
 import { until, within } from './until.ts'
 
 export { until, within } from './until.ts'
@@ -143,7 +143,7 @@ export class ClusterProcess {
     morePorts: object = {},
     program = cliPath,
   ): Promise<ClusterProcess> {
-    const directory = await mkdtemp(join(tmpdir(), `isthmus-${datacenter}-`))
+    const directory = temporaryDirectory(datacenter)
     const [http, dns, grpcTls, server, ...sidecars] = (await freePorts(4 + sidecarPorts)) as [number, number, number, number, ...number[]]
     await writeFile(
       join(directory, 'agent.json'),
@@ -245,7 +245,6 @@ export class ClusterProcess {
   async stop(): Promise<void> {
     await Promise.all([...this.proxies.values(), this.agent].map(each => each.stop()))
     await Promise.all([...this.#successors].map(endProcess))
-    await rm(this.directory, { recursive: true, force: true })
   }
 }
 

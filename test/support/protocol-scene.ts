@@ -107,7 +107,6 @@ export async function startProtocolScene(
     await web.close()
     for (const close of closing) close()
     await Promise.all([agent.stop(), world.close()])
-    mint.remove()
   })
   const ask: ProtocolScene['ask'] = (path = '/', headers = {}) =>
     session === undefined ? askHttp(port, path, headers) : askHttp2(session, protocol === 'grpc', path, headers)

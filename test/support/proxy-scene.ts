@@ -237,7 +237,6 @@ export async function startScene(): Promise<Scene> {
     apiApp.close()
     dbApp.close()
     await Promise.all([east.stop(), west.stop()])
-    mint.remove()
   }
   return { mint, eastRoot, westRoot, east, west, api: api!, db: db!, gateway, web, apiApp, dbApp, close }
 }

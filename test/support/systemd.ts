@@ -1,9 +1,9 @@
 // Runs the units of a test under a real systemd: a user session manager as process 1 in its own namespaces, with its own control group. The network is that
 // of the test. Needs root on Linux; elsewhere, it reports why it cannot run.
 import { spawn, type ChildProcess } from 'node:child_process'
-import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { temporaryDirectory } from './temporary-directory.ts'
 import { until, within } from './until.ts'
 
 const managers = ['/usr/lib/systemd/systemd', '/lib/systemd/systemd']
@@ -55,7 +55,7 @@ export class Systemd {
     if (process.getuid?.() !== 0) throw new Error('namespaces of one’s own need root')
     const CGROUPS = ['/sys/fs/cgroup/unified', '/sys/fs/cgroup'].find(each => existsSync(join(each, 'cgroup.procs')))
     if (CGROUPS === undefined) throw new Error('there are no control groups of version 2')
-    this.#directory = mkdtempSync(join(tmpdir(), 'isthmus-systemd-'))
+    this.#directory = temporaryDirectory('systemd')
     const unitPath = join(this.#directory, 'units')
     const GROUP = `isthmus-test-${process.pid}`
     this.#group = join(CGROUPS, GROUP)
@@ -97,6 +97,5 @@ export class Systemd {
       'its control groups are gone',
       () => new Promise<boolean>(resolve => spawn('sh', ['-c', groups]).once('close', () => resolve(!existsSync(this.#group)))),
     )
-    rmSync(this.#directory, { recursive: true, force: true })
   }
 }

@@ -1,11 +1,11 @@
 // One admin partition of a cluster of real processes, as its team uses it: by the API, and with proxies that have no agent on their host.
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { freePorts } from './free-ports.ts'
 import { call, cliPath, start, until, type Answer, type Running } from './processes.ts'
+import { temporaryDirectory } from './temporary-directory.ts'
 
 export interface ApiAddress {
   host?: string
@@ -23,7 +23,7 @@ export class Tenant implements WithApi {
   server: ApiAddress
   readonly proxies = new Map<string, Running>()
   readonly #adminPorts = new Map<string, number>()
-  readonly #directory = mkdtempSync(join(tmpdir(), 'isthmus-tenant-'))
+  readonly #directory = temporaryDirectory('tenant')
   readonly #app = createServer((_, outgoing) => outgoing.end(this.partition))
 
   private constructor(server: ApiAddress, partition: string) {
@@ -78,7 +78,6 @@ export class Tenant implements WithApi {
   async stop(): Promise<void> {
     await Promise.all([...this.proxies.values()].map(each => each.stop('SIGKILL')))
     this.#app.close().closeAllConnections()
-    rmSync(this.#directory, { recursive: true, force: true })
   }
 
   async #proxy(name: string, ...args: string[]): Promise<void> {

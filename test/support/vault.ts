@@ -1,20 +1,20 @@
 /** A real Vault in dev mode on loopback: `VAULT_BIN`, the PATH, or the one that .ci/run installs. */
-import { existsSync, mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Test } from 'tap'
 import { dist, which } from '../../bench/machine/programs.ts'
 import { freePorts } from './free-ports.ts'
 import { call, start, until } from './processes.ts'
+import { temporaryDirectory } from './temporary-directory.ts'
 
 const installed = join(dist, '..', '.build', 'vault', 'bin', 'vault')
 export const vaultBin = process.env['VAULT_BIN'] || which('vault') || (existsSync(installed) ? installed : undefined)
 
 export async function startVault(t: Test) {
   const [port] = (await freePorts(1)) as [number]
-  const HOME = mkdtempSync(join(tmpdir(), 'isthmus-vault-'))
+  const HOME = temporaryDirectory('vault')
   const running = start(vaultBin!, ['server', '-dev', '-dev-root-token-id=root', `-dev-listen-address=127.0.0.1:${port}`], { HOME })
-  t.teardown(() => running.stop('SIGKILL').then(() => rmSync(HOME, { recursive: true, force: true })))
+  t.teardown(() => running.stop('SIGKILL'))
   const key = await until('Vault is unsealed', async () => /Unseal Key: (\S+)/.exec(running.log())?.[1], 120_000)
   const write = async (path: string, body: object = {}) => {
     const { status, text, json } = await call(port, `/v1/${path}`, { method: 'POST', body, headers: { 'x-vault-token': 'root' } })

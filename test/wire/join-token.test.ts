@@ -8,7 +8,6 @@ import { Mint } from '../support/mint.ts'
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 30_000 : 1000
 const secret = '0123456789ab.abcdefghijklmnopqrstuvwxyz012345'
 const mint = new Mint()
-t.teardown(() => mint.remove())
 const root = await mint.root('11111111-2222-3333-4444-555555555555.consul')
 const leaf = await mint.leaf(root, { san: 'URI:spiffe://x.consul/agent/server/dc/dc1' })
 const token: JoinToken = {

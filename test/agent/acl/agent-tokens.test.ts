@@ -1,15 +1,14 @@
 /** Tokens of the agent that are kept for its next start are sealed with the cluster key. */
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { AgentTokens } from '../../../src/agent/acl/agent-tokens.ts'
 import { newClusterKey } from '../../../src/agent/store/cluster-key.ts'
 import { Seal } from '../../../src/agent/store/seal.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 t.test('a token that is kept is read with the cluster key only', t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-agent-tokens-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('agent-tokens')
   const settings = { enabled: true, defaultPolicy: 'deny', enableKeyListPolicy: false, tokens: {}, enableTokenPersistence: true } as const
   const seal = new Seal([newClusterKey()])
   new AgentTokens(settings, dir, seal).set('default', 'a-secret')

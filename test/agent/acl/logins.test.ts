@@ -200,7 +200,6 @@ t.test('keys are taken from where the issuer publishes them', async t => {
 t.test('Kubernetes says whose a service account token is', async t => {
   const { logins } = await start(t)
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const root = await mint.root('kubernetes')
   const leaf = await mint.leaf(root, { san: 'IP:127.0.0.1' })
   // A signature is another one each time.
@@ -306,7 +305,6 @@ t.test('redirects are limited, and never leave https', async t => {
   const { origin, use } = await withProvider(t)
   await t.rejects(use(`${origin}/loop`), /stopped after 10 redirects/)
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const { certPem: cert, keyPem: key } = await mint.leaf(await mint.root('a.consul'), { san: 'IP:127.0.0.1' })
   const port = await listen(
     t,

@@ -1,6 +1,5 @@
 // Tokens from their making to their end, in a whole agent: who is let in, until when, and who is woken by it.
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { existsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import type { AccessControl } from '../../../src/agent/acl/access-control.ts'
@@ -11,6 +10,7 @@ import { managementPolicyId } from '../../../src/mesh/acl/builtin-policies.ts'
 import { AclPolicy, AclRole, AclToken } from '../../../src/mesh/acl/records.ts'
 import { agentParts, type AgentPartsOptions, type TestAgent } from '../../support/agent-parts.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { until } from '../../support/until.ts'
 
 async function start(t: Test, options: AgentPartsOptions = {}): Promise<TestAgent & { acl: AccessControl }> {
@@ -183,8 +183,7 @@ t.test('a request without a token has the agent’s default token, or is anonymo
 })
 
 t.test('the operator’s own management token and kept agent tokens are there after a restart', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-acl-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('acl')
   const options: AgentPartsOptions = { grpc: false, dir, acl: { tokens: { initialManagement: 'root' }, enableTokenPersistence: true } }
   const before = await agentParts(options)
   const acl = before.parts.acl

@@ -1,8 +1,7 @@
 /** Snapshots: a saved state is restored completely, in the same cluster and in another, and a damaged archive changes nothing. */
 import { execFileSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
-import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { cpSync, existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { gunzipSync, gzipSync } from 'node:zlib'
 import * as fc from 'fast-check'
@@ -16,6 +15,7 @@ import { MeshError } from '../../../src/lib/errors.ts'
 import { createLogger } from '../../../src/lib/log.ts'
 import { managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { agentParts, type TestAgent } from '../../support/agent-parts.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually } from '../../support/until.ts'
 
 const pack = ({ meta, state }: { meta: Buffer; state: Buffer }, atMs: number) =>
@@ -151,8 +151,7 @@ t.test('meta.json says version 2, which Consul refuses without harm', async t =>
 })
 
 t.test('an archive is one that tar reads, with the sums that its CLI checks', async t => {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-archive-'))
-  t.teardown(() => rmSync(directory, { recursive: true, force: true }))
+  const directory = temporaryDirectory('archive')
   const archive = await pack({ meta: Buffer.from('{"Version":1}'), state: Buffer.alloc(1000, 'x') }, 0)
   writeFileSync(join(directory, 'a.tgz'), archive)
   execFileSync('tar', ['xzf', 'a.tgz'], { cwd: directory })

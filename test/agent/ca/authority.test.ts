@@ -8,7 +8,8 @@ import { Tables } from '../../../src/agent/catalog/tables.ts'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { encode } from '../../../src/lib/shape.ts'
-import { apiId, certificatesOf, csr, openCa, scratch, textOf, trustDomain, verifies } from './scene.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
+import { apiId, certificatesOf, csr, openCa, textOf, trustDomain, verifies } from './scene.ts'
 
 const hourMs = 3_600_000
 const dayMs = 24 * hourMs
@@ -289,7 +290,7 @@ void t.test("the configuration is shown as Consul shows it, and a wrong one is r
 })
 
 void t.test('a reopened CA is the same CA, and two on one store are one CA', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('ca')
   const logger = silentLogger()
   const open = async () => {
     const store = await openEmbeddedStore({ dir, logger })
@@ -309,7 +310,7 @@ void t.test('a reopened CA is the same CA, and two on one store are one CA', asy
   t.same(ca.roots().value.roots, roots, 'the roots are unchanged')
   const leaf = await ca.issueLeaf('api')
   t.equal(leaf.serialNumber, '05', 'serial numbers go on')
-  t.ok(verifies(scratch(t), roots.find(root => root.active)!.rootCert, leaf.certPem))
+  t.ok(verifies(temporaryDirectory('ca'), roots.find(root => root.active)!.rootCert, leaf.certPem))
 
   const other = await CertificateAuthority.open({ store, tables, datacenter: 'dc1', logger })
   const heard = new Promise<void>(resolve => other.onRootsChanged(resolve))
@@ -317,7 +318,10 @@ void t.test('a reopened CA is the same CA, and two on one store are one CA', asy
   await heard
   t.equal(other.roots().value.activeRootId, ca.roots().value.activeRootId)
   const active = ca.roots().value.roots.find(root => root.active)!
-  t.ok(verifies(scratch(t), active.rootCert, (await other.issueServerCertificate()).certPem), 'the other signs with the new root')
+  t.ok(
+    verifies(temporaryDirectory('ca'), active.rootCert, (await other.issueServerCertificate()).certPem),
+    'the other signs with the new root',
+  )
   ca.close()
   other.close()
   tables.close()

@@ -11,13 +11,14 @@ import { selfIssued } from '../../../src/lib/tls/self-issued.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { until } from '../../support/until.ts'
 import { companyCa, writeIssuer, type CompanyCa } from './company-pki.ts'
-import { certificatesOf, clusterId, scratch, trustDomain, verifies } from './scene.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
+import { certificatesOf, clusterId, trustDomain, verifies } from './scene.ts'
 
 const dayMs = 86_400_000
 const uri = `subjectAltName=URI:spiffe://${trustDomain}`
 
 async function scene(t: Test) {
-  const [dir, clock, logger] = [scratch(t), new FakeClock(Date.now() + 30_000), silentLogger()]
+  const [dir, clock, logger] = [temporaryDirectory('ca'), new FakeClock(Date.now() + 30_000), silentLogger()]
   const store = await openEmbeddedStore({ dir: undefined, logger, clock })
   const tables = await Tables.open(store)
   t.teardown(() => (tables.close(), store.close()))
@@ -195,7 +196,7 @@ void t.test("the company's CA outlives a lost key and a server without its setti
 })
 
 void t.test('the self-issued form of an anchor verifies what the anchor does, and nothing else', t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('ca')
   const corp = companyCa(dir, 'corp')
   const anchor = companyCa(dir, 'anchor', { parent: corp, pathLength: 1 })
   const below = companyCa(dir, 'below', { parent: anchor })

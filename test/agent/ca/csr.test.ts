@@ -10,7 +10,8 @@ import { MeshError } from '../../../src/lib/errors.ts'
 import { createCsr, createKey } from '../../../src/lib/tls/signing-request.ts'
 import { meshGatewayId } from '../../../src/mesh/names/spiffe.ts'
 import { infinityKey } from '../../support/infinity-key.ts'
-import { apiId, csr, openCa, scratch, textOf, trustDomain, verifies } from './scene.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
+import { apiId, csr, openCa, textOf, trustDomain, verifies } from './scene.ts'
 
 const p256 = ['-algorithm', 'EC', '-pkeyopt', 'ec_paramgen_curve:P-256']
 const ec = (curve: string): string[] => ['-algorithm', 'EC', '-pkeyopt', `ec_paramgen_curve:${curve}`]
@@ -84,7 +85,7 @@ void t.test('the URI must be the expected one, in our trust domain and datacente
 })
 
 void t.test('names beside the one URI are refused', t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('ca')
   const refusals: [string, string][] = [
     ['', 'bad-request: CSR SAN contains an invalid number of URIs: 0'],
     [`URI:${apiId},URI:${apiId}`, 'bad-request: CSR SAN contains an invalid number of URIs: 2'],
@@ -102,7 +103,7 @@ void t.test('names beside the one URI are refused', t => {
 })
 
 void t.test('weak or unusual keys and signatures are refused', t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('ca')
   const san = `URI:${apiId}`
   const key = 'bad-request: its key is neither EC (P-256, P-384, P-521) nor RSA (2048 to 4096 bits)'
   t.equal(refusalOf(csr(dir, san, { key: ec('P-224') }).pem), key)
@@ -116,7 +117,7 @@ void t.test('weak or unusual keys and signatures are refused', t => {
 })
 
 void t.test("a request whose key is not the signer's is refused", t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('ca')
   const [mine, theirs] = [csr(dir, `URI:${apiId}`).pem, csr(dir, `URI:${apiId}`).pem].map(derOf) as [Buffer, Buffer]
   // Puts the key of one request into the other: an attempt to certify a foreign key.
   const marker = Buffer.from('03420004', 'hex')
@@ -128,7 +129,7 @@ void t.test("a request whose key is not the signer's is refused", t => {
 })
 
 void t.test('what is not one PEM block of DER is refused', t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('ca')
   const { pem } = csr(dir, `URI:${apiId}`)
   const der = derOf(pem)
   t.equal(refusalOf(pem), 'accepted')
@@ -154,7 +155,7 @@ void t.test('what is not one PEM block of DER is refused', t => {
 })
 
 void t.test('no change of any byte gets through, and none crashes', t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('ca')
   const der = derOf(csr(dir, `URI:${apiId}`).pem)
   const numRuns = process.env.ISTHMUS_DEEP === '1' ? 50_000 : 1500
   fc.assert(

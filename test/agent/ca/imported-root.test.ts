@@ -7,7 +7,8 @@ import { CertificateAuthority } from '../../../src/agent/ca/authority.ts'
 import { Tables } from '../../../src/agent/catalog/tables.ts'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { certificatesOf, openCa, scratch, trustDomain, verifies } from './scene.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
+import { certificatesOf, openCa, trustDomain, verifies } from './scene.ts'
 
 const kinds = {
   'EC P-256': ['-algorithm', 'EC', '-pkeyopt', 'ec_paramgen_curve:P-256'],
@@ -119,7 +120,7 @@ void t.test('a pair that proxies would refuse is refused, with what to do and wi
 })
 
 void t.test('a root that is about to end is refused, and one that has', async t => {
-  const made = own(scratch(t))
+  const made = own(temporaryDirectory('ca'))
   for (const [days, message] of [
     [396, /RootCert expires on .* before the leaf certificates/],
     [401, /RootCert expired on /],
@@ -133,7 +134,7 @@ void t.test('a root that is about to end is refused, and one that has', async t 
 void t.test('a new cluster starts with the root of its configuration file, and takes its id from it', async t => {
   const store = await openEmbeddedStore({ dir: undefined, logger: silentLogger() })
   const tables = await Tables.open(store)
-  const made = own(scratch(t))
+  const made = own(temporaryDirectory('ca'))
   const open = (config: Record<string, unknown>) =>
     CertificateAuthority.open({ store, tables, datacenter: 'dc1', logger: silentLogger(), initialConfig: config })
   const file = { private_key: made.PrivateKey, root_cert: made.RootCert, leaf_cert_ttl: '24h' }

@@ -1,13 +1,12 @@
 /** A cluster whose key is lost goes on once its operator gives up what the key sealed: with a new root, and with new tokens for its peerings. */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { agentParts } from '../../support/agent-parts.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 t.test('a lost cluster key costs the root and the secrets of peerings, and nothing else', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-lost-key-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('lost-key')
   const before = await agentParts({ dir })
   const { ca, kv, peerings, backup } = before.parts
   await kv.put('a', Buffer.from('1'))

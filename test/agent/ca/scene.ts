@@ -1,7 +1,6 @@
 /** A CA on a real store for tests, and the openssl command that verifies its certificates. */
 import { execFileSync, spawnSync } from 'node:child_process'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Test } from 'tap'
 import { CertificateAuthority } from '../../../src/agent/ca/authority.ts'
@@ -11,6 +10,7 @@ import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import type { Store } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 export const clusterId = '11111111-2222-3333-4444-555555555555'
 export const trustDomain = `${clusterId}.consul`
@@ -42,19 +42,13 @@ export async function openCa(
     clusterId: options.clusterId ?? clusterId,
     random: options.random,
   })
-  const dir = scratch(t)
+  const dir = temporaryDirectory('ca')
   t.teardown(async () => {
     ca.close()
     tables.close()
     await store.close()
   })
   return { ca, store, tables, clock, dir }
-}
-
-export function scratch(t: Test): string {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-test-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
-  return dir
 }
 
 /** Splits a PEM chain into certificates. */

@@ -8,10 +8,11 @@ import { FakeClock } from '../../support/fake-clock.ts'
 import { call, until } from '../../support/processes.ts'
 import { severalServers } from '../../support/several-servers.ts'
 import { companyCa, writeIssuer } from './company-pki.ts'
-import { scratch, verifies } from './scene.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
+import { verifies } from './scene.ts'
 
 void t.test('every server signs with the issuer, and a new leader keeps it', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('ca')
   const corp = companyCa(dir, 'corp')
   const [one, two] = ['one', 'two'].map(name => companyCa(dir, name, { parent: corp, pathLength: 0 }))
   const servers = await severalServers({ settings: { connect: { ca_provider: 'files', ca_config: writeIssuer(dir, corp, one!) } } })
@@ -32,7 +33,7 @@ void t.test('every server signs with the issuer, and a new leader keeps it', asy
 })
 
 void t.test('an issuer that has expired meanwhile is renewed before the first signature', async t => {
-  const [dir, clock, logger] = [scratch(t), new FakeClock(Date.now() + 30_000), silentLogger()]
+  const [dir, clock, logger] = [temporaryDirectory('ca'), new FakeClock(Date.now() + 30_000), silentLogger()]
   const corp = companyCa(dir, 'corp')
   const store = await openEmbeddedStore({ dir: undefined, logger })
   const tables = await Tables.open(store)

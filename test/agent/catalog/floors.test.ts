@@ -1,6 +1,5 @@
 /** Indexes over a crash that undoes early writes, and with so many deletions that their floors are merged. */
-import { cpSync, mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { cpSync } from 'node:fs'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
@@ -9,6 +8,7 @@ import { Tables } from '../../../src/agent/catalog/tables.ts'
 import type { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { catalogScene } from '../../support/catalog-scene.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 async function opened(t: Test, dir: string) {
   const store = await openStore({ dir, logger: silentLogger() })
@@ -21,8 +21,7 @@ async function opened(t: Test, dir: string) {
 }
 
 t.test('a crash that undoes an early write leaves the index of its topics above it, and other indexes as they were', async t => {
-  const dirs = [0, 1].map(() => mkdtempSync(join(tmpdir(), 'isthmus-floors-'))) as [string, string]
-  t.teardown(() => dirs.forEach(dir => rmSync(dir, { recursive: true, force: true })))
+  const dirs = [0, 1].map(() => temporaryDirectory('floors')) as [string, string]
   const { tables, catalog } = await opened(t, dirs[0])
   await catalog.register({ node: 'n1', address: '10.0.0.1', service: { service: 'web', port: 1 } })
   const [instance] = tables.instances('web').value as [CheckServiceNode]

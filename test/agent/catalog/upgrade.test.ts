@@ -1,7 +1,6 @@
 /** The first start with data of an earlier release may be killed at any moment: the next one finds every record, with its revisions. */
 import { spawn } from 'node:child_process'
-import { cpSync, mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { cpSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import t from 'tap'
@@ -9,6 +8,7 @@ import { openClusterStore } from '../../../src/agent/catalog/open-cluster-store.
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import type { Op } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 const logger = silentLogger()
 const opener = fileURLToPath(new URL('./opener.js', import.meta.url))
@@ -34,8 +34,7 @@ function open(dir: string, killAfterMs?: number): Promise<{ ms: number; wasKille
 }
 
 t.test('a first start that is killed at any moment loses nothing', async t => {
-  const scratch = mkdtempSync(join(tmpdir(), 'isthmus-upgrade-'))
-  t.teardown(() => rmSync(scratch, { recursive: true, force: true }))
+  const scratch = temporaryDirectory('upgrade')
   const old = await openEmbeddedStore({ dir: join(scratch, 'old'), logger })
   for (let i = 0; i < records; i += 1000) {
     const keys = Array.from({ length: 1000 }, (_, k) => (i + k === 7 ? 'ca-key/x' : `kv/${i + k}`))

@@ -8,7 +8,6 @@ const secret = '2b778dd9-f5f1-6f29-b4b4-9a5fa948757a'
 
 t.test('a host joins a server that has one certificate for agents and another one for HTTPS', async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const [agents, browsers] = [await mint.root('agents'), await mint.root('browsers')]
   const ofServer = await mint.leaf(agents, { san: 'DNS:server.dc1.consul' })
   const ofHttps = await mint.leaf(browsers, { san: 'DNS:localhost' })

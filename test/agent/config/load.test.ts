@@ -1,15 +1,14 @@
 // The agent's configuration: sources and their weight, and every refusal names the key and the next step.
-import { mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import type { AgentSettings } from '../../../src/agent/config/schema.ts'
 import { judgeConsulData } from '../../../src/agent/config/consul-data.ts'
 import { judgeConfig, loadConfig } from '../../../src/agent/config/load.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 t.test('flags win over the environment, that over files, later files over earlier ones', t => {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-config-'))
-  t.teardown(() => rmSync(directory, { recursive: true, force: true }))
+  const directory = temporaryDirectory('config')
   writeFileSync(
     join(directory, 'a.json'),
     JSON.stringify({ datacenter: 'one', node_name: 'n1', log_level: 'debug', ports: { http: 1, dns: 2 }, services: [{ name: 'a' }] }),

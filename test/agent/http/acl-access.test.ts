@@ -1,10 +1,8 @@
 // Ways in which tokens let somebody in, or lock everybody out, that have been seen elsewhere: each tried against a whole agent.
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { createLogger } from '../../../src/lib/log.ts'
 import { agentWithHttp, type AgentPartsOptions, type HttpTestAgent } from '../../support/agent-parts.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 const root = 'root'
 
@@ -96,8 +94,7 @@ t.test('with an open default, access control itself stays closed', async t => {
 })
 
 t.test('a damaged record locks nobody else out, now or after a restart', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-acl-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('acl')
   const first = await agentWithHttp({ grpc: false, dir, acl: { tokens: { initialManagement: root } } })
   const damaged = ['acl/token/x', 'acl/policy/x', 'acl/role/x', 'acl/auth-method/x', 'acl/binding-rule/x']
   const ops = damaged.flatMap(key => [
@@ -119,8 +116,7 @@ t.test('a damaged record locks nobody else out, now or after a restart', async t
 })
 
 t.test('the log says when requests without a token may manage tokens, and when an older way in is left', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-acl-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('acl')
   const lines: string[] = []
   const logger = createLogger({ level: 'info', stream: { write: (line: string) => void lines.push(line) } })
   const before = await agentWithHttp({ grpc: false, dir, logger, acl: { tokens: { initialManagement: 'first-secret' } } })

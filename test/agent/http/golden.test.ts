@@ -2,13 +2,11 @@
  * Recorded requests of a real Consul 1.16.4, replayed in order against a fresh agent. Everything must be equal that is not in the
  * table of differences, in an answer that differs too; and what is in that table must really differ, so that the table cannot go stale.
  */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import t from 'tap'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { agentWithHttp, type HttpTestAgent } from '../../support/agent-parts.ts'
 import { recording, Replay, type ReplayAgent } from '../../support/golden-http.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { areas, differences, orders, replayed, type Step, unordered } from './golden-cases.ts'
 
 t.setTimeout(600_000)
@@ -49,12 +47,9 @@ t.test('the recorded answers, the same agents through all of them', async t => {
   const alpha = await agentWithHttp({ nodeMeta: { rack: 'r1', 'rfc1035-note': 'plain text' }, sidecarPorts: { min: 23_900, max: 23_949 } })
   t.teardown(() => alpha.close())
   const betaOptions = { datacenter: 'dc2', nodeName: 'beta', nodeId: '8763bfe0-31c7-80d5-0fc4-fd9d31364597' }
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-beta-'))
+  const dir = temporaryDirectory('beta')
   let beta = await agentWithHttp({ ...betaOptions, dir })
-  t.teardown(async () => {
-    await beta.close()
-    rmSync(dir, { recursive: true, force: true })
-  })
+  t.teardown(() => beta.close())
   // The odd ones: a development agent with everything of http_config set, and one that is told to leave.
   const eps = await agentWithHttp({
     nodeName: 'eps',

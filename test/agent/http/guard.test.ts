@@ -1,6 +1,6 @@
 /** Requests that the HTTP server must refuse, each named after the attack. */
 import { execFileSync } from 'node:child_process'
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, writeFileSync } from 'node:fs'
 import { createServer, request as httpRequest } from 'node:http'
 import { connect, createServer as createListener, type AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
@@ -14,6 +14,7 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { agentWithHttp } from '../../support/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { until } from '../../support/until.ts'
 
 const agent = await agentWithHttp({
@@ -273,8 +274,7 @@ t.test('a path that is too long for a unix socket is refused', async t => {
 })
 
 t.test('over a unix socket any Host is accepted, and the socket file of a dead process is replaced', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-http-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('http')
   const socketPath = join(dir, 'http.sock')
   const stale = createServer()
   await new Promise<void>(resolve => stale.listen(socketPath, resolve))

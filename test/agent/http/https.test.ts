@@ -1,15 +1,15 @@
 /** The HTTP API over TLS: the same API with the same limits, and a certificate of the cluster where no files are set. */
 import { once } from 'node:events'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import { Agent as HttpsAgent, request, type RequestOptions } from 'node:https'
 import { connect } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { ConnectionOptions, TLSSocket } from 'node:tls'
 import t, { type Test } from 'tap'
 import { startAgent } from '../../../src/agent/agent.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { Mint } from '../../support/mint.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { until, within } from '../../support/until.ts'
 import { isthmus } from '../../cli/harness.ts'
 
@@ -22,8 +22,7 @@ interface Answer {
 }
 
 async function scene(t: Test, more: Record<string, unknown> = {}) {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-https-'))
-  t.teardown(() => rmSync(directory, { recursive: true, force: true }))
+  const directory = temporaryDirectory('https')
   const file = join(directory, 'agent.json')
   const write = (settings: object) =>
     writeFileSync(
@@ -95,7 +94,6 @@ void t.test('connections of one client are counted', async t => {
 void t.test('a reload takes over certificates and the demand for those of clients', async t => {
   const { agent, write, get } = await scene(t)
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const ca = await mint.root('files')
   const { certPath, keyPath, certPem: cert, keyPem: key } = await mint.leaf(ca, { san: 'DNS:localhost,IP:127.0.0.1' })
   const files = { ca_file: ca.certPath, cert_file: certPath, key_file: keyPath }

@@ -1,18 +1,17 @@
 /** What a client may have a whole agent do, and watch it do. */
 import { Resolver } from 'node:dns/promises'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import { get, type IncomingMessage } from 'node:http'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { startAgent } from '../../../src/agent/agent.ts'
 import { createLogger, LogTap } from '../../../src/lib/log.ts'
 import { agentWithHttp } from '../../support/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { until, eventually } from '../../support/until.ts'
 
-const directory = mkdtempSync(join(tmpdir(), 'isthmus-lifecycle-'))
-t.teardown(() => rmSync(directory, { recursive: true, force: true }))
+const directory = temporaryDirectory('lifecycle')
 const file = join(directory, 'agent.json')
 
 function configure(more: object): void {

@@ -1,17 +1,18 @@
 // unix_sockets, from the configuration to the socket file.
-import { mkdtempSync, rmSync, statSync } from 'node:fs'
-import { tmpdir, userInfo } from 'node:os'
+import { statSync } from 'node:fs'
+import { userInfo } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { loadConfig } from '../../../src/agent/config/load.ts'
 import { startHttpServer } from '../../../src/agent/http/server.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { agentWithHttp } from '../../support/agent-parts.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 t.test('the socket gets its mode and owner, or else stays private', async t => {
   const agent = await agentWithHttp({ datacenter: 'dc1' })
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-http-'))
-  t.teardown(() => agent.close().then(() => rmSync(dir, { recursive: true })))
+  const dir = temporaryDirectory('http')
+  t.teardown(() => agent.close())
   const path = join(dir, 'http.sock')
   const me = userInfo()
   const [uid, gid] = me.uid === 0 ? [4711, 4712] : [me.uid, process.getgroups!().at(0)!]

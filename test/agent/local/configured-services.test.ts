@@ -1,17 +1,11 @@
 /** Services and checks from configuration files: what a reload or a restart with other files changes, and which programs run. */
-import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { ConfiguredServices } from '../../../src/agent/local/configured-services.ts'
 import { agentParts, type TestAgent } from '../../support/agent-parts.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually } from '../../support/until.ts'
-
-function directory(t: import('tap').Test): string {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-files-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
-  return dir
-}
 
 const running = ({ parts: { localAgent } }: TestAgent) => ({
   services: [...localAgent.services().keys()],
@@ -19,7 +13,7 @@ const running = ({ parts: { localAgent } }: TestAgent) => ({
 })
 
 t.test('a restart without a service of the files takes it away, and leaves what the API registered', async t => {
-  const dir = directory(t)
+  const dir = temporaryDirectory('files')
   const service = (name: string, more: object = {}) => ({ name, check: { ttl: '10s' }, ...more })
   const first = await agentParts({
     dir,
@@ -34,7 +28,7 @@ t.test('a restart without a service of the files takes it away, and leaves what 
 })
 
 t.test('a reload leaves a check that did not change at its pace and its counts', async t => {
-  const dir = directory(t)
+  const dir = temporaryDirectory('files')
   const fails = join(dir, 'fails')
   const check = {
     args: ['/bin/sh', '-c', `echo run >> ${dir}/runs; test ! -e ${fails} || exit 2`],
@@ -57,7 +51,7 @@ t.test('a reload leaves a check that did not change at its pace and its counts',
 })
 
 t.test('a program runs only for the files that name it, whatever a store or a backup holds', async t => {
-  const dir = directory(t)
+  const dir = temporaryDirectory('files')
   const data = join(dir, 'data')
   const script = { name: 'script', args: ['/bin/sh', '-c', `echo ran >> ${dir}/ran`], interval: '1s' }
   const first = await agentParts({ dir: data, config: { checks: [script], enable_script_checks: true } })

@@ -1,7 +1,4 @@
 /** A node is identified by its id: its services stay with its data under another name, and after a restore on another machine. */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { Writable } from 'node:stream'
 import { buffer } from 'node:stream/consumers'
 import t from 'tap'
@@ -10,16 +7,11 @@ import { pack, unpack } from '../../../src/agent/backup/archive.ts'
 import { Member, putMember } from '../../../src/agent/members/members.ts'
 import { createLogger } from '../../../src/lib/log.ts'
 import { agentParts, type AgentPartsOptions, type TestAgent } from '../../support/agent-parts.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually } from '../../support/until.ts'
 
 /** The data directory determines the id. */
 const start = (options: AgentPartsOptions) => agentParts({ ...options, config: { node_id: undefined, ...options.config } })
-
-function directory(t: import('tap').Test): string {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-node-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
-  return dir
-}
 
 const external = {
   node: 'printer',
@@ -40,7 +32,7 @@ const checksOf = ({ parts: { localAgent } }: TestAgent) =>
   Object.fromEntries([...localAgent.checks()].map(([id, { node, status }]) => [id, `${status} on ${node}`]))
 
 t.test('under another name an agent keeps its id, its services and their checks, and the old name goes', async t => {
-  const dir = directory(t)
+  const dir = temporaryDirectory('node')
   const before = await start({ dir, nodeName: 'old-host' })
   const { localAgent, catalog } = before.parts
   await catalog.register(external)
@@ -59,7 +51,7 @@ t.test('under another name an agent keeps its id, its services and their checks,
 })
 
 t.test('servers of another cluster that were registered here stay when the agent starts again', async t => {
-  const dir = directory(t)
+  const dir = temporaryDirectory('node')
   const before = await start({ dir })
   await before.parts.catalog.register({
     node: 'server-7',
@@ -75,7 +67,7 @@ t.test('servers of another cluster that were registered here stay when the agent
 })
 
 t.test('a default check of a sidecar follows the address of its host', async t => {
-  const dir = directory(t)
+  const dir = temporaryDirectory('node')
   const before = await start({ dir })
   await before.parts.localAgent.registerService({ name: 'web', port: 80, connect: { sidecarService: {} } })
   await before.close()
@@ -96,7 +88,7 @@ t.test('a restored agent runs what the saved one ran, whatever its name, and los
   const archive = await buffer((await backup.save()).archive)
   await lost.close()
   for (const nodeName of ['lost', 'found']) {
-    const dir = directory(t)
+    const dir = temporaryDirectory('node')
     const found = await start({ dir, nodeName })
     await found.parts.localAgent.registerService({ name: 'own' })
     await found.parts.backup.restore([archive])
@@ -122,7 +114,7 @@ t.test('what a backup does not say of a check is replaced by what can be known',
   // In the form of earlier releases.
   const lines = Buffer.concat(state).toString().split('\n')
   const earlier = Buffer.from(lines.filter(line => !line.includes('"key":"local/')).join('\n'))
-  const dir = directory(t)
+  const dir = temporaryDirectory('node')
   const found = await start({ dir, nodeName: 'found' })
   await found.parts.backup.restore(pack({ meta, state: [earlier], stateBytes: earlier.length }, 0))
   const services = ['beats', 'beats-sidecar-proxy', 'consul', 'web']
@@ -136,7 +128,7 @@ t.test('what a backup does not say of a check is replaced by what can be known',
 })
 
 t.test('data of a release that kept no records of a restored agent keep its services too', async t => {
-  const dir = directory(t)
+  const dir = temporaryDirectory('node')
   const before = await start({ dir })
   await before.parts.localAgent.registerService({ name: 'web', port: 1 })
   await before.store.txn({ ops: [{ op: 'delete-prefix', prefix: keys.localAll() }] })
@@ -150,7 +142,7 @@ t.test('data of a release that kept no records of a restored agent keep its serv
 })
 
 t.test('data of an earlier release that know all that ran say nothing at their first start', async t => {
-  const dir = directory(t)
+  const dir = temporaryDirectory('node')
   const before = await start({ dir })
   await before.parts.localAgent.registerService({ name: 'web', port: 1, check: { tcp: '127.0.0.1:1', intervalMs: 60_000 } })
   await before.store.txn({ ops: [keys.localNode(), keys.localConfigured()].map(key => ({ op: 'delete', key })) })
@@ -177,7 +169,7 @@ t.test('a node is removed with all that is on it when its agent is gone, and ext
 })
 
 t.test('a server that hosts have joined does not start under another datacenter', async t => {
-  const dir = directory(t)
+  const dir = temporaryDirectory('node')
   await (await agentParts({ dir, datacenter: 'first' })).close()
   const renamed = await agentParts({ dir, datacenter: 'east' })
   const host = Member.parse({ id: '7e2a1a8e-7f7c-4b6b-8a4e-0c8c4c1f0f01', name: 'app-1', joinedAt: 1, changedAt: 1 })

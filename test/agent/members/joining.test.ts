@@ -18,7 +18,8 @@ import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/join-token.t
 import { JoinRequest, partitionLinkVersion } from '../../../src/wire/node-link.ts'
 import { Mint } from '../../support/mint.ts'
 import { eventually, within } from '../../support/until.ts'
-import { clusterId, scratch, trustDomain } from '../ca/scene.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
+import { clusterId, trustDomain } from '../ca/scene.ts'
 import { joinScene, resolverOf } from './join-scene.ts'
 import { holdTimers } from '../../support/timers.ts'
 
@@ -28,7 +29,7 @@ const refusal = (message: RegExp) => ({ name: 'MeshError', code: 'permission-den
 void t.test('a host joins with a token alone, and its certificate opens the connection', async t => {
   const { tokens, joins, connect, members } = await joinScene(t)
   const { text } = await tokens.create({})
-  const dir = scratch(t)
+  const dir = temporaryDirectory('ca')
   const file = new IdentityFile(pathTo(dir, 'client'))
   const identity = await joins('app-1', { addresses: [], token: text }, { file })
   t.match(new X509Certificate(identity.certPem).subjectAltName, `URI:spiffe://${trustDomain}/agent/client/dc/dc1/id/${identity.nodeId}`)
@@ -55,7 +56,7 @@ void t.test('a frozen server does not keep a host from joining through the next'
 void t.test('an agent that did not hear the answer asks again with its key, at no cost', async t => {
   const { tokens, joins, clock } = await joinScene(t)
   const { text, token } = await tokens.create({})
-  const directory = pathTo(scratch(t), 'client')
+  const directory = pathTo(temporaryDirectory('ca'), 'client')
   const key = await new IdentityFile(directory).key()
   // The answer is lost: nothing but the key is stored.
   const lost = new IdentityFile(undefined)
@@ -128,7 +129,6 @@ void t.test('an agent shows its token only to a server of the cluster', async t 
   const { tokens, joins, address } = await joinScene(t)
   const other = await joinScene(t)
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const fields = decodeJoinToken((await tokens.create({})).text)
   const foreign = encodeJoinToken({ ...fields, roots: [(await mint.root(`${clusterId}.consul`)).certPem] })
   await t.rejects(joins('app-1', { token: foreign }), { code: 'unavailable', isFinal: false, message: /signed by another CA/ })
@@ -176,7 +176,6 @@ void t.test('the key of encrypt admits an agent once the server has proved it', 
 
 void t.test('an ACL token with node:write admits the agent of that node, if the server has a certificate of the operator', async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const ca = await mint.root('operator')
   const server = await mint.leaf(ca, { san: 'DNS:server.dc1.consul' })
   const client = await mint.leaf(ca, { san: 'DNS:client.dc1.consul' })
@@ -288,7 +287,7 @@ void t.test('what went wrong is said once for each server and way', async t => {
 
 void t.test('a damaged identity is named, and its key stays out of the message', async t => {
   const { tokens, joins } = await joinScene(t)
-  const file = new IdentityFile(pathTo(scratch(t), 'client'))
+  const file = new IdentityFile(pathTo(temporaryDirectory('ca'), 'client'))
   const identity = await joins('app-1', { token: (await tokens.create({})).text }, { file })
   const whole = readFileSync(file.path, 'utf8')
   const other = await new IdentityFile(undefined).key()

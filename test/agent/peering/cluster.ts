@@ -2,9 +2,6 @@
  * One side of a peering for tests: store, tables, catalog, peerings and gRPC server of a cluster on loopback, wired as the agent wires
  * them. It can be stopped and started again with the same data and port. `close` removes everything.
  */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { CertificateAuthority } from '../../../src/agent/ca/authority.ts'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { ConfigEntries } from '../../../src/agent/catalog/config-entries.ts'
@@ -17,6 +14,7 @@ import type { Store } from '../../../src/agent/store/store.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { Registry } from '../../../src/lib/metrics.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually as until } from '../../support/until.ts'
 
 export { eventually as until } from '../../support/until.ts'
@@ -42,7 +40,7 @@ export class Cluster {
     this.datacenter = datacenter
     this.#clusterId = clusterId
     this.#options = options
-    this.#dir = mkdtempSync(join(tmpdir(), 'isthmus-peering-'))
+    this.#dir = temporaryDirectory('peering')
   }
 
   static async start(datacenter: string, options: Partial<PeeringsOptions> = {}, clusterId?: string): Promise<Cluster> {
@@ -99,7 +97,6 @@ export class Cluster {
 
   async close(): Promise<void> {
     if (this.grpcServer) await this.stop()
-    rmSync(this.#dir, { recursive: true, force: true })
   }
 
   async export(services: Record<string, string[]>): Promise<void> {

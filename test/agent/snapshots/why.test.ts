@@ -17,7 +17,6 @@ import { entryOf } from '../../support/chain-entries.ts'
 import { east, World } from './world.ts'
 
 const mint = new Mint()
-t.teardown(() => mint.remove())
 const root = await mint.root(east)
 const expired = await mint.leaf(root, { san: `URI:spiffe://${east}`, ca: true, days: -1 })
 

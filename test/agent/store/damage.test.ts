@@ -1,19 +1,6 @@
 /** Whatever happens to the files of the embedded store, before or while it is open, it serves what was written or reports the cause. */
 import { spawnSync } from 'node:child_process'
-import {
-  closeSync,
-  cpSync,
-  mkdtempSync,
-  openSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-  statSync,
-  truncateSync,
-  utimesSync,
-  writeFileSync,
-} from 'node:fs'
-import { tmpdir } from 'node:os'
+import { closeSync, cpSync, openSync, readFileSync, renameSync, rmSync, statSync, truncateSync, utimesSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import t, { type Test } from 'tap'
@@ -23,6 +10,7 @@ import { verifyStoreFile } from '../../../src/agent/store/store-file.ts'
 import type { Op, Store } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { runInSlices } from '../../../src/lib/time/slices.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { until } from '../../support/until.ts'
 
 const logger = silentLogger()
@@ -30,15 +18,9 @@ const isDeep = process.env['ISTHMUS_DEEP'] === '1'
 const put = (store: Store, key: string, text = key) => store.txn({ ops: [{ op: 'put', key, value: Buffer.from(text) }] })
 const keysOf = async (store: Store) => (await store.list('')).entries.map(({ key }) => key)
 
-function scratch(t: Test): string {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-damage-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
-  return dir
-}
-
 /** An open store with the key `rule`. */
 async function scene(t: Test, options: Partial<EmbeddedStoreOptions> = {}) {
-  const dir = join(scratch(t), 'data')
+  const dir = join(temporaryDirectory('damage'), 'data')
   const open = async () => {
     const opened = await openEmbeddedStore({ dir, logger, ...options })
     t.teardown(() => opened.close())
@@ -56,7 +38,7 @@ function alterRule(file: string): void {
 t.test('seeded corruptions are refused with a message, or are harmless', t => {
   const count = isDeep ? 1000 : 60
   const child = fileURLToPath(new URL('./corruptions.js', import.meta.url))
-  const run = spawnSync(process.execPath, [child, scratch(t), '0', String(count)], { encoding: 'utf8' })
+  const run = spawnSync(process.execPath, [child, temporaryDirectory('damage'), '0', String(count)], { encoding: 'utf8' })
   const results = run.stdout.split('\n').flatMap(line => (line ? (JSON.parse(line) as { kind: string; outcome: string }) : []))
   t.strictSame([run.status, run.signal, results.length], [0, null, count], `no signal ends the process ${run.stderr}`)
   const wrong = results.filter(({ outcome }) => outcome !== 'refused' && outcome !== 'harmless')
@@ -185,7 +167,7 @@ for (const [name, [damage, message]] of Object.entries(overwrites)) {
 }
 
 t.test('a store whose lock file is emptied reports it, and can be opened again', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('damage')
   const script = `
     import { truncateSync } from 'node:fs'
     import { openEmbeddedStore } from ${JSON.stringify(new URL('../../../src/agent/store/embedded.js', import.meta.url).href)}
@@ -226,7 +208,7 @@ for (const [name, text] of Object.entries({
   'replaced by another one': `isthmus-key-1:${'A'.repeat(43)}\n`,
 })) {
   t.test(`a cluster key that is ${name} is written again before a secret is acknowledged`, async t => {
-    const dir = scratch(t)
+    const dir = temporaryDirectory('damage')
     const store = await openClusterStore({ dir, logger })
     if (text === undefined) rmSync(join(dir, 'cluster-key'))
     else writeFileSync(join(dir, 'cluster-key'), text)

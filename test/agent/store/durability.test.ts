@@ -3,22 +3,16 @@
  * and SIGKILL at any moment loses no acknowledged write.
  */
 import { spawn, spawnSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import t from 'tap'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 const writer = fileURLToPath(new URL('./writer.js', import.meta.url))
 const delayMs = 300
-
-function scratch(t: { teardown(run: () => void): unknown }): string {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-test-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
-  return dir
-}
 
 /** Why strace cannot be used here; false if it can. It delays every sync before it starts. */
 function straceMissing(): string | false {
@@ -50,7 +44,7 @@ const skip = straceMissing()
 if (skip) t.comment(skip)
 
 void t.test('no write is acknowledged before the sync that follows it', { skip }, async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('durability')
   const trace = join(dir, 'trace')
   const acknowledged = traced(join(dir, 'data'), trace, 1, 3)
   t.equal(acknowledged.length, 3)
@@ -67,7 +61,7 @@ void t.test('no write is acknowledged before the sync that follows it', { skip }
 })
 
 void t.test('64 writers share their syncs', { skip }, async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('durability')
   const trace = join(dir, 'trace')
   const start = performance.now()
   const acknowledged = traced(join(dir, 'data'), trace, 64, 2)
@@ -104,7 +98,7 @@ for (const early of [false, true]) {
   void t.test(`SIGKILL at any moment loses no acknowledged ${early ? 'early ' : ''}write${more}`, async t => {
     const kills = process.env.ISTHMUS_DEEP === '1' ? 40 : early ? 2 : 3
     for (let run = 0; run < kills; run++) {
-      const dir = scratch(t)
+      const dir = temporaryDirectory('durability')
       const lines = (await killed(dir, ...(early ? ['early'] : []))).map(line => line.split(' ') as [string, string])
       const acknowledged = lines.map(line => line[0]).filter(word => word !== 'shown')
       const shown = lines.filter(line => line[0] === 'shown').map(line => Number(line[1]))
@@ -154,7 +148,7 @@ void t.test(
     skip: process.platform === 'linux' ? false : 'the limit on file sizes is made by a Linux shell',
   },
   async t => {
-    const dir = scratch(t)
+    const dir = temporaryDirectory('durability')
     const script = `
     const write = ops => store.txn({ ops }).then(({ revision }) => 'revision ' + revision, error => error.code + ': ' + error.message)
     for (let i = 0; i < 7; i++) console.log(await write([{ op: 'put', key: 'k' + i, value: Buffer.alloc(500_000, i) }]))
@@ -201,7 +195,7 @@ void t.test(
       }
       console.log(await big, [...new Set(reads)].join(), await write('small' + i, 10))
     }`
-    const run = onSmallDisk(script, scratch(t))
+    const run = onSmallDisk(script, temporaryDirectory('durability'))
     t.same(run.stdout.split('\n'), [...Array.from({ length: 10 }, () => 'unavailable 1000,1 ok'), ''])
     t.equal(run.status, 0, run.stderr)
     t.end()
@@ -214,7 +208,7 @@ void t.test(
     skip: process.platform === 'linux' ? false : 'the limit on file sizes is made by a Linux shell',
   },
   async t => {
-    const dir = scratch(t)
+    const dir = temporaryDirectory('durability')
     const script = `
     const watch = after => store.watch('', after, {
       onBatch: ({ revision, events }) => console.log('shown', revision, events.map(each => each.key).join()),
@@ -252,7 +246,7 @@ void t.test(
       ['first', 'k0', 'small'],
     )
     await store.close()
-    const other = scratch(t)
+    const other = temporaryDirectory('durability')
     t.match(onSmallDisk(script, other).stdout, 'list again from 13 13')
     const behind = await openEmbeddedStore({ dir: other, logger: silentLogger() })
     t.ok(behind.revision >= 13, `after a close without a write ${behind.revision} is not before what was shown`)

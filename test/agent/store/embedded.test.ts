@@ -1,7 +1,7 @@
 /** The embedded engine: the tests for every engine, then those of a directory: restarts, locks, limited history, expiry. */
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, readdirSync, rmSync, statSync, utimesSync, writeFileSync, readFileSync } from 'node:fs'
+import { readdirSync, statSync, utimesSync, writeFileSync, readFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
@@ -9,25 +9,19 @@ import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { silentLogger, createLogger } from '../../../src/lib/log.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { collect, storeCompliance } from './compliance.ts'
 
 const logger = silentLogger()
 const value = Buffer.from('v')
 
-function scratch(t: { teardown(run: () => void): unknown }): string {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-test-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
-  return dir
-}
-
 storeCompliance('embedded', async options => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-test-'))
+  const dir = temporaryDirectory('embedded')
   const store = await openEmbeddedStore({ dir, logger, ...options })
   return {
     store,
     async close() {
       await store.close()
-      rmSync(dir, { recursive: true })
     },
   }
 })
@@ -38,7 +32,7 @@ storeCompliance('in memory', async options => {
 })
 
 void t.test('a reopened store has its keys and goes on with its revisions', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   const first = await openEmbeddedStore({ dir, logger })
   for (let i = 0; i < 5; i++) await first.txn({ ops: [{ op: 'put', key: `k${i}`, value }] })
   const before = { revision: first.revision, list: await first.list('') }
@@ -50,7 +44,7 @@ void t.test('a reopened store has its keys and goes on with its revisions', asyn
 })
 
 void t.test('a revision that deleted the last key is remembered, so an index never falls', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   const first = await openEmbeddedStore({ dir, logger })
   await first.txn({ ops: [{ op: 'put', key: 'a', value }] })
   const { revision } = await first.txn({ ops: [{ op: 'delete', key: 'a' }] })
@@ -61,7 +55,7 @@ void t.test('a revision that deleted the last key is remembered, so an index nev
 })
 
 void t.test('a range is compared whole where the history does not reach back', async t => {
-  const store = await openEmbeddedStore({ dir: scratch(t), logger, history: { maxRevisions: 2, maxBytes: 1 << 20 } })
+  const store = await openEmbeddedStore({ dir: temporaryDirectory('embedded'), logger, history: { maxRevisions: 2, maxBytes: 1 << 20 } })
   const start = store.revision
   for (let i = 0; i < 8; i++) await store.txn({ ops: [{ op: 'put', key: `k${i}`, value }] })
   const holds = async (from: string, to: string, notAfter: number) => (await store.txn({ compare: [{ from, to, notAfter }], ops: [] })).ok
@@ -72,7 +66,7 @@ void t.test('a range is compared whole where the history does not reach back', a
 })
 
 void t.test('a watch from before a restart, or from further back than the history, is told to list again', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   const first = await openEmbeddedStore({ dir, logger, history: { maxRevisions: 4, maxBytes: 1 << 20 } })
   const start = first.revision
   for (let i = 0; i < 10; i++) await first.txn({ ops: [{ op: 'put', key: `k${i}`, value }] })
@@ -142,7 +136,7 @@ void t.test('a lease ends at its time, is put off by renewing, and its keys go w
 })
 
 void t.test('a lease that ended while the store was closed takes its keys when it opens; a longer one keeps what was left', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   const before = new FakeClock()
   const first = await openEmbeddedStore({ dir, logger, clock: before })
   const [short, long] = [await first.lease(5000), await first.lease(60_000)]
@@ -172,7 +166,7 @@ void t.test('a lease that ended while the store was closed takes its keys when i
 })
 
 void t.test('a wall clock that was turned back does not lengthen a lease over a restart', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   const before = new FakeClock()
   const first = await openEmbeddedStore({ dir, logger, clock: before })
   const lease = await first.lease(5000)
@@ -202,7 +196,7 @@ void t.test('a renewal that comes with the end of the lease wins or is told no, 
 })
 
 void t.test('one process holds a data directory', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   const store = await openEmbeddedStore({ dir, logger })
   await t.rejects(openEmbeddedStore({ dir, logger }), {
     name: 'MeshError',
@@ -222,7 +216,7 @@ void t.test('one process holds a data directory', async t => {
 })
 
 void t.test('a lock whose holder is dead, reused, cut short or silent in another container is taken over', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   const path = join(dir, 'isthmus.lock')
   const store = await openEmbeddedStore({ dir, logger })
   const mine = JSON.parse(readFileSync(path, 'utf8')) as Record<string, unknown>
@@ -253,7 +247,7 @@ void t.test('a lock whose holder is dead, reused, cut short or silent in another
 })
 
 void t.test('a holder in another container keeps the directory while it lives, and not a moment longer', async t => {
-  const dir = join(scratch(t), 'a-long-name-'.repeat(12))
+  const dir = join(temporaryDirectory('embedded'), 'a-long-name-'.repeat(12))
   const path = join(dir, 'isthmus.lock')
   const script = `
     import { openEmbeddedStore } from ${JSON.stringify(new URL('../../../src/agent/store/embedded.js', import.meta.url).href)}
@@ -293,23 +287,25 @@ void t.test(
   'the data is readable for its owner alone, and a --dev store leaves nothing behind',
   { skip: process.platform === 'win32' },
   async t => {
-    const dir = join(scratch(t), 'data')
+    const dir = join(temporaryDirectory('embedded'), 'data')
     const store = await openEmbeddedStore({ dir, logger })
     t.equal(statSync(dir).mode & 0o777, 0o700)
     t.equal(statSync(join(dir, 'store', 'data.mdb')).mode & 0o777, 0o600)
     await store.close()
-    const dev = (): string[] => readdirSync(tmpdir()).filter(name => name.startsWith('isthmus-dev-'))
-    const before = dev()
+    // Other test files open such stores at the same time.
+    const TMPDIR = temporaryDirectory('embedded')
+    const usual = tmpdir()
+    process.env['TMPDIR'] = TMPDIR
+    t.teardown(() => void (process.env['TMPDIR'] = usual))
     const temporary = await openEmbeddedStore({ dir: undefined, logger })
-    const made = dev().filter(name => !before.includes(name))
-    t.ok(made.length > 0)
+    t.equal(readdirSync(TMPDIR).length, 1)
     await temporary.close()
-    t.notOk(made.every(name => dev().includes(name)))
+    t.same(readdirSync(TMPDIR), [])
   },
 )
 
 void t.test('a closed store refuses, writes that were under way at its close are durable, and closing twice is fine', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   const store = await openEmbeddedStore({ dir, logger })
   const writes = Array.from({ length: 20 }, (_, i) => store.txn({ ops: [{ op: 'put', key: `k${i}`, value }] }))
   await Promise.all([store.close(), ...writes])
@@ -323,7 +319,7 @@ void t.test('a closed store refuses, writes that were under way at its close are
 })
 
 void t.test('a directory that holds something else is refused with the next step', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   writeFileSync(join(dir, 'store'), 'a file')
   await t.rejects(openEmbeddedStore({ dir, logger }), {
     code: 'unavailable',
@@ -333,7 +329,7 @@ void t.test('a directory that holds something else is refused with the next step
 })
 
 void t.test('a store file that is foreign or was cut short is refused in words, in place of a crash', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   const file = join(dir, 'store', 'data.mdb')
   const store = await openEmbeddedStore({ dir, logger })
   for (let i = 0; i < 50; i += 1) await store.txn({ ops: [{ op: 'put', key: `k${i}`, value: Buffer.alloc(100_000, i) }] })
@@ -359,7 +355,7 @@ void t.test('a store file that is foreign or was cut short is refused in words, 
 })
 
 void t.test('a data directory that cannot be made is refused with the next step', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('embedded')
   writeFileSync(join(dir, 'taken'), 'a file')
   await t.rejects(openEmbeddedStore({ dir: join(dir, 'taken'), logger }), {
     code: 'unavailable',
@@ -371,7 +367,7 @@ void t.test(
   'a start right after kill -9 gets the directory',
   { skip: process.platform !== 'linux' && 'needs the life socket' },
   async t => {
-    const dir = scratch(t)
+    const dir = temporaryDirectory('embedded')
     const script = `
     import { openEmbeddedStore } from ${JSON.stringify(new URL('../../../src/agent/store/embedded.js', import.meta.url).href)}
     import { silentLogger } from ${JSON.stringify(new URL('../../../src/lib/log.js', import.meta.url).href)}

@@ -1,12 +1,10 @@
 /** Data of earlier formats are migrated once, whole, and with their revisions; data of a newer format are refused. */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
-import t, { type Test } from 'tap'
+import t from 'tap'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import type { Migration } from '../../../src/agent/store/migration.ts'
 import type { Store } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 const logger = silentLogger()
 const value = (text: string) => Buffer.from(text)
@@ -22,19 +20,13 @@ const third: Migration = {
 }
 const fourth: Migration = { format: 4, about: 'test', entry: ({ key, value }) => ({ key: `${key}/4`, value }) }
 
-function scratch(t: Test): string {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-migration-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
-  return dir
-}
-
 async function contents(store: Store): Promise<[string, string, number, number][]> {
   const { entries } = await store.list('')
   return entries.map(({ key, value, createRevision, modRevision }) => [key, Buffer.from(value).toString(), createRevision, modRevision])
 }
 
 void t.test('each step is taken once, in order, and keeps revisions and leases', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('migration')
   const old = await openEmbeddedStore({ dir, logger })
   const lease = await old.lease(60_000)
   await old.txn({ ops: [{ op: 'put', key: 'a', value: value('first'), lease: lease.id }] })
@@ -71,7 +63,7 @@ function timer(ms: number, run: () => void): { cancel(): void } {
 }
 
 void t.test('data of a newer format are refused by name, and stay as they are', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('migration')
   const newer = await openEmbeddedStore({ dir, logger, migrations: [third, fourth] })
   await newer.txn({ ops: [{ op: 'put', key: 'a', value: value('x') }] })
   await newer.close()
@@ -85,7 +77,7 @@ void t.test('data of a newer format are refused by name, and stay as they are', 
 })
 
 void t.test('a step that fails changes nothing', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('migration')
   const old = await openEmbeddedStore({ dir, logger })
   await old.txn({ ops: ['a', 'b', 'c'].map(key => ({ op: 'put', key, value: value(key) })) })
   const before = await contents(old)

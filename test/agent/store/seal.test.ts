@@ -1,9 +1,8 @@
 /** Secrets are sealed in the store: bound to their record, found in no file but that of the key, and sealed when data of earlier releases open. */
 import { execFileSync } from 'node:child_process'
-import { mkdtempSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readdirSync, readFileSync, renameSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import t, { type Test } from 'tap'
+import t from 'tap'
 import { keys, secretsOf } from '../../../src/agent/catalog/keys.ts'
 import { openClusterStore } from '../../../src/agent/catalog/open-cluster-store.ts'
 import { openStore } from '../../../src/agent/catalog/open-store.ts'
@@ -11,18 +10,13 @@ import { addToKeyFile, keyFileOf, newClusterKey, parseKeys, readKeyFile, writeKe
 import { Seal } from '../../../src/agent/store/seal.ts'
 import type { Entry, Store, WatchBatch } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 const logger = silentLogger()
 
-function scratch(t: Test): string {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-seal-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
-  return dir
-}
-
 /** A data directory as a release without sealed secrets left it. */
-function released(t: Test): string {
-  const dir = scratch(t)
+function released(): string {
+  const dir = temporaryDirectory('seal')
   execFileSync('tar', ['-xzf', 'test/golden/released/1098ea9/west-data.tgz', '-C', dir])
   return join(dir, 'data')
 }
@@ -56,7 +50,7 @@ t.test('a sealed value opens with its key, for its record, unchanged', t => {
 })
 
 t.test('the engine sees no secret, and readers see nothing else', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('seal')
   const store = await open(dir)
   const batches: WatchBatch[] = []
   store.watch('', store.revision, { onBatch: batch => batches.push(batch), onCompacted: () => t.fail('compacted') })
@@ -87,7 +81,7 @@ t.test('the engine sees no secret, and readers see nothing else', async t => {
 })
 
 t.test('data of an earlier release are sealed at the first start, and no page of the file keeps a secret', async t => {
-  const dir = released(t)
+  const dir = released()
   const before = await openStore({ dir, logger })
   await put(before, 'ca-key/deleted', 'was-here-once')
   await before.txn({ ops: [{ op: 'delete', key: 'ca-key/deleted' }] })
@@ -110,7 +104,7 @@ t.test('data of an earlier release are sealed at the first start, and no page of
 })
 
 t.test('without the right key the start names the file and the ways out', async t => {
-  const dir = scratch(t)
+  const dir = temporaryDirectory('seal')
   const store = await open(dir)
   await put(store, 'ca-key/a', 'secret')
   await put(store, 'query/a', '{"name":"a","token":"secret"}')

@@ -8,7 +8,6 @@ import { Mint, type Minted } from '../../support/mint.ts'
 
 void t.test('an expired certificate is reported at the start and at a change', async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const ca = await mint.root('a.consul')
   const expired = await mint.leaf(ca, { san: 'IP:127.0.0.1', days: 0 })
   const valid = await mint.leaf(ca, { san: 'IP:127.0.0.1', days: 3 })

@@ -17,7 +17,6 @@ import { holdTimers } from '../../support/timers.ts'
 
 async function scene(t: Test, { verifyIncoming = false, handshakeTimeoutMs = 5000 } = {}) {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const ca = await mint.root('a.consul')
   const first = await mint.leaf(ca, { san: 'DNS:localhost,IP:127.0.0.1' })
   const [certFile, keyFile] = [join(mint.dir, 'server.pem'), join(mint.dir, 'server-key.pem')]

@@ -13,7 +13,6 @@ export async function seeds(): Promise<Buffer[]> {
   const [trustDomain, addresses] = [`${id}.consul`, ['192.0.2.1:8300', '[2001:db8::1]:8300']]
   const mint = new Mint()
   const roots = [(await mint.root(trustDomain)).certPem]
-  mint.remove()
   const peering = {
     manualServerAddresses: [],
     serverAddresses: addresses,

@@ -1,11 +1,11 @@
 /** Follows docs/move-from-consul.md with its own blocks, to isthmus and back, while the apps call each other. It runs in a network of its own. */
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { inOwnNetwork, Network } from '../../servers/network.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { until, within } from '../../support/until.ts'
 import type { Calls } from './apps.ts'
 import { consulUnit, ConsulDatacenter, envoyFlags, type Machine } from './datacenter.ts'
@@ -33,14 +33,10 @@ export interface Findings {
 
 /** `onProgress` is told of each step. */
 export async function moveThereAndBack(onProgress: (text: string) => void): Promise<Findings> {
-  const directory = mkdtempSync(join(tmpdir(), 'isthmus-move-'))
-  try {
-    const code = await inOwnNetwork(self, [directory], onProgress)
-    if (code !== 0) throw new Error(`the move ended with ${code}`)
-    return JSON.parse(readFileSync(join(directory, 'findings.json'), 'utf8')) as Findings
-  } finally {
-    rmSync(directory, { recursive: true, force: true })
-  }
+  const directory = temporaryDirectory('move')
+  const code = await inOwnNetwork(self, [directory], onProgress)
+  if (code !== 0) throw new Error(`the move ended with ${code}`)
+  return JSON.parse(readFileSync(join(directory, 'findings.json'), 'utf8')) as Findings
 }
 
 function block(beginning: string): string {

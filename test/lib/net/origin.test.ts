@@ -1,10 +1,9 @@
 /** The origin of a connection, as determined by its listener. */
-import { mkdtempSync, rmSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { type Origin, originOf, originText } from '../../../src/lib/net/origin.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 const onTcp = { address: () => ({ address: '::', port: 1, family: 'IPv6' }) }
 
@@ -30,12 +29,11 @@ t.test('a TCP connection without an address has no origin', t => {
 })
 
 t.test('a connection to a unix socket is one because its server listens on a file', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-origin-'))
+  const dir = temporaryDirectory('origin')
   const path = join(dir, 'a.sock')
   const server = createServer()
   t.teardown(() => {
     server.close()
-    rmSync(dir, { recursive: true, force: true })
   })
   await new Promise<void>(resolve => server.listen(path, resolve))
   const accepted = new Promise<Socket>(resolve => server.once('connection', resolve))

@@ -9,7 +9,6 @@ import { contextOptions } from '../../../src/proxy/identity/tls.ts'
 import { Mint } from '../../support/mint.ts'
 
 const mint = new Mint()
-t.teardown(() => mint.remove())
 
 const [aes, cbc, rsa] = ['ECDSA_WITH_AES_128_GCM_SHA256', 'ECDSA_WITH_AES_256_CBC_SHA', 'RSA_WITH_AES_128_GCM_SHA256'].map(
   each => `TLS_ECDHE_${each}`,

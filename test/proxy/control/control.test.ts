@@ -1,7 +1,6 @@
 /** A proxy and its agent: leaves, restarts without an agent, agents that lie or break off, and the admin door. */
-import { chmodSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { chmodSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { request } from 'node:http'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
@@ -25,6 +24,7 @@ import {
   westResources,
 } from '../../support/proxy-scene.ts'
 import { connect as connectTls } from 'node:tls'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { holdTimers } from '../../support/timers.ts'
 import { within } from '../../support/until.ts'
 
@@ -34,7 +34,7 @@ async function start(t: Test) {
   const agent = new AgentStandIn(mint, westRoot)
   const app = await startTcpApp('hello')
   await agent.start()
-  const cacheDir = mkdtempSync(join(tmpdir(), 'isthmus-cache-'))
+  const cacheDir = temporaryDirectory('cache')
   chmodSync(cacheDir, 0o700)
   const proxyId = 'db-sidecar-proxy'
   const self = sidecarSelf('west', 'db', 'tcp', app.port)
@@ -43,8 +43,6 @@ async function start(t: Test) {
   t.teardown(async () => {
     app.close()
     await agent.stop().catch(() => {})
-    rmSync(cacheDir, { recursive: true, force: true })
-    mint.remove()
   })
   const open = async (options: Partial<SidecarOptions> = {}) => {
     const sidecar = await startSidecar({

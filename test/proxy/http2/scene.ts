@@ -101,7 +101,6 @@ export async function startHttp2Scene(
     close: async () => {
       await Promise.all([web.close(), api.close()])
       await Promise.all([east.stop(), west.stop()])
-      mint.remove()
     },
   }
 }

@@ -14,7 +14,6 @@ const uri = `spiffe://${trustDomain}/ns/default/dc/dc1/svc/web`
 
 t.test('the issuers of a leaf are read only when they are needed', async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const [root, otherRoot] = [await mint.root(trustDomain), await mint.root(trustDomain)]
   const upper = await mint.leaf(root, { san: `URI:spiffe://${trustDomain}`, ca: true })
   const lower = await mint.leaf(upper, { san: `URI:spiffe://${trustDomain}`, ca: true })

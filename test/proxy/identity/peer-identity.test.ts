@@ -15,7 +15,6 @@ const chain = (...minted: Minted[]) => readBundle(minted.map(each => each.certPe
 
 t.test('certificate chains', async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const [rootA, rootB] = [await mint.root(tdA), await mint.root(tdB)]
   const roots = new Map([
     [tdA, chain(rootA)],

@@ -1,10 +1,9 @@
 /** A connection that is given up: over TCP the other side learns of it by a reset, over a unix socket by its end. */
-import { mkdtempSync, rmSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { resetSocket } from '../../../src/lib/node-internals/socket-reset.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 /** What a client sees of a connection that the server gives up at once. */
 async function seen(t: Test, at: { path: string } | { port: number; host: string }): Promise<string | undefined> {
@@ -26,7 +25,6 @@ t.test('a TCP connection is reset', async t => {
 })
 
 t.test('a unix socket, which has no reset, ends', async t => {
-  const dir = mkdtempSync(join(tmpdir(), 'isthmus-'))
-  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = temporaryDirectory('socket')
   t.equal(await seen(t, { path: join(dir, 's') }), undefined)
 })

@@ -1,8 +1,7 @@
 /** Keys from real servers and files, on a clock that the test advances. */
 import { execFile, execFileSync } from 'node:child_process'
-import { mkdtempSync, rmSync, symlinkSync, renameSync, writeFileSync } from 'node:fs'
+import { symlinkSync, renameSync, writeFileSync } from 'node:fs'
 import type { ServerResponse } from 'node:http'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { TLSSocket } from 'node:tls'
 import { promisify } from 'node:util'
@@ -15,11 +14,11 @@ import { JwtVerifier } from '../../../src/wire/jwt-verifier.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { keySet, providerWith, signingKey, startKeyServer, type KeyServer, type SigningKey } from '../../support/key-server.ts'
 import { Mint } from '../../support/mint.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually } from '../../support/until.ts'
 
 const [one, two, stranger] = [signingKey('one'), signingKey('two'), signingKey('stranger')]
-const dir = mkdtempSync(join(tmpdir(), 'isthmus-keys-'))
-t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+const dir = temporaryDirectory('keys')
 
 /** Follows one provider. Each step resolves when the attempt that it has caused is over. */
 async function follow(t: Test, keySetSettings: object) {
@@ -159,7 +158,6 @@ t.test('only the first 64 keys are used', async t => {
 
 t.test('an https server is verified by its name and TrustedCA', async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const [root, other] = await Promise.all([mint.root('a'), mint.root('b')])
   const leaf = await mint.leaf(root, { san: 'DNS:localhost' })
   const server = await startKeyServer(t, keySet(one), { cert: leaf.certPem, key: leaf.keyPem })

@@ -142,7 +142,6 @@ async function transfer(seed: number, root: Minted, leaf: Minted): Promise<Tally
 
 t.test('streams cut at random on every layer lose, repeat and cross no byte', { timeout: 1_500_000 }, async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const root = await mint.root('a.consul')
   const leaf = await mint.leaf(root, { san: 'URI:spiffe://a.consul/x' })
   const seeds = process.env['ISTHMUS_SEED'] === undefined ? [Date.now() >>> 0] : [Number(process.env['ISTHMUS_SEED'])]

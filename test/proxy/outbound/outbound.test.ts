@@ -51,7 +51,6 @@ async function start(t: Test, protocol = 'http', logger = silentLogger()) {
   t.teardown(async () => {
     await web.close()
     await agent.stop()
-    mint.remove()
   })
   await web.ready()
   const port = () => web.port('api?peer=west')!

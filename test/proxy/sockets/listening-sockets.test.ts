@@ -1,8 +1,7 @@
 // Listening sockets by name: taken over only where they should be, handed on with their files, and never taken from somebody who answers.
 import { fork } from 'node:child_process'
-import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
+import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { connect, createServer, type AddressInfo, type Server } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import t from 'tap'
@@ -12,6 +11,7 @@ import { Listener } from '../../../src/proxy/sockets/listener.ts'
 import { ListeningSockets } from '../../../src/proxy/sockets/listening-sockets.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { until } from '../../support/processes.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 const answering = (text: string) => () => createServer(socket => void socket.on('error', () => {}).end(text))
 
@@ -83,8 +83,7 @@ if (told !== undefined) {
   })
 
   t.test('a file is replaced when nobody answers on it, and left alone when somebody does', async t => {
-    const dir = mkdtempSync(join(tmpdir(), 'isthmus-'))
-    t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+    const dir = temporaryDirectory('socket')
     const socketPath = join(dir, 'up.sock')
     const listener = (sockets?: ListeningSockets) =>
       new Listener({
@@ -117,16 +116,14 @@ if (told !== undefined) {
   })
 
   t.test('a path that is too long for a socket is refused, and no file appears', async t => {
-    const dir = mkdtempSync(join(tmpdir(), 'isthmus-'))
-    t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+    const dir = temporaryDirectory('socket')
     const path = join(dir, 'é'.repeat(54))
     await t.rejects(new ListeningSockets().listen('unix', { address: '', port: 0, path }, answering('x')), { code: 'ENAMETOOLONG' })
     t.same(readdirSync(dir), [])
   })
 
   t.test('handed to another process, nothing is lost: TCP and unix', async t => {
-    const dir = mkdtempSync(join(tmpdir(), 'isthmus-'))
-    t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+    const dir = temporaryDirectory('socket')
     const unixPath = join(dir, 'up.sock')
     const sockets = new ListeningSockets()
     const tcp = await sockets.listen('tcp', { address: '127.0.0.1', port: 0 }, answering('parent'))

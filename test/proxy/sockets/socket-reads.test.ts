@@ -57,7 +57,6 @@ async function tlsPair(): Promise<{ accepted: Socket; dialled: Socket; close: ()
     accepted.destroy()
     dialled.destroy()
     server.close()
-    mint.remove()
   }
   return { accepted: useSharedBuffer(accepted), dialled: useSharedBuffer(dialled), close }
 }

@@ -1,20 +1,7 @@
 // Access logs and spans with destinations that are rotated, stalled, away or not allowed.
 import { execFileSync } from 'node:child_process'
-import {
-  constants,
-  linkSync,
-  mkdirSync,
-  mkdtempSync,
-  openSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-  symlinkSync,
-  truncateSync,
-  writeFileSync,
-} from 'node:fs'
+import { constants, linkSync, mkdirSync, openSync, readFileSync, renameSync, symlinkSync, truncateSync, writeFileSync } from 'node:fs'
 import { Socket } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { openDestination } from '../../../src/proxy/telemetry/log-destination.ts'
@@ -22,12 +9,12 @@ import { LogWriter } from '../../../src/proxy/telemetry/log-writer.ts'
 import { exporterLimits, SpanExporter } from '../../../src/proxy/telemetry/span-exporter.ts'
 import type { Span } from '../../../src/wire/spans.ts'
 import { startCollector } from '../../support/collector.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually, until } from '../../support/until.ts'
 
-const outside = mkdtempSync(join(tmpdir(), 'isthmus-log-'))
+const outside = temporaryDirectory('log')
 const directory = (process.env['ISTHMUS_ACCESS_LOG_DIRS'] = join(outside, 'logs'))
 mkdirSync(directory)
-t.teardown(() => rmSync(outside, { recursive: true }))
 t.jobs = 8
 
 function newLosses() {

@@ -1,9 +1,8 @@
 // Access logs and traces of calls between two clusters, for each protocol.
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { connect, createServer } from 'node:http2'
 import { createConnection, type AddressInfo } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import t from 'tap'
 import { byteString } from '../../../src/mesh/match/path.ts'
@@ -21,16 +20,16 @@ import {
   startScene,
   upstreamOf,
 } from '../../support/proxy-scene.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually, until } from '../../support/until.ts'
 import { RawClient } from '../http1/harness.ts'
 
-const directory = (process.env['ISTHMUS_ACCESS_LOG_DIRS'] = mkdtempSync(join(tmpdir(), 'isthmus-log-')))
+const directory = (process.env['ISTHMUS_ACCESS_LOG_DIRS'] = temporaryDirectory('log'))
 const path = join(directory, 'access.log')
 const [scene, collector] = await Promise.all([startScene(), startCollector()])
 t.teardown(async () => {
   await scene.close()
   collector.close()
-  rmSync(directory, { recursive: true })
 })
 
 const recording: Partial<Self> = {

@@ -65,7 +65,6 @@ async function start(t: Test, change: Partial<UpstreamResource>, protocol = 'htt
     await web.close()
     await Promise.all(servers.map(each => each.close()))
     await agent.stop()
-    mint.remove()
   })
   /** A server with the right certificate, which speaks HTTP/1.1 and no sessions: every request has a connection. */
   const serve = async (port = 0): Promise<Server> => {

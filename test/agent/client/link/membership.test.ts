@@ -10,7 +10,7 @@ import { MeshError } from '../../../../src/lib/errors.ts'
 import { createLogger, silentLogger } from '../../../../src/lib/log.ts'
 import { decodeJoinToken, encodeJoinToken } from '../../../../src/wire/join-token.ts'
 import { eventually } from '../../../support/until.ts'
-import { scratch } from '../../ca/scene.ts'
+import { temporaryDirectory } from '../../../support/temporary-directory.ts'
 import { joinScene, type JoinScene } from '../../members/join-scene.ts'
 import { holdTimers } from '../../../support/timers.ts'
 
@@ -24,7 +24,7 @@ async function member(t: Test, scene: JoinScene, options: Partial<MembershipOpti
   const membership = await Membership.open({
     applicant: { node: 'app-1', datacenter: undefined, nodeId: '', domain: 'consul' },
     means: { addresses: [address], caFiles: [], token: (await tokens.create({ uses: 2 })).text },
-    directory: pathTo(scratch(t), 'client'),
+    directory: pathTo(temporaryDirectory('ca'), 'client'),
     retryIntervalMs: 30_000,
     maxAttempts: Infinity,
     clock,
@@ -74,7 +74,7 @@ void t.test('a certificate with a long life is renewed within three days, for se
 
 void t.test('an agent that was away for weeks goes on as the same node, without a token', async t => {
   const scene = await joinScene(t)
-  const directory = pathTo(scratch(t), 'client')
+  const directory = pathTo(temporaryDirectory('ca'), 'client')
   const { membership, connection } = await member(t, scene, { directory })
   const { nodeId } = membership.identity
   membership.close()
@@ -104,7 +104,7 @@ void t.test('an agent whose node was removed joins again, if its token still cou
 
 void t.test('an agent that is refused uses a new token at once, and its connection goes on with the new certificate', async t => {
   const scene = await joinScene(t)
-  const directory = pathTo(scratch(t), 'client')
+  const directory = pathTo(temporaryDirectory('ca'), 'client')
   const { membership, connection } = await member(t, scene, { directory, means: await meansOf(scene) })
   const { nodeId } = membership.identity
   membership.close()
@@ -130,7 +130,7 @@ void t.test('an agent that is refused uses a new token at once, and its connecti
 
 void t.test('the addresses of the configuration come first, then those of a new token, then those that the host remembers', async t => {
   const scene = await joinScene(t)
-  const directory = pathTo(scratch(t), 'client')
+  const directory = pathTo(temporaryDirectory('ca'), 'client')
   await member(t, scene, { directory, means: await meansOf(scene) })
   const { text } = await scene.tokens.create({})
   const token = encodeJoinToken({ ...decodeJoinToken(text), addresses: ['127.0.0.1:1'] })
@@ -198,7 +198,7 @@ void t.test('an agent without an identity tries again until a server answers, bu
 
 void t.test('a join token that cannot be read stops an agent only before it has joined', async t => {
   const scene = await joinScene(t)
-  const directory = pathTo(scratch(t), 'client')
+  const directory = pathTo(temporaryDirectory('ca'), 'client')
   const means = { addresses: [scene.address], caFiles: [], token: '' }
   await t.rejects(member(t, scene, { directory, means }), { code: 'invalid', message: 'the join token cannot be used: it is empty' })
   const { membership } = await member(t, scene, { directory })
@@ -206,7 +206,7 @@ void t.test('a join token that cannot be read stops an agent only before it has 
 })
 
 void t.test('a token of another cluster does not move a node', async t => {
-  const directory = pathTo(scratch(t), 'client')
+  const directory = pathTo(temporaryDirectory('ca'), 'client')
   const { membership } = await member(t, await joinScene(t), { directory })
   t.ok(membership.identity)
   const other = await joinScene(t, { clusterId: '99999999-2222-3333-4444-555555555555' })
@@ -215,7 +215,7 @@ void t.test('a token of another cluster does not move a node', async t => {
 
 void t.test('an agent that knows only servers which are gone finds the new ones at the address that it was given', async t => {
   const scene = await joinScene(t)
-  const directory = pathTo(scratch(t), 'client')
+  const directory = pathTo(temporaryDirectory('ca'), 'client')
   const { membership, connection } = await member(t, scene, { directory })
   membership.greeted({ generation: 0, servers: ['127.0.0.1:1', '127.0.0.1:2'] }, scene.address)
   t.strictSame(membership.addresses, [

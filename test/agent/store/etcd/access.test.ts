@@ -34,7 +34,6 @@ async function errorOf(options: Omit<EtcdStoreOptions, 'logger' | 'prefix'> & { 
 
 void t.test('with TLS, etcd and the store prove to each other who they are', { skip }, async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const [root, other] = [await mint.root('etcd'), await mint.root('other')]
   const server = await mint.leaf(root, { san: 'IP:127.0.0.1' })
   const client = await mint.leaf(root, { san: 'DNS:isthmus' })
@@ -132,7 +131,6 @@ void t.test('with users, the store needs one that may write its prefix', { skip 
 
 void t.test('renewed certificates are used without a restart, also those of another authority', { skip }, async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const dir = t.testdir({})
   const [caFile, certFile, keyFile] = ['ca', 'cert', 'key'].map(name => join(dir, name)) as [string, string, string]
   /** One certificate for both sides. */
@@ -161,7 +159,6 @@ void t.test('renewed certificates are used without a restart, also those of anot
 
 void t.test('a server with a named certificate goes on when etcd begins to ask for users', { skip }, async t => {
   const mint = new Mint()
-  t.teardown(() => mint.remove())
   const root = await mint.root('etcd')
   const [server, client] = [await mint.leaf(root, { san: 'IP:127.0.0.1' }), await mint.leaf(root, { san: 'DNS:one', bare: true })]
   const etcd = await startEtcd({ tls: { ca: root.certPath, cert: server.certPath, key: server.keyPath } })

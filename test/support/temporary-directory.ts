@@ -1,0 +1,22 @@
+// Directories that last until this process exits. A teardown must not remove one: a process or a timer that still writes to it would make the removal fail.
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+
+const directories: string[] = []
+
+process.on('exit', () => {
+  for (const directory of directories) {
+    try {
+      rmSync(directory, { recursive: true, force: true })
+    } catch (error) {
+      process.stderr.write(`could not remove ${directory}: ${String(error)}\n`)
+    }
+  }
+})
+
+export function temporaryDirectory(purpose: string): string {
+  const directory = mkdtempSync(join(tmpdir(), `isthmus-${purpose}-`))
+  directories.push(directory)
+  return directory
+}

@@ -18,10 +18,13 @@ async function scene(t: Test) {
   const seen = createServer((request, response) => {
     asked.push(request.url!)
     const { headers, method, url } = request
-    void fetch(`${agent.url}${url}`, { method: method!, headers: new Headers(headers as Record<string, string>) }).then(async answer => {
-      response.writeHead(answer.status, Object.fromEntries(answer.headers))
-      response.end(Buffer.from(await answer.arrayBuffer()))
-    })
+    fetch(`${agent.url}${url}`, { method: method!, headers: new Headers(headers as Record<string, string>) })
+      .then(async answer => {
+        response.writeHead(answer.status, Object.fromEntries(answer.headers))
+        response.end(Buffer.from(await answer.arrayBuffer()))
+      })
+      // The teardown closes the agent while the cache's next blocking query may be on its way.
+      .catch(() => response.destroy())
   })
   const portOf = async (server: typeof seen) => {
     await new Promise<void>(resolve => server.listen(0, '127.0.0.1', resolve))

@@ -19,6 +19,9 @@ const deliveriesInTurn = 64
 /** The proxy needs up to five turns of the event loop to write what it has read (proxy/io/frame-batcher.ts). */
 const turnsToSend = 8
 
+/** Maximum time for which an exiting app's `end()` waits for the remote end to close. A server may keep a half-closed connection open. */
+const lingerMs = 2000
+
 type Done = (error?: Error) => void
 
 let deliveries = 0
@@ -111,6 +114,12 @@ export class MemoryEnd {
     else if (isClosed || (receivedBytes === 0 && socket.readableLength === 0 && !socket.isPaused()))
       setImmediate(() => this.afterPassedOn(done, turns + 1))
     else setTimeout(() => this.afterPassedOn(done), 1)
+  }
+
+  /** Calls `done` when the other end has stopped sending too, or after `lingerMs`. */
+  afterLinger(done: () => void, endMs = performance.now() + lingerMs): void {
+    if (this.isClosed || this.ending !== undefined || performance.now() >= endMs) done()
+    else setTimeout(() => this.afterLinger(done, endMs), 1)
   }
 
   close(isReset: boolean): void {

@@ -64,8 +64,10 @@ const members: ThisType<MemorySocket> & object = {
     this[slot].write(parts, false, completion(this[slot], done))
   },
   _final(done: Done) {
-    this[slot].end()
-    completion(this[slot], done)()
+    const end = this[slot]
+    end.end()
+    // The exit would reset the proxy's connection, and a sidecar then discards the bytes that it has not delivered yet.
+    completion(end, error => (!error && isAppEnding && appEnds.has(end) ? end.afterLinger(done) : done(error)))()
   },
   _destroy(error: Error | null, done: Done) {
     this[slot].close(false)

@@ -30,9 +30,13 @@ export function completeWritesWhenSent(): void {
   isAppEnding = true
 }
 
+function belongsToExitingApp(end: MemoryEnd): boolean {
+  return isAppEnding && appEnds.has(end)
+}
+
 function completion(end: MemoryEnd, done: Done): Done {
   if (end.socket.connecting) return error => (error ? done(error) : afterConnect(end, done))
-  if (!isAppEnding || !appEnds.has(end)) return done
+  if (!belongsToExitingApp(end)) return done
   return error => (error ? done(error) : end.afterPassedOn(done))
 }
 
@@ -67,7 +71,7 @@ const members: ThisType<MemorySocket> & object = {
     const end = this[slot]
     end.end()
     // The exit would reset the proxy's connection, and a sidecar then discards the bytes that it has not delivered yet.
-    completion(end, error => (!error && isAppEnding && appEnds.has(end) ? end.afterLinger(done) : done(error)))()
+    completion(end, error => (!error && belongsToExitingApp(end) ? end.afterLinger(done) : done(error)))()
   },
   _destroy(error: Error | null, done: Done) {
     this[slot].close(false)

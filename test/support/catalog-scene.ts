@@ -1,4 +1,4 @@
-/** A store in a temporary directory with the tables and the writers of the catalog over it; `close` leaves nothing behind. */
+/** A store in a temporary directory with the tables and the writers of the catalog over it. */
 import { Backup } from '../../src/agent/backup/backup.ts'
 import { Catalog } from '../../src/agent/catalog/catalog.ts'
 import { ConfigEntries } from '../../src/agent/catalog/config-entries.ts'

@@ -1,4 +1,4 @@
-// Directories that last until this process exits. A teardown must not remove one: a process or a timer that still writes to it would make the removal fail.
+// Directories that last until this process exits. Remove one earlier only to free disk space, after its writers have ended: otherwise the removal can fail.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

@@ -1,7 +1,7 @@
 // What earlier releases stored and offered still works: each folder of test/golden/released holds one release's data, flags, routes and a
 // program. A new release is one more folder; nothing here names one.
 import { execFile } from 'node:child_process'
-import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, renameSync, symlinkSync, writeFileSync } from 'node:fs'
+import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, renameSync, statSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { Command } from 'commander'
@@ -11,6 +11,7 @@ import { openApi } from '../src/agent/http/openapi.ts'
 import { routes } from '../src/agent/http/routes.ts'
 import { commands } from '../src/cli/commands.ts'
 import type { CliContext } from '../src/cli/context.ts'
+import { type Clock, systemClock } from '../src/lib/clock.ts'
 import { silentLogger } from '../src/lib/log.ts'
 import { against } from './cli/harness.ts'
 import { skipWithoutEtcd, startEtcd } from './support/etcd.ts'
@@ -38,12 +39,18 @@ function named(folder: string, end: string): string[] {
 }
 
 /** An agent with the settings of the recording, on ports of its own. */
-async function agentOf(t: Test, folder: string, cluster: string, dataDir: string, more: Record<string, unknown> = {}): Promise<Agent> {
+async function agentOf(t: Test, folder: string, cluster: string, dataDir: string, more = {}, clock = systemClock): Promise<Agent> {
   const flags = { data_dir: dataDir, ports: { http: 0, dns: -1, grpc: -1, grpc_tls: 0 }, ...more }
   const files = [join(folder, `${cluster}-agent.json`)]
-  const agent = await startAgent({ files, flags, env: {} }, { logger: silentLogger() })
+  const agent = await startAgent({ files, flags, env: {} }, { logger: silentLogger(), clock })
   t.teardown(() => agent.close())
   return agent
+}
+
+/** A clock that starts when the file was last written. */
+function clockOf(path: string): Clock {
+  const ageMs = Date.now() - statSync(path).mtimeMs
+  return { ...systemClock, nowMs: () => Math.round(Date.now() - ageMs) }
 }
 
 /** What the answers of a recording said and the agent does not say any more. */
@@ -116,8 +123,13 @@ for (const { name: release } of releases) {
       await run('tar', ['-xzf', join(hosts, 'data.tgz'), '-C', directory])
       const [port] = (await freePorts(1)) as [number]
       const ports = { http: 0, dns: -1, grpc: -1 }
-      const client = await agentOf(t, hosts, 'client', join(directory, 'client'), { ports, retry_join: [`127.0.0.1:${port}`] })
-      t.same(await forgottenBy(client, readJson(hosts, 'client-api.json')), [], 'the client, before a server runs')
+      const startClient = (clock: Clock) =>
+        agentOf(t, hosts, 'client', join(directory, 'client'), { ports, retry_join: [`127.0.0.1:${port}`] }, clock)
+      // Cached tokens expire after three days without a server, so the client first runs on the day of the recording.
+      const offline = await startClient(clockOf(join(directory, 'client', 'client', 'tokens.json')))
+      t.same(await forgottenBy(offline, readJson(hosts, 'client-api.json')), [], 'the client, before a server runs')
+      await offline.close()
+      const client = await startClient(systemClock)
       const etcd = await startEtcd({ flags: { 'data-dir': join(directory, 'etcd') } })
       t.teardown(() => etcd.close())
       const settings = { ports: { ...ports, grpc_tls: 0, server: port }, store: { etcd: { endpoints: etcd.endpoints } } }

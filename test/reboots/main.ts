@@ -68,10 +68,20 @@ const startServices = () => services.toSorted((a, b) => Number(a.isCached) - Num
 const stop = (names: string[], signal?: NodeJS.Signals) => Promise.all(names.map(name => processes.get(name)!.stop(signal)))
 const names = services.map(each => each.name)
 
+/**
+ * A service without a cache waits 10 s for its agent, and then exits for its supervisor to restart it. On a busy machine the agent can take
+ * longer to start.
+ */
+function hasGivenUp({ name, isCached }: Service): boolean {
+  const running = processes.get(name)!
+  return !isCached && running.child.exitCode !== null && /no agent answers; waiting[^]*Nothing answers at/.test(running.log())
+}
+
 async function look(what: string, expected = services): Promise<void> {
   const answerOf = ({ number }: Service) => call(9300 + number, '/', { timeoutMs: 10_000 }).then(({ text }) => text, String)
   let failing = expected
   for (const endMs = performance.now() + 180_000; failing.length > 0 && performance.now() < endMs; await delay(500)) {
+    expected.filter(hasGivenUp).forEach(startService)
     const answers = await Promise.all(expected.map(answerOf))
     failing = expected.filter(({ name }, i) => answers[i] !== `${name} 200`)
   }

@@ -1,6 +1,6 @@
 // Runs test files, each as a process: two at a time, and more while they leave the processors idle. Prints the failed files, the command to repeat them, and "N passed, N failed", counted from their TAP output.
 // Arguments without a dash are test files. --all adds those of test/slow.txt, and --slow runs only those.
-// Without arguments, or with --bundled, tests load src from a bundle (test-bundle/build.js).
+// Without arguments, or with --all, --slow or --bundled, tests load src from a bundle (test-bundle/build.js).
 // --deep also runs the large tests (ISTHMUS_DEEP=1), with longer timeouts. --timed runs the files that have latency targets one at a time, and enforces them (test/support/speed.ts). --changed runs the tests for
 // files that differ from the last commit. FILE@in-process runs a test of sidecars over the mesh inside an app (test/support/sidecars.ts). tap's own runner is not used, because loading its coverage into each process takes longer than most tests.
 import { execFileSync, spawn } from 'node:child_process'
@@ -152,7 +152,8 @@ function removeTestdirs(members) {
     if (names.some(name => entry.startsWith(name))) rmSync(join(folder, entry), { recursive: true, force: true })
 }
 
-const usesBundle = (args.length === 0 || args.includes('--bundled')) && !process.env.NODE_V8_COVERAGE
+const isWholeRun = args.every(arg => arg === '--all' || arg === '--slow')
+const usesBundle = (isWholeRun || args.includes('--bundled')) && !process.env.NODE_V8_COVERAGE
 const bundled = usesBundle ? await buildTestBundle(chosen.filter(file => !file.endsWith(inProcess))) : new Set()
 const isAlone = file => timed || alone.test(file)
 await runTogether(chosen.filter(file => !isAlone(file)))

@@ -393,6 +393,15 @@ t.test('internal errors are logged with their stack, by logInternalError', t => 
   t.end()
 })
 
+t.test('property tests are seeded', t => {
+  const importsDirectly = (path: string) => /^import .* from 'fast-check'$/m.test(readFileSync(path, 'utf8'))
+  t.same(
+    sources.filter(path => within(path, 'test') && importsDirectly(path)),
+    ['test/support/fast-check.ts'],
+  )
+  t.end()
+})
+
 t.test('tests get their directories from temporaryDirectory', t => {
   const makesOwn = (path: string) => /mkdtemp(?:Sync)?\(join\(tmpdir/.test(readFileSync(path, 'utf8'))
   // The campaign keeps its directory after a violation.

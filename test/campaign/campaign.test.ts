@@ -5,11 +5,11 @@ import { join } from 'node:path'
 import t from 'tap'
 import { inOwnNetwork, missingForNetwork } from '../servers/network.ts'
 import { loudly } from '../support/go-program.ts'
+import { runSeed as seed } from '../support/seeded.ts'
 import type { Options, Result } from './main.ts'
 
 const isDeep = process.env['ISTHMUS_DEEP'] === '1'
 const seconds = isDeep ? 1800 : 0
-const seed = Number(process.env['ISTHMUS_SEED'] ?? (isDeep ? Date.now() % 1_000_000 : 1))
 const missing = missingForNetwork()
 const options = { skip: loudly(missing && `${missing}: the campaign did not run`), timeout: (seconds + 900) * 1000 }
 t.setTimeout(options.timeout)

@@ -1,8 +1,8 @@
 // However the bytes of a connection arrive, they are cut exactly after its header blocks.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { Http2Pieces } from '../../src/in-process/http2-pieces.ts'
 import { flag, frame, headerBytes, writeHeader } from '../../src/proxy/http2/wire/frames.ts'
+import * as fc from '../support/fast-check.ts'
 
 t.test('cuts are at the ends of header blocks, and nowhere else', t => {
   const frames = fc.array(fc.record({ type: fc.nat(10), flags: fc.nat(15), payload: fc.uint8Array({ maxLength: 40 }) }))

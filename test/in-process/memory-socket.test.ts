@@ -5,10 +5,10 @@ import { once } from 'node:events'
 import { createServer as createHttpServer } from 'node:http'
 import { connect, createServer, Socket, type AddressInfo } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { memoryLimits } from '../../src/in-process/memory-connection.ts'
 import { connectFromApp, connectToApp } from '../../src/in-process/memory-socket.ts'
+import * as fc from '../support/fast-check.ts'
 import { eventually } from '../support/until.ts'
 
 type Pair = { client: Socket; server: Socket }

@@ -1,8 +1,8 @@
 // Go's durations, as the API takes and prints them.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { formatDuration, maxTimerMs, parseDuration, readDuration, timerDelay } from '../../src/lib/duration.ts'
 import { ownNow } from '../support/own-time.ts'
+import * as fc from '../support/fast-check.ts'
 
 t.test('durations are read as Go reads them', t => {
   const cases: [string, number][] = [

@@ -1,8 +1,8 @@
 // Schemas to and from Consul's JSON: names, durations, empty values, and all problems at once.
-import * as fc from 'fast-check'
 import * as z from 'zod'
 import t from 'tap'
 import { base64, decode, duration, encode, wireName, type DecodeIssue } from '../../src/lib/shape.ts'
+import * as fc from '../support/fast-check.ts'
 
 const Inner = z.object({ checkId: z.string().default(''), intervalMs: duration('Interval').optional() })
 const Thing = z.object({

@@ -1,5 +1,8 @@
 /** Random numbers from a seed (mulberry32), so that a failure can be repeated. */
 
+/** ISTHMUS_SEED if it is set. Otherwise a deep run takes a new seed, and every other run the same one. */
+export const runSeed = Number(process.env['ISTHMUS_SEED'] ?? (process.env['ISTHMUS_DEEP'] === '1' ? Date.now() % 1_000_000 : 1))
+
 /** Numbers in [0, 1). */
 export function seeded(seed: number): () => number {
   let state = seed >>> 0

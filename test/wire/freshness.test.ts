@@ -1,5 +1,4 @@
 /** The digest fields of isthmus: their encoding, reading messages of Consul without them, and malformed values. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import {
   digestHeartbeat,
@@ -15,6 +14,7 @@ import {
 } from '../../src/wire/freshness.ts'
 import { ReplicationMessage, type ReplicationMessage_Open } from '../../src/wire/gen/peerstream.ts'
 import { heartbeat, peerStreamService } from '../../src/wire/peer-stream.ts'
+import * as fc from '../support/fast-check.ts'
 import { recordedMessages, recordings } from './recordings.ts'
 
 const { requestSerialize, requestDeserialize } = peerStreamService.streamResources

@@ -1,9 +1,9 @@
 /** The text of join tokens: what is written is read again, and anything else is refused with a reason that does not contain it. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { MeshError } from '../../src/lib/errors.ts'
 import { decodeJoinToken, encodeJoinToken, joinTokenLimits, type JoinToken } from '../../src/wire/join-token.ts'
 import { Mint } from '../support/mint.ts'
+import * as fc from '../support/fast-check.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 30_000 : 1000
 const secret = '0123456789ab.abcdefghijklmnopqrstuvwxyz012345'

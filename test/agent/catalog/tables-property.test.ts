@@ -2,12 +2,12 @@
  * Random sequences of writes, restarts and restores: after each, readers see what the store holds, a changed answer has a newer index, and no
  * index decreases; after a restart, and for every other reader of the store, each index is the same. Finds missed wake-ups and lost records.
  */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { Tables, type Reading } from '../../../src/agent/catalog/tables.ts'
 import type { Operation } from '../../../src/agent/kv/transactions.ts'
 import type { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
 import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 500 : 25
 const names = ['a', 'b', 'web', 'web-sidecar-proxy']

@@ -1,6 +1,5 @@
 // Cached replies equal those of a server that has just started, after any change of the catalog, and their order is random.
 import { openResolver } from '../../../src/agent/acl/resolver.ts'
-import * as fc from 'fast-check'
 import { isDeepStrictEqual } from 'node:util'
 import t, { type Test } from 'tap'
 import { AnswerCache } from '../../../src/agent/dns/answer-cache.ts'
@@ -9,6 +8,7 @@ import { Registry } from '../../../src/lib/metrics.ts'
 import { loadConfig } from '../../../src/agent/config/load.ts'
 import { unknownFreshness } from '../../../src/mesh/peering/freshness.ts'
 import { startDnsServer } from '../../../src/agent/dns/server.ts'
+import * as fc from '../../support/fast-check.ts'
 import { askUdp, dig, digQuery, dug } from './client.ts'
 import { fillAlpha, imported, startScene, type DnsScene } from './golden-catalog.ts'
 

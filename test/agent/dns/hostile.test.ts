@@ -1,11 +1,11 @@
 // Clients and catalogs that mean harm: each attack has its name. Nothing may crash, hang, pile up or answer more than it was sent for.
-import * as fc from 'fast-check'
 import { createSocket } from 'node:dgram'
 import { connect } from 'node:net'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import t, { type Test } from 'tap'
 import { tcpLimits } from '../../../src/wire/dns/tcp.ts'
+import * as fc from '../../support/fast-check.ts'
 import { askTcp, askUdp, dig, digQuery, framed } from './client.ts'
 import { fillAlpha, startScene, type DnsScene } from './golden-catalog.ts'
 import { startRecursor } from './recursor.ts'

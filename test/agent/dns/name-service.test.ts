@@ -1,10 +1,10 @@
 // What agents of other hosts may send: anything. They get an answer or a reason, and nothing else.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { NameService } from '../../../src/agent/dns/name-service.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { nameKeyOf, nameKinds, NamesReply, parseNameKey } from '../../../src/wire/dns/remote-names.ts'
+import * as fc from '../../support/fast-check.ts'
 import { startScene } from './golden-catalog.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 20_000 : 500

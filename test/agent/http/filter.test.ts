@@ -1,12 +1,12 @@
 /** `?filter=` against the recorded answers of a real Consul, and against texts made to hurt. */
 import { readFileSync } from 'node:fs'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { compileFilter } from '../../../src/agent/http/filter.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { decode } from '../../../src/lib/shape.ts'
 import { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
 import { ownNow } from '../../support/own-time.ts'
+import * as fc from '../../support/fast-check.ts'
 
 interface Recorded {
   cases: { filter: string; status: number; result: string[] | string }[]

@@ -1,10 +1,10 @@
 /** Requests made to hurt: each gets an error or is cut off, none ends the agent, and nothing is left behind. */
 import { connect } from 'node:net'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { routes } from '../../../src/agent/http/routes.ts'
 import { agentWithHttp } from '../../support/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 const runs = deep ? 50_000 : 2000

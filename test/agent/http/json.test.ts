@@ -1,7 +1,7 @@
 /** The words in which a broken body is refused: Go's, for they are what clients show. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { parseJson } from '../../../src/agent/http/json.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const errorOf = (text: string) => {
   const parsed = parseJson(Buffer.from(text))

@@ -1,10 +1,10 @@
 // What a token sees, over random policies and every route, is what a plain reading of its rules allows, made of what the management token sees.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { routes } from '../../../src/agent/http/routes.ts'
 import { clientOnlyId } from '../../../src/mesh/catalog/client-only.ts'
 import { internalApi } from '../../../src/wire/internal-api.ts'
 import { agentWithHttp } from '../../support/agent-parts.ts'
+import * as fc from '../../support/fast-check.ts'
 import { isAllowed, textOf, type Rule } from '../../support/slow-rules.ts'
 import { root, withTokens } from '../../support/test-tokens.ts'
 import { visibleCases } from './visible-cases.ts'
@@ -100,7 +100,7 @@ t.test('a token sees what its rules allow, and nothing else', async t => {
         if (expected !== got) throw new Error(`${got} instead of ${expected} for ${where}`)
       }
     }),
-    { numRuns: runs, ...(process.env['ISTHMUS_SEED'] && { seed: Number(process.env['ISTHMUS_SEED']) }) },
+    { numRuns: runs },
   )
   t.ok(asked >= runs * visibleCases.length, `${asked} requests`)
 })

@@ -1,11 +1,11 @@
 /** The key-value store: values, compare-and-set, and which blocking queries wake. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { KvTable } from '../../../src/agent/catalog/kv-table.ts'
 import { compareUtf8 } from '../../../src/lib/collections/order.ts'
 import { Topics } from '../../../src/agent/catalog/topics.ts'
 import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
 import { ownNow } from '../../support/own-time.ts'
+import * as fc from '../../support/fast-check.ts'
 
 async function scene(t: import('tap').Test): Promise<CatalogScene> {
   const made = await catalogScene()

@@ -1,5 +1,4 @@
 /** Transactions: all or nothing, each operation sees the effects of those before it, and the result equals that of a simple model. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { Sessions } from '../../../src/agent/kv/sessions.ts'
@@ -8,6 +7,7 @@ import { systemClock } from '../../../src/lib/clock.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { NodeService } from '../../../src/mesh/catalog/service.ts'
 import { catalogScene } from '../../support/catalog-scene.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const scene = await catalogScene()
 t.teardown(() => scene.close())

@@ -1,7 +1,7 @@
 /** Which nodes count as lost, in simulated time. */
 import t from 'tap'
 import { LivenessRules, livenessTimes, type MemberFacts } from '../../../src/agent/members/liveness-rules.ts'
-import { seeded } from '../../support/seeded.ts'
+import { runSeed as seed, seeded } from '../../support/seeded.ts'
 
 const { beatMs } = livenessTimes
 const day = 24 * 3_600_000
@@ -168,8 +168,6 @@ t.test('a lost node is forgotten after the timeout, and not before this server h
     t.equal(late.members.size, 0)
   }
 })
-
-const seed = Number(process.env['ISTHMUS_SEED'] ?? Math.floor(Math.random() * 2 ** 32))
 
 t.test(`whatever happens, only silent nodes are lost, and in time (seed ${seed})`, async t => {
   const random = seeded(seed)

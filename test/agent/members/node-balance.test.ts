@@ -4,9 +4,7 @@ import { Member } from '../../../src/agent/members/members.ts'
 import { NodeBalance } from '../../../src/agent/members/node-balance.ts'
 import { ServerRecord } from '../../../src/agent/servers/server-table.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
-import { seeded } from '../../support/seeded.ts'
-
-const seed = Number(process.env['ISTHMUS_SEED'] ?? Math.floor(Math.random() * 2 ** 32))
+import { runSeed as seed, seeded } from '../../support/seeded.ts'
 
 t.test(`a server without nodes gets its share within minutes, and then all stay (seed ${seed})`, async t => {
   const random = seeded(seed)

@@ -10,7 +10,7 @@ import { parseRules, type PolicyRules } from '../../../src/mesh/acl/rules.ts'
 import type { AclMode } from '../../../src/mesh/acl/settings.ts'
 import type { NodeSet } from '../../../src/wire/node-link.ts'
 import { memberScene, nodeSet, type MemberScene, type Runs } from '../../support/member-scene.ts'
-import { seeded } from '../../support/seeded.ts'
+import { runSeed as seed, seeded } from '../../support/seeded.ts'
 
 async function scene(t: Test, options?: Parameters<typeof memberScene>[0]): Promise<MemberScene> {
   const made = await memberScene(options)
@@ -343,7 +343,6 @@ t.test('a node with hundreds of services and checks is written in parts, and rem
   t.strictSame(shown(made, 'big').slice(1), ['s1 = s1:2 []', 's2 = s2:3 []', 'serfHealth passing []'])
 })
 
-const seed = Number(process.env['ISTHMUS_SEED'] ?? Math.floor(Math.random() * 2 ** 32))
 const rounds = process.env['ISTHMUS_DEEP'] ? 300 : 12
 
 t.test(`whatever is lost, repeated, reordered or restarted, the catalog ends equal to the last set (seed ${seed})`, async t => {

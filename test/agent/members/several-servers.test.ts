@@ -3,7 +3,7 @@ import t from 'tap'
 import type { JoinedNode } from '../../../src/agent/members/joined-node.ts'
 import { nodeSet } from '../../support/member-scene.ts'
 import { memberServers, type MemberServer, type MemberServers } from '../../support/member-servers.ts'
-import { seeded } from '../../support/seeded.ts'
+import { runSeed as seed, seeded } from '../../support/seeded.ts'
 import { eventually } from '../../support/until.ts'
 
 const set = (name: string, sequence: number, service = 'web') => nodeSet(name, [1, sequence], { services: [{ service }] })
@@ -200,7 +200,6 @@ t.test('force-leave works at every server, wherever the node is connected', asyn
 })
 
 t.test('a set that arrives late through a former server never undoes a newer one', async t => {
-  const seed = Number(process.env.ISTHMUS_SEED ?? Math.floor(Math.random() * 2 ** 32))
   const random = seeded(seed)
   for (let round = 0; round < 12; round += 1) {
     const cluster = await memberServers(t, ['a', 'b'])

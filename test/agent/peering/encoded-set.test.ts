@@ -1,9 +1,9 @@
 /** Sets assembled from cached encodings equal a fresh encoding, and encode as few instances as possible. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { encodeSet, type EncodedSet } from '../../../src/agent/peering/encoded-set.ts'
 import { SharedNodeIds } from '../../../src/agent/peering/shared-node-ids.ts'
 import type { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const instance = (node: string, id: string): CheckServiceNode => ({ node: { node, id }, checks: [] }) as unknown as CheckServiceNode
 const encode = ({ node }: CheckServiceNode): Uint8Array => Buffer.from(`<${node.node}>`)

@@ -1,5 +1,4 @@
 /** Ages, digests and repairs between two sessions, without sockets and on a simulated clock. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { importedFreshness, peeringFreshness, setFreshness } from '../../../src/agent/peering/peering-freshness.ts'
 import {
@@ -15,6 +14,7 @@ import type { ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
 import { heartbeat, subscription, typeUrls } from '../../../src/wire/peer-stream.ts'
 import { step } from '../../../src/agent/peering/session.ts'
 import { nextTickMs, type Event } from '../../../src/agent/peering/session-state.ts'
+import * as fc from '../../support/fast-check.ts'
 import { End, exportedOf, Pair, type Exports } from './pair.ts'
 import { replay } from './replay.ts'
 

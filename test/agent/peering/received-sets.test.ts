@@ -1,9 +1,9 @@
 /** Decoding a changed set again gives the same result as decoding it for the first time, and unchanged instances stay the same objects. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { ReceivedSets } from '../../../src/agent/peering/received-sets.ts'
 import { ExportedService } from '../../../src/wire/gen/peerstream.ts'
 import { CheckServiceNode as WireInstance } from '../../../src/wire/gen/service.ts'
+import * as fc from '../../support/fast-check.ts'
 
 function wire(node: string, port = 1, tags: string[] = []): WireInstance {
   return WireInstance.fromPartial({

@@ -2,7 +2,6 @@
  * Resource digests: both ends compute the same digest from the same messages, a lost message shows in its bucket, and only changed buckets
  * are hashed again.
  */
-import * as fc from 'fast-check'
 import t from 'tap'
 import {
   applyList,
@@ -18,6 +17,7 @@ import {
 } from '../../../src/agent/peering/resource-digest.ts'
 import { buckets } from '../../../src/wire/freshness.ts'
 import { typeUrls } from '../../../src/wire/peer-stream.ts'
+import * as fc from '../../support/fast-check.ts'
 
 type Said = { kind: 'service'; id: string; value: string } | { kind: 'list'; names: string[] } | { kind: 'bundle'; value: string }
 

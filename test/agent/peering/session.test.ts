@@ -1,5 +1,4 @@
 /** The session against recorded streams of Consul, and with hand-made messages for cases without a recording. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import type { ExportedResources, ExportedResource } from '../../../src/agent/peering/outbox.ts'
 import { step } from '../../../src/agent/peering/session.ts'
@@ -15,6 +14,7 @@ import {
 import { ExportedService, ExportedServiceList, Operation, ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
 import { acknowledgement, heartbeat, refusal, subscription, terminated, typeUrls, upsert } from '../../../src/wire/peer-stream.ts'
 import { recordedMessages, recordings } from '../../wire/recordings.ts'
+import * as fc from '../../support/fast-check.ts'
 import { replay } from './replay.ts'
 
 /** Sorted, because the order of resources does not matter. */

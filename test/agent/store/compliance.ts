@@ -3,7 +3,6 @@
  * history sizes) are tested separately.
  */
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import * as fc from 'fast-check'
 import t, { type Test } from 'tap'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { compareText } from '../../../src/lib/collections/order.ts'
@@ -16,6 +15,7 @@ import {
   type WatchBatch,
   type WatchEvent,
 } from '../../../src/agent/store/store.ts'
+import * as fc from '../../support/fast-check.ts'
 
 export interface OpenedStore {
   store: Store

@@ -13,7 +13,7 @@ import { keyIdsOf, sealRecord } from '../../../src/agent/store/sealed-records.ts
 import type { SealedStore } from '../../../src/agent/store/sealed-store.ts'
 import { floorPrefix, type Op } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { seeded } from '../../support/seeded.ts'
+import { runSeed as seed, seeded } from '../../support/seeded.ts'
 
 const logger = silentLogger()
 const open = (dir: string) => openClusterStore({ dir, logger })
@@ -91,7 +91,6 @@ const program = fileURLToPath(new URL('key-changer.js', import.meta.url))
 t.setTimeout(300_000)
 
 t.test('whenever the process is killed, every secret opens at the next start, with one key', async t => {
-  const seed = Number(process.env['ISTHMUS_SEED'] ?? Date.now() % 1e9)
   t.comment(`ISTHMUS_SEED=${seed}`)
   const random = seeded(seed)
   const dir = join(t.testdir({}), 'data')

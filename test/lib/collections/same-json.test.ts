@@ -1,8 +1,8 @@
 /** Two values are the same exactly when what JSON keeps of them is. */
-import * as fc from 'fast-check'
 import { isDeepStrictEqual } from 'node:util'
 import t from 'tap'
 import { isSameJson } from '../../../src/lib/collections/same-json.ts'
+import * as fc from '../../support/fast-check.ts'
 
 /** Few names and values, so that many pairs are equal or nearly so. */
 const { value } = fc.letrec(tie => ({

@@ -1,10 +1,10 @@
 // Values that are derived from an earlier version equal those that are computed anew, and reuse what has not changed.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { BlockCache, encodeCached } from '../../../src/lib/collections/block-cache.ts'
 import { commonEnds, nextVersion, spliced } from '../../../src/lib/collections/json-versions.ts'
 import { changedKeys, patched } from '../../../src/lib/collections/map-versions.ts'
 import { isDeepStrictEqual } from 'node:util'
+import * as fc from '../../support/fast-check.ts'
 
 const { members } = fc.letrec(tie => ({
   value: fc.oneof({ maxDepth: 3 }, fc.constantFrom(null, 0, 1, Infinity, '', 'a', true), tie('list'), tie('members')),

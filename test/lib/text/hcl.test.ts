@@ -1,7 +1,7 @@
 // HCL as in Consul's files; anything else is an error with its position.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { hclLimits, parseHcl, type Hcl } from '../../../src/lib/text/hcl.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 100_000 : 3_000
 

@@ -1,7 +1,7 @@
 // Text files of any system are decoded correctly, or refused with their encoding and the position.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { decodeText } from '../../../src/lib/text/text-file.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const text = 'site = "Zürich"\nrack = 1\n'
 const utf16be = (value: string) => Buffer.from(value, 'utf16le').swap16()

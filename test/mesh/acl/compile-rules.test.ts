@@ -1,9 +1,9 @@
 // Decisions, against a reading of the rules that looks at each one, and by example.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { allowsImported, type Access, type AccessLevel, type Resource } from '../../../src/mesh/acl/authorizer.ts'
 import { compileRules } from '../../../src/mesh/acl/compile-rules.ts'
 import { parseRules, type NamedRule, type PolicyRules } from '../../../src/mesh/acl/rules.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 200_000 : 2000
 

@@ -1,10 +1,10 @@
 // The compiled authorizer agrees with a simple reference that scans the rules in order, for random rules and callers.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { compileIntentions, type AuthorizeContext, type Principal } from '../../../src/mesh/authorization/authorize.ts'
 import type { HttpFacts } from '../../../src/mesh/match/http-facts.ts'
 import type { Intentions } from '../../../src/mesh/snapshot/snapshot.ts'
 import { parseSpiffeId, realmOf } from '../../../src/mesh/names/spiffe.ts'
+import * as fc from '../../support/fast-check.ts'
 
 type Source = Intentions['sources'][number]
 type Rule = NonNullable<Source['permissions']>[number]

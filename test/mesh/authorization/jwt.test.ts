@@ -1,8 +1,8 @@
 /** Tokens without their signatures: parsing, their location in a request, and checks of their claims. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { checkJwtProvider } from '../../../src/mesh/config/jwt-provider.ts'
 import { claimsProblem, parseToken, requirementHolds, tokenLimits, tokensOf } from '../../../src/mesh/authorization/jwt.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const part = (value: unknown) => Buffer.from(JSON.stringify(value)).toString('base64url')
 const token = (header: unknown, claims: unknown, signature = 'c2ln') => `${part(header)}.${part(claims)}.${signature}`

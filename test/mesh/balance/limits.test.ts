@@ -1,9 +1,9 @@
 // Circuit limits and the budget of retries: counts that are never exceeded, and given back.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { Circuit } from '../../../src/mesh/balance/circuit.ts'
 import { defaultRetryLimits } from '../../../src/mesh/routing/balance-settings.ts'
 import { RetryBudget } from '../../../src/mesh/balance/retry-budget.ts'
+import * as fc from '../../support/fast-check.ts'
 
 t.test('no count is ever over its limit, whatever begins and ends', t => {
   const limit = fc.integer({ min: 0, max: 4 })

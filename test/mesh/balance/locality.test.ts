@@ -1,11 +1,11 @@
 /** Near before far: who is picked from where, and when a group is left and come back to. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { balancePolicies, defaultBalance, type Balance } from '../../../src/mesh/routing/balance-settings.ts'
 import { tierOf } from '../../../src/mesh/balance/locality.ts'
 import { pickerOf } from '../../../src/mesh/balance/policy.ts'
 import { failoverLimits } from '../../../src/mesh/balance/failover.ts'
 import type { Endpoint } from '../../../src/mesh/snapshot/snapshot.ts'
+import * as fc from '../../support/fast-check.ts'
 import { countsOf, endpoint, seeded } from './endpoints.ts'
 
 const { failBackMs } = failoverLimits

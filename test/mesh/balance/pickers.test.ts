@@ -1,5 +1,4 @@
 // Every policy: healthy endpoints only, shares by weight, nothing that is to be passed over; and what each is there for.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { balancePolicies, defaultBalance, ringLimits, type Balance } from '../../../src/mesh/routing/balance-settings.ts'
 import { hashText, mix } from '../../../src/mesh/balance/hash.ts'
@@ -10,6 +9,7 @@ import { isHashing, pickerOf } from '../../../src/mesh/balance/policy.ts'
 import { Random } from '../../../src/mesh/balance/random.ts'
 import { RingHash } from '../../../src/mesh/balance/ring-hash.ts'
 import type { Endpoint } from '../../../src/mesh/snapshot/snapshot.ts'
+import * as fc from '../../support/fast-check.ts'
 import { countsOf, endpoint, endpoints, seeded } from './endpoints.ts'
 
 const balance = (policy: Balance['policy'], more: Partial<Balance> = {}): Balance => ({ ...defaultBalance, policy, ...more })

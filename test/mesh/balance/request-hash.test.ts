@@ -1,8 +1,8 @@
 // What equal requests share: a header, a cookie, a parameter or the caller's address, in the order of the policies.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { HashPolicy } from '../../../src/mesh/routing/balance-settings.ts'
 import { RequestHash, type Affinity } from '../../../src/mesh/balance/request-hash.ts'
+import * as fc from '../../support/fast-check.ts'
 import { seeded } from './endpoints.ts'
 
 interface Facts {

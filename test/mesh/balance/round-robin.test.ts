@@ -1,9 +1,9 @@
 // Round robin: healthy endpoints only, each in proportion to its weight.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { maxWeight } from '../../../src/mesh/balance/picker.ts'
 import { RoundRobin } from '../../../src/mesh/balance/round-robin.ts'
 import type { Endpoint } from '../../../src/mesh/snapshot/snapshot.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const endpoint = (id: string, weight = 1, healthy = true): Endpoint => ({ id, address: '127.0.0.1', port: 1, weight, healthy })
 const picks = (picker: RoundRobin, count: number) => Array.from({ length: count }, () => picker.pick()?.id).join('')

@@ -1,8 +1,8 @@
 // Reducing two versions of an entry to their changed peers loses no difference, and no item of a peer that stays.
-import * as fc from 'fast-check'
 import { isDeepStrictEqual } from 'node:util'
 import t from 'tap'
 import { withChangedPeers } from '../../../src/mesh/config/changed-peers.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const peers = ['a', 'b', 'c', 'd', undefined]
 const peer = fc.constantFrom(...peers)

@@ -1,7 +1,7 @@
 // The forms of a path: differences between how a rule and an app could read it.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { byteString, judgePath } from '../../../src/mesh/match/path.ts'
+import * as fc from '../../support/fast-check.ts'
 
 t.test('a plain path is one form', t => {
   for (const path of ['/', '/a', '/a/b.c', '/a=b&c', '/~x', '/a/..b', '*']) {

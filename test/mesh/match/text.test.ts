@@ -1,5 +1,4 @@
 /** Rules in text match requests in bytes, whatever their encoding. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { judgePath, byteString } from '../../../src/mesh/match/path.ts'
 import { compileHeader, never } from '../../../src/mesh/match/header-match.ts'
@@ -11,6 +10,7 @@ import { tokensOf } from '../../../src/mesh/authorization/jwt.ts'
 import { Permissions, unmatched } from '../../../src/mesh/authorization/permission.ts'
 import { rewritten } from '../../../src/mesh/routing/routing.ts'
 import { RouteTable } from '../../../src/mesh/routing/route-table.ts'
+import * as fc from '../../support/fast-check.ts'
 
 t.test('UTF-8 is read as it is written, and every other byte has a reading too', t => {
   fc.assert(fc.property(fc.string({ unit: 'binary' }), text => textOf(byteString(text)) === Buffer.from(text).toString()))

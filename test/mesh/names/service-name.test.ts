@@ -1,6 +1,5 @@
 /** The one rule for the case of names, and that every place which looks a service up or judges a call goes by it. */
 import { openResolver } from '../../../src/agent/acl/resolver.ts'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { unreachableBy } from '../../../src/agent/catalog/name-owner.ts'
 import { startDnsServer } from '../../../src/agent/dns/server.ts'
@@ -20,6 +19,7 @@ import { externalSni, internalSni } from '../../../src/mesh/names/sni.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { dig } from '../../agent/dns/client.ts'
 import { east, own, World } from '../../agent/snapshots/world.ts'
+import * as fc from '../../support/fast-check.ts'
 
 let world: World
 t.beforeEach(async () => void (world = await World.open()))

@@ -1,7 +1,7 @@
 // SPIFFE ids: Consul's forms are accepted, all others refused.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { meshGatewayId, nodeId, parseSpiffeId, serverId, serviceId, signingId, trustDomainOf } from '../../../src/mesh/names/spiffe.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const td = 'e34756cd-9482-b0b5-868a-3b6b5ca0c4f4.consul'
 

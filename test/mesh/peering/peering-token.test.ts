@@ -1,9 +1,9 @@
 /** The peering token: reads and writes Consul's tokens unchanged, and refuses invalid ones in Consul's words. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { decodeToken, encodeToken, isCutShort, isHostPort, type PeeringToken } from '../../../src/mesh/peering/peering-token.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const golden = JSON.parse(readFileSync(join('test', 'golden', 'peering', 'tokens.json'), 'utf8')) as {
   token: string

@@ -1,10 +1,10 @@
 // After any sequence of changes, a plan equals one compiled from scratch, and contains no name outside its owner's trust domain.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { compile, resourceKey, type Plan } from '../../../src/mesh/plan/plan.ts'
 import { externalSni, internalSni } from '../../../src/mesh/names/sni.ts'
 import { names, type Resource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const own = 'own.consul'
 const trustDomain = fc.constantFrom(own, 'east.consul', 'west.consul')

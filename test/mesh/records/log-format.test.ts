@@ -1,5 +1,4 @@
 // Formats of access logs: operators, secrets, and that no value can break its line.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { byteString } from '../../../src/mesh/match/path.ts'
@@ -7,6 +6,7 @@ import { formatNotes, parseFormat, type FormatSettings } from '../../../src/mesh
 import { LogLines } from '../../../src/mesh/records/log-lines.ts'
 import type { CallFacts, RequestFacts } from '../../../src/mesh/records/request-facts.ts'
 import { Secrets, withoutQueryValues } from '../../../src/mesh/records/secrets.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const runs = { numRuns: process.env['ISTHMUS_DEEP'] ? 100_000 : 500 }
 const call = {

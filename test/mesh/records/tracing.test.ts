@@ -1,8 +1,8 @@
 // The headers of traces, and the settings for Envoy's tracers.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { parseTraceparent, readB3 } from '../../../src/mesh/records/trace-context.ts'
 import { Tracing, tracingOf } from '../../../src/mesh/config/tracing-settings.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const runs = { numRuns: process.env['ISTHMUS_DEEP'] ? 100_000 : 500 }
 const [traceId, spanId] = ['ab'.repeat(16), 'cd'.repeat(8)]

@@ -1,11 +1,11 @@
 /** Random entries compile to a complete chain that ends, or to an error text. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { DiscoveryChain } from '../../../src/mesh/routing/discovery-chain.ts'
 import { compileChain, chainLimits, type ChainEntries } from '../../../src/mesh/routing/discovery-chain-compiler.ts'
 import type { RouteDestination, ServiceResolver, ServiceRouter, ServiceSplitter } from '../../../src/mesh/config/routing-entry.ts'
 import { chooseSplit, compileRouting, route } from '../../../src/mesh/routing/routing.ts'
 import { ownNow } from '../../support/own-time.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const name = fc.constantFrom('a', 'b', 'c', 'd', 'constructor', '__proto__')
 const subset = fc.constantFrom('', '', 'v1', 'v2')

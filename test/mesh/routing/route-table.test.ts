@@ -1,10 +1,10 @@
 /** The route table gives the same result as checking the routes one by one, for random routes in any order. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { noRoute, RouteTable } from '../../../src/mesh/routing/route-table.ts'
 import type { RouteFacts } from '../../../src/mesh/match/http-facts.ts'
 import type { RouteMatch } from '../../../src/mesh/config/routing-entry.ts'
 import { ownNow } from '../../support/own-time.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const pathOf = fc.stringMatching(/^\/[ab/]{0,6}$/)
 const match: fc.Arbitrary<RouteMatch> = fc

@@ -1,5 +1,4 @@
 // Sharing and unsharing, judged by the authorizer of a sidecar, and the division of a capacity among peers.
-import * as fc from 'fast-check'
 import t from 'tap'
 import { compileIntentions } from '../../../src/mesh/authorization/authorize.ts'
 import { FairShare } from '../../../src/mesh/balance/fair-share.ts'
@@ -9,6 +8,7 @@ import { share, unshare, type ShareEntries } from '../../../src/mesh/sharing/sha
 import { compileSources } from '../../../src/mesh/authorization/intention-sources.ts'
 import { consumersIn } from '../../../src/mesh/routing/exported.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const peers = ['east', 'north']
 const calls = ['api', 'db'].flatMap(service => peers.flatMap(peer => ['web', 'job'].map(name => ({ service, peer, name }))))

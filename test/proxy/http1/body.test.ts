@@ -1,6 +1,6 @@
 // Bodies: every framing, read whole, byte by byte and cut anywhere, gives the same; bad ones are refused.
-import * as fc from 'fast-check'
 import t from 'tap'
+import * as fc from '../../support/fast-check.ts'
 import { bytes, cut, limits, readBody } from './harness.ts'
 
 const every = (text: string): number[] => Array.from({ length: text.length }, (_, i) => i)

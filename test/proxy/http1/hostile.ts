@@ -2,9 +2,9 @@
  * Hostile messages made from good and bad ones, and what becomes of them: in `serveHttp1`, with everything around it in memory, and in node:http.
  */
 import { request as dial } from 'node:http'
-import * as fc from 'fast-check'
 import { RequestAttempts } from '../../../src/mesh/balance/request-attempts.ts'
 import { TimerWheel, serveHttp1, type RequestHandler, type UpstreamStream } from '../../../src/proxy/http1/connection.ts'
+import * as fc from '../../support/fast-check.ts'
 import { bytes, cut, limits } from './harness.ts'
 import { MemoryStream, nodeReads, turn } from './node-reader.ts'
 import { answerAttacks } from './smuggling-answers.ts'

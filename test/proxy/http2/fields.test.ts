@@ -1,5 +1,4 @@
 /** Header lists, whatever a client sends: reading never throws, and what is shown is what arrives at the app, over a real session. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { outgoingResponse, readResponse, RequestFields, trailersOf } from '../../../src/proxy/http2/fields.ts'
 import { bad } from '../../../src/proxy/http1/refusals.ts'
@@ -7,6 +6,7 @@ import { defaultHttp2Limits } from '../../../src/proxy/http2/limits.ts'
 import { HpackDecoder } from '../../../src/proxy/http2/wire/hpack-decoder.ts'
 import { HpackEncoder } from '../../../src/proxy/http2/wire/hpack-encoder.ts'
 import type { Head } from '../../../src/proxy/http2/wire/session.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const numRuns = process.env['ISTHMUS_DEEP'] === '1' ? 5000 : 200
 const pseudo = [':method', 'GET', ':scheme', 'http', ':authority', 'api', ':path', '/x?y']

@@ -2,7 +2,6 @@
 import { spawn } from 'node:child_process'
 import { connect as connectTcp } from 'node:net'
 import { connect as connectTls, type ConnectionOptions, type TLSSocket } from 'node:tls'
-import { boolean, sample, tuple, uint8Array } from 'fast-check'
 import t, { type Test } from 'tap'
 import { freePorts } from '../../support/free-ports.ts'
 import type { Minted } from '../../support/mint.ts'
@@ -26,6 +25,7 @@ import { startGateway } from '../../../src/proxy/mesh-gateway.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { names } from '../../../src/mesh/snapshot/snapshot.ts'
 import { meshGatewayId, serviceId } from '../../../src/mesh/names/spiffe.ts'
+import { boolean, sample, tuple, uint8Array } from '../../support/fast-check.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 

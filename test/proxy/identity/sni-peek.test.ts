@@ -1,9 +1,9 @@
 /** The gateway's reading of a ClientHello: whole, cut anywhere, and hostile. */
 import { connect } from 'node:tls'
 import { createServer, type AddressInfo } from 'node:net'
-import { array, assert, nat, property, tuple, uint8Array } from 'fast-check'
 import t from 'tap'
 import { maxHelloBytes, peekServerName } from '../../../src/proxy/identity/sni-peek.ts'
+import { array, assert, nat, property, tuple, uint8Array } from '../../support/fast-check.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 

@@ -1,8 +1,8 @@
 /** Byte queues compared with a plain Buffer that is concatenated again each time, and their memory use. */
 import assert from 'node:assert/strict'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { ByteQueue } from '../../../src/proxy/io/byte-queue.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 

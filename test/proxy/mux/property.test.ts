@@ -1,12 +1,12 @@
 /** Properties of the framing: what the bytes mean does not depend on how they were cut, and no window is ever passed. */
 import assert from 'node:assert/strict'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { readBuffer } from '../../../src/lib/node-internals/read-buffer.ts'
 import { readUint32 } from '../../../src/proxy/io/uint32.ts'
 import { headerBytes, initialWindow, writeHeader } from '../../../src/proxy/mux/frames.ts'
 import { settle } from '../../support/fake-clock.ts'
 import { cut } from '../http1/harness.ts'
+import * as fc from '../../support/fast-check.ts'
 import { data, decode, encode, hand, listen, ping, syn, window } from './wire.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'

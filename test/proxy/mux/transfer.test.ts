@@ -10,7 +10,7 @@ import { MuxSession } from '../../../src/proxy/mux/session.ts'
 import type { MuxStream } from '../../../src/proxy/mux/stream.ts'
 import { Cutter, expected, isExpected, sizeOf, startRelay, under, type Random } from '../../support/cutter.ts'
 import { Mint, type Minted } from '../../support/mint.ts'
-import { seeded } from '../../support/seeded.ts'
+import { runSeed as seed, seeded } from '../../support/seeded.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 const [streamCount, sessionCount] = deep ? [10_000, 8] : [600, 3]
@@ -144,14 +144,11 @@ t.test('streams cut at random on every layer lose, repeat and cross no byte', { 
   const mint = new Mint()
   const root = await mint.root('a.consul')
   const leaf = await mint.leaf(root, { san: 'URI:spiffe://a.consul/x' })
-  const seeds = process.env['ISTHMUS_SEED'] === undefined ? [Date.now() >>> 0] : [Number(process.env['ISTHMUS_SEED'])]
-  for (const seed of seeds) {
-    t.comment(`ISTHMUS_SEED=${seed}`)
-    const began = performance.now()
-    const { whole, reset, bytes, wrong } = await transfer(seed, root, leaf)
-    t.strictSame(wrong.slice(0, 10), [], `seed ${seed}`)
-    t.equal(whole + reset, streamCount)
-    t.ok(whole > streamCount * 0.85 && reset > 0, `${whole} whole and ${reset} reset`)
-    t.comment(`${whole} whole, ${reset} reset, ${bytes} bytes in ${Math.round(performance.now() - began)} ms`)
-  }
+  t.comment(`ISTHMUS_SEED=${seed}`)
+  const began = performance.now()
+  const { whole, reset, bytes, wrong } = await transfer(seed, root, leaf)
+  t.strictSame(wrong.slice(0, 10), [], `seed ${seed}`)
+  t.equal(whole + reset, streamCount)
+  t.ok(whole > streamCount * 0.85 && reset > 0, `${whole} whole and ${reset} reset`)
+  t.comment(`${whole} whole, ${reset} reset, ${bytes} bytes in ${Math.round(performance.now() - began)} ms`)
 })

@@ -1,8 +1,8 @@
 // Reading DNS queries: which are accepted, refused or ignored. Nothing throws.
 import { encode } from 'dns-packet'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { isPlain, readQuery } from '../../../src/wire/dns/query.ts'
+import * as fc from '../../support/fast-check.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 50_000 : 2_000
 

@@ -1,8 +1,8 @@
 // DNS on a host without a server: the same answers, kept up to date by one call, and an outage of all servers.
-import * as fc from 'fast-check'
 import { isDeepStrictEqual } from 'node:util'
 import t, { type Test } from 'tap'
 import { createLogger } from '../../../../src/lib/log.ts'
+import * as fc from '../../../support/fast-check.ts'
 import { eventually } from '../../../support/until.ts'
 import { ownNow } from '../../../support/own-time.ts'
 import { askUdp, dig, digQuery } from '../../dns/client.ts'

@@ -2,7 +2,6 @@
  * Two servers that write in turns, without waiting until they have seen each other's writes, answer like one store in memory: with the same conditions, floors
  * and revisions.
  */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { openEtcdStore } from '../../../../src/agent/store/etcd/etcd-store.ts'
 import type { FloorRule, Op, Store, Txn } from '../../../../src/agent/store/store.ts'
@@ -10,6 +9,7 @@ import { systemClock } from '../../../../src/lib/clock.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
 import { skipWithoutEtcd, startEtcd } from '../../../support/etcd.ts'
 import { MemoryDisk, MemoryStore } from '../memory-store.ts'
+import * as fc from '../../../support/fast-check.ts'
 
 const logger = silentLogger()
 const keys = ['a', 'a/1', 'a/2', 'b/1', 'b/2', 'c', 'floor/x', 'floor/y']

@@ -1,10 +1,10 @@
 /** The parts of the engine on etcd that need none: revisions, sorted keys, and which transactions may share one. */
-import * as fc from 'fast-check'
 import t from 'tap'
 import { Footprint } from '../../../../src/agent/store/etcd/footprint.ts'
 import { Revisions } from '../../../../src/agent/store/etcd/revisions.ts'
 import { SortedKeys } from '../../../../src/agent/lib/sorted-keys.ts'
 import { compareUtf8 } from '../../../../src/lib/collections/order.ts'
+import * as fc from '../../../support/fast-check.ts'
 
 const numRuns = process.env['ISTHMUS_DEEP'] === '1' ? 5000 : 200
 

@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict'
 import type { Socket } from 'node:net'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { RequestAttempts } from '../../../../src/mesh/balance/request-attempts.ts'
 import { serveHttp2 } from '../../../../src/proxy/http2/connection.ts'
@@ -32,11 +31,9 @@ import {
   type Hand,
   type Recorder,
 } from './hand.ts'
+import * as fc from '../../../support/fast-check.ts'
 
-const { ISTHMUS_DEEP, ISTHMUS_SEED } = process.env
-const deep = ISTHMUS_DEEP === '1'
-// What failed says its seed.
-if (ISTHMUS_SEED !== undefined) fc.configureGlobal({ seed: Number(ISTHMUS_SEED) })
+const deep = process.env['ISTHMUS_DEEP'] === '1'
 const { endStream, endHeaders } = flags
 const whole = endStream | endHeaders
 const ping = frame(frames.ping, 0, 0, Buffer.alloc(8))

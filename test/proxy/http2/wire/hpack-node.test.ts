@@ -8,10 +8,10 @@ import {
   type ServerHttp2Stream,
 } from 'node:http2'
 import { createServer as createRawServer, type AddressInfo, type Socket } from 'node:net'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { HpackDecoder } from '../../../../src/proxy/http2/wire/hpack-decoder.ts'
 import { HpackEncoder } from '../../../../src/proxy/http2/wire/hpack-encoder.ts'
+import * as fc from '../../../support/fast-check.ts'
 import { until } from '../../../support/until.ts'
 import { endHeaders, endStream, frame, frames, RawClient } from '../frames.ts'
 import { hex, huffman, index, literal, sizeUpdate, text, type Literal } from './blocks.ts'

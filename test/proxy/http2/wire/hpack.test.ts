@@ -1,11 +1,11 @@
 /** HPACK: the examples of RFC 7541, each fault by name, what hostile bytes may do, and that what is written is what is read. */
 import { createHash } from 'node:crypto'
-import * as fc from 'fast-check'
 import t from 'tap'
 import { HpackDecoder } from '../../../../src/proxy/http2/wire/hpack-decoder.ts'
 import { HpackEncoder } from '../../../../src/proxy/http2/wire/hpack-encoder.ts'
 import { huffmanCodes } from '../../../../src/proxy/http2/wire/huffman.ts'
 import { staticFields } from '../../../../src/proxy/http2/wire/static-table.ts'
+import * as fc from '../../../support/fast-check.ts'
 import { hex, huffman, index, integer, literal, ofBits, sizeUpdate, text, type Literal } from './blocks.ts'
 
 const codes = huffmanCodes()

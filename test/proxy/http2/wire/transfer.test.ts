@@ -20,7 +20,7 @@ import { errorCode, setting } from '../../../../src/proxy/http2/wire/frames.ts'
 import { Http2Session, type Head, type SessionOwner } from '../../../../src/proxy/http2/wire/session.ts'
 import type { EndedBy, Http2Stream, StreamOwner } from '../../../../src/proxy/http2/wire/stream.ts'
 import { Cutter, expected, isExpected, sizeOf, startRelay, under, type Random } from '../../../support/cutter.ts'
-import { seeded } from '../../../support/seeded.ts'
+import { runSeed as seed, seeded } from '../../../support/seeded.ts'
 import { eventually } from '../../../support/until.ts'
 import { inside } from './hand.ts'
 
@@ -637,7 +637,6 @@ for (const [what, client, server] of [
   ['node:http2 to ours', nodes, ours],
 ] as const)
   t.test(`${what}: streams cut at random on every layer lose, repeat and cross nothing`, { timeout: 1_500_000 }, async t => {
-    const seed = process.env['ISTHMUS_SEED'] === undefined ? Date.now() >>> 0 : Number(process.env['ISTHMUS_SEED'])
     t.comment(`ISTHMUS_SEED=${seed}`)
     const began = performance.now()
     const { wrong, whole, reset, torn, bytes } = await transfer(seed, client, server)

@@ -6,10 +6,11 @@ import t from 'tap'
 import { skipWithoutEtcd } from '../support/etcd.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { cliPath } from '../support/processes.ts'
+import { runSeed } from '../support/seeded.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { missingForNetwork } from './network.ts'
 
-const seed = process.env['ISTHMUS_SEED'] ?? String(Date.now() % 1_000_000)
+const seed = String(runSeed)
 const seconds = process.env['ISTHMUS_SECONDS'] ?? '120'
 const directory = temporaryDirectory('histories')
 const program = join(directory, 'kv-histories')

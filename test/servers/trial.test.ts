@@ -5,6 +5,7 @@ import t, { type Test } from 'tap'
 import { skipWithoutEtcd } from '../support/etcd.ts'
 import { fakeClockLibrary } from '../support/fake-clock-library.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
+import { runSeed as seed } from '../support/seeded.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { missingForNetwork } from './network.ts'
 import { runTrial, type TrialOptions } from './trial.ts'
@@ -24,7 +25,6 @@ async function missing(): Promise<string | undefined> {
 const skip = process.env['ISTHMUS_DEEP'] === '1' ? loudly(await missing()) : 'it takes ten minutes: set ISTHMUS_DEEP=1'
 
 async function judged(t: Test, options: Pick<TrialOptions, 'seconds' | 'clocks'>): Promise<void> {
-  const seed = Number(process.env['ISTHMUS_SEED'] ?? Date.now() % 1_000_000)
   t.comment(`ISTHMUS_SEED=${seed}`)
   const found = await runTrial({ seed, everySeconds: 15, judge, ...options }, text => t.comment(text.trim()))
   const { operations, verdict, surprises, requests } = found

@@ -4,8 +4,9 @@ import { createServer, type AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
 import { startAgent } from '../../src/agent/agent.ts'
+import { needsProc } from '../support/needs.ts'
 
-const skip = process.platform !== 'linux'
+const skip = needsProc()
 
 function isOpen(path: string): boolean {
   return readdirSync('/proc/self/fd').some(fd => {

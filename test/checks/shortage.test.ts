@@ -1,5 +1,5 @@
 /** An agent that cannot open a descriptor learns nothing about its services, so their checks keep their status. */
-import { execFileSync, spawnSync } from 'node:child_process'
+import { execFileSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { Agent, createServer } from 'node:http'
@@ -7,9 +7,10 @@ import { createServer as createHttp2Server } from 'node:http2'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
 import { shortageOf } from '../../src/checks/resource-shortage.ts'
+import { needsProgram } from '../support/needs.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 
-const skip = spawnSync('prlimit', ['--version']).status !== 0 && 'needs prlimit'
+const skip = needsProgram('prlimit')
 
 void t.test('every kind of check', { skip }, async t => {
   const app = createServer((_, response) => response.end()).listen(0, '127.0.0.1')

@@ -1,10 +1,11 @@
 // The grouped help, its examples, and shell completion.
-import { execFileSync, spawnSync } from 'node:child_process'
+import { execFileSync } from 'node:child_process'
 import { Command } from 'commander'
 import t from 'tap'
 import { commands } from '../../src/cli/commands.ts'
 import { processContext } from '../../src/cli/context.ts'
 import { examples } from '../../src/cli/help.ts'
+import { needsProgram } from '../support/needs.ts'
 import { cliPath } from '../support/processes.ts'
 
 const isthmus = (...args: string[]) => execFileSync(process.execPath, [cliPath, ...args], { encoding: 'utf8' })
@@ -29,7 +30,7 @@ t.test('bash completes commands and flags', async t => {
   t.strictSame(['unsh', 'peering li', 'share api --wi', 'run -- curl --a'].map(complete), ['unshare', 'list limit', '--with', ''])
 })
 
-t.test('zsh completes commands and flags at its prompt', { skip: spawnSync('zsh', ['--version']).error && 'needs zsh' }, async t => {
+t.test('zsh completes commands and flags at its prompt', { skip: needsProgram('zsh') }, async t => {
   const home = t.testdir({ '.zshrc': `${isthmus('completion', 'zsh')}\nisthmus() { echo "$*" >> ~/ran }` })
   const typed = ['unsh', 'peering lim', 'share api --wi'].map(words => `zpty -w shell $'isthmus ${words}\\t'`)
   const script = ['zmodload zsh/zpty', 'zpty shell zsh -d -i', ...typed, 'zpty -w shell exit', 'zpty -r shell >/dev/null', 'cat ~/ran']

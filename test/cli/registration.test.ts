@@ -7,6 +7,7 @@ import { NodeChecks } from '../../src/registration/node-checks.ts'
 import { addressTowards } from '../../src/registration/way-to-server.ts'
 import { expandService, readService, reserveSidecarPort } from '../../src/registration/service-file.ts'
 import { silentLogger } from '../../src/lib/log.ts'
+import { needsNoRouteTo } from '../support/needs.ts'
 import { until } from '../support/until.ts'
 import { isthmus } from './harness.ts'
 
@@ -41,7 +42,9 @@ t.test('a file that cannot be run is refused with the reason', async t => {
 t.test('a node has the address of its host on the way to the server; without a route, the command says so', async t => {
   t.equal(await addressTowards({ url: 'http://127.0.0.1:8500' }), '127.0.0.1')
   // The system refuses to connect to a broadcast address, as it does to one without a route.
-  await t.rejects(addressTowards({ url: 'http://127.255.255.255:8500' }), { code: 'unavailable', message: /no route.*--address/ })
+  await t.test('without a route', { skip: await needsNoRouteTo('127.255.255.255') }, async t => {
+    await t.rejects(addressTowards({ url: 'http://127.255.255.255:8500' }), { code: 'unavailable', message: /no route.*--address/ })
+  })
 })
 
 t.test('a service has a sidecar and a check, unless its file says something else', async t => {
@@ -64,7 +67,7 @@ t.test('a service has a sidecar and a check, unless its file says something else
 })
 
 t.test('sidecars that start at the same time get different ports', async t => {
-  const ports = await Promise.all([1, 2, 3].map(() => reserveSidecarPort('127.0.0.9')))
+  const ports = await Promise.all([1, 2, 3].map(() => reserveSidecarPort('127.0.0.1')))
   t.equal(new Set(ports.map(({ port }) => port)).size, 3)
   for (const each of ports) {
     each.release()

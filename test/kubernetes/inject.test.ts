@@ -11,6 +11,9 @@ import { injectPod } from '../../src/kubernetes/inject/inject-pod.ts'
 import { podConfigOf } from '../../src/kubernetes/pod/pod-config.ts'
 import { startProbeServer } from '../../src/kubernetes/pod/probe-server.ts'
 import { Settings } from '../../src/kubernetes/settings.ts'
+import { needsLoopback } from '../support/needs.ts'
+
+const withoutSecondAddress = await needsLoopback('127.0.0.2')
 
 const mesh = { settings: Settings.parse({ namespace: 'isthmus', image: 'isthmus' }), ca: 'ROOTS' }
 const ports = [
@@ -266,7 +269,7 @@ t.test('comma-separated annotations give further ports their own names and sidec
     )
 })
 
-t.test("probes reach an app that listens on the pod's address, or on loopback", async t => {
+t.test("probes reach an app that listens on the pod's address, or on loopback", { skip: withoutSecondAddress }, async t => {
   const listen = async (host: string) => {
     const server = createServer((_, response) => response.end())
     t.teardown(() => server.close().closeAllConnections())

@@ -9,6 +9,7 @@ import { names, type Self } from '../../src/mesh/snapshot/snapshot.ts'
 import { serviceId } from '../../src/mesh/names/spiffe.ts'
 import { startSidecar } from '../../src/proxy/sidecar.ts'
 import type { Minted } from '../support/mint.ts'
+import { needsLoopback } from '../support/needs.ts'
 import {
   apiId,
   apiInternalSni,
@@ -22,6 +23,8 @@ import {
   westDomain,
   westResources,
 } from '../support/proxy-scene.ts'
+
+const withoutPodAddresses = await needsLoopback('127.0.0.2', '127.0.0.6')
 
 const scene = await startScene()
 t.teardown(() => scene.close())
@@ -90,7 +93,7 @@ t.test('a further port is open to the allowed callers of the own partition only'
   t.equal(await ask(at(scene.apiApp.port)), 'HTTP/1.1 403 Forbidden', 'a port in the server name does not bypass the permissions')
 })
 
-t.test('only the port of the name falls back to loopback', async t => {
+t.test('only the port of the name falls back to loopback', { skip: withoutPodAddresses }, async t => {
   const [named, admin, bound] = [await startApp(t, 'db'), await startApp(t, 'admin'), await startApp(t, 'bound', '127.0.0.2')]
   const app = { address: '127.0.0.2', port: named, fallback: { address: '127.0.0.1', sourceAddress: '127.0.0.6' } }
   const { ask } = await startPod(t, [admin, bound], { app, protocol: 'tcp' })

@@ -7,6 +7,7 @@ import { request, type Agent as HttpAgent } from 'node:http'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { freePorts } from './free-ports.ts'
+import { needsProc } from './needs.ts'
 import { temporaryDirectory } from './temporary-directory.ts'
 import { until, within } from './until.ts'
 
@@ -255,7 +256,7 @@ export function isAlive(pid: number): boolean {
     return !/^\d+ \(.*\) Z/.test(readFileSync(`/proc/${pid}/stat`, 'utf8'))
   } catch (error) {
     // Without /proc, the result of the signal decides.
-    return (error as NodeJS.ErrnoException).code === 'ENOENT' && process.platform !== 'linux'
+    return (error as NodeJS.ErrnoException).code === 'ENOENT' && needsProc() !== false
   }
 }
 

@@ -15,6 +15,7 @@ import { createLogger } from '../../../src/lib/log.ts'
 import { managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { agentParts, type TestAgent } from '../../support/agent-parts.ts'
 import * as fc from '../../support/fast-check.ts'
+import { needsProgram } from '../../support/needs.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually } from '../../support/until.ts'
 
@@ -155,7 +156,9 @@ t.test('an archive is one that tar reads, with the sums that its CLI checks', as
   const archive = await pack({ meta: Buffer.from('{"Version":1}'), state: Buffer.alloc(1000, 'x') }, 0)
   writeFileSync(join(directory, 'a.tgz'), archive)
   execFileSync('tar', ['xzf', 'a.tgz'], { cwd: directory })
-  t.match(execFileSync('sha256sum', ['-c', 'SHA256SUMS'], { cwd: directory, encoding: 'utf8' }), 'meta.json: OK\nstate.bin: OK\n')
+  await t.test('sha256sum accepts the sums', { skip: needsProgram('sha256sum') }, async t => {
+    t.match(execFileSync('sha256sum', ['-c', 'SHA256SUMS'], { cwd: directory, encoding: 'utf8' }), 'meta.json: OK\nstate.bin: OK\n')
+  })
   const { meta, state } = await unpack(archive)
   t.same(meta.toString(), '{"Version":1}', 'the metadata is unpacked unchanged')
   t.same(state.length, 1000, 'the state is unpacked in full')

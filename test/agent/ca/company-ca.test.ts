@@ -9,10 +9,13 @@ import { caProblems } from '../../../src/agent/traffic/ca-problems.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { selfIssued } from '../../../src/lib/tls/self-issued.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
+import { needsOpenssl } from '../../support/needs.ts'
 import { until } from '../../support/until.ts'
 import { companyCa, writeIssuer, type CompanyCa } from './company-pki.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { certificatesOf, clusterId, trustDomain, verifies } from './scene.ts'
+
+const skip = needsOpenssl()
 
 const dayMs = 86_400_000
 const uri = `subjectAltName=URI:spiffe://${trustDomain}`
@@ -37,7 +40,7 @@ async function scene(t: Test) {
 
 const supplied = ({ key, cert }: CompanyCa, more = {}) => ({ Config: { PrivateKey: key, RootCert: cert }, ...more })
 
-void t.test('a supplied CA is never replaced; the operator is warned, and then it expires', async t => {
+void t.test('a supplied CA is never replaced; the operator is warned, and then it expires', { skip }, async t => {
   const { dir, clock, open, corp, problems, roots } = await scene(t)
   const ca = await open({ initialConfig: supplied(companyCa(dir, 'mesh', { parent: corp, extensions: [uri] })).Config })
   const on = async (day: number) => (clock.setWallClock(Date.now() + day * dayMs), await clock.advance(120_000), problems())
@@ -50,7 +53,7 @@ void t.test('a supplied CA is never replaced; the operator is warned, and then i
   t.equal(roots().length, 1, 'no root was added')
 })
 
-void t.test('a CA with pathlen:0 does not cross-sign: its successor is staged', async t => {
+void t.test('a CA with pathlen:0 does not cross-sign: its successor is staged', { skip }, async t => {
   const { dir, open, corp, chain, roots } = await scene(t)
   const [first, second] = ['first', 'second'].map(name => companyCa(dir, name, { parent: corp, pathLength: 0, extensions: [uri] }))
   const ca = await open({ initialConfig: supplied(first!).Config })
@@ -72,7 +75,7 @@ void t.test('a CA with pathlen:0 does not cross-sign: its successor is staged', 
   await t.rejects(older.setConfiguration({ Config: {} }), { message: /upgrade the servers old-1 first/ })
 })
 
-void t.test('an issuer from files signs, and is renewed without a change of the trust bundle', async t => {
+void t.test('an issuer from files signs, and is renewed without a change of the trust bundle', { skip }, async t => {
   const { dir, open, corp, polled, chain, problems, roots } = await scene(t)
   const anchor = companyCa(dir, 'anchor', { parent: corp, days: 1000 })
   const middle = companyCa(dir, 'middle', { parent: anchor, days: 2 })
@@ -100,7 +103,7 @@ void t.test('an issuer from files signs, and is renewed without a change of the 
   t.match([...caProblems(ca.condition, Date.now() + 700 * dayMs)].at(-1), { text: /^The anchor of the CA expires in/ }, 'in its last third')
 })
 
-void t.test('a renewed issuer waits until it is valid for a peer whose clock is behind', async t => {
+void t.test('a renewed issuer waits until it is valid for a peer whose clock is behind', { skip }, async t => {
   const { dir, clock, open, corp, polled, chain } = await scene(t)
   const [one, two] = ['one', 'two'].map(name => companyCa(dir, name, { parent: corp }))
   let looks = 0
@@ -112,7 +115,7 @@ void t.test('a renewed issuer waits until it is valid for a peer whose clock is 
   await polled('the new one signs', async () => (await chain()).includes(two!.cert))
 })
 
-void t.test('an issuer that TLS would refuse is not stored', async t => {
+void t.test('an issuer that TLS would refuse is not stored', { skip }, async t => {
   const { dir, open, corp, polled, chain, problems } = await scene(t)
   const good = companyCa(dir, 'good', { parent: corp })
   await open({ provider: 'files', initialConfig: writeIssuer(dir, corp, good) })
@@ -131,7 +134,7 @@ void t.test('an issuer that TLS would refuse is not stored', async t => {
   }
 })
 
-void t.test('a running cluster moves to an anchor under a cross-certificate, and to the next one by staging', async t => {
+void t.test('a running cluster moves to an anchor under a cross-certificate, and to the next one by staging', { skip }, async t => {
   const { dir, clock, open, corp, polled, chain, roots, problems } = await scene(t)
   const builtIn = (await open()).roots().value.roots[0]!
   const files = writeIssuer(dir, corp, companyCa(dir, 'one', { parent: corp, pathLength: 0, days: 30 }))
@@ -161,7 +164,7 @@ void t.test('a running cluster moves to an anchor under a cross-certificate, and
   await polled('a dropped anchor does not return with stale files', () => /dropped as compromised/.test(problems().join()))
 })
 
-void t.test('the API cannot name files of the server', async t => {
+void t.test('the API cannot name files of the server', { skip }, async t => {
   const { dir, open, corp } = await scene(t)
   const files = writeIssuer(dir, corp, companyCa(dir, 'one', { parent: corp }))
   const builtIn = await open()
@@ -181,7 +184,7 @@ void t.test('the API cannot name files of the server', async t => {
   t.equal(ca.leafTtlMs, 7_200_000, 'lifetimes can be changed')
 })
 
-void t.test("the company's CA outlives a lost key and a server without its settings", async t => {
+void t.test("the company's CA outlives a lost key and a server without its settings", { skip }, async t => {
   const { dir, store, open, corp, polled, chain, problems, roots } = await scene(t)
   const options = { provider: 'files', initialConfig: writeIssuer(dir, corp, companyCa(dir, 'one', { parent: corp })) }
   await open(options)
@@ -195,7 +198,7 @@ void t.test("the company's CA outlives a lost key and a server without its setti
   await polled('the advised return to the built-in CA works', () => problems().length === 0 && roots().some(root => root.isStaged))
 })
 
-void t.test('the self-issued form of an anchor verifies what the anchor does, and nothing else', t => {
+void t.test('the self-issued form of an anchor verifies what the anchor does, and nothing else', { skip }, t => {
   const dir = temporaryDirectory('ca')
   const corp = companyCa(dir, 'corp')
   const anchor = companyCa(dir, 'anchor', { parent: corp, pathLength: 1 })

@@ -5,13 +5,16 @@ import { Tables } from '../../../src/agent/catalog/tables.ts'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
+import { needsOpenssl } from '../../support/needs.ts'
 import { call, until } from '../../support/processes.ts'
 import { severalServers } from '../../support/several-servers.ts'
 import { companyCa, writeIssuer } from './company-pki.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { verifies } from './scene.ts'
 
-void t.test('every server signs with the issuer, and a new leader keeps it', async t => {
+const skip = needsOpenssl()
+
+void t.test('every server signs with the issuer, and a new leader keeps it', { skip }, async t => {
   const dir = temporaryDirectory('ca')
   const corp = companyCa(dir, 'corp')
   const [one, two] = ['one', 'two'].map(name => companyCa(dir, name, { parent: corp, pathLength: 0 }))
@@ -32,7 +35,7 @@ void t.test('every server signs with the issuer, and a new leader keeps it', asy
   t.match(json, { Provider: 'files', State: null }, 'nothing is staged any more')
 })
 
-void t.test('an issuer that has expired meanwhile is renewed before the first signature', async t => {
+void t.test('an issuer that has expired meanwhile is renewed before the first signature', { skip }, async t => {
   const [dir, clock, logger] = [temporaryDirectory('ca'), new FakeClock(Date.now() + 30_000), silentLogger()]
   const corp = companyCa(dir, 'corp')
   const store = await openEmbeddedStore({ dir: undefined, logger })

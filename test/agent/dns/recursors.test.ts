@@ -2,9 +2,10 @@
 import t from 'tap'
 import { Recursors } from '../../../src/wire/dns/recursors.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
+import { needsNoRouteTo } from '../../support/needs.ts'
 import { startRecursor } from './recursor.ts'
 
-void t.test('a recursor without a route is passed over at once', async t => {
+void t.test('a recursor without a route is passed over at once', { skip: await needsNoRouteTo('127.255.255.255') }, async t => {
   const recursor = await startRecursor()
   t.teardown(() => recursor.close())
   // The system refuses to connect to the broadcast address of the loopback network, as it does to one without a route.

@@ -11,9 +11,12 @@ import { peeringServerName } from '../../../src/mesh/names/sni.ts'
 import { serverId } from '../../../src/mesh/names/spiffe.ts'
 import { ExportedService } from '../../../src/wire/gen/peerstream.ts'
 import { heartbeat, typeUrls, upsert } from '../../../src/wire/peer-stream.ts'
+import { needsLoopback } from '../../support/needs.ts'
 import { eventually } from '../../support/until.ts'
 import { Cluster, until } from '../peering/cluster.ts'
 import { Caller, handshake } from './client.ts'
+
+const withoutSecondAddress = await needsLoopback('127.0.0.2')
 
 async function scene(t: Test) {
   const cluster = await Cluster.start('dc1')
@@ -65,19 +68,19 @@ void t.test('authenticated peers do not count against the limit of connections',
   t.equal(admitted, 512 + 1)
 })
 
-void t.test('it listens on several addresses with one port', async t => {
+void t.test('it listens on several addresses with one port', { skip: withoutSecondAddress }, async t => {
   const { cluster, serverName, roots } = await scene(t)
   const { ca, peerings } = cluster
   const logger = silentLogger()
   const server = await startGrpcServer({ address: '127.0.0.1', port: 0, more: ['127.0.0.2'], ca, peerings, logger })
-  const addresses = ['127.0.0.1', '127.0.0.3'].map(host => ({ host, port: 0 }))
+  const addresses = ['127.0.0.1', '127.0.0.2'].map(host => ({ host, port: 0 }))
   const plaintext = await startEnvoyPort({ addresses, peerings, serveEnvoy: () => {} })
   t.teardown(() => Promise.all([server.close(), plaintext.close()]))
   const alpns = ['127.0.0.1', '127.0.0.2'].map(host => {
     return handshake(server.port, { host, servername: serverName, ca: roots(), ALPNProtocols: ['h2'] })
   })
   t.match(await Promise.all(alpns), [{ alpn: 'h2' }, { alpn: 'h2' }])
-  const socket = connect(plaintext.port, '127.0.0.3')
+  const socket = connect(plaintext.port, '127.0.0.2')
   await new Promise((resolve, reject) => socket.once('connect', resolve).once('error', reject))
   socket.destroy()
 })

@@ -5,6 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { connect, type Socket } from 'node:net'
 import t from 'tap'
+import { needsProc } from '../../support/needs.ts'
 import { call, ClusterProcess } from '../../support/processes.ts'
 import { checkSpeed } from '../../support/speed.ts'
 
@@ -14,8 +15,6 @@ const wakes = deep ? 200 : 20
 const memoryMiB = 300
 const wakeMs = deep ? 5 : 50
 t.setTimeout(600_000)
-
-const linux = process.platform === 'linux'
 
 function residentMiB(pid: number): number {
   return Number(/VmRSS:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))![1]) / 1024
@@ -31,7 +30,7 @@ function park(port: number, service: number, index: number): Promise<Socket> {
   })
 }
 
-t.test(`${parked} parked blocking queries are cheap, and a change wakes its own at once`, { skip: !linux && 'reads /proc' }, async t => {
+t.test(`${parked} parked blocking queries are cheap, and a change wakes its own at once`, { skip: needsProc() }, async t => {
   const cluster = await ClusterProcess.start('dc1', { limits: { http_max_conns_per_client: parked + 100 } })
   t.teardown(() => cluster.stop())
   const { http } = cluster.ports

@@ -7,8 +7,11 @@ import { pack, unpack } from '../../../src/agent/backup/archive.ts'
 import { Member, putMember } from '../../../src/agent/members/members.ts'
 import { createLogger } from '../../../src/lib/log.ts'
 import { agentParts, type AgentPartsOptions, type TestAgent } from '../../support/agent-parts.ts'
+import { needsLoopback } from '../../support/needs.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually } from '../../support/until.ts'
+
+const withoutSecondAddress = await needsLoopback('127.0.0.2')
 
 /** The data directory determines the id. */
 const start = (options: AgentPartsOptions) => agentParts({ ...options, config: { node_id: undefined, ...options.config } })
@@ -66,7 +69,7 @@ t.test('servers of another cluster that were registered here stay when the agent
   t.same(nodesOf(after), { alpha: ['consul'], 'server-7': ['consul'] })
 })
 
-t.test('a default check of a sidecar follows the address of its host', async t => {
+t.test('a default check of a sidecar follows the address of its host', { skip: withoutSecondAddress }, async t => {
   const dir = temporaryDirectory('node')
   const before = await start({ dir })
   await before.parts.localAgent.registerService({ name: 'web', port: 80, connect: { sidecarService: {} } })

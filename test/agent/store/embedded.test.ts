@@ -9,6 +9,7 @@ import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { silentLogger, createLogger } from '../../../src/lib/log.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
+import { needsProc } from '../../support/needs.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { collect, storeCompliance } from './compliance.ts'
 
@@ -246,7 +247,7 @@ void t.test('a lock whose holder is dead, reused, cut short or silent in another
   }
 })
 
-void t.test('a holder in another container keeps the directory while it lives, and not a moment longer', async t => {
+void t.test('a holder in another container keeps the directory while it lives, and not a moment longer', { skip: needsProc() }, async t => {
   const dir = join(temporaryDirectory('embedded'), 'a-long-name-'.repeat(12))
   const path = join(dir, 'isthmus.lock')
   const script = `
@@ -259,7 +260,6 @@ void t.test('a holder in another container keeps the directory while it lives, a
   t.teardown(() => holder.kill('SIGKILL'))
   await once(holder.stdout, 'data')
   const lock = JSON.parse(readFileSync(path, 'utf8')) as { realm: string }
-  if (lock.realm === '') return t.comment('no /proc: pid namespaces cannot be told apart')
   // The pid is that of this process, as in containers, where each agent has the same one.
   const elsewhere = { ...lock, pid: process.pid, realm: `${lock.realm.split('/')[0]}/pid:[1]` }
   writeFileSync(path, JSON.stringify(elsewhere))
@@ -363,26 +363,22 @@ void t.test('a data directory that cannot be made is refused with the next step'
   })
 })
 
-void t.test(
-  'a start right after kill -9 gets the directory',
-  { skip: process.platform !== 'linux' && 'needs the life socket' },
-  async t => {
-    const dir = temporaryDirectory('embedded')
-    const script = `
+void t.test('a start right after kill -9 gets the directory', { skip: needsProc() }, async t => {
+  const dir = temporaryDirectory('embedded')
+  const script = `
     import { openEmbeddedStore } from ${JSON.stringify(new URL('../../../src/agent/store/embedded.js', import.meta.url).href)}
     import { silentLogger } from ${JSON.stringify(new URL('../../../src/lib/log.js', import.meta.url).href)}
     await openEmbeddedStore({ dir: process.argv[1], logger: silentLogger() })
     console.log('open')
     setInterval(() => {}, 1000)`
-    // sleep becomes the holder's parent and never collects it.
-    const args = ['-c', '"$@" & exec sleep 60', 'sh', process.execPath, '--input-type=module', '-e', script, dir]
-    const parent = spawn('sh', args, { stdio: ['ignore', 'pipe', 'inherit'] })
-    t.teardown(() => parent.kill('SIGKILL'))
-    await once(parent.stdout, 'data')
-    const { pid } = JSON.parse(readFileSync(join(dir, 'isthmus.lock'), 'utf8')) as { pid: number }
-    process.kill(pid, 'SIGKILL')
-    const store = await openEmbeddedStore({ dir, logger })
-    t.ok(statSync(`/proc/${pid}`), 'although the pid still exists')
-    await store.close()
-  },
-)
+  // sleep becomes the holder's parent and never collects it.
+  const args = ['-c', '"$@" & exec sleep 60', 'sh', process.execPath, '--input-type=module', '-e', script, dir]
+  const parent = spawn('sh', args, { stdio: ['ignore', 'pipe', 'inherit'] })
+  t.teardown(() => parent.kill('SIGKILL'))
+  await once(parent.stdout, 'data')
+  const { pid } = JSON.parse(readFileSync(join(dir, 'isthmus.lock'), 'utf8')) as { pid: number }
+  process.kill(pid, 'SIGKILL')
+  const store = await openEmbeddedStore({ dir, logger })
+  t.ok(statSync(`/proc/${pid}`), 'although the pid still exists')
+  await store.close()
+})

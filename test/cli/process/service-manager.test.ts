@@ -1,5 +1,5 @@
 // What a service manager is told, by whichever program there is to tell it.
-import { execFileSync, spawn } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { closeSync, copyFileSync, existsSync, openSync, readFileSync, rmSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -7,6 +7,7 @@ import t from 'tap'
 import { ServiceManager } from '../../../src/cli/process/service-manager.ts'
 import { endsWithContainer } from '../../../src/cli/process/successor.ts'
 import { createLogger } from '../../../src/lib/log.ts'
+import { needsLinux } from '../../support/needs.ts'
 import { until } from '../../support/until.ts'
 
 /** Writes each datagram to a file, with a line after it. */
@@ -23,8 +24,8 @@ const perl = find('perl')
 
 for (const program of ['systemd-notify', 'perl']) {
   const path = find(program)
-  const isMissing = path === undefined || perl === undefined || process.platform !== 'linux'
-  t.test(`${program} tells it`, isMissing ? { skip: `${program} or perl is not installed` } : {}, async t => {
+  const skip = path === undefined || perl === undefined ? `${program} or perl is not installed` : needsLinux('sd_notify')
+  t.test(`${program} tells it`, { skip }, async t => {
     const dir = t.testdir({ bin: {}, heard: '' })
     symlinkSync(path!, join(dir, 'bin', program))
     const socket = join(tmpdir(), `isthmus-${process.pid}-${program}`)
@@ -59,7 +60,7 @@ for (const program of ['systemd-notify', 'perl']) {
   })
 }
 
-t.test('a message that cannot be sent costs a log line, and the next one is sent', { skip: process.platform !== 'linux' }, async t => {
+t.test('a message that cannot be sent costs a log line, and the next one is sent', { skip: needsLinux('ETXTBSY') }, async t => {
   const dir = t.testdir()
   const program = join(dir, 'systemd-notify')
   copyFileSync('/bin/true', program)
@@ -84,6 +85,6 @@ t.test('the first process of a container is not replaced, for the container ends
   t.ok(endsWithContainer(7, 1, () => 'tini\n'))
   t.notOk(endsWithContainer(7, 1, () => 'systemd\n'))
   t.notOk(endsWithContainer(7, 5, () => 'tini\n'))
-  t.equal(endsWithContainer(), false, execFileSync('cat', ['/proc/1/comm'], { encoding: 'utf8' }))
+  t.equal(endsWithContainer(), false, 'this test is not the first process')
   t.end()
 })

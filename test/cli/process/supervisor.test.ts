@@ -9,6 +9,7 @@ import { Supervisor } from '../../../src/cli/process/supervisor.ts'
 import { startSuccessor } from '../../../src/cli/process/successor.ts'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
 import { InheritedSockets } from '../../../src/proxy/sockets/inherited.ts'
+import { needsLinux } from '../../support/needs.ts'
 import { cliPath } from '../../support/processes.ts'
 import { eventually, within } from '../../support/until.ts'
 import { holdTimers } from '../../support/timers.ts'
@@ -52,7 +53,7 @@ t.test('a worker that cannot be started is tried again, and not waited for at th
 
 t.test(
   'a program that is being written ends neither a supervisor nor a proxy that is to be replaced',
-  { skip: process.platform !== 'linux' },
+  { skip: needsLinux('ETXTBSY') },
   async t => {
     const program = join(t.testdir(), 'node')
     copyFileSync('/bin/sh', program)

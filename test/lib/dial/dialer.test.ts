@@ -9,7 +9,11 @@ import { httpAgent } from '../../../src/lib/dial/http-agent.ts'
 import { CachingResolver, resolverLimits } from '../../../src/lib/dial/resolver.ts'
 import { startConnectProxy } from '../../support/connect-proxy.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
+import { needsLinux, needsLoopback } from '../../support/needs.ts'
 import { until } from '../../support/until.ts'
+
+const withoutSecondAddress = await needsLoopback('127.0.0.2')
+const cannotStall = needsLinux('a full accept queue that drops connection attempts')
 
 /** A stopped server with a full queue: the system drops connection attempts until `resume`. */
 async function startStalled(t: Test): Promise<{ port: number; resume: () => void }> {
@@ -62,7 +66,7 @@ async function startProxy(t: Test, response: string) {
 
 const established = 'HTTP/1.1 200 OK\r\n\r\n'
 
-void t.test('a slow first attempt is not abandoned', async t => {
+void t.test('a slow first attempt is not abandoned', { skip: cannotStall }, async t => {
   const { port, resume } = await startStalled(t)
   const { dial, pass, sockets } = scene(t, port, ['127.0.0.1', '::1'])
   const dialled = dial()
@@ -72,7 +76,7 @@ void t.test('a slow first attempt is not abandoned', async t => {
   t.equal(await dialled, sockets[0])
 })
 
-void t.test('a silent address loses the race and is then tried last', async t => {
+void t.test('a silent address loses the race and is then tried last', { skip: cannotStall || withoutSecondAddress }, async t => {
   const { port } = await startStalled(t)
   await listen(t, '127.0.0.2', port)
   const { dial, pass, sockets } = scene(t, port, ['127.0.0.1', '127.0.0.2'])
@@ -85,16 +89,16 @@ void t.test('a silent address loses the race and is then tried last', async t =>
   )
 })
 
-void t.test('a name that moves is followed within its TTL', async t => {
-  const addresses = ['127.0.0.3']
-  const { dial, pass } = scene(t, (await listen(t, '127.0.0.2')).port, addresses)
+void t.test('a name that moves is followed within its TTL', { skip: withoutSecondAddress }, async t => {
+  const addresses = ['127.0.0.2']
+  const { dial, pass } = scene(t, (await listen(t, '127.0.0.1')).port, addresses)
   await t.rejects(dial(), { code: 'ECONNREFUSED' })
-  addresses[0] = '127.0.0.2'
+  addresses[0] = '127.0.0.1'
   await pass(resolverLimits.retryMs)
-  t.equal((await dial()).remoteAddress, '127.0.0.2')
+  t.equal((await dial()).remoteAddress, '127.0.0.1')
 })
 
-void t.test('an abort closes every attempt', async t => {
+void t.test('an abort closes every attempt', { skip: cannotStall }, async t => {
   const { proxy, url } = await startProxy(t, '')
   const { dial, pass, sockets, problems, controller } = scene(t, (await startStalled(t)).port, ['127.0.0.1'], { HTTPS_PROXY: url })
   const dialled = dial()
@@ -110,7 +114,7 @@ void t.test('an abort closes every attempt', async t => {
   t.match(problems.at(-1), 'has not responded')
 })
 
-void t.test('an HTTP request can time out while it dials', async t => {
+void t.test('an HTTP request can time out while it dials', { skip: cannotStall }, async t => {
   const { port } = await startStalled(t)
   const request = get({ host: 'localhost', port, agent: httpAgent(false), timeout: 10 })
   request.on('timeout', () => request.destroy(new Error('too late')))
@@ -119,9 +123,9 @@ void t.test('an HTTP request can time out while it dials', async t => {
 
 void t.test('HTTPS_PROXY leaves direct connections alone, and a silent proxy does not hide their failure', async t => {
   const { proxy, url } = await startProxy(t, '')
-  const { server, port } = await listen(t, '127.0.0.2')
-  t.equal((await scene(t, port, ['127.0.0.2'], { HTTPS_PROXY: 'socks5://p' }).dial()).remotePort, port)
-  const { dial, pass } = scene(t, port, ['127.0.0.2'], { HTTPS_PROXY: url })
+  const { server, port } = await listen(t, '127.0.0.1')
+  t.equal((await scene(t, port, ['127.0.0.1'], { HTTPS_PROXY: 'socks5://p' }).dial()).remotePort, port)
+  const { dial, pass } = scene(t, port, ['127.0.0.1'], { HTTPS_PROXY: url })
   await dial()
   server.close()
   await t.rejects(dial({ leavesCluster: false }), { code: 'ECONNREFUSED' })
@@ -132,7 +136,7 @@ void t.test('HTTPS_PROXY leaves direct connections alone, and a silent proxy doe
   await failed
 })
 
-void t.test('the proxy is used without delay until a direct connection works again', async t => {
+void t.test('the proxy is used without delay until a direct connection works again', { skip: cannotStall }, async t => {
   const { proxy, url } = await startProxy(t, `${established}hello`)
   const { port, resume } = await startStalled(t)
   const { dial, pass } = scene(t, port, ['127.0.0.1'], { HTTPS_PROXY: url })
@@ -148,7 +152,7 @@ void t.test('the proxy is used without delay until a direct connection works aga
 })
 
 void t.test('errors of a required proxy', async t => {
-  const { port } = await listen(t, '127.0.0.2')
+  const { port } = await listen(t, '127.0.0.1')
   for (const [response, message, requests] of [
     ['HTTP/1.1 407 s@cret\r\n\r\n', /responded 407 Proxy Authentication Required: correct USER:PASSWORD@ in ISTHMUS_HTTPS_PROXY$/, 1],
     ['HTTP/1.1 403 No\r\nContent-Length: 9\r\n\r\n', /responded 403 Forbidden: allow CONNECT to peer.test:\d+ there$/, 1],
@@ -157,7 +161,7 @@ void t.test('errors of a required proxy', async t => {
     [`HTTP/1.1 200 OK\r\nA: ${'a'.repeat(100_000)}`, /HPE_HEADER_OVERFLOW/, 2],
   ] as const) {
     const { proxy, url } = await startProxy(t, response)
-    const { dial, pass, problems } = scene(t, port, ['127.0.0.2'], { ISTHMUS_HTTPS_PROXY: url })
+    const { dial, pass, problems } = scene(t, port, ['127.0.0.1'], { ISTHMUS_HTTPS_PROXY: url })
     await t.rejects(dial(), { message })
     await t.rejects(dial(), { message })
     await t.rejects(dial({ host: 'a\r\nB: c' }), /invalid host name/)

@@ -7,36 +7,33 @@ import { createLogger } from '../../../src/lib/log.ts'
 import { LogFile } from '../../../src/agent/lib/log-file.ts'
 import { LogOutput } from '../../../src/lib/output/log-output.ts'
 import { Syslog } from '../../../src/agent/lib/syslog.ts'
+import { needsLinux } from '../../support/needs.ts'
 import { eventually } from '../../support/until.ts'
 
-t.test(
-  'lines that cannot be written are counted, and the next one that can be says how many',
-  { skip: process.platform !== 'linux' },
-  t => {
-    const dir = t.testdir()
-    const [full, free] = [openSync('/dev/full', 'w'), openSync(join(dir, 'log'), 'w')]
-    let descriptor = full
-    const output = new LogOutput(() => descriptor)
-    const logger = createLogger({ stream: output })
-    logger.info('one')
-    logger.info('two')
-    t.equal(output.lost, 2)
-    descriptor = free
-    logger.info('three')
-    t.equal(output.lost, 0)
-    const lines = readFileSync(join(dir, 'log'), 'utf8').trim().split('\n')
-    t.match(
-      lines.map(line => JSON.parse(line) as unknown),
-      [{ level: 'warn', lost: 2, msg: 'log lines were lost because they could not be written' }, { msg: 'three' }],
-    )
-    for (const each of [full, free]) closeSync(each)
-    output.write('after the file was closed\n')
-    t.equal(output.lost, 1)
-    t.end()
-  },
-)
+t.test('lines that cannot be written are counted, and the next one that can be says how many', { skip: needsLinux('/dev/full') }, t => {
+  const dir = t.testdir()
+  const [full, free] = [openSync('/dev/full', 'w'), openSync(join(dir, 'log'), 'w')]
+  let descriptor = full
+  const output = new LogOutput(() => descriptor)
+  const logger = createLogger({ stream: output })
+  logger.info('one')
+  logger.info('two')
+  t.equal(output.lost, 2)
+  descriptor = free
+  logger.info('three')
+  t.equal(output.lost, 0)
+  const lines = readFileSync(join(dir, 'log'), 'utf8').trim().split('\n')
+  t.match(
+    lines.map(line => JSON.parse(line) as unknown),
+    [{ level: 'warn', lost: 2, msg: 'log lines were lost because they could not be written' }, { msg: 'three' }],
+  )
+  for (const each of [full, free]) closeSync(each)
+  output.write('after the file was closed\n')
+  t.equal(output.lost, 1)
+  t.end()
+})
 
-t.test('a reader that does not read holds up one line, and none after it', { skip: process.platform !== 'linux' }, t => {
+t.test('a reader that does not read holds up one line, and none after it', { skip: needsLinux('its pipe buffers') }, t => {
   const pipe = join(t.testdir(), 'pipe')
   execFileSync('mkfifo', [pipe])
   const descriptor = openSync(pipe, constants.O_RDWR | constants.O_NONBLOCK)

@@ -4,6 +4,7 @@ import { once } from 'node:events'
 import { closeSync, openSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
+import { needsProc } from '../../support/needs.ts'
 import { within } from '../../support/until.ts'
 
 const moduleOf = (path: string) => JSON.stringify(new URL(`../../../src/${path}.js`, import.meta.url).href)
@@ -25,7 +26,7 @@ const script = `
   process.exit(flags & constants.O_NONBLOCK ? 8 : 7)`
 
 for (const kind of ['socket', 'pipe']) {
-  t.test(`logs to a ${kind} that is not read`, { skip: process.platform !== 'linux' }, async t => {
+  t.test(`logs to a ${kind} that is not read`, { skip: needsProc() }, async t => {
     let output: 'pipe' | number = 'pipe'
     if (kind === 'pipe') {
       const path = join(t.testdir(), 'pipe')

@@ -9,8 +9,11 @@ import { names, type Endpoint, type Resource } from '../../../src/mesh/snapshot/
 import { Gateway, type GatewayLimits } from '../../../src/proxy/gateway/gateway.ts'
 import { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
 import { freePorts } from '../../support/free-ports.ts'
+import { needsLoopback } from '../../support/needs.ts'
 import { apiSni, dbSni, endpointAt, gatewaySelf, until, westDomain } from '../../support/proxy-scene.ts'
 import { Recorder } from '../../../src/proxy/telemetry/recorder.ts'
+
+const withoutSecondAddress = await needsLoopback('127.0.0.2')
 
 const serverSni = peeringServerName(gatewaySelf().datacenter, westDomain)
 
@@ -261,7 +264,7 @@ t.test('more connections than the limit are reset', async t => {
   t.equal(await (await dial()).end, 'ECONNRESET')
 })
 
-t.test('a full gateway evicts the unfinished handshakes of the address with the most', { skip: process.platform !== 'linux' }, async t => {
+t.test('a full gateway evicts the unfinished handshakes of the address with the most', { skip: withoutSecondAddress }, async t => {
   const { route, dial } = await start(t, { maxConnections: 6 })
   const target = await endpoint(t)
   await route({ [apiSni]: [endpointAt(target.port)] })

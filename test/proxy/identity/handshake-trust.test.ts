@@ -5,7 +5,10 @@ import t from 'tap'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { muxProtocol } from '../../../src/proxy/identity/tls.ts'
 import type { Minted } from '../../support/mint.ts'
+import { needsOpenssl } from '../../support/needs.ts'
 import { apiInternalSni, apiSni, endAtGateway, sidecarSelf, source, startScene, until } from '../../support/proxy-scene.ts'
+
+const skip = needsOpenssl()
 
 const northDomain = 'aaaaaaaa-0000-0000-0000-00000000000f.consul'
 const northSni = apiSni.replace('partner-east', 'north')
@@ -36,9 +39,9 @@ west.tell('api-sidecar-proxy', [
   ['roots', 'north', rootsOfNorth(northRoot)],
   ['intentions', 'api', { sources: [source('web', 'allow', 'north')] }],
 ])
-await until(async () => (await handshake(sidecar, '-servername', northSni)).isServed)
+if (!skip) await until(async () => (await handshake(sidecar, '-servername', northSni)).isServed)
 
-await t.test('a sidecar selects the roots by the ClientHello', async t => {
+await t.test('a sidecar selects the roots by the ClientHello', { skip }, async t => {
   const all = { named: ['local', 'east', 'north'], isServed: true }
   t.same(await handshake(sidecar, '-servername', northSni), { named: ['local', 'north'], isServed: true }, 'the own name')
   t.same(await handshake(sidecar, '-servername', apiSni), { named: ['local', 'east'], isServed: false }, 'the name of another peer')
@@ -51,21 +54,21 @@ await t.test('a sidecar selects the roots by the ClientHello', async t => {
   t.same(await handshake(sidecar, '-noservername'), all, 'no name')
 })
 
-await t.test('no cached context outlives a root', async t => {
+await t.test('no cached context outlives a root', { skip }, async t => {
   west.tell('api-sidecar-proxy', [['roots', 'north', rootsOfNorth(await mint.root(northDomain))]])
   await until(async () => !(await handshake(sidecar, '-servername', northSni)).isServed)
   t.same(await handshake(sidecar, '-servername', northSni), { named: ['local'], isServed: false }, 'that of the peer')
   t.same(await handshake(sidecar, '-noservername'), { named: ['local', 'east'], isServed: false }, 'that of all callers')
 })
 
-await t.test('more roots than a handshake can name do not lock out local callers', async t => {
+await t.test('more roots than a handshake can name do not lock out local callers', { skip }, async t => {
   const pems = Array.from({ length: 3000 }, () => northRoot.certPem)
   west.tell('api-sidecar-proxy', [['roots', 'north', { ...rootsOfNorth(northRoot), pems }]])
   await until(async () => !(await handshake(sidecar, '-noservername')).named.includes('east'))
   t.same(await handshake(sidecar, '-noservername'), { named: ['local'], isServed: false })
 })
 
-await t.test('a gateway that ends TLS names only the roots of the peer in the server name', async t => {
+await t.test('a gateway that ends TLS names only the roots of the peer in the server name', { skip }, async t => {
   west.tell('gateway', [['roots', 'north', rootsOfNorth(northRoot)]])
   endAtGateway(scene)
   const call = () => handshake(scene.gateway.port('wan')!, '-servername', apiSni)

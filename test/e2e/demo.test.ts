@@ -27,7 +27,7 @@ t.test('dev stays until it is told to end, and ends in order', async t => {
   const end = Date.now() + 30_000
   while (!/Ctrl-C ends both/.test(dev.log()) && dev.child.exitCode === null && Date.now() < end)
     await new Promise(resolve => setTimeout(resolve, 50))
-  const web = /curl (http:\/\/127\.0\.0\.1:\d+\/) /.exec(dev.log())?.[1]
+  const web = /curl (http:\/\/127\.0\.0\.1:\d+\/)$/m.exec(dev.log())?.[1]
   t.ok(web, 'it prints what to try')
   const answer = await fetch(web!)
   t.match(await answer.text(), /web asked api and got 200/)

@@ -55,11 +55,12 @@ export function whatToTryWith({ servers, directory }: DevServers, isthmus: strin
   const rows = servers.map(({ name, address, pid }) => `  ${name}   http://${address}   process ${pid}`)
   return `${rows.join('\n')}
 
-Try it:
+Try it. Every server has all the data:
   ${isthmus} kv put a 1 --http-addr ${first.address}
-  ${isthmus} kv get a --http-addr ${second.address}               every server has everything
+  ${isthmus} kv get a --http-addr ${second.address}
   ${isthmus} operator raft list-peers --http-addr ${second.address}
-  kill -9 ${first.pid}                                          the others go on; it starts again after ${awayMs / 1000} s
+Kill a server. The others continue, and it restarts after ${awayMs / 1000} s:
+  kill -9 ${first.pid}
 
 Configuration, data and logs of the servers are in ${directory}. Ctrl-C ends all and removes them.`
 }

@@ -61,16 +61,19 @@ export function whatToTry(clusters: DevClusters, isthmus: string): string {
   return `Web UI of east: ${uiText(east.agent)}
 Web UI of west: ${uiText(west.agent)}
 
-Try it:
-  curl http://127.0.0.1:${webPort}/                                    web of east calls api of west
-  curl -i http://127.0.0.1:${upstreamPort}/                                 the same, from the sidecar's own port
-  ${byName(clusters, isthmus)}      the same, by name
-  dig @127.0.0.1 -p ${east.agent.dnsPort ?? 0} api.service.${westOfEast}.peer.consul SRV    find it by DNS
-  curl ${credentials(east.agent)}"${east.agent.address.url}/v1/health/service/api?peer=${westOfEast}"      or by the API
+Try it. Have web of east call api of west:
+  curl http://127.0.0.1:${webPort}/
+Make the same call from the sidecar's own port, or by name:
+  curl -i http://127.0.0.1:${upstreamPort}/
+  ${byName(clusters, isthmus)}
+Find api by DNS, or by the API:
+  dig @127.0.0.1 -p ${east.agent.dnsPort ?? 0} api.service.${westOfEast}.peer.consul SRV
+  curl ${credentials(east.agent)}"${east.agent.address.url}/v1/health/service/api?peer=${westOfEast}"
+See the peering, and why the call is allowed or denied:
   ${isthmus} peering list --http-addr ${eastApi}
-  ${isthmus} why web api@${westOfEast} --http-addr ${eastApi}             why the call is allowed or denied
+  ${isthmus} why web api@${westOfEast} --http-addr ${eastApi}
+Deny the call, so that web gets 403:
   echo '${intention}' | ${isthmus} config write - --http-addr ${westApi}
-                                                                    now web gets 403
 
 Your own app in place of api, here one that listens on port 3000:
   echo '${own}' | ${isthmus} services register - --http-addr ${westApi}

@@ -49,10 +49,11 @@ export async function printInstructions({ client, context, args }: AgentCall): P
     callStep(curl(caller), name, calls, settings),
   ]
   const text = steps.map(([title, ...commands], i) => `# ${i + 1}. ${title}\n${commands.join('\n')}`)
-  say(
-    context,
-    [`# How ${name} calls our services: HTTPS or gRPC with a client certificate. There is nothing to install.`, ...text].join('\n\n'),
-  )
+  const heading = [
+    `# How ${name} calls our services: HTTPS or gRPC with a client certificate. There is nothing to install.`,
+    '# Run this text with sh, or paste its commands without the comments, which zsh does not accept at its prompt.',
+  ]
+  say(context, [heading.join('\n'), ...text].join('\n\n'))
   if (guest === undefined) printNotes(context, [`there is no guest ${name} yet; create it when the partner has sent its certificate`])
   else if (calls.length === 0) printNotes(context, [`no caller of ${name} has a share, so the text has no real URL`])
 }
@@ -105,6 +106,6 @@ function callStep(curl: string, name: string, calls: readonly string[], { Domain
     ...calls,
     '#    Send the host name both as the TLS server name (SNI) and as Host. A proxy needs settings for that:',
     '#      nginx: proxy_ssl_server_name on;   HAProxy: sni str(NAME), check-sni NAME, and http-request set-header Host NAME',
-    ...(gateway ? [`#    If the name does not resolve yet, add: --connect-to ::${host}:${gateway.port}`] : []),
+    ...(gateway ? [`#    If the name does not resolve yet, add: --connect-to ${shellWord(`::${host}:${gateway.port}`)}`] : []),
   ]
 }

@@ -4,6 +4,7 @@
 // - `hcl`, `yaml` or `json` after a line such as `# web.hcl` or `// web.json` is that file; `ts` is a program, and runs.
 // - `<!-- on HOST -->` above a block runs it on that host of one of the `networks` below. Hosts are network namespaces.
 // - `<!-- not run: REASON -->` above a block leaves it out.
+// README.md and the tutorials run in an interactive zsh, the default shell of macOS, if it is installed. Other pages run in bash.
 // Ports are replaced by free ones, the same number by the same one all over the page.
 import { spawn, spawnSync } from 'node:child_process'
 import { chmodSync, closeSync, mkdirSync, openSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -11,6 +12,7 @@ import { join, resolve } from 'node:path'
 import { transformSync } from 'esbuild'
 import t, { type Test } from 'tap'
 import { freePorts } from './support/free-ports.ts'
+import { needsProgram } from './support/needs.ts'
 import { cliPath, start, until, type Running } from './support/processes.ts'
 import { temporaryDirectory } from './support/temporary-directory.ts'
 
@@ -41,6 +43,21 @@ const patienceMs = 100_000
 
 t.setTimeout(300_000)
 t.jobs = 2
+
+const tutorials = /^## Tutorials\n[^#]+/m.exec(readFileSync('docs/README.md', 'utf8'))![0].match(/[\w-]+\.md/g)!
+const withoutZsh = needsProgram('zsh')
+const zshPages = new Set(withoutZsh ? [] : ['README.md', ...tutorials.map(name => join('docs', name))])
+if (withoutZsh) t.pass('README.md and the tutorials run in zsh', { skip: withoutZsh })
+
+/** Returns the command that runs a file written by `asScript`. zsh applies the syntax of its prompt only to standard input. */
+function shellCommand(page: string, file: string): string {
+  if (!zshPages.has(page)) return `bash ${file}`
+  // These options keep prompts out of the log, and background jobs in the page's process group at normal priority.
+  return `env PS1= PS2= zsh -fis +o promptsp +o promptcr +o monitor +o bgnice < ${file}`
+}
+
+/** The braces keep commands from reading the script as their input, and make an interactive shell stop at an error in an expansion. */
+const asScript = (commands: string) => `{\nset -e\n${commands}} < /dev/null\n`
 
 function blocksOf(markdown: string): Block[] {
   const blocks: Block[] = []
@@ -106,14 +123,16 @@ function asCommands({ language, text, line }: Block): string {
 }
 
 /** Runs the blocks one after another in one shell, ends with all that they started, and compares what they printed. */
-async function shell(t: Test, page: string, blocks: Block[], home: string, env: NodeJS.ProcessEnv, head = ''): Promise<void> {
+async function shell(t: Test, page: string, blocks: Block[], home: string, env: NodeJS.ProcessEnv, hostsSetUp = ''): Promise<void> {
   const script = blocks.map(block => `echo "@@ ${block.line}"\n${asCommands(block)}`).join('')
-  writeFileSync(join(home, 'page.sh'), `set -eo pipefail\n${head}${script}\necho '@@ end'\n`)
+  writeFileSync(join(home, 'page.sh'), asScript(`set -o pipefail\n${hostsSetUp}${script}\necho '@@ end'\n`))
+  const command = `exec ${hostsSetUp && 'unshare --net --uts'} ${shellCommand(page, 'page.sh')}`
   const log = openSync(join(home, 'page.log'), 'w')
   // A file and a group of their own: what stays in the background keeps nothing open here, and ends with the page.
-  const child = spawn('bash', ['page.sh'], { cwd: home, env, stdio: ['ignore', log, log], detached: true })
+  const child = spawn('sh', ['-c', command], { cwd: home, env, stdio: ['ignore', log, log], detached: true })
   closeSync(log)
-  const timer = setTimeout(() => end(child.pid!, 'SIGTERM'), patienceMs)
+  // An interactive shell ignores SIGTERM.
+  const timer = setTimeout(() => child.kill('SIGKILL'), patienceMs)
   const code = await new Promise(resolve => child.once('exit', (...how) => resolve(how.find(each => each !== null))))
   clearTimeout(timer)
   end(child.pid!, 'SIGTERM')
@@ -282,10 +301,10 @@ async function tryOnHosts(t: Test, page: string, blocks: Block[], { others, setU
     const other = others[block.host!]
     if (other === undefined || block.language === 'text') return block
     const script = `${other}-${block.line}.sh`
-    const text = `cat > ${script} <<'OTHER'\n${asCommands(block)}OTHER\nmkdir -p ${other}\nHOME=$PWD/${other} nsenter -t $${other} -n -u bash -e ${script}\n`
+    const text = `cat > ${script} <<'OTHER'\n${asScript(asCommands(block))}OTHER\nmkdir -p ${other}\nHOME=$PWD/${other} nsenter -t $${other} -n -u ${shellCommand(page, script)}\n`
     return { ...block, language: 'sh', text }
   })
-  await shell(t, page, wrapped, home, env, `[ -n "$IN_WORLD" ] || IN_WORLD=1 exec unshare --net --uts bash "$0"\n${setUp}`)
+  await shell(t, page, wrapped, home, env, setUp)
 }
 
 for (const page of pages) {

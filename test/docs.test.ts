@@ -4,6 +4,7 @@ import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { dirname, join, normalize } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
+import { examples } from '../src/cli/help.ts'
 import { whyCodes } from '../src/mesh/records/failure-reasons.ts'
 import { cliPath } from './support/processes.ts'
 
@@ -75,5 +76,32 @@ t.test('every page of docs/ is in its index', t => {
     readdirSync('docs').filter(name => name.endsWith('.md') && name !== 'README.md' && !index.includes(`(${name})`)),
     [],
   )
+  t.end()
+})
+
+/** Returns the lines that mean something else at the prompt of zsh than in a bash script, without their quoted text. */
+function unsafeToPaste(commands: string): string[] {
+  const historyOrModifier = /(?<!\$)![^\s=(]|\$\w+(?::[a-zA-Z]|\[)/
+  const commentOrPattern = /(?:^|\s)(?:#|=\S)|(?<!\$)[?*]|\[\S/
+  // A pattern with a file extension, such as isthmus-*.tgz, is meant to match files.
+  const filePattern = /\*\.(?:service|tgz)\b/g
+  return commands
+    .replaceAll(/<<'(\w+)'(.*)\n[^]*?^ *\1$/gm, '$2')
+    .replaceAll(/\\.|'[^']*'|"(?:\\.|[^"\\])*"/g, quoted => (quoted.startsWith('"') && historyOrModifier.test(quoted) ? quoted : "''"))
+    .split('\n')
+    .filter(line => historyOrModifier.test(line) || commentOrPattern.test(line.replaceAll(filePattern, '')))
+}
+
+t.test('commands can be pasted into an interactive zsh', t => {
+  const unsafe = ['a # b', '# a', 'curl a?b', 'a *@east', 'a .b[0]', 'echo "a!b"', 'a "$IMAGE:latest"', 'a =b']
+  t.same(unsafeToPaste(unsafe.join('\n')), unsafe, 'the check finds each kind of mistake')
+  const found = pages.flatMap(page => {
+    const text = readFileSync(page, 'utf8')
+    const lines = [...text.matchAll(/```sh\n([^]*?)```/g)].flatMap(match => unsafeToPaste(match[1]!))
+    // In zsh, `jobs -p` also prints job numbers and commands, whose numbers `kill` reads as process ids.
+    return [...lines, ...(text.match(/\$\(jobs -p\)/g) ?? [])].map(line => `${page}: ${line}`)
+  })
+  t.same(found, [], 'no page has such a mistake')
+  t.same(Object.values(examples).flat().flatMap(unsafeToPaste), [], 'no example in the help has one')
   t.end()
 })

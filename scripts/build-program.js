@@ -54,7 +54,7 @@ const installedLmdb = {
 }
 
 /** Returns '' without git, and for a copy of the sources that is not a checkout, even if it lies within another repository. */
-function commitOf(root) {
+export function commitOf(root) {
   if (!existsSync(join(root, '.git'))) return ''
   const git = spawnSync('git', ['describe', '--always', '--dirty', '--abbrev=8', '--exclude=*'], { cwd: root, encoding: 'utf8' })
   return git.status === 0 ? git.stdout.trim() : ''

@@ -1,15 +1,16 @@
 // Builds dist/: esbuild compiles and bundles, while tsc checks the types and writes the declarations. The web UI has the types of a browser, and goes to
-// dist/bin/ui. --package builds only what the package contains; --no-types skips tsc.
+// dist/bin/ui. --package builds only what the package contains; --no-types skips tsc. Stages whose inputs have not changed are skipped.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join, sep } from 'node:path'
 import { buildEnvoyApi } from './build-envoy-api.js'
 import { buildInProcess } from './build-in-process.js'
-import { buildProgram } from './build-program.js'
+import { buildProgram, commitOf } from './build-program.js'
+import { buildStage } from './build-stage.js'
 import { buildTap } from './build-tap.js'
 import { buildUi } from './build-ui.js'
-import { compile } from './compile.js'
+import { compile, sourceFolders } from './compile.js'
 import { reachableFrom } from './import-graph.js'
 import { warmUp } from './warm-up.js'
 
@@ -17,14 +18,17 @@ const root = dirname(import.meta.dirname)
 const dist = join(root, 'dist')
 const bin = join(dist, 'bin')
 const isPackage = process.argv.includes('--package')
+const packageFolders = ['src', 'certs']
 
 async function checkTypes() {
   const compiler = join(root, 'node_modules', 'typescript', 'bin', 'tsc')
+  const failed = []
   for (const project of [isPackage ? 'tsconfig.package.json' : 'tsconfig.json', join('src', 'ui')]) {
     const [code] = await once(spawn(process.execPath, [compiler, '-p', project], { cwd: root, stdio: 'inherit' }), 'exit')
-    if (code !== 0) process.exitCode = 1
+    if (code !== 0) failed.push(project)
   }
-  if (!process.exitCode) ignoreInternalTypes()
+  if (failed.length > 0) throw new Error(`the type check of ${failed.join(' and ')} failed`)
+  ignoreInternalTypes()
 }
 
 /** Keeps declarations that no entry point reaches out of the package. Deleting them would break incremental builds. */
@@ -36,15 +40,44 @@ function ignoreInternalTypes() {
   writeFileSync(join(source, '.npmignore'), unused.map(name => `/${name.replaceAll(sep, '/')}\n`).join(''))
 }
 
-async function bundle() {
-  await compile(root, isPackage ? ['src', 'certs'] : undefined)
+async function bundleProgram() {
+  await compile(root, packageFolders)
   const ui = await buildUi(root)
   buildEnvoyApi(dist)
   rmSync(bin, { recursive: true, force: true })
   mkdirSync(join(bin, 'ui'), { recursive: true })
   for (const [name, contents] of ui) writeFileSync(join(bin, 'ui', name), contents)
-  await Promise.all([buildProgram(dist), buildInProcess(dist), ...(isPackage ? [] : [buildTap(root)])])
+  await Promise.all([buildProgram(dist), buildInProcess(dist)])
   await warmUp(dist)
 }
 
-await Promise.all([bundle(), ...(process.argv.includes('--no-types') ? [] : [checkTypes()])])
+const program = {
+  name: 'program',
+  progress: 'Building isthmus',
+  inputs: packageFolders,
+  outputs: ['dist/bin/isthmus.js', 'dist/src/index.js', 'dist/envoy'],
+  key: commitOf(root),
+}
+const tests = { name: 'tests', progress: 'Compiling the tests', inputs: sourceFolders, outputs: ['dist/test/node_modules'] }
+const types = {
+  name: isPackage ? 'package-types' : 'types',
+  progress: 'Checking the types',
+  inputs: [...(isPackage ? packageFolders : sourceFolders), 'tsconfig.json', 'tsconfig.package.json'],
+  outputs: ['dist/src/index.d.ts'],
+}
+
+async function buildCode() {
+  await buildStage(root, program, bundleProgram)
+  if (!isPackage) await buildStage(root, tests, () => Promise.all([compile(root), buildTap(root)]))
+}
+
+async function buildTypes() {
+  if (process.argv.includes('--no-types')) return
+  // A type error must not interrupt the bundling.
+  await buildStage(root, types, checkTypes).catch(error => {
+    console.error(error.message)
+    process.exitCode = 1
+  })
+}
+
+await Promise.all([buildCode(), buildTypes()])

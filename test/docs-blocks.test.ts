@@ -180,7 +180,7 @@ async function tryHere(t: Test, page: string, blocks: Block[]): Promise<void> {
   const hasAgent = blocks.some(({ language, text }) => language === 'ts' || /^isthmus agent /m.test(text))
   const ports = await new Ports().take(
     [...blocks.map(block => block.text), '127.0.0.1:8500 127.0.0.1:8501'],
-    hasAgent ? new Map() : await startDev(t),
+    hasAgent || !blocks.some(({ language }) => language === 'sh') ? new Map() : await startDev(t),
   )
   // Commands find an agent without an address only on its usual port.
   const isSecure = blocks.some(({ text }) => /^secure = true/m.test(text))

@@ -51,7 +51,8 @@ async function callAll(site: Site): Promise<string[]> {
 
 /** Milliseconds from the end of `change` to the first answer in each direction, under traffic from east. */
 async function backAfter(change: () => Promise<void>): Promise<Record<string, number>> {
-  await east.ask('startTraffic', upstreams.api)
+  // These requests are not checked. Only the latency target needs the full rate.
+  await east.ask('startTraffic', upstreams.api, isTimed ? 500 : 50)
   await change()
   const changedMs = Date.now()
   const [reverse, direct] = await Promise.all([east, west].map(site => site.ask('firstAnswer', upstreams.api)))

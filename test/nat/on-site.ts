@@ -25,9 +25,9 @@ export const onSite = {
     return { http, http2, tcp, flood: (flood.address() as { port: number }).port }
   },
   call: (port: number, path: string, options: Call) => call(port, path, options),
-  /** 500 requests a second, GET and POST. */
-  async startTraffic(port: number) {
-    const paced = new PacedTraffic({ httpPorts: [port], pace: { ...fullPace, tunnels: 0 } })
+  /** Sends GET and POST requests until `endTraffic`. */
+  async startTraffic(port: number, perSecond = fullPace.perSecond) {
+    const paced = new PacedTraffic({ httpPorts: [port], pace: { ...fullPace, perSecond, tunnels: 0 } })
     await paced.settled()
     let stop!: () => void
     traffic = { paced, report: paced.during('the step', () => new Promise<void>(resolve => (stop = resolve))), stop }

@@ -108,7 +108,7 @@ t.test('a server that slept while etcd dropped the history that it needs', { ski
   t.equal(await read(cluster, first, 'slow/new'), 'mine')
 })
 
-const strace = ['strace', '-D', '-f', '-o', '/dev/null', '-e', 'trace=fdatasync,fsync', '-e']
+const strace = ['strace', '-D', '-f', '--seccomp-bpf', '-o', '/dev/null', '-e', 'trace=fdatasync,fsync', '-e']
 const untraced = spawnSync(strace[0]!, [...strace.slice(1), 'inject=fsync:delay_enter=1', 'true']).status !== 0
 
 t.test(

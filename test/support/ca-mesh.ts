@@ -45,7 +45,8 @@ export async function startCaMesh(t: Test, hcl: (directory: string) => string = 
 
   const config = { secure: true, bind_addr: '127.0.0.1', data_dir: file('data'), ports: { https, grpc_tls, server, dns: -1 } }
   const files = `--config-file ${file('agent.json', JSON.stringify(config))} --config-file ${file('more.hcl', `datacenter = "west"\n${hcl(directory)}`)}`
-  const app = createServer((_, response) => response.end('api')).listen(0, '127.0.0.1')
+  // The delay keeps requests of `load` in flight at all times, without occupying a processor.
+  const app = createServer((_, response) => setTimeout(() => response.end('api'), 40)).listen(0, '127.0.0.1')
   t.teardown(() => app.close().closeAllConnections())
   const commands = {
     server: () => `agent ${files}`,

@@ -4,14 +4,17 @@ import { ownNow } from './own-time.ts'
 
 export const patienceMs = 60_000
 
-/** Calls `probe` until its result is truthy. After `timeoutMs`, fails with `what` and the last error. */
+/** A probe may send a request or start a process, so a long wait polls less often. Latency targets need the full resolution. */
+const pauseAfter = (waitedMs: number) => (process.env['ISTHMUS_TIMED'] === '1' ? 25 : Math.min(Math.max(25, waitedMs / 8), 500))
+
+/** Calls `probe` until its result is truthy. After `timeoutMs`, fails with `what` and the last error. Give `everyMs` to catch a brief state. */
 export async function until<T>(
   what: string,
   probe: () => Promise<T | undefined | false>,
   timeoutMs = patienceMs,
-  everyMs = 25,
+  everyMs?: number,
 ): Promise<T> {
-  const end = ownNow() + timeoutMs
+  const began = ownNow()
   let last: unknown
   for (;;) {
     try {
@@ -20,8 +23,9 @@ export async function until<T>(
     } catch (error) {
       last = error
     }
-    if (ownNow() > end) throw new Error(`${what}: not within ${timeoutMs} ms${last instanceof Error ? ` (${last.message})` : ''}`)
-    await new Promise(resolve => setTimeout(resolve, everyMs))
+    const waitedMs = ownNow() - began
+    if (waitedMs > timeoutMs) throw new Error(`${what}: not within ${timeoutMs} ms${last instanceof Error ? ` (${last.message})` : ''}`)
+    await new Promise(resolve => setTimeout(resolve, everyMs ?? pauseAfter(waitedMs)))
   }
 }
 

@@ -4,11 +4,11 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { inOwnNetwork, missingForNetwork } from '../servers/network.ts'
+import { isDeep, onlyDeep } from '../support/deep.ts'
 import { loudly } from '../support/go-program.ts'
 import { runSeed as seed } from '../support/seeded.ts'
 import type { Options, Result } from './main.ts'
 
-const isDeep = process.env['ISTHMUS_DEEP'] === '1'
 const seconds = isDeep ? 1800 : 0
 const missing = missingForNetwork()
 const options = { skip: loudly(missing && `${missing}: the campaign did not run`), timeout: (seconds + 900) * 1000 }
@@ -48,7 +48,7 @@ t.test('access ends as reported, under faults', options, async t => {
   for (const [name, least] of Object.entries(leastCounts)) t.ok((counts[name] ?? 0) >= least, `${name}: ${counts[name]}, at least ${least}`)
 })
 
-t.test('the checker reports revocations that are dropped', options, async t => {
+t.test('the checker reports revocations that are dropped', { ...options, skip: options.skip || onlyDeep }, async t => {
   const { violations } = await runCampaign({ seed: 1, seconds: 0, droppedCaller: 'c' })
   t.same(Object.keys(violations), ['served after a revocation'], 'it reports served calls, and nothing else')
   const callers = new Set(violations['served after a revocation']?.map(text => text.split(' ')[0]))

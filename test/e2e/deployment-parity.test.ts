@@ -34,15 +34,13 @@ const deployments: Record<string, Deployment> = {
   'in-process and agentless': { agent: server, isInProcess: true, isAgentless: true },
 }
 
-const tokenFiles = {
-  'plain text': path => writeFileSync(path, 'root\n'),
-  'UTF-8 with a BOM and CRLF': path => writeFileSync(path, '\uFEFFroot\r\n'),
-  'UTF-16': path => writeFileSync(path, '\uFEFFroot\r\n', 'utf16le'),
-  'a pipe': path => {
-    execFileSync('mkfifo', [path])
-    void writeFile(path, 'root\n')
-  },
-} satisfies Record<string, (path: string) => void>
+const writePlainToken = (path: string) => writeFileSync(path, 'root\n')
+
+/** Combines the difficult forms of a token file. api-client/credentials.test.ts has each by itself. */
+function pipeUtf16Token(path: string): void {
+  execFileSync('mkfifo', [path])
+  void writeFile(path, '\uFEFFroot\r\n', 'utf16le')
+}
 
 interface Check {
   CheckID: string
@@ -56,7 +54,7 @@ const headers = { 'x-consul-token': 'root' }
 let count = 0
 
 /** Starts a service with one TTL check, and waits until it is healthy in the mesh. */
-async function deploy(t: Test, { agent, isAgentless, isInProcess }: Deployment, check: object = {}, writeToken = tokenFiles['plain text']) {
+async function deploy(t: Test, { agent, isAgentless, isInProcess }: Deployment, check: object = {}, writeToken = writePlainToken) {
   const name = `api${++count}`
   const [port, sidecarPort, admin] = (await freePorts(3)) as [number, number, number]
   const [file, tokenFile] = [join(server.directory, `${name}.json`), join(server.directory, `${name}.token`)]
@@ -115,13 +113,11 @@ function row(name: string, expected: unknown, observe: (t: Test, deployment: Dep
   })
 }
 
-for (const [form, write] of Object.entries(tokenFiles)) {
-  row(`a token file may be ${form}`, 'busy', async (t, deployment) => {
-    const service = await deploy(t, deployment, {}, write)
-    await service.report('warning', 'busy')
-    return (await service.becomes('warning')).Output
-  })
-}
+row('a token file may be a pipe, in UTF-16 with a byte-order mark and CRLF', 'busy', async (t, deployment) => {
+  const service = await deploy(t, deployment, {}, pipeUtf16Token)
+  await service.report('warning', 'busy')
+  return (await service.becomes('warning')).Output
+})
 
 row('the output of a check is cut to its limit', 'disk ... (captured 4 of 9 bytes)', async (t, deployment) => {
   const service = await deploy(t, deployment, { output_max_size: 4 })

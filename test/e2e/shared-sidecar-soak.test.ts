@@ -1,15 +1,15 @@
-// `isthmus sidecar --all` with 200 services under traffic, scrapes and churn: no request fails, and memory and descriptors stay flat.
-// It runs for 30 minutes with ISTHMUS_DEEP=1; the short run is too brief to judge memory.
+// `isthmus sidecar --all` with many services under traffic, scrapes and churn: no request fails, and memory and descriptors stay flat.
+// It runs 200 services for 30 minutes with ISTHMUS_DEEP=1; the short run is too brief to judge memory.
 import { readdirSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
 import { messageOf } from '../../src/lib/errors.ts'
+import { isDeep } from '../support/deep.ts'
 import { freePorts, isFree } from '../support/free-ports.ts'
 import { call, until } from '../support/processes.ts'
 import { startSharedHost } from '../support/shared-host.ts'
 
-const isDeep = process.env['ISTHMUS_DEEP'] === '1'
-const services = 200
+const services = isDeep ? 200 : 50
 const periodMs = isDeep ? 300_000 : 2000
 const periods = 6
 /** Preloaded into the proxy. Unlike `gc()`, this collection also releases V8's spare pages, which vary by more than a leak would add. */
@@ -20,7 +20,7 @@ const report = () => console.log('memory', JSON.stringify(process.memoryUsage())
 process.on('SIGWINCH', () => session.post('HeapProfiler.collectGarbage', report))`
 const mib = (bytes: number) => Number((bytes / 2 ** 20).toFixed(1))
 
-t.test('200 services with churn', { skip: process.platform !== 'linux' && 'needs /proc' }, async t => {
+t.test(`${services} services with churn`, { skip: process.platform !== 'linux' && 'needs /proc' }, async t => {
   const host = await startSharedHost()
   t.teardown(() => host.stop())
   const AccessLogs = { Enabled: true, Type: 'file', Path: '/dev/null' }

@@ -1,8 +1,17 @@
 // Names the test files of each suite, as paths under dist.
+import { execFileSync } from 'node:child_process'
 import { readdirSync, readFileSync } from 'node:fs'
 import { dirname, join, relative, resolve } from 'node:path'
 
+if (process.platform === 'win32') {
+  console.error(
+    'On Windows, isthmus is supported through WSL. Run "wsl --install", then clone the repository and run the tests inside WSL.',
+  )
+  process.exit(1)
+}
+
 const root = dirname(import.meta.dirname)
+const read = path => readFileSync(join(root, path), 'utf8')
 
 /** Accepts the path of a test's source, or of its compiled file. */
 export function compiledTest(path) {
@@ -16,14 +25,42 @@ export function testFiles() {
   return names.map(name => join('dist', 'test', name)).sort()
 }
 
-/** Those that test/slow.txt names. */
-export function slowFiles() {
-  const [all, slow] = [testFiles(), new Set()]
-  for (const line of readFileSync(join(root, 'test', 'slow.txt'), 'utf8').match(/^[^#\s]+/gm)) {
+/** The files that a list such as test/slow.txt names, in its order. */
+export function listedFiles(list) {
+  const [all, listed] = [testFiles(), new Set()]
+  for (const line of read(list).match(/^[^#\s]+/gm)) {
     const path = line.replace(/^!/, '')
     const named = all.filter(file => file.startsWith(compiledTest(join(root, path)) + (path.endsWith('/') ? '/' : '')))
-    if (named.length === 0) throw new Error(`test/slow.txt names ${path}, which has no test; correct or remove that line`)
-    for (const file of named) slow[line === path ? 'add' : 'delete'](file)
+    if (named.length === 0) throw new Error(`${list} names ${path}, which has no test; correct or remove that line`)
+    for (const file of named) listed[line === path ? 'add' : 'delete'](file)
   }
-  return slow
+  return listed
+}
+
+export function quickTests() {
+  const slow = listedFiles('test/slow.txt')
+  return testFiles().filter(file => !slow.has(file))
+}
+
+/**
+ * The tests of intentions, identity, failover and rotation also run over the mesh inside an app (test/support/sidecars.ts). In a deep run, every
+ * test of sidecars does, except h2spec, which can only dial ports.
+ */
+export function slowTests({ deep = false } = {}) {
+  const alsoInProcess = deep
+    ? /dist\/test\/proxy\/(?!http2\/h2spec\.)/
+    : /dist\/test\/proxy\/(?:calls|control\/control|gateway\/terminator|http2\/(?:inbound|routing)|identity\/attacks|inbound\/authorization|outbound\/\w+)\.test/
+  const startsSidecars = /support\/(?:sidecars|backends|(?:proxy|chain|protocol)-scene)\.js|\.\/scene\.js/
+  const again = testFiles().filter(file => alsoInProcess.test(file) && startsSidecars.test(read(file)))
+  return [...listedFiles('test/slow.txt'), ...again.map(file => `${file}@in-process`)]
+}
+
+export const testsWithLatencyTargets = () => testFiles().filter(file => /support\/(?:speed|paced-traffic)\.js/.test(read(file)))
+
+/** Tests in the folders that mirror those of changed sources, and changed tests. */
+export function testsBesideChanges() {
+  const git = (...words) => execFileSync('git', words, { cwd: root, encoding: 'utf8' }).split('\n').filter(Boolean)
+  const changed = [...git('diff', '--name-only', '--relative', 'HEAD'), ...git('ls-files', '--others', '--exclude-standard')]
+  const folders = new Set(changed.filter(path => /^(?:src|test)\/.+\.ts$/.test(path)).map(path => dirname(path).replace(/^src/, 'test')))
+  return testFiles().filter(file => folders.has(dirname(file).slice('dist/'.length)))
 }

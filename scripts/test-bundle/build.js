@@ -5,7 +5,9 @@ import { readFileSync } from 'node:fs'
 import { join, resolve, sep } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { build } from 'esbuild'
+import { buildStage } from '../build-stage.js'
 import { importsOf, reachableFrom } from '../import-graph.js'
+import { testFiles } from '../test-files.js'
 
 const root = resolve(import.meta.dirname, '../..')
 const dist = join(root, 'dist')
@@ -31,9 +33,7 @@ const originalUrls = {
   },
 }
 
-/** Returns those of the tests that should be started by run.js. */
-export async function buildTestBundle(tests) {
-  const heavy = tests.filter(test => reachableFrom([join(root, test)]).size >= minModules)
+async function bundleFor(heavy) {
   const keyOf = name => (name.startsWith(dist) ? pathToFileURL(name) : name)
   const loaders = importsOfTests(heavy).map(name => `${JSON.stringify(keyOf(name))}: () => import(${JSON.stringify(name)})`)
   await build({
@@ -50,5 +50,13 @@ export async function buildTestBundle(tests) {
     logLevel: 'warning',
   })
   execFileSync(process.execPath, [join(import.meta.dirname, 'run.js')], { stdio: 'inherit' })
+}
+
+/** Returns the test files that should be started by run.js. */
+export async function buildTestBundle() {
+  const heavy = testFiles().filter(test => reachableFrom([join(root, test)]).size >= minModules)
+  const inputs = ['dist/src', 'dist/test', 'dist/bench']
+  const stage = { name: 'test-bundle', progress: 'Bundling src for the tests', inputs, outputs: ['dist/test-bundle/exports.json'] }
+  await buildStage(root, stage, () => bundleFor(heavy))
   return new Set(heavy)
 }

@@ -1,0 +1,140 @@
+// The steps of .ci/run: the two commands of the README, whose builds check the types, and then everything else in one pool.
+// This file starts before `npm ci`, so its static imports must need no package.
+import { spawnSync } from 'node:child_process'
+import { existsSync, readFileSync, rmSync } from 'node:fs'
+import { resolve } from 'node:path'
+import { runCommand } from './runner/command.js'
+import { runJobs } from './runner/pool.js'
+import { printList, printTotal, sumOf, timesOf } from './runner/report.js'
+import { rerunFailures } from './runner/rerun.js'
+import { nodeOf, testJob } from './runner/test-job.js'
+import { listedFiles, slowTests } from './test-files.js'
+
+process.env.PATH += ':/usr/sbin'
+const skippedSteps = []
+const stepTimes = []
+const kubernetes = 'PATH=$PWD/.build/kube/bin:$PATH node dist/test/kubernetes/cluster/main.js'
+
+/** A step may need these abilities of the machine. Each has a shell command that succeeds if it is there. */
+const probes = {
+  'network namespaces': 'unshare --user --map-root-user --net --mount --pid --fork ip link',
+  NAT: "unshare --user --map-root-user --net nft 'add table ip t; add chain ip t c { type nat hook postrouting priority 100; }; add rule ip t c ct state new masquerade'",
+  'root and tun devices': 'unshare --net --mount --pid --fork ip tuntap add probe mode tun',
+  etcd: 'command -v etcd',
+  nftables: 'command -v nft',
+  PostgreSQL: 'command -v pg_lsclusters',
+  'Kubernetes (see test/README.md)': `${kubernetes} --can-run`,
+}
+
+/** Returns a list of one job, or of none if the step must be skipped. A step counts as one test, unless it prints "N passed, N failed". */
+function step(name, script, { needs = [], timeoutS = 900, isVerbose = false } = {}) {
+  const missing = needs.filter(each => spawnSync('sh', ['-c', probes[each]]).status !== 0)
+  if (missing.length > 0) {
+    skippedSteps.push(`${name}: needs ${missing.join(', ')}`)
+    return []
+  }
+  async function run() {
+    const { output, problem, elapsedS, cpuS } = await runCommand(['bash', '-c', script], { timeoutS })
+    const [, pass = problem ? 0 : 1, failed = 0] = /^(\d+) passed, (\d+) failed/m.exec(output)?.map(Number) ?? []
+    const fail = Math.max(failed, problem ? 1 : 0)
+    const details = fail > 0 || isVerbose ? `${output}${problem ?? ''}`.trimEnd() : ''
+    stepTimes.push(`${name}: ${timesOf({ elapsedS, cpuS })}`)
+    return { name, pass, fail, skip: 0, elapsedS, cpuS, details }
+  }
+  return [{ run }]
+}
+
+const example = (name, ...needs) =>
+  step(`examples/${name}`, `env -u NODE_EXTRA_CA_CERTS examples/${name}/run.sh`, { needs: ['network namespaces', ...needs] })
+
+/** Returns the result of each file, so that a failed one can run again. */
+async function npmTest() {
+  const file = resolve('dist/test-results.json')
+  rmSync(file, { force: true })
+  const { problem, elapsedS, cpuS } = await runCommand(['npm', 'test', '--', '--results', file], { timeoutS: 1800, isLive: true })
+  stepTimes.push(`npm test: ${timesOf({ elapsedS, cpuS })}`)
+  const ofFiles = existsSync(file) ? JSON.parse(readFileSync(file, 'utf8')) : []
+  const isExplained = problem ? sumOf(ofFiles, 'fail') > 0 : ofFiles.length > 0
+  return isExplained ? ofFiles : [{ name: 'npm test', pass: 0, fail: 1, skip: 0, elapsedS, cpuS, details: problem ?? 'it ran no test' }]
+}
+
+/** Raw sockets use Node's internals, and a mismatch can abort the process. See `newestTestedNode` in src/lib/node-internals/stream-binding.ts. */
+function smokeTests() {
+  const rawSockets = ['e2e/main-job', 'lib/raw-socket', 'lib/direct-writer', 'proxy/calls']
+  const as = (variant, ...names) => names.map(name => `dist/test/${name}.test.js@${variant}`)
+  const onNode = (variant, ...more) => {
+    if (existsSync(nodeOf(variant))) return [...as(variant, ...rawSockets, 'lib/read-gate'), ...more]
+    skippedSteps.push(`the smoke tests on ${variant}: needs ${variant.toUpperCase()}_BIN or micromamba`)
+    return []
+  }
+  return [
+    ...as('no-raw-sockets', ...rawSockets, 'e2e/by-name'),
+    ...onNode('node22'),
+    ...onNode('node24', ...as('node24', 'e2e/demo', 'released', 'host-program'), ...as('node24@in-process', 'proxy/calls')),
+    ...onNode('node26'),
+  ]
+}
+
+async function runAll() {
+  console.log('== install, and npm ci && npm run demo')
+  const first = await runJobs([...step('install', '.ci/install', { timeoutS: 1800, isVerbose: true }), ...step('demo', '.ci/demo')])
+  if (sumOf(first, 'fail') > 0) return first
+  if (existsSync('.build/bin/h2spec')) process.env.H2SPEC_BIN ||= resolve('.build/bin/h2spec')
+
+  console.log('== npm test')
+  const quick = await npmTest()
+  if (sumOf(quick, 'pass') === 0) return [...first, ...quick]
+
+  console.log('== Kubernetes, examples, lint and the slow tests')
+  const bundled = await (await import('./test-bundle/build.js')).buildTestBundle()
+  const jobOf = name => testJob(name, { bundled })
+  // Without this step, the tests of Envoy would be skipped unnoticed.
+  const envoy = await runJobs(step('an Envoy for the tests', 'node dist/test/support/envoy-binary.js'))
+  const rest = await runJobs([
+    ...step('test:kubernetes', kubernetes, {
+      needs: ['Kubernetes (see test/README.md)'],
+      timeoutS: 2700,
+      isVerbose: true,
+    }),
+    // The other recipes download Kafka, MongoDB and more.
+    ...step('test:apps', 'examples/apps/run.sh git django vite postgresql redis', {
+      needs: ['root and tun devices'],
+      timeoutS: 1800,
+      isVerbose: true,
+    }),
+    ...example('three-hosts'),
+    ...example('guests'),
+    ...example('partitions'),
+    ...example('behind-nat', 'NAT'),
+    ...example('three-servers', 'etcd'),
+    ...example('two-companies', 'PostgreSQL', 'nftables'),
+    ...step('lint', 'npm run --silent lint'),
+    ...[...slowTests(), ...smokeTests()].map(jobOf),
+  ])
+  return rerunFailures([...first, ...quick, ...envoy, ...rest], listedFiles('test/rerun.txt'), async name => {
+    console.log(`== ${name} again, alone`)
+    return (await runJobs([jobOf(name)]))[0]
+  })
+}
+
+const results = await runAll()
+const files = results.filter(({ name }) => name.startsWith('dist/'))
+const top = field =>
+  files
+    .toSorted((a, b) => b[field] - a[field])
+    .slice(0, 10)
+    .map(each => `${each.name}: ${timesOf(each)}`)
+printList('Steps', stepTimes)
+printList('Files that used the most CPU', top('cpuS'))
+printList('Files that took longest', top('elapsedS'))
+printList(
+  'Files with skipped tests',
+  files.filter(each => each.skip > 0).map(each => `${each.name}: ${each.skip}`),
+)
+printList('Skipped steps', skippedSteps.length > 0 ? skippedSteps : ['none'])
+for (const { name, fail, details, firstFailure } of results) {
+  if (firstFailure !== undefined) console.log(`\nFLAKY: ${name} passed when run again. Its first failure:\n${firstFailure}`)
+  if (fail > 0) console.log(`\nFAILED: ${name}\n${details.slice(-4000)}`)
+}
+console.log(`\nTotal: ${(process.uptime() / 60).toFixed(1)} minutes`)
+process.exitCode = printTotal(results, { withSkipped: false })

@@ -1,0 +1,102 @@
+// The scripts that decide whether CI passes: how a test file is counted, which failures get a second run, and when a build is skipped.
+import { spawnSync } from 'node:child_process'
+import { readFileSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { pathToFileURL } from 'node:url'
+import t from 'tap'
+import { isAlive, until } from './support/processes.ts'
+import { temporaryDirectory } from './support/temporary-directory.ts'
+
+const urlOf = (name: string) => pathToFileURL(`scripts/${name}.js`).href
+const { buildStage } = await import(urlOf('build-stage'))
+const { runCommand } = await import(urlOf('runner/command'))
+const { rerunFailures } = await import(urlOf('runner/rerun'))
+const { testJob } = await import(urlOf('runner/test-job'))
+const { listedFiles } = await import(urlOf('test-files'))
+
+function testFile(body: string): string {
+  const file = join(temporaryDirectory('runner'), 'case.mjs')
+  writeFileSync(file, `import fs from 'node:fs'\nimport t from ${JSON.stringify(import.meta.resolve('tap'))}\n${body}`)
+  return file
+}
+const failsOnce = `const mark = import.meta.filename + '.ran'; t.ok(fs.existsSync(mark), 'it has run before'); fs.writeFileSync(mark, '')`
+const run = (name: string) => testJob(name).run()
+
+t.test('a file passes only if it asserts something and ends well', async t => {
+  t.match(await run(testFile(`t.pass('a'); t.pass('b', { skip: 'no dig' })`)), { pass: 1, fail: 0, skip: 1, details: /no dig/ })
+  t.match(await run(testFile('')), { fail: 1, details: /no assertion/ })
+  t.match(await run(testFile(`t.pass('a'); process.on('exit', () => (process.exitCode = 3))`)), { fail: 1, details: /exit code 3/ })
+})
+
+t.test('a command fails at its timeout, and leaves no process behind', async t => {
+  t.match(await runCommand(['sleep', '600'], { timeoutS: 0.1 }), { problem: /did not end within/ })
+  const { stdout } = await runCommand(['sh', '-c', 'sleep 600 & echo $!'], { timeoutS: 600 })
+  await t.resolves(until('the background process has ended', async () => !isAlive(Number(stdout))))
+})
+
+t.test('a listed file that passes its second run keeps its first failure', async t => {
+  const file = testFile(failsOnce)
+  t.match(await rerunFailures([await run(file)], new Set([file]), run), [{ fail: 0, firstFailure: /not ok 1 - it has run before/ }])
+})
+
+t.test('other failures stand', async t => {
+  const failuresAfter = async (failed: string[], second = {}) => {
+    const first = failed.map(name => ({ name, pass: 0, fail: 1, skip: 0 }))
+    const again = async (name: string) => ({ name, pass: 1, fail: 0, skip: 0, ...second })
+    const final: typeof first = await rerunFailures(first, new Set(['a', 'b', 'c']), again)
+    return final.filter(each => each.fail > 0).map(each => each.name)
+  }
+  t.same(await failuresAfter(['a', 'b@node24']), [], 'two listed files run again')
+  t.same(await failuresAfter(['a', 'b', 'c']), ['a', 'b', 'c'], 'three do not')
+  t.same(await failuresAfter(['a', 'campaign']), ['campaign'], 'a file that is not listed does not')
+  t.same(await failuresAfter(['a'], { fail: 1 }), ['a'], 'a second failure stands')
+  t.same(await failuresAfter(['a'], { skip: 1 }), ['a'], 'a second run that skips more does not count')
+})
+
+t.test('test/rerun.txt lists no file that mentions seeds, denied access or lost data', async t => {
+  const sensitive = /campaign|fast-check|\bseed|\b40[13]\b|deny|deni(?:ed|al)|revo[kc]|unshare|evict|expir|surviv|durab|restor|\blos[est]/i
+  for (const file of listedFiles('test/rerun.txt')) t.equal(sensitive.exec(readFileSync(file, 'utf8'))?.[0], undefined, file)
+})
+
+t.test('--stress repeats a file, and fails if any run fails', async t => {
+  const { status, stdout } = spawnSync(process.execPath, ['scripts/test.js', '--stress', '2', testFile(failsOnce)], { encoding: 'utf8' })
+  t.equal(status, 1, 'the exit code is 1')
+  t.match(stdout, /case.mjs: 1 of 2 runs\n[^]*\n1 passed, 1 failed\n$/, 'it counts the failed runs')
+})
+
+t.test('on Windows, the runner points to WSL', async t => {
+  const program = `Object.defineProperty(process, 'platform', { value: 'win32' }); import(${JSON.stringify(urlOf('test-files'))})`
+  t.match(spawnSync(process.execPath, ['-e', program], { encoding: 'utf8' }), { status: 1, stderr: /supported through WSL/ })
+})
+
+t.test('a build stage runs again only after a change or a failure', async t => {
+  const progress = t.capture(console, 'error')
+  const root = t.testdir({ src: { 'a.ts': 'a', 'b.ts': 'b' } })
+  const stage = { name: 'program', progress: 'Building', inputs: ['src'], outputs: ['out'] }
+  const builds = async (key = '') => {
+    let hasBuilt = false
+    await buildStage(root, { ...stage, key }, () => {
+      hasBuilt = true
+      writeFileSync(join(root, 'out'), '')
+    })
+    return hasBuilt
+  }
+  t.ok(await builds(), 'the first time')
+  t.notOk(await builds(), 'not without a change')
+  t.same(progress.args(), [['Building...']], 'it prints progress only when it builds')
+  const source = join(root, 'src', 'a.ts')
+  const before = statSync(source)
+  await until('the clock of the file system has advanced', async () => {
+    writeFileSync(source, 'c')
+    utimesSync(source, before.atime, before.mtime)
+    return statSync(source).ctimeMs !== before.ctimeMs
+  })
+  t.ok(await builds(), 'after an edit that keeps the size and the modification time')
+  rmSync(source)
+  t.ok(await builds(), 'after a source is deleted')
+  rmSync(join(root, 'out'))
+  t.ok(await builds(), 'after its output is deleted')
+  await t.rejects(buildStage(root, { ...stage, key: 'broken' }, () => Promise.reject(new Error('failed'))))
+  t.ok(await builds(), 'after a failed build, although the inputs are those of the last success')
+  t.ok(await builds('next commit'), 'for another key')
+})

@@ -57,8 +57,12 @@ export function whatToTry(clusters: DevClusters, isthmus: string): string {
   const { east, west, webPort, upstreamPort, adminPorts } = clusters
   const intention = `{"Kind":"service-intentions","Name":"api","Sources":[{"Name":"web","Peer":"${eastOfWest}","Action":"deny"}]}`
   const [eastApi, westApi] = [address(east.agent.address.url), address(west.agent.address.url)]
-  const own = '{"service": {"name": "api", "port": 3000, "connect": {"sidecar_service": {}}}}'
-  return `Web UI of east: ${uiText(east.agent)}
+  // This check replaces the one of the built-in app.
+  const check = '{"tcp": "localhost:3000", "interval": "2s", "status": "passing"}'
+  const own = `{"service": {"name": "api", "port": 3000, "check": ${check}, "connect": {"sidecar_service": {}}}}`
+  const hasUsualPorts = /:850[01]$/.test(eastApi) && /:950[01]$/.test(westApi)
+  const note = hasUsualPorts ? '' : 'Another program has the ports that the manual names, so use the addresses below.\n\n'
+  return `${note}Web UI of east: ${uiText(east.agent)}
 Web UI of west: ${uiText(west.agent)}
 
 Try it. Have web of east call api of west:
@@ -69,7 +73,7 @@ Make the same call from the sidecar's own port, or by name:
 Find api by DNS, or by the API:
   dig @127.0.0.1 -p ${east.agent.dnsPort ?? 0} api.service.${westOfEast}.peer.consul SRV
   curl ${credentials(east.agent)}"${east.agent.address.url}/v1/health/service/api?peer=${westOfEast}"
-See the peering, and why the call is allowed or denied:
+See the peering, and what east knows about the call:
   ${isthmus} peering list --http-addr ${eastApi}
   ${isthmus} why web api@${westOfEast} --http-addr ${eastApi}
 Deny the call, so that web gets 403:

@@ -80,4 +80,8 @@ async function buildTypes() {
   })
 }
 
-await Promise.all([buildCode(), buildTypes()])
+await Promise.all([buildCode(), buildTypes()]).catch(error => {
+  // esbuild has printed its own errors.
+  console.error(error.errors ? 'the build failed; npm run types names the lines of the sources' : error)
+  process.exitCode = 1
+})

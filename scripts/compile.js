@@ -12,13 +12,16 @@ const relativeImport = /((?:\bfrom |\bimport[ (])"\.[^"]*)\.ts"/g
 async function compileFile(source, output) {
   const { code, map } = await transform(readFileSync(source), {
     loader: 'ts',
-    logLevel: 'error',
     target: 'es2023',
     sourcemap: 'external',
     sourcesContent: false,
     sourcefile: relative(dirname(output), source),
     tsconfigRaw: { compilerOptions: { verbatimModuleSyntax: true } },
-  }).catch(() => process.exit(1))
+  }).catch(error => {
+    // esbuild names the source as the source map does, relative to the output.
+    console.error(error.message.replaceAll(relative(dirname(output), source), relative('.', source)))
+    process.exit(1)
+  })
   mkdirSync(dirname(output), { recursive: true })
   writeFileSync(`${output}.map`, map)
   writeFileSync(output, `${code.replace(relativeImport, '$1.js"')}//# sourceMappingURL=${basename(output)}.map\n`)

@@ -68,6 +68,6 @@ const failures = results.filter(result => result.fail > 0).map(result => result.
 const failed = [...new Set(failures)]
 const withCount = name => `${name}: ${failures.filter(each => each === name).length} of ${stress} runs`
 printList('Failed files', stress ? failed.map(withCount) : failed)
-if (failed.length > 0)
-  console.log(`Run them again: npm ${timed ? 'run bench:targets' : deep ? 'run test:deep' : 'test'} -- ${failed.join(' ')}`)
+const script = timed ? 'run bench:targets' : deep ? 'run test:deep' : 'test'
+if (failed.length > 0) console.log(`Run them again: npm ${script} -- ${stress ? `--stress ${stress} ` : ''}${failed.join(' ')}`)
 process.exitCode = printTotal(results)

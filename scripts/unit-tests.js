@@ -21,6 +21,11 @@ const isQuick = name =>
 
 process.env.TAP_TIMEOUT ??= '600'
 const given = process.argv.slice(2).map(file => join(root, compiledTest(file)))
+const unknown = process.argv.slice(2).find((_, i) => !existsSync(given[i]))
+if (unknown !== undefined) {
+  console.error(`there is no test file ${unknown}; for options and suffixes, use npm test`)
+  process.exit(1)
+}
 const files = given.length > 0 ? given : readdirSync(tests, { recursive: true }).flatMap(name => (isQuick(name) ? join(tests, name) : []))
 const write = process.stdout.write.bind(process.stdout)
 let cut = ''

@@ -62,7 +62,8 @@ const lastRunOf = new Map()
 /** Returns a job for pool.js. The files in `bundled` load src from the bundle of test-bundle/build.js. */
 export function testJob(name, { deep = false, timed = false, sourceMaps = false, bundled = new Set() } = {}) {
   const [file, ...chosen] = name.split(/@(?=[^/]*$)/)
-  if (!existsSync(resolve(root, file))) throw new Error(`there is no test ${file}; name a file such as test/lib/text/hcl.test.ts`)
+  const source = file.replace(/^dist\//, '').replace(/\.js$/, '.ts')
+  if (!existsSync(resolve(root, file))) throw new Error(`there is no test ${source}; name a file such as test/lib/text/hcl.test.ts`)
   const unknown = chosen.find(each => !Object.hasOwn(variants, each))
   if (unknown !== undefined) throw new Error(`there is no variant ${unknown}; use one of ${Object.keys(variants).join(', ')}`)
   // The timeout is far above normal durations, because a busy machine may be ten times slower.

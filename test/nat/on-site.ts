@@ -6,7 +6,7 @@ import { startApps } from '../interop/live/apps.ts'
 import * as calls from '../interop/live/calls.ts'
 import { fullPace, PacedTraffic, type TrafficReport } from '../support/paced-traffic.ts'
 import { call, type Call } from '../support/processes.ts'
-import { eventually } from '../support/until.ts'
+import { eventually, within } from '../support/until.ts'
 
 let traffic: { paced: PacedTraffic; report: Promise<TrafficReport>; stop: () => void } | undefined
 let held: Socket[] = []
@@ -41,13 +41,11 @@ export const onSite = {
   },
   /** The wall clock at which the first of a series of calls is answered. One begins every 20 ms. */
   firstAnswer(port: number): Promise<number> {
-    return new Promise(resolve => {
-      const timer = setInterval(async () => {
-        if ((await calls.http(port)).outcome !== '200') return
-        clearInterval(timer)
-        resolve(Date.now())
-      }, 20)
+    let timer: NodeJS.Timeout
+    const answered = new Promise<number>(resolve => {
+      timer = setInterval(async () => (await calls.http(port)).outcome === '200' && resolve(Date.now()), 20)
     })
+    return within('a call is answered', answered, 180_000).finally(() => clearInterval(timer))
   },
   /** Opens connections that send `text`, and read nothing unless `reads`. */
   hold(port: number, count: number, text: string, reads = false) {

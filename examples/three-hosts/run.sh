@@ -5,9 +5,8 @@ cd "$(dirname "$0")"
 if [ "${IN_NAMESPACES:-}" = "" ]; then
   exec env IN_NAMESPACES=1 unshare --user --map-root-user --net --mount --pid --fork --kill-child --mount-proc bash "$PWD/run.sh"
 fi
-# Only this script sees them.
+# Only this script sees these files.
 mount -t tmpfs tmpfs /run
-mount -t tmpfs tmpfs /tmp
 mkdir /run/netns
 
 # One bridge connects the hosts.
@@ -38,18 +37,18 @@ ready() {
 }
 
 # The server.
-isthmus server agent --data-dir /tmp/server >/tmp/server.log 2>&1 &
+isthmus server agent --data-dir /run/server >/run/server.log 2>&1 &
 ready server
-isthmus server join-token create --uses 2 >/tmp/join-token
+isthmus server join-token create --uses 2 >/run/join-token
 isthmus server intention create -deny '*' '*'
 isthmus server intention create -allow web api
 
 # One command joins a host, another runs an app with its sidecar.
-for each in app-1 app-2; do isthmus $each agent --join @/tmp/join-token --data-dir /tmp/$each >/tmp/$each.log 2>&1 & done
+for each in app-1 app-2; do isthmus $each agent --join @/run/join-token --data-dir /run/$each >/run/$each.log 2>&1 & done
 ready app-1
 ready app-2
-isthmus app-2 run --service api.hcl -- node app.js 9000 >/tmp/api.log 2>&1 &
-isthmus app-1 run --service web.hcl -- node app.js 8080 5000 >/tmp/web.log 2>&1 &
+isthmus app-2 run --service api.hcl -- node app.js 9000 >/run/api.log 2>&1 &
+isthmus app-1 run --service web.hcl -- node app.js 8080 5000 >/run/web.log 2>&1 &
 
 isthmus app-1 members
 for _ in $(seq 100); do
@@ -60,4 +59,4 @@ done
 echo
 echo "app-1 \$ curl http://127.0.0.1:8080"
 echo "$answer"
-case $answer in *"app-2 was asked"*) ;; *) tail -n 5 /tmp/*.log; exit 1 ;; esac
+case $answer in *"app-2 was asked"*) ;; *) tail -n 5 /run/*.log; exit 1 ;; esac

@@ -7,10 +7,9 @@ command -v etcd >/dev/null || { echo "there is no etcd in the PATH; install the 
 if [ "${IN_NAMESPACES:-}" = "" ]; then
   exec env IN_NAMESPACES=1 unshare --user --map-root-user --net --mount --pid --fork --kill-child --mount-proc bash "$PWD/run.sh"
 fi
-# Only this script sees them.
+# Only this script sees these files.
 mount -t tmpfs tmpfs /run
-mount -t tmpfs tmpfs /tmp
-mkdir /run/netns /tmp/tls
+mkdir /run/netns /run/tls
 
 # One bridge connects the hosts.
 ip link add bridge type bridge && ip link set bridge up
@@ -38,28 +37,28 @@ exec 3>&2
 
 # Certificates for etcd. Whoever has one can read and change everything in the cluster.
 (
-  cd /tmp/tls
+  cd /run/tls
   node "$program" tls ca create
   node "$program" tls cert create -server -dc west -additional-ipaddress 10.0.0.1 -additional-ipaddress 10.0.0.2 -additional-ipaddress 10.0.0.3
 ) >/dev/null
 
 for i in 1 2 3; do
-  tls=(cert-file=/tmp/tls/west-server-consul-0.pem key-file=/tmp/tls/west-server-consul-0-key.pem trusted-ca-file=/tmp/tls/consul-agent-ca.pem client-cert-auth)
-  on server-$i etcd --name "server-$i" --data-dir "/tmp/etcd-$i" \
+  tls=(cert-file=/run/tls/west-server-consul-0.pem key-file=/run/tls/west-server-consul-0-key.pem trusted-ca-file=/run/tls/consul-agent-ca.pem client-cert-auth)
+  on server-$i etcd --name "server-$i" --data-dir "/run/etcd-$i" \
     --listen-client-urls "https://10.0.0.$i:2379" --advertise-client-urls "https://10.0.0.$i:2379" \
     --listen-peer-urls "https://10.0.0.$i:2380" --initial-advertise-peer-urls "https://10.0.0.$i:2380" \
     --initial-cluster server-1=https://10.0.0.1:2380,server-2=https://10.0.0.2:2380,server-3=https://10.0.0.3:2380 \
-    --pre-vote "${tls[@]/#/--}" "${tls[@]/#/--peer-}" >/tmp/etcd-$i.log 2>&1 &
-  isthmus server-$i agent --config-file server.hcl --data-dir /tmp/server-$i >/tmp/server-$i.log 2>&1 &
+    --pre-vote "${tls[@]/#/--}" "${tls[@]/#/--peer-}" >/run/etcd-$i.log 2>&1 &
+  isthmus server-$i agent --config-file server.hcl --data-dir /run/server-$i >/run/server-$i.log 2>&1 &
 done
-for host in app-1 app-2; do isthmus $host agent --config-file client.hcl --data-dir /tmp/$host >/tmp/$host.log 2>&1 & done
+for host in app-1 app-2; do isthmus $host agent --config-file client.hcl --data-dir /run/$host >/run/$host.log 2>&1 & done
 for host in "${hosts[@]}"; do
   until on "$host" node "$program" members >/dev/null 2>&1; do sleep 0.2; done
 done
 isthmus server-1 intention create -deny '*' '*'
 isthmus server-3 intention create -allow web api
-isthmus app-2 run --service ../three-hosts/api.hcl -- node ../three-hosts/app.js 9000 >/tmp/api.log 2>&1 &
-isthmus app-1 run --service ../three-hosts/web.hcl -- node ../three-hosts/app.js 8080 5000 >/tmp/web.log 2>&1 &
+isthmus app-2 run --service ../three-hosts/api.hcl -- node ../three-hosts/app.js 9000 >/run/api.log 2>&1 &
+isthmus app-1 run --service ../three-hosts/web.hcl -- node ../three-hosts/app.js 8080 5000 >/run/web.log 2>&1 &
 
 isthmus server-1 members
 
@@ -70,7 +69,7 @@ answers() {
     case $answer in *"app-2 was asked"*) echo "$answer"; return ;; esac
     sleep 0.3
   done
-  tail -n 5 /tmp/*.log
+  tail -n 5 /run/*.log
   exit 1
 }
 echo && echo "app-1 \$ curl http://127.0.0.1:8080" && answers

@@ -6,8 +6,8 @@ encrypt    = "bWFrZSB5b3VyIG93biBieTogaXN0aG11cyBrZXlnZW4="
 store {
   etcd {
     endpoints = ["https://10.0.0.1:2379", "https://10.0.0.2:2379", "https://10.0.0.3:2379"]
-    ca_file   = "/tmp/tls/consul-agent-ca.pem"
-    cert_file = "/tmp/tls/west-server-consul-0.pem"
-    key_file  = "/tmp/tls/west-server-consul-0-key.pem"
+    ca_file   = "/run/tls/consul-agent-ca.pem"
+    cert_file = "/run/tls/west-server-consul-0.pem"
+    key_file  = "/run/tls/west-server-consul-0-key.pem"
   }
 }

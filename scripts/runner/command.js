@@ -9,6 +9,8 @@ const root = resolve(import.meta.dirname, '../..')
 const measure = 'trap : TERM; "$@" 3>&-; status=$?; times >&3; exit $status'
 const cleanUpMs = 30_000
 const groups = new Set()
+let isInterrupted = false
+const untilExit = new Promise(() => {})
 
 function signalGroup(pid, signal) {
   try {
@@ -18,12 +20,19 @@ function signalGroup(pid, signal) {
   }
 }
 
-// A terminal does not signal other process groups.
-process.on('exit', () => groups.forEach(pid => signalGroup(pid, 'SIGTERM')))
-for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.once(signal, () => process.exit(1))
+/** Passes a signal on, because a terminal does not signal other process groups. Exits when the commands have cleaned up. */
+function interrupt() {
+  if (groups.size === 0) process.exit(1)
+  isInterrupted = true
+  for (const pid of groups) signalGroup(pid, 'SIGTERM')
+  setTimeout(() => process.exit(1), cleanUpMs)
+}
+for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.on(signal, interrupt)
+process.on('exit', () => groups.forEach(pid => signalGroup(pid, 'SIGKILL')))
 
 /** `problem` is undefined if the command succeeded. `output` has both streams. With `isLive`, the output is printed instead. */
 export async function runCommand(command, { env = process.env, timeoutS, isLive = false }) {
+  if (isInterrupted) return untilExit
   const beganMs = performance.now()
   const stream = isLive ? 'inherit' : 'pipe'
   const child = spawn('sh', ['-c', measure, 'sh', ...command], {
@@ -51,6 +60,7 @@ export async function runCommand(command, { env = process.env, timeoutS, isLive 
   clearTimeout(timer)
   signalGroup(child.pid, 'SIGKILL')
   groups.delete(child.pid)
+  if (isInterrupted) return groups.size === 0 ? process.exit(1) : untilExit
   // A process that has left the group may keep the pipes open.
   timer = setTimeout(() => [child.stdout, child.stderr].forEach(each => each?.destroy()), cleanUpMs)
   await closed

@@ -1,9 +1,10 @@
-// Runs jobs concurrently, in the given order. Many tests mostly wait, so a further job starts whenever the processors have idle time.
+// Runs jobs concurrently. A few fixed lanes take them from the front of the list, where the long ones belong. Many tests mostly wait, so idle processor
+// time is filled from the end of the list: those jobs are short, and are gone soon after the long ones become busy again.
 import { cpus } from 'node:os'
 import { setTimeout as delay } from 'node:timers/promises'
 import { printResult } from './report.js'
 
-const lanes = { least: 3, most: 10, idleShare: 0.15, everyMs: 200 }
+const lanes = { fixed: 4, fillers: 4, idleShare: 0.15, everyMs: 300 }
 
 async function idleShare() {
   const idleMs = () => cpus().reduce((sum, { times }, _, all) => sum + times.idle / all.length, 0)
@@ -21,18 +22,17 @@ export async function runJobs(jobs) {
     printResult(result)
   }
   const left = jobs.filter(job => !job.isAlone)
-  const running = new Set()
-  const startNext = () => {
-    if (left.length === 0) return
-    const ended = run(left.shift()).then(() => {
-      running.delete(ended)
-      if (running.size < lanes.least) startNext()
-    })
-    running.add(ended)
+  const fixed = Array.from({ length: lanes.fixed }, async () => {
+    while (left.length > 0) await run(left.shift())
+  })
+  const fillers = new Set()
+  while (left.length > 0) {
+    const isIdle = (await idleShare()) > lanes.idleShare
+    if (!isIdle || left.length === 0 || fillers.size >= lanes.fillers) continue
+    const ended = run(left.pop()).then(() => fillers.delete(ended))
+    fillers.add(ended)
   }
-  for (let i = 0; i < lanes.least; i++) startNext()
-  while (left.length > 0) if ((await idleShare()) > lanes.idleShare && running.size < lanes.most) startNext()
-  await Promise.all(running)
+  await Promise.all([...fixed, ...fillers])
   for (const job of jobs.filter(each => each.isAlone)) await run(job)
   return results
 }

@@ -55,7 +55,7 @@ const program = {
   name: 'program',
   progress: 'Building isthmus',
   inputs: packageFolders,
-  outputs: ['dist/bin/isthmus.js', 'dist/src/index.js', 'dist/envoy'],
+  outputs: ['dist/bin/isthmus.js', 'dist/bin/program', 'dist/envoy'],
   key: commitOf(root),
 }
 const tests = { name: 'tests', progress: 'Compiling the tests', inputs: sourceFolders, outputs: ['dist/test/node_modules'] }
@@ -69,6 +69,8 @@ const types = {
 async function buildCode() {
   await buildStage(root, program, bundleProgram)
   if (!isPackage) await buildStage(root, tests, () => Promise.all([compile(root), buildTap(root)]))
+  // This restores compiled files that were deleted. A missing test would otherwise go unnoticed.
+  await compile(root, isPackage ? packageFolders : sourceFolders)
 }
 
 async function buildTypes() {

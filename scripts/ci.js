@@ -75,15 +75,20 @@ function smokeTests() {
   ]
 }
 
+function stopAfter(name, resultsSoFar) {
+  skippedSteps.push(`all steps after ${name}`)
+  return resultsSoFar
+}
+
 async function runAll() {
   console.log('== install, and npm ci && npm run demo')
   const first = await runJobs([...step('install', '.ci/install', { timeoutS: 1800, isVerbose: true }), ...step('demo', '.ci/demo')])
-  if (sumOf(first, 'fail') > 0) return first
+  if (sumOf(first, 'fail') > 0) return stopAfter('the demo', first)
   if (existsSync('.build/bin/h2spec')) process.env.H2SPEC_BIN ||= resolve('.build/bin/h2spec')
 
   console.log('== npm test')
   const quick = await npmTest()
-  if (sumOf(quick, 'pass') === 0) return [...first, ...quick]
+  if (sumOf(quick, 'pass') === 0) return stopAfter('npm test', [...first, ...quick])
 
   console.log('== Kubernetes, examples, lint and the slow tests')
   const bundled = await (await import('./test-bundle/build.js')).buildTestBundle()

@@ -44,6 +44,13 @@ const patienceMs = 100_000
 t.setTimeout(300_000)
 t.jobs = 2
 
+/** Each page has its own process group, which the runner's signal does not reach. */
+const runningGroups = new Set<number>()
+process.once('SIGTERM', () => {
+  for (const group of runningGroups) end(group, 'SIGKILL')
+  process.exit(1)
+})
+
 const tutorials = /^## Tutorials\n[^#]+/m.exec(readFileSync('docs/README.md', 'utf8'))![0].match(/[\w-]+\.md/g)!
 const withoutZsh = needsProgram('zsh')
 const zshPages = new Set(withoutZsh ? [] : ['README.md', ...tutorials.map(name => join('docs', name))])
@@ -131,6 +138,7 @@ async function shell(t: Test, page: string, blocks: Block[], home: string, env: 
   // A file and a group of their own: what stays in the background keeps nothing open here, and ends with the page.
   const child = spawn('sh', ['-c', command], { cwd: home, env, stdio: ['ignore', log, log], detached: true })
   closeSync(log)
+  runningGroups.add(child.pid!)
   // An interactive shell ignores SIGTERM.
   const timer = setTimeout(() => child.kill('SIGKILL'), patienceMs)
   const code = await new Promise(resolve => child.once('exit', (...how) => resolve(how.find(each => each !== null))))
@@ -139,6 +147,7 @@ async function shell(t: Test, page: string, blocks: Block[], home: string, env: 
   await until('the page has ended all that it started', () => Promise.resolve(!end(child.pid!, 0)), 15_000).catch(() =>
     end(child.pid!, 'SIGKILL'),
   )
+  runningGroups.delete(child.pid!)
   const said = readFileSync(join(home, 'page.log'), 'utf8')
   const last = /@@ (\d+)\n(?![^]*@@ \d)/.exec(said)?.[1]
   if (!t.equal(code, 0, `${page}:${last} runs to its end`)) t.comment(said.slice(-6000))

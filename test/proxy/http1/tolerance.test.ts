@@ -102,7 +102,8 @@ t.test('an app that answers before it has read the request, and closes, is heard
     for (let i = 0; i < 20; i += 1) {
       const client = new RawClient(served.port)
       const body = 'x'.repeat(300_000)
-      client.send(`POST / HTTP/1.1\r\nHost: api\r\nContent-Length: ${body.length}\r\n\r\n${body}`)
+      // If the whole body arrives before the response, the proxy would otherwise keep the connection open.
+      client.send(`POST / HTTP/1.1\r\nHost: api\r\n${closing}Content-Length: ${body.length}\r\n\r\n${body}`)
       t.match(await client.end(), told, `${name}, ${i}`)
     }
   }

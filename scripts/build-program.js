@@ -3,7 +3,7 @@
 import { isAscii } from 'node:buffer'
 import { spawnSync } from 'node:child_process'
 import { chmodSync, existsSync, readFileSync, writeFileSync } from 'node:fs'
-import { dirname, join, relative, resolve, sep } from 'node:path'
+import { join, relative, resolve, sep } from 'node:path'
 import { build } from 'esbuild'
 import { bundling } from './bundling.js'
 
@@ -60,8 +60,7 @@ export function commitOf(root) {
   return git.status === 0 ? git.stdout.trim() : ''
 }
 
-export async function buildProgram(dist) {
-  const commit = commitOf(dirname(dist))
+export async function buildProgram(dist, commit) {
   const source = join(dist, 'src')
   const bin = join(dist, 'bin')
   const bundles = Object.entries(leavesOut).map(async ([name, isLeftOut]) => {

@@ -18,7 +18,9 @@ const root = dirname(import.meta.dirname)
 const dist = join(root, 'dist')
 const bin = join(dist, 'bin')
 const isPackage = process.argv.includes('--package')
+const commit = commitOf(root)
 const packageFolders = ['src', 'certs']
+const builtFolders = isPackage ? packageFolders : sourceFolders
 
 async function checkTypes() {
   const compiler = join(root, 'node_modules', 'typescript', 'bin', 'tsc')
@@ -47,7 +49,7 @@ async function bundleProgram() {
   rmSync(bin, { recursive: true, force: true })
   mkdirSync(join(bin, 'ui'), { recursive: true })
   for (const [name, contents] of ui) writeFileSync(join(bin, 'ui', name), contents)
-  await Promise.all([buildProgram(dist), buildInProcess(dist)])
+  await Promise.all([buildProgram(dist, commit), buildInProcess(dist)])
   await warmUp(dist)
 }
 
@@ -56,13 +58,13 @@ const program = {
   progress: 'Building isthmus',
   inputs: packageFolders,
   outputs: ['dist/bin/isthmus.js', 'dist/bin/program', 'dist/envoy'],
-  key: commitOf(root),
+  key: commit,
 }
 const tests = { name: 'tests', progress: 'Compiling the tests', inputs: sourceFolders, outputs: ['dist/test/node_modules'] }
 const types = {
   name: isPackage ? 'package-types' : 'types',
   progress: 'Checking the types',
-  inputs: [...(isPackage ? packageFolders : sourceFolders), 'tsconfig.json', 'tsconfig.package.json'],
+  inputs: [...builtFolders, 'tsconfig.json', 'tsconfig.package.json'],
   outputs: ['dist/src/index.d.ts'],
 }
 
@@ -70,7 +72,7 @@ async function buildCode() {
   await buildStage(root, program, bundleProgram)
   if (!isPackage) await buildStage(root, tests, () => Promise.all([compile(root), buildTap(root)]))
   // This restores compiled files that were deleted. A missing test would otherwise go unnoticed.
-  await compile(root, isPackage ? packageFolders : sourceFolders)
+  await compile(root, builtFolders)
 }
 
 async function buildTypes() {

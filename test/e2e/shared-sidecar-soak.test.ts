@@ -6,6 +6,7 @@ import t from 'tap'
 import { messageOf } from '../../src/lib/errors.ts'
 import { isDeep } from '../support/deep.ts'
 import { freePorts, isFree } from '../support/free-ports.ts'
+import { needsProc } from '../support/needs.ts'
 import { call, until } from '../support/processes.ts'
 import { startSharedHost } from '../support/shared-host.ts'
 
@@ -20,7 +21,7 @@ const report = () => console.log('memory', JSON.stringify(process.memoryUsage())
 process.on('SIGWINCH', () => session.post('HeapProfiler.collectGarbage', report))`
 const mib = (bytes: number) => Number((bytes / 2 ** 20).toFixed(1))
 
-t.test(`${services} services with churn`, { skip: process.platform !== 'linux' && 'needs /proc' }, async t => {
+t.test(`${services} services with churn`, { skip: needsProc() }, async t => {
   const host = await startSharedHost()
   t.teardown(() => host.stop())
   const AccessLogs = { Enabled: true, Type: 'file', Path: '/dev/null' }

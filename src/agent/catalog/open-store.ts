@@ -16,6 +16,8 @@ export const newerMembersFormat = 5
 export const checksumFormat = 6
 /** The first data format that supports `imported-services`. */
 export const importsFormat = 6
+/** The first data format that supports revocations, shares across routes and the source address `host`. */
+export const revocationsFormat = 7
 
 /** Keys of records that control access. They may not be rewritten for years, so the migration adds their checksums at once. */
 const decidesAccess = /^(?:acl|ca|config|member|peering|trust-bundle)\//
@@ -40,6 +42,8 @@ export const migrations: readonly Migration[] = [
     entry: entry => entry,
     checksumsAtOnce: key => decidesAccess.test(keyInPartition(key)),
   },
+  // Earlier builds would only audit a revocation, and would connect from 127.0.0.1 for the source address `host`.
+  { format: revocationsFormat, about: 'revocations and the source address host', entry: entry => entry },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

@@ -2,19 +2,17 @@
  * Validates a request to share a service (export it to a peer and allow the peer's callers), and produces its warnings. The share command
  * and the Kubernetes Share resource both use these functions.
  */
-import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { quotaText } from '../../mesh/config/quotas.ts'
 import { memberNamesOf } from '../../mesh/sharing/share-members.ts'
 import type { PeerCaller, ShareTerms } from '../../mesh/sharing/shares.ts'
-import { sourceAddressKey, sourceAddressMeta, sourceAddressOf } from '../../mesh/catalog/source-address.ts'
 import { parseServiceName } from '../../mesh/explain/why-report.ts'
 import { isHostHeader } from '../../mesh/match/host-rewrite.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { isOwnTarget } from '../../mesh/routing/exported.ts'
 import { isSameName, memberMeta, nameKey } from '../../mesh/names/service-name.ts'
-import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { readChain } from './chains.ts'
+import { sourceAddressNotes } from './source-address-notes.ts'
 import type { Tables } from './tables.ts'
 import { guestHostProblem } from '../../mesh/names/guest-names.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
@@ -100,10 +98,7 @@ export function shareNotes({ services, callers, members }: Shared, source: Notes
     for (const { peer, limits, expiresAt: end } of wildcards)
       if ((end || quotaText(limits)) && callers.some(each => each.peer === peer && each.name !== '*'))
         notes.push(`the limits and expiry of *@${peer} at ${service} do not apply to callers with a share of their own`)
-    if (isTcp(service, tables) && !hasSourceAddress(service, tables))
-      notes.push(
-        `${service} is a tcp service: its app sees the partner as 127.0.0.1, so it must require credentials from there. PostgreSQL's default "trust" would make the partner a superuser. To connect from another address, ${sourceAddressAdvice(service, tables)}`,
-      )
+    notes.push(...sourceAddressNotes(service, tables))
     for (const target of targetsOf(service, source).filter(each => !services.includes(each)))
       notes.push(`requests for ${service} are routed to ${target}, whose own intentions apply: share it, too`)
   }
@@ -126,25 +121,6 @@ export function shareNotes({ services, callers, members }: Shared, source: Notes
 
 function isTcp(service: string, tables: Tables): boolean {
   return !isHttpLike(tables.protocol(service).value)
-}
-
-/**
- * True if every sidecar of the service connects to its app from an address other than 127.0.0.1. `isthmus check` reports sidecars that
- * cannot.
- */
-function hasSourceAddress(service: string, tables: Tables): boolean {
-  const sidecars = tables.connectInstances(service).value
-  const ofService = tables.configEntry('service-defaults', service).value?.meta?.[sourceAddressMeta]
-  const hasOwn = ({ node, service: { proxy } }: CheckServiceNode) =>
-    tables.pod(node.address).value?.mode !== undefined || (sourceAddressOf(proxy, ofService) ?? ipv4Loopback) !== ipv4Loopback
-  return sidecars.length > 0 && sidecars.every(hasOwn)
-}
-
-function sourceAddressAdvice(service: string, tables: Tables): string {
-  const [namespace] = tables.connectInstances(service).value.flatMap(({ node }) => tables.pod(node.address).value?.namespace ?? [])
-  return namespace === undefined
-    ? `start its sidecar with --source-address 127.0.0.6 (Proxy.Config.${sourceAddressKey})`
-    : `run: kubectl label namespace ${namespace} isthmus.mesh/inject=enforce --overwrite`
 }
 
 /** The other local services that the requests for a service are routed to. */

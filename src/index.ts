@@ -8,7 +8,7 @@ import * as sidecars from './proxy/sidecar.ts'
 
 export { startAgent, type Agent, type AgentOptions } from './agent/agent.ts'
 export type { ConfigFormat } from './lib/text/document-format.ts'
-export type { HostNetwork } from './agent/config/host-addresses.ts'
+export type { HostNetwork } from './lib/net/host-network.ts'
 export { loadConfig, type AgentConfig, type ConfigSources } from './agent/config/load.ts'
 export type { AgentSettings } from './agent/config/schema.ts'
 export type { AgentAddress } from './lib/net/agent-address.ts'

@@ -10,7 +10,8 @@ import { parsePort, type AgentCall } from './command.ts'
 import { editEntry } from './edit-entry.ts'
 import { withStartingAgent } from './process/absent-agent.ts'
 import { memberMeta } from '../mesh/names/service-name.ts'
-import { isSourceAddress, sourceAddressKey, sourceAddressMeta } from '../mesh/catalog/source-address.ts'
+import { hostSource, isSourceAddress, sourceAddressKey, sourceAddressMeta } from '../mesh/catalog/source-address.ts'
+import { hostSourceProblem } from '../lib/net/host-network.ts'
 
 export interface ServiceFlags {
   service?: string
@@ -45,14 +46,15 @@ export function withServiceFlags(command: Command): Command {
     )
     .option('--member <name>', 'with --port: the name of this instance for "isthmus share --members", such as kafka-0')
     .option(
-      '--source-address <ip>',
-      "with --port: connect to the app from this loopback address, such as 127.0.0.6, so that the app's rules for 127.0.0.1 do not apply",
+      '--source-address <address>',
+      `with --port: connect to the app from "host" (this host's network address; Linux) or from a loopback address such as 127.0.0.6, so that the app's rules for 127.0.0.1 do not apply`,
       parseSourceAddress,
     )
 }
 
 function parseSourceAddress(text: string): string {
-  if (!isSourceAddress(text)) throw new InvalidArgumentError('write an IPv4 loopback address, such as 127.0.0.6.')
+  if (!isSourceAddress(text)) throw new InvalidArgumentError('write host, or an IPv4 loopback address such as 127.0.0.6.')
+  if (text === hostSource && process.platform !== 'linux') throw new InvalidArgumentError(`${hostSourceProblem()}.`)
   return text
 }
 

@@ -6,7 +6,8 @@ import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 import type { PermissionHeader } from '../../mesh/config/entry-members.ts'
 import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
 import { timeoutsOf } from '../../mesh/validation/timeout-notes.ts'
-import { importsFormat, newerMembersFormat } from './open-store.ts'
+import { importsFormat, newerMembersFormat, revocationsFormat } from './open-store.ts'
+import { hostSource, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
 
 interface NewerField {
   /** The name of the field or kind in the error message. */
@@ -19,6 +20,11 @@ interface NewerField {
 }
 
 const newerFields: readonly NewerField[] = [
+  {
+    field: 'the source address "host"',
+    sinceFormat: revocationsFormat,
+    isUsedBy: entry => entry.kind === 'service-defaults' && entry.meta?.[sourceAddressMeta] === hostSource,
+  },
   { field: 'imported-services', sinceFormat: importsFormat, risk: 'not enforce', isUsedBy: entry => entry.kind === 'imported-services' },
   { field: 'Guests', sinceFormat: importsFormat, isUsedBy: entry => entry.kind === 'mesh' && entry.guests !== undefined },
   { field: 'Contains', sinceFormat: newerMembersFormat, isUsedBy: entry => headerMatchesOf(entry).some(each => each.contains) },

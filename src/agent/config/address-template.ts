@@ -6,7 +6,7 @@ import { BlockList } from 'node:net'
 import { MeshError } from '../../lib/errors.ts'
 import { parseNetwork } from '../../lib/net/network.ts'
 import { isObject } from '../../lib/shape.ts'
-import type { HostAddress } from './host-addresses.ts'
+import type { HostAddress } from '../../lib/net/host-network.ts'
 
 type Value = string | HostAddress[]
 type Settings = Record<string, unknown>

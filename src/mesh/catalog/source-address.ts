@@ -11,10 +11,14 @@ export const sourceAddressKey = 'isthmus_source_address'
 /** Key in the `Meta` of service-defaults that sets the source address for sidecars whose registration has none. */
 export const sourceAddressMeta = 'isthmus-source-address'
 
+/** The source address that stands for the host's own network address, which apps that trust all of 127.0.0.0/8 treat as remote. */
+export const hostSource = 'host'
+
 const byte = String.raw`(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)`
 const loopback = new RegExp(String.raw`^127(?:\.${byte}){3}$`)
 
 export function isSourceAddress(value: unknown): value is string {
+  if (value === hostSource) return true
   return typeof value === 'string' && loopback.test(value) && value !== '127.0.0.0' && value !== '127.255.255.255'
 }
 
@@ -32,7 +36,10 @@ export function unusableSourceAddress(proxy: ProxyConfig): Unenforced | undefine
   const { config, localServiceAddress: app, localServiceSocketPath } = proxy
   if (config?.[sourceAddressKey] === undefined) return undefined
   if (sourceAddressOf(proxy) === undefined)
-    return { text: `${sourceAddressKey} is not an IPv4 loopback address`, advice: 'write one such as 127.0.0.6' }
+    return {
+      text: `${sourceAddressKey} is not an IPv4 loopback address or "host"`,
+      advice: 'write "host", or an address such as 127.0.0.6',
+    }
   if (localServiceSocketPath || (app && !/^[\d.]+$/.test(app)))
     return {
       text: `${sourceAddressKey} needs an app at an IPv4 address of its host, not at ${localServiceSocketPath || app}`,

@@ -6,6 +6,8 @@ import type { Socket } from 'node:net'
 import { ipv4Loopback, Loopback } from '../../lib/dial/loopback.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import { dialPlain, type Dialed } from '../upstream/dial.ts'
+import { hostSource } from '../../mesh/catalog/source-address.ts'
+import { dialFromHost } from './host-source.ts'
 
 type App = NonNullable<Self['app']>
 
@@ -29,10 +31,12 @@ export class AppAddress {
 
   dial(app: App, timeoutMs: number, dial: (app: App, timeoutMs: number) => Promise<Dialed<Socket>> = dialPlain): Promise<Dialed<Socket>> {
     const { fallback, port } = app
+    const dialFromSource = (at: App) =>
+      at.sourceAddress === hostSource ? dialFromHost(sourceAddress => dial({ ...at, sourceAddress }, timeoutMs)) : dial(at, timeoutMs)
     const first = this.#mayFallBack(app)
       ? this.#loopback.connect(port, address => dial({ ...app, address }, timeoutMs), isRefused)
-      : dial(app, timeoutMs)
-    return fallback ? first.then(dialed => (isRefused(dialed) ? dial({ ...fallback, port }, timeoutMs) : dialed)) : first
+      : dialFromSource(app)
+    return fallback ? first.then(dialed => (isRefused(dialed) ? dialFromSource({ ...fallback, port }) : dialed)) : first
   }
 
   /**

@@ -2,7 +2,7 @@
 import type { NetworkInterfaceInfo } from 'node:os'
 import t from 'tap'
 import { loadConfig } from '../../../src/agent/config/load.ts'
-import type { HostNetwork } from '../../../src/agent/config/host-addresses.ts'
+import type { HostNetwork } from '../../../src/lib/net/host-network.ts'
 
 const of = (address: string, bits: number): NetworkInterfaceInfo => {
   const rest = { netmask: '', mac: '', internal: address === '127.0.0.1' || address === '::1', cidr: `${address}/${bits}` }

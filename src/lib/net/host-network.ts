@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { BlockList } from 'node:net'
 import { networkInterfaces, type NetworkInterfaceInfo } from 'node:os'
-import { parseNetwork } from '../../lib/net/network.ts'
+import { parseNetwork } from './network.ts'
 
 export interface HostAddress {
   /** Name of the network interface. */
@@ -100,6 +100,24 @@ function rowsOf(table: string): string[][] {
     .split('\n')
     .map(line => line.trim().split(/\s+/))
     .filter(row => row.length > 7)
+}
+
+/** Returns an IPv4 address outside 127.0.0.0/8 from which this host can connect to 127.0.0.1. Only Linux permits such a connection. */
+export function networkAddress(): string | undefined {
+  if (process.platform !== 'linux') return undefined
+  try {
+    const candidates = hostAddresses(readHostNetwork()).filter(each => each.type === 'ipv4' && !each.address.startsWith('127.'))
+    return (candidates.find(each => each.isForwardable) ?? candidates[0])?.address
+  } catch {
+    return undefined // A sandbox forbids listing the interfaces.
+  }
+}
+
+/** Explains why `networkAddress` returns undefined. */
+export function hostSourceProblem(): string {
+  return process.platform === 'linux'
+    ? 'the source address "host" needs an IPv4 address outside 127.0.0.0/8, and this host shows none; add one to any interface'
+    : 'the source address "host" needs Linux; use 127.0.0.6, and make the app require credentials from there'
 }
 
 /** The address to advertise if `advertise_addr` is not set. Warns if there are several candidates, or only a public one. */

@@ -1,9 +1,9 @@
 /**
  * Stores the last snapshot and the certificate with its key on disk, so that a restarted proxy can serve while its agent is down. Used
- * only if a cache directory is configured. The directory has mode 0700, its files 0600; a directory that others can read is refused.
+ * only if a cache directory is configured. The directory has mode 0700, its files 0600; a used directory that others can read is refused.
  */
 import { createHash, createPrivateKey } from 'node:crypto'
-import { mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
+import { chmodSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import * as z from 'zod'
 import { verifiedText, withChecksum } from '../../lib/text/checked-json.ts'
@@ -37,6 +37,7 @@ export interface SavedResources {
 
 export function makeCacheDirectory(dir: string): void {
   mkdirSync(dir, { recursive: true, mode: 0o700 })
+  if (isNewVolume(dir)) chmodSync(dir, 0o700)
   // Windows has no such permission bits.
   if (process.platform !== 'win32' && (statSync(dir).mode & 0o077) !== 0) {
     throw new MeshError(
@@ -44,6 +45,13 @@ export function makeCacheDirectory(dir: string): void {
       `the cache directory ${dir} is accessible to other users and would contain a private key: run chmod 700 on it`,
     )
   }
+}
+
+/** True for an open directory of this user that nothing but an enrolment has used, so that closing it takes nothing from others. */
+function isNewVolume(dir: string): boolean {
+  const { uid, mode } = statSync(dir)
+  const isOnlyReadable = (mode & 0o077) !== 0 && (mode & 0o002) === 0
+  return uid === process.getuid?.() && isOnlyReadable && readdirSync(dir).every(name => /^(enrolled-|lost\+found$)/.test(name))
 }
 
 export class ProxyCache {

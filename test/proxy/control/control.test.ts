@@ -182,8 +182,11 @@ t.test('without a cache directory no key is written anywhere', async t => {
   t.strictSame(readdirSync(cacheDir), [])
 })
 
-t.test('a cache directory that is open to others is refused', async t => {
+t.test('a cache directory that is open to others is refused, unless it is a new volume', async t => {
   const { cacheDir, open } = await start(t)
+  chmodSync(cacheDir, 0o755)
+  await (await open({ cacheDir })).ready()
+  t.equal(statSync(cacheDir).mode & 0o777, 0o700, 'an empty directory is closed')
   chmodSync(cacheDir, 0o755)
   await t.rejects(open({ cacheDir }), { code: 'permission-denied' })
 })

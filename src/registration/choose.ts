@@ -24,7 +24,7 @@ export function hasOwnNode({ httpAddr, node, address }: PlaceFlags, client: Agen
 }
 
 /** Returns the agent's address, or undefined if it cannot be read. The request needs `agent:read` where ACLs are enforced. */
-async function addressOf(client: AgentClient): Promise<string | undefined> {
+export async function addressOf(client: AgentClient): Promise<string | undefined> {
   const self = await client.json<{ Member?: { Addr?: string } }>('GET', '/v1/agent/self').catch(() => undefined)
   return self?.Member?.Addr || undefined
 }
@@ -68,13 +68,14 @@ export async function chooseRegistration(
   const kept = flags.cacheDir === undefined ? undefined : cachedProxies(flags.cacheDir).find(each => each.proxyId === proxyIdOf(definition))
   if (isOwn) {
     for (const note of registrationNotes(definition)) context.stderr.write(`${definition.name}: ${note}\n`)
-    const { node, address } = flags
+    const { node, address, cacheDir } = flags
     // Imported lazily, because only an agentless proxy runs checks itself.
     const { NodeRegistration } = await import('./node-registration.ts')
     return new NodeRegistration({
       definition,
       server: client.endpoint,
       node,
+      cacheDir,
       address,
       former: kept?.listen,
       addressOfAgent: () => addressOf(client),

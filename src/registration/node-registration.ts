@@ -3,7 +3,6 @@
  * them. The node is named after the service and the host; if another process of that name runs, a number is added.
  */
 import { randomUUID } from 'node:crypto'
-import { hostname } from 'node:os'
 import { setTimeout as delay } from 'node:timers/promises'
 import { isLoopbackHost, type HostPort } from '../lib/net/address.ts'
 import { isOutOfDate } from '../api-client/errors.ts'
@@ -17,6 +16,7 @@ import { UserError } from '../lib/user-error.ts'
 import type { CheckStatus } from '../mesh/catalog/check.ts'
 import type { NodeService, ServiceDefinition } from '../mesh/catalog/service.ts'
 import { ownNodePrefix } from '../wire/internal-api.ts'
+import { firstHostName } from './first-host-name.ts'
 import { NodeChecks, type TtlReport } from './node-checks.ts'
 import { NodeReports } from './node-reports.ts'
 import type { Registration } from './registration.ts'
@@ -28,6 +28,7 @@ export interface NodeOptions {
   server: AgentAddress
   /** Name of the node. By default, it is derived from the service and the host name. */
   node: string | undefined
+  cacheDir?: string | undefined
   /** Address at which others reach the proxy. The default is this host's source address towards the server. */
   address: string | undefined
   /** Address from the cached plan, at which the sidecar listens until a server responds. */
@@ -331,7 +332,7 @@ export class NodeRegistration implements Registration {
 
   #nextName(): string {
     const { name } = this.#options.definition
-    const host = hostname().replaceAll(/[^A-Za-z0-9-]+/g, '-')
+    const host = firstHostName(this.#options.cacheDir).replaceAll(/[^A-Za-z0-9-]+/g, '-')
     const number = this.#number++
     return `${ownNodePrefix(name)}${host}${number === 1 ? '' : `-${number}`}`
   }

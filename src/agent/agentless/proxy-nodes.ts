@@ -159,7 +159,7 @@ export class ProxyNodes {
   /** Writes what differs from the catalog. Throws `conflict` if the name belongs to another node. */
   report({ node, services, checks, accessorId = '' }: ProxyNodeSet, last?: Omit<LastReport, 'index'>): Promise<void> {
     return this.#locked(node.node, async () => {
-      this.#refuseTaken(node, services)
+      this.#refuseTaken(node, services, accessorId)
       this.#refuseForeignId(node)
       const { node: name, address } = node
       const base = { node: name, id: node.id, address, locality: node.locality, nodeMeta: { ...node.meta, [mark]: this.#judgeFor(name) } }
@@ -275,7 +275,7 @@ export class ProxyNodes {
     return shared.isAlive(present) ? present : shared.ownId
   }
 
-  #refuseTaken({ node: name, id, address }: Node, services: readonly NodeService[]): void {
+  #refuseTaken({ node: name, id, address }: Node, services: readonly NodeService[], accessorId: string): void {
     const known = this.#options.tables.node(name).value
     if (known === undefined || known.id === id) return
     if (!isProxyNode(known)) {
@@ -287,11 +287,12 @@ export class ProxyNodes {
     const life = this.#lifeOf(known)
     const isGone = life.lostMs !== undefined || (life.streams === 0 && life.leftMs !== undefined)
     if (isGone || (this.#options.shared && this.#isCritical(name))) return
-    // Allow the takeover if server and proxy both restarted: the former proxy has not reported since, and the new one has its address and
-    // ports.
+    // Allow the takeover if server and proxy both restarted: the former proxy has not reported since, and the new one has its ports, and
+    // its address or, as in a re-created container, its token.
     const isUnheard = !this.#options.shared && life.streams === 0 && !life.wasHeard
     const former = this.#options.tables.nodeServices(name).value?.services ?? []
-    if (isUnheard && known.address === address && portsOf(former) === portsOf(services)) return
+    const hasItsToken = accessorId !== '' && accessorId === accessorOfNode(this.#options.tables.checkOf(name, livenessId))
+    if (isUnheard && (known.address === address || hasItsToken) && portsOf(former) === portsOf(services)) return
     throw new MeshError(
       'conflict',
       `node ${JSON.stringify(name)} belongs to another running proxy, at ${known.address}; choose another name (--node)`,

@@ -9,6 +9,7 @@ import { UserError } from '../../lib/user-error.ts'
 import type { CheckDefinition } from '../../mesh/catalog/check.ts'
 import { isEdgeKind } from '../../mesh/snapshot/edge-listener.ts'
 import { restartMetaKey } from '../../mesh/catalog/gateway-restarts.ts'
+import { isAnyAddress } from '../../mesh/catalog/registration.ts'
 import { ServiceDefinition } from '../../mesh/catalog/service.ts'
 import { cachedProxies } from '../../proxy/control/cache.ts'
 import { checkListenable, parseHostPort } from '../address.ts'
@@ -18,7 +19,7 @@ import type { CliContext } from '../context.ts'
 import { withJoinFlag } from '../service-flags.ts'
 import { inheritsSockets, runProxy, withProxyFlags, type ProxyFlags } from '../process/proxy-process.ts'
 import { AgentRegistration } from '../../registration/agent-registration.ts'
-import { chooseRegistration, isElsewhere } from '../../registration/choose.ts'
+import { addressOf, chooseRegistration, isElsewhere } from '../../registration/choose.ts'
 import type { Registration } from '../../registration/registration.ts'
 
 export const gatewayKinds = ['mesh', 'ingress', 'api', 'terminating'] as const
@@ -44,6 +45,8 @@ export function registerGateway(program: Command, context: CliContext): void {
     const kind = `${flags.kind}-gateway` as const
     if (kind !== 'mesh-gateway' && (flags.wanAddress !== undefined || lanOnWan))
       throw new UserError('--wan-address and --lan-on-wan are for --kind mesh')
+    if (isAnyAddress(flags.wanAddress?.host ?? ''))
+      throw new UserError(`peers cannot dial ${flags.wanAddress!.host}: give --wan-address the public name or address of this gateway`)
     if (kind !== 'terminating-gateway' && flags.dnsServer !== undefined) throw new UserError('--dns-server is for --kind terminating')
     if (kind === 'terminating-gateway' && proxyProtocolFrom)
       throw new UserError('--proxy-protocol-from is for --kind mesh, ingress and api')
@@ -83,7 +86,7 @@ export function registerGateway(program: Command, context: CliContext): void {
       )
       .option(
         '--address <host:port>',
-        'listen address within the cluster; for ingress and api, the port serves health checks',
+        'listen address within the cluster, or 0.0.0.0:PORT if the address of the host may change; for ingress and api, the port serves health checks',
         parseHostPort,
       )
       .option('--wan-address <host:port>', 'address for peers; default: --address', parseHostPort)
@@ -126,15 +129,21 @@ export function gatewayDefinition(
 ): ServiceDefinition {
   const kind = `${of}-gateway` as const
   const lan = { address: host, port }
+  const isWildcard = isAnyAddress(host)
   // This check reports the gateway's health to the catalog. A gateway that disappeared without deregistering is removed after 6 hours.
   const check: CheckDefinition = {
     name: `${checkNames[of]} Gateway Listening`,
-    tcp: hostPort(host, port),
+    tcp: hostPort(isWildcard ? '127.0.0.1' : host, port),
     intervalMs: 2000,
     timeoutMs: 1000,
     deregisterCriticalServiceAfterMs: 6 * 3_600_000,
   }
   const wan = wanAddress ? { address: wanAddress.host, port: wanAddress.port } : lan
+  if (isWildcard) {
+    // A service without an address advertises the current address of its node.
+    const proxy = { mode: '', meshGateway: {}, expose: {}, config: { bind_address: host } }
+    return { kind, id: name, name, port, proxy, ...(wanAddress && { taggedAddresses: { wan } }), check }
+  }
   return {
     kind,
     id: name,
@@ -154,8 +163,9 @@ async function fromFlags(flags: GatewayFlags, client: AgentClient): Promise<Regi
       definition,
       server: client.endpoint,
       node,
-      address: address!.host,
-      addressOfAgent: () => Promise.resolve(undefined),
+      cacheDir,
+      address: definition.address,
+      addressOfAgent: () => addressOf(client),
     })
   }
   const isKept = cacheDir !== undefined && cachedProxies(cacheDir).some(each => each.proxyId === name)

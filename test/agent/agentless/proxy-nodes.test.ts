@@ -188,6 +188,18 @@ t.test('a proxy that restarted with the server gets its node back, if it listens
   await nodes.leave({ node: 'api--h1', id: ids[1] })
 })
 
+t.test('a container that was re-created with the server gets its node back by its token', async t => {
+  const before = world(t)
+  await before.nodes.report({ ...set(ids[0]), accessorId: 'own' })
+  before.nodes.close()
+  const { nodes } = world(t)
+  const moved = { ...set(ids[1]), node: checkedNode({ id: ids[1], node: 'api--h1', address: '10.0.0.2' }, 'dc1') }
+  await t.rejects(nodes.report({ ...moved, accessorId: 'other' }), { code: 'conflict' }, 'another token is refused')
+  await nodes.report({ ...moved, accessorId: 'own' })
+  t.equal(nodes.nameOf(ids[1]), 'api--h1', 'the new process has the node')
+  await nodes.leave({ node: 'api--h1', id: ids[1] })
+})
+
 t.test('the node of an agent, or of another running proxy, is never taken', async t => {
   const { nodes, clock } = world(t)
   await t.rejects(nodes.report(set(ids[0], 'alpha')), { code: 'conflict', message: /registered by an agent/ })

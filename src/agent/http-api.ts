@@ -12,6 +12,7 @@ import type { AgentParts } from './http/parts.ts'
 import type { HttpAddress } from './http/http-listeners.ts'
 import { startHttpServer, type HttpServer, type HttpServerOptions, type RelayRequest } from './http/server.ts'
 import { managementTokenFile } from './own-access.ts'
+import { serverNameOf } from './own-facts.ts'
 import { watchExpiry } from './tls/certificate-expiry.ts'
 import { ListenerCertificates } from './tls/listener-certificates.ts'
 
@@ -136,7 +137,7 @@ export function openCertificates(
 
 /** Returns the names and addresses by which clients may reach this agent. A certificate from the cluster's CA includes them all. */
 function ownNames({ nodeName, datacenter, domain, advertiseAddr, listeners, moreListeners }: AgentConfig): string[] {
-  const server = `server.${datacenter}.${domain.replace(/\.$/, '')}`
+  const server = serverNameOf({ datacenter, domain })
   const isName = /^[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?$/.test(nodeName)
   const hosts = [listeners.https, ...moreListeners.https].flatMap(each => (each && 'host' in each ? [each.host] : []))
   const names = ['localhost', server, ...(isName ? [nodeName, `${nodeName}.${server}`] : [])]

@@ -17,7 +17,7 @@ export function factsOf(config: AgentConfig, node: Node, grpcTlsPort: number | u
     version,
     nodeMeta: config.nodeMeta,
     advertiseAddr: config.advertiseAddr,
-    httpsAddress: httpsAddressOf(config),
+    ...httpsFactsOf(config),
     ports: { grpcTls: grpcTlsPort },
     isServer: config.join === undefined,
     connectEnabled: config.connect.enabled,
@@ -27,10 +27,20 @@ export function factsOf(config: AgentConfig, node: Node, grpcTlsPort: number | u
   }
 }
 
-function httpsAddressOf({ listeners: { https }, moreListeners, advertiseAddr }: AgentConfig): string | undefined {
-  const all = [https, ...moreListeners.https].filter(each => each !== undefined && 'host' in each)
+function httpsFactsOf(config: AgentConfig): Pick<AgentFacts, 'httpsAddress' | 'httpsNames'> {
+  const { listeners, moreListeners, advertiseAddr } = config
+  const all = [listeners.https, ...moreListeners.https].filter(each => each !== undefined && 'host' in each)
   const at = all.find(each => !isLoopbackHost(each.host)) ?? all[0]
-  return at && hostPort(at.host === '0.0.0.0' || at.host === '::' ? advertiseAddr : at.host, at.port)
+  if (!at) return {}
+  const host = at.host === '0.0.0.0' || at.host === '::' ? advertiseAddr : at.host
+  // A loopback address never changes, and the names in an operator's own certificate are unknown.
+  const hasNames = !isLoopbackHost(host) && !config.tls.https.pair
+  return { httpsAddress: hostPort(host, at.port), ...(hasNames && { httpsNames: { DNS: config.nodeName, TLS: serverNameOf(config) } }) }
+}
+
+/** Returns the name that every server's HTTPS certificate from the cluster's CA has. */
+export function serverNameOf({ datacenter, domain }: Pick<AgentConfig, 'datacenter' | 'domain'>): string {
+  return `server.${datacenter}.${domain.replace(/\.$/, '')}`
 }
 
 /** The catalog entry of this agent's node. */

@@ -6,6 +6,7 @@ import { randomUUID, X509Certificate } from 'node:crypto'
 import { existsSync, linkSync, mkdirSync, readFileSync, rmSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
+import { dialer } from '../lib/dial/dialer.ts'
 import { messageOf } from '../lib/errors.ts'
 import { replaceFile } from '../lib/host/replace-file.ts'
 import { UserError } from '../lib/user-error.ts'
@@ -20,12 +21,16 @@ type ProxyFlags = HttpFlags & { cacheDir?: string; as?: string; port?: number }
 
 /** Returns the flags for connecting to the cluster. Flags in `given` take precedence. */
 export async function enrol(text: string, given: ProxyFlags, context: Environment): Promise<ProxyFlags> {
-  const { secret, addresses, roots, partition = '', services } = decodeJoinToken(text, 'workload')
+  const { secret, addresses, roots, partition = '', services, serverNames } = decodeJoinToken(text, 'workload')
   if (given.as !== undefined && !services!.includes(given.as))
     throw new UserError(`the enrolment file is for ${services!.join(', ')}, not for ${given.as}: correct --as, or create another file`)
   const directory = join(given.cacheDir ?? join(context.env['HOME'] || homedir(), '.isthmus'), `enrolled-${secret.split('.')[0]}`)
   const [tokenFile, caFile, accessorFile] = [join(directory, 'token'), join(directory, 'ca.pem'), join(directory, 'accessor')]
   const flags = { httpAddr: `https://${addresses[0]}`, ...(given.caPath === undefined && { caFile }), tokenFile, partition, ...given }
+  if (serverNames && (given.httpAddr ?? given.caFile ?? given.caPath) === undefined) {
+    dialer.addAlias(addresses[0]!, serverNames.DNS)
+    flags.tlsServerName ??= serverNames.TLS
+  }
   if (!existsSync(accessorFile)) {
     // The token is written to a private file and then linked: if several processes start together, one wins, and none reads a half-written
     // secret.

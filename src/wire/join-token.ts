@@ -23,6 +23,15 @@ export interface JoinToken {
   partition?: string
   /** Set if the token enrols a workload with these service identities, instead of admitting an agent. */
   services?: string[] | undefined
+  /** Lets a workload follow its server to a new address. */
+  serverNames?: ServerNames | undefined
+}
+
+export interface ServerNames {
+  /** The name to look up when the server's address does not respond. */
+  DNS: string
+  /** The name that the server's certificate has at any address. */
+  TLS: string
 }
 
 export const enrolPath = '/v1/acl/enrol'
@@ -38,13 +47,23 @@ const Fields = z.object({
   TrustDomain: z.string().regex(/^[a-z0-9][a-z0-9.-]{0,254}$/, 'is not a trust domain'),
   CA: z.array(root).min(1).max(joinTokenLimits.roots),
   Services: z.array(z.string()).min(1).optional(),
+  ServerNames: z.object({ DNS: z.string().min(1), TLS: z.string().min(1) }).optional(),
   Partition: z
     .string()
     .refine(name => partitionNameProblem(name) === undefined, 'is not a partition name')
     .optional(),
 })
 
-export function encodeJoinToken({ secret, addresses, datacenter, trustDomain, roots, partition, services }: JoinToken): string {
+export function encodeJoinToken({
+  secret,
+  addresses,
+  datacenter,
+  trustDomain,
+  roots,
+  partition,
+  services,
+  serverNames,
+}: JoinToken): string {
   const fields: z.infer<typeof Fields> = {
     JoinSecret: secret,
     ServerAddresses: addresses,
@@ -53,6 +72,7 @@ export function encodeJoinToken({ secret, addresses, datacenter, trustDomain, ro
     CA: roots,
     Partition: partition,
     Services: services,
+    ServerNames: serverNames,
   }
   return Buffer.from(JSON.stringify(fields)).toString('base64')
 }
@@ -73,16 +93,31 @@ export function decodeJoinToken(text: string, user: 'agent' | 'workload' = 'agen
   const read = Fields.safeParse(fields)
   if (!read.success) throw refused(`its ${read.error.issues[0]!.path.join('.')} ${read.error.issues[0]!.message}`)
   const { JoinSecret: secret, ServerAddresses: addresses, Datacenter: datacenter, TrustDomain: trustDomain, CA: roots } = read.data
-  const { Partition: partition, Services: services } = read.data
+  const { Partition: partition, Services: services, ServerNames: serverNames } = read.data
   if (services && user === 'agent') throw refused('it enrols a workload; for an agent, create one without --service')
   if (!services && user === 'workload') throw refused('it admits an agent; for a workload, run "isthmus join-token create --service NAME"')
-  return { secret, addresses, datacenter, trustDomain, roots, ...(partition && { partition }), ...(services && { services }) }
+  return {
+    secret,
+    addresses,
+    datacenter,
+    trustDomain,
+    roots,
+    ...(partition && { partition }),
+    ...(services && { services }),
+    ...(serverNames && { serverNames }),
+  }
 }
 
 /** Explains why agents on other hosts cannot use a token, and what to do. Returns undefined if it has a non-loopback address. */
 export function loopbackAdvice({ addresses, services }: Pick<JoinToken, 'addresses' | 'services'>): string | undefined {
   if (!addresses.every(each => isLoopbackHost(splitHostPort(each)?.host ?? ''))) return undefined
   return `the join token names only ${addresses.join(', ')}, which other hosts cannot reach; for them, restart the server with ${services ? '--client' : '--bind'} and an address of its network, and create a new token`
+}
+
+/** Warns of a server that is named after its container's ID, because the next container has another ID and may have another address. */
+export function containerAdvice({ serverNames }: JoinToken): string | undefined {
+  if (!/^[\da-f]{12}$/.test(serverNames?.DNS ?? '')) return undefined
+  return `the server is named after its container, ${serverNames!.DNS}, so workloads lose it when that container is re-created; restart it with --node and its DNS name, such as --node server, and create a new file`
 }
 
 function parsed(json: string): unknown {

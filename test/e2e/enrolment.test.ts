@@ -1,5 +1,5 @@
 // Workloads and gateways of a secure cluster start with an enrolment file alone.
-import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { once } from 'node:events'
 import { join } from 'node:path'
 import t from 'tap'
@@ -86,6 +86,23 @@ t.test('unshare fails if a sidecar cannot learn of it', async t => {
   await until('it is refused', async () => (await on('server', 'top --format json')).output.includes('token-refused'))
   t.match(await on('server', 'unshare db --with web@east'), { code: 1, output: /does not enforce it/ })
   t.match(await on('server', 'unshare db --peer east'), { code: 0 })
+})
+
+t.test('a workload finds a server that has moved by its name, and keeps the node name on its volume', async t => {
+  const fields = JSON.parse(atob(readFileSync(await enrolment('--service moved'), 'utf8')))
+  const ServerNames = { DNS: 'localhost', TLS: 'server.dc1.consul' }
+  const moved = file('moved.enrol', btoa(JSON.stringify({ ...fields, ServerAddresses: [`127.0.0.2:${https}`], ServerNames })))
+  mkdirSync(file('volume'), 0o700)
+  file('volume/host-name', 'first')
+  const sidecar = begin('m', `sidecar --join ${moved} --as moved --port ${https} --cache-dir ${file('volume')}`)
+  await until('it runs', async () => sidecar.log().includes('is running'))
+  t.match((await on('server', 'catalog nodes')).output, /^moved--first /m)
+  await sidecar.stop()
+})
+
+t.test('a wildcard is refused as an advertised address', async t => {
+  t.match(await on('server', 'sidecar --as web --port 1 --address 0.0.0.0'), { code: 1, output: /leave the flag out/ })
+  t.match(await on('server', 'gateway --address 127.0.0.1:1 --wan-address 0.0.0.0:1'), { code: 1, output: /peers cannot dial/ })
 })
 
 t.test('a gateway and an app enrol, follow a new root, and restart during an outage', async t => {

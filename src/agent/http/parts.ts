@@ -1,4 +1,5 @@
 /** The parts of an agent that the HTTP server uses. server-agent.ts and client-agent.ts create and close them. */
+import type { ServerNames } from '../../wire/join-token.ts'
 import type { LogTap } from '../../lib/log.ts'
 import type { Registry } from '../../lib/metrics.ts'
 import type { AccessControl } from '../acl/access-control.ts'
@@ -45,6 +46,7 @@ export interface AgentFacts {
   advertiseAddr: string
   /** The address at which other hosts reach the HTTPS API, if it is enabled; a loopback address if they cannot reach it. */
   httpsAddress?: string | undefined
+  httpsNames?: ServerNames | undefined
   /** Ports in use; undefined if that server is disabled. */
   ports: { http?: number; dns?: number; grpc?: number; grpcTls?: number }
   /** False on a client agent. */

@@ -10,7 +10,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { expiryPollMs } from '../../lib/time/expiry.ts'
 import { whenDue } from '../../lib/time/validity.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
-import { encodeJoinToken } from '../../wire/join-token.ts'
+import { encodeJoinToken, type ServerNames } from '../../wire/join-token.ts'
 import { actingAs } from '../audit/actor.ts'
 import { putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
@@ -60,7 +60,7 @@ export interface JoinTokenRequest {
   uses?: number
   node?: string
   /** For a workload token: the service identities, and the address of the HTTPS API. */
-  workload?: { services: string[]; address: string } | undefined
+  workload?: { services: string[]; address: string; serverNames?: ServerNames | undefined } | undefined
 }
 
 /** The condition and the write with which a transaction counts one use of a token. */
@@ -105,7 +105,10 @@ export class JoinTokens {
       )
     }
     if (!(uses >= 1 && uses <= maxUses)) throw new MeshError('bad-request', `a join token has between 1 and ${maxUses} uses, not ${uses}`)
-    const { addresses, ...facts } = { ...cluster(), ...(workload && { addresses: [workload.address], services: workload.services }) }
+    const { addresses, ...facts } = {
+      ...cluster(),
+      ...(workload && { addresses: [workload.address], services: workload.services, serverNames: workload.serverNames }),
+    }
     if (addresses.length === 0) {
       throw new MeshError('unsupported', 'this server accepts no agents of other hosts; set ports.server to a port, such as 8300')
     }

@@ -3,7 +3,7 @@ import { Option, type Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { decodeJoinToken, loopbackAdvice } from '../../wire/join-token.ts'
+import { containerAdvice, decodeJoinToken, loopbackAdvice } from '../../wire/join-token.ts'
 import { apiPath } from '../../api-client/api-path.ts'
 import { agentCommand, checkFormat, commaSeparated, durationMs, say, table, wholeNumber, withFormat } from '../command.ts'
 import type { CliContext } from '../context.ts'
@@ -46,7 +46,8 @@ export function registerJoinToken(program: Command, context: CliContext): void {
         client.json<TokenView & { JoinToken: string }>('POST', '/v1/operator/join-token', { body }),
       )
       say(context, format === 'json' ? JSON.stringify(answer) : answer.JoinToken)
-      const advice = loopbackAdvice(decodeJoinToken(answer.JoinToken, flags.service ? 'workload' : 'agent'))
+      const created = decodeJoinToken(answer.JoinToken, flags.service ? 'workload' : 'agent')
+      const advice = loopbackAdvice(created) ?? containerAdvice(created)
       if (advice !== undefined) printNotes(context, [advice])
     },
   )

@@ -5,7 +5,7 @@
 import { once } from 'node:events'
 import { connect, isIP, type Socket, type TcpNetConnectOpts } from 'node:net'
 import { abortAfter, inTime } from '../time/abort.ts'
-import { hostPort } from '../net/address.ts'
+import { hostPort, splitHostPort } from '../net/address.ts'
 import { systemClock, type Clock } from '../clock.ts'
 import { unrefInApp } from '../net/unref-sockets.ts'
 import { keepAlive } from './keep-alive.ts'
@@ -55,6 +55,8 @@ export class Dialer {
   /** The time until which a failed address is tried last, by `address:port`. */
   readonly #deadUntilMs = new RecentMap<number>()
   readonly #routes = new RecentMap<Route>()
+  /** The address and the name of each server that has both, in the order of dialing, by `address:port`. */
+  readonly #aliases = new Map<string, string[]>()
 
   constructor(env: NodeJS.ProcessEnv, resolver = systemResolver, clock = systemClock) {
     this.#proxy = readProxySettings(env)
@@ -62,8 +64,19 @@ export class Dialer {
     this.#clock = clock
   }
 
+  /** Also dials `name` whenever `address` (host:port) does not respond. The name may be anyone's, so callers must verify the server. */
+  addAlias(address: string, name: string): void {
+    this.#aliases.set(address, [splitHostPort(address)!.host, name])
+  }
+
+  /** Swaps an address with its alias in the order of dialing. Call it when another server than the expected one has responded. */
+  reportWrongServer(host: string, port: number): void {
+    this.#aliases.get(hostPort(host, port))?.reverse()
+  }
+
   /** True if there is nothing to resolve or race, so that a hot path can call `net.connect` itself. */
   isSingleAttempt(host: string, port: number, leavesCluster?: boolean): boolean {
+    if (this.#aliases.size > 0 && this.#aliases.has(hostPort(host, port))) return false
     return isIP(host) !== 0 && this.#proxyFor(host, port, leavesCluster) === undefined
   }
 
@@ -73,12 +86,21 @@ export class Dialer {
    */
   connect(target: DialTarget, signal: AbortSignal): Promise<Connected> {
     const proxy = this.#proxyFor(target.host, target.port, target.leavesCluster)
-    const attempts: Attempt[] = proxy ? this.#egressAttempts(target, proxy) : [each => this.#direct(target, each)]
+    const attempts: Attempt[] = proxy ? this.#egressAttempts(target, proxy) : this.#directAttempts(target)
     return race(attempts, dialLimits.routeDelayMs, this.#clock, signal)
   }
 
   #proxyFor(host: string, port: number, leavesCluster = false): ProxySettings | undefined {
     return leavesCluster && this.#proxy?.bypasses(host, port) === false ? this.#proxy : undefined
+  }
+
+  #directAttempts(target: DialTarget): Attempt[] {
+    const hosts = this.#aliases.get(hostPort(target.host, target.port)) ?? [target.host]
+    return hosts.map(host => {
+      const attempt: Attempt = signal => this.#direct({ ...target, host }, signal)
+      // A slow lookup of the alias must not delay the retries at the address.
+      return host === target.host ? attempt : signal => this.#briefly(attempt, signal)
+    })
   }
 
   #egressAttempts(target: DialTarget, proxy: ProxySettings): Attempt[] {

@@ -2,7 +2,7 @@
 import { Agent, ClientRequest, type ClientRequestArgs, type IncomingMessage } from 'node:http'
 import type { AgentOptions, RequestOptions } from 'node:https'
 import type { Socket } from 'node:net'
-import type { ConnectionOptions } from 'node:tls'
+import type { ConnectionOptions, TLSSocket } from 'node:tls'
 import { nodeHttps } from '../node-on-demand.ts'
 import { withTrust } from '../tls/tls-trust.ts'
 import { dialer } from './dialer.ts'
@@ -34,6 +34,9 @@ export function httpAgent(isTls: boolean, agentOptions: AgentOptions = {}): Agen
     if (options.socketPath || dialer.isSingleAttempt(host, port)) return createSocket(request, options, onCreated)
     const timer = options.timeout ? setTimeout(() => request.emit('timeout'), options.timeout).unref() : undefined
     let socket: Socket | undefined
+    request.once('socket', secured =>
+      secured.once('error', () => (secured as TLSSocket).authorizationError && dialer.reportWrongServer(host, port)),
+    )
     dialer
       .connect({ host, port }, destroySignal(request))
       .finally(() => clearTimeout(timer))

@@ -4,7 +4,7 @@ import { isEarly } from '../../../../lib/time/expiry.ts'
 import { duration } from '../../../../lib/shape.ts'
 import { AclToken } from '../../../../mesh/acl/records.ts'
 import { storedIdentities } from '../../../acl/grants.ts'
-import type { JoinToken } from '../../../members/join-tokens.ts'
+import type { JoinToken, JoinTokenRequest } from '../../../members/join-tokens.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
 import { empty, json, type Reply } from '../../reply.ts'
@@ -32,14 +32,14 @@ async function create(call: Call): Promise<Reply> {
   return json({ JoinToken: text, ...shown(token, call) })
 }
 
-function workloadOf(services: string[], { agent, caller }: Call): { services: string[]; address: string } {
+function workloadOf(services: string[], { agent, caller }: Call): JoinTokenRequest['workload'] {
   caller.demandAll([writeAcl])
   if (services.length === 0) throw badRequest('Services is empty: name a service, or leave it out for a token that admits an agent')
   storedIdentities(AclToken.parse({ serviceIdentities: services.map(serviceName => ({ serviceName })) }), 'token', false)
   const address = agent.config.httpsAddress
   if (address === undefined || agent.acl.mode === 'off')
     throw badRequest('enrolment needs ACLs and the HTTPS API: start the server with --secure --client ADDRESS')
-  return { services, address }
+  return { services, address, serverNames: agent.config.httpsNames }
 }
 
 async function list(call: Call): Promise<Reply> {

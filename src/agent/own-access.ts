@@ -3,14 +3,14 @@
  * writes the connection details for that user's programs into the user's home directory (lib/host/own-agents.ts).
  */
 import { randomUUID } from 'node:crypto'
-import { existsSync, readFileSync } from 'node:fs'
+import { chmodSync, existsSync, readFileSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import type { Closing } from '../lib/closing.ts'
 import { messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
-import { OwnAgentFolder } from '../lib/host/own-agents.ts'
+import { OwnAgentFolder, systemAgentHome } from '../lib/host/own-agents.ts'
 import { createFiles, replaceFile } from '../lib/host/replace-file.ts'
 import { shellWord } from '../lib/text/shell-word.ts'
 import type { AclSettings } from '../mesh/acl/settings.ts'
@@ -85,7 +85,12 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
   const url = localUrl(httpsUrl)
   const token = parts.managementToken ?? ''
   const sharedCa = config.dataDir === undefined ? undefined : join(config.dataDir, 'ca.pem')
-  const writeShared = () => sharedCa !== undefined && writeSharedCa(sharedCa, authoritiesOf(ca, caFile), parts.logger)
+  // Under systemd the proxies are other users, who cannot enter the data_dir.
+  const unitHome = process.env['RUNTIME_DIRECTORY'] === systemAgentHome ? systemAgentHome : undefined
+  const writeShared = () => {
+    for (const path of [sharedCa, unitHome && join(unitHome, 'ca.pem')])
+      if (path) writeSharedCa(path, authoritiesOf(ca, caFile), parts.logger)
+  }
   writeShared()
   let known = rootsOf(ca)
   const onRootsChanged = () => {
@@ -97,7 +102,7 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
   closing.keep(ca.onRootsChanged(onRootsChanged))
   try {
     const servedFile = config.tls.https.pair?.certFile
-    const folder = new OwnAgentFolder(parts.home ?? homedir(), { url, token, pair, servedFile, ca: authoritiesOf(ca, caFile) })
+    const folder = new OwnAgentFolder(unitHome ?? parts.home ?? homedir(), { url, token, pair, servedFile, ca: authoritiesOf(ca, caFile) })
     const roots = ca.onRootsChanged(() => folder.writeCa(authoritiesOf(ca, caFile)))
     closing.keep(roots)
     closing.keep(folder, each => each.remove())
@@ -116,6 +121,8 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
 function writeSharedCa(path: string, pem: string, logger: Logger): void {
   try {
     replaceFile(path, `${pem}\n`, 0o644)
+    // The certificate is public, whatever the umask is.
+    chmodSync(path, 0o644)
   } catch (error) {
     logger.warn(
       { error: messageOf(error), path },

@@ -3,9 +3,10 @@
  * 8501, which runs with `secure = true`, is used. Agents on other ports must be named, so that no command reaches another cluster by
  * accident.
  */
+import { existsSync } from 'node:fs'
 import { connect } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
-import { findOwnAgent, ownAgents } from '../lib/host/own-agents.ts'
+import { findOwnAgent, ownAgents, systemAgentHome } from '../lib/host/own-agents.ts'
 import { UserError } from '../lib/user-error.ts'
 import { fromEnvironment, type HttpFlags, type Environment } from './settings.ts'
 
@@ -52,11 +53,13 @@ export async function withOtherAgents(error: unknown, flags: HttpFlags, context:
   const hint =
     own.length > 0
       ? `Running agents of this user, with the flag to add:\n${own.join('\n')}`
-      : (await listens(ports.https))
-        ? `Port ${ports.https} of this host is open. If an agent with --secure runs there as another user, add these flags:\n` +
-          `  --http-addr https://${host}:${ports.https} --ca-file CA_FILE --token-file TOKEN_FILE\n` +
-          'CA_FILE is a copy of ca.pem in the data_dir of the agent, which only root and its user can read. TOKEN_FILE has a token for you, which an operator makes with "isthmus acl token create".'
-        : undefined
+      : existsSync(`${systemAgentHome}/ca.pem`)
+        ? 'systemd runs an agent on this host. Repeat the command as root, for example with sudo.'
+        : (await listens(ports.https))
+          ? `Port ${ports.https} of this host is open. If an agent with --secure runs there as another user, add these flags:\n` +
+            `  --http-addr https://${host}:${ports.https} --ca-file CA_FILE --token-file TOKEN_FILE\n` +
+            'CA_FILE is a copy of ca.pem in the data_dir of the agent, which only root and its user can read. TOKEN_FILE has a token for you, which an operator makes with "isthmus acl token create".'
+          : undefined
   return hint === undefined ? error : new UserError(`${error.message}\n${hint}`, error.exitCode, { cause: error })
 }
 

@@ -6,6 +6,17 @@ import type { CommandGroup } from './command.ts'
 
 export const commands: readonly CommandGroup[] = [
   {
+    names: ['up'],
+    listed: ['up [options]', 'Set up this host for sharing, or apply an upgrade'],
+    load: async () => (await import('./commands/up/up.ts')).registerUp,
+  },
+  {
+    names: ['down'],
+    listed: ['down [options]', 'Stop sharing on this host, or remove its set-up'],
+    load: async () => (await import('./commands/up/down.ts')).registerDown,
+  },
+  { names: ['invite', 'accept'], load: async () => (await import('./commands/invite.ts')).registerInvite },
+  {
     names: ['agent'],
     listed: ['agent [options]', "Run a cluster's agent"],
     load: async () => (await import('./commands/agent/agent.ts')).registerAgent,

@@ -1,9 +1,11 @@
 /** Groups the list of commands by task, and adds examples to the help of common commands. */
-import type { Command } from 'commander'
+import { Help, type Command } from 'commander'
+import { connectionHeading } from './http-flags.ts'
 
 const tasks = {
+  'Share services with a partner:': 'up invite accept share import status ui unshare unimport down',
   'Run a cluster and its services:': 'dev agent run sidecar gateway join-token services inject preflight',
-  'Work with partners:': 'peering guest share unshare import unimport audit',
+  'Manage partners:': 'peering guest audit',
   'Control traffic and access:': 'intention config connect acl login logout evict partition',
   'Observe and diagnose:': 'check top why tap whatif catalog members monitor info',
   'Operate:': 'snapshot operator validate reload maint leave force-leave tls keygen',
@@ -12,6 +14,11 @@ const tasks = {
 
 /** The arguments of each example, by command. A test checks that the examples parse. */
 export const examples: Readonly<Record<string, readonly string[]>> = {
+  up: ['--name vendor --public vendor.example:8443', '--name acme --accept acme.invite'],
+  down: ['--purge'],
+  invite: ['acme > acme.invite'],
+  accept: ['acme.invite'],
+  import: ['api@vendor --listen 8080', 'api@west --for web'],
   dev: ['--secure'],
   agent: ['--secure --datacenter west --data-dir data --client 0.0.0.0', '--join @host.token --data-dir data'],
   run: ['--as web -- curl http://api.virtual.west.consul/', '--join api.enrol --as api --port 8080 --protocol http -- node app.js'],
@@ -29,8 +36,13 @@ export const examples: Readonly<Record<string, readonly string[]>> = {
     'acme --ca @ca.pem --caller billing=spiffe://acme.example/billing',
   ],
   'guest update': ['acme --caller billing=@new.pem', 'acme --remove @old.pem'],
-  share: ['api db --with web@east', 'api --with web@east --path /v1 --method GET --rate 100/s --for 30d', 'api --with web@east --for 30d'],
-  unshare: ['api --with web@east', '--peer east'],
+  share: [
+    'api --app http://localhost:8080 --with acme',
+    'api db --with web@east',
+    'api --with web@east --path /v1 --method GET --rate 100/s --for 30d',
+    'api --with web@east --for 30d',
+  ],
+  unshare: ['api --with acme', 'api --with web@east', '--peer east'],
   audit: ['--format json'],
   'intention create': ['--allow web api'],
   'config write': ['service-defaults.hcl'],
@@ -53,8 +65,20 @@ export function arrangeHelp(program: Command): void {
   for (const command of (program.commands as Command[]).sort((a, b) => rank(a) - rank(b)))
     command.helpGroup(order[rank(command)]?.task ?? 'Other:')
   program.commandsGroup('Other:').helpCommand(true)
+  ownFlagsFirst(program)
   for (const [words, lines] of Object.entries(examples)) {
     const command = words.split(' ').reduce<Command | undefined>((at, word) => at?.commands.find(each => each.name() === word), program)
     command?.addHelpText('after', `\nExamples:\n${lines.map(line => `  isthmus ${words} ${line}`).join('\n')}`)
   }
+}
+
+/** Commander prints the groups of flags in the order of their declaration, which would put the connection flags first. */
+function ownFlagsFirst(command: Command): void {
+  command.configureHelp({
+    groupItems(all, visible, headingOf) {
+      const groups = [...Help.prototype.groupItems(all, visible, headingOf)]
+      return new Map(groups.sort(([a], [b]) => Number(a === connectionHeading) - Number(b === connectionHeading)))
+    },
+  })
+  command.commands.forEach(ownFlagsFirst)
 }

@@ -22,8 +22,11 @@ export function addressFlags(flags: HttpFlags): string {
   return given.map(([flag, value]) => (value === undefined ? '' : ` ${flag} ${shellWord(value)}`)).join('')
 }
 
+export const connectionHeading = 'Connection to the agent:'
+
 export function withHttpFlags(command: Command): Command {
   return command
+    .optionsGroup(connectionHeading)
     .option('--http-addr <address>', 'agent address: host:port, http(s)://host:port or unix:///path (ISTHMUS_HTTP_ADDR, CONSUL_HTTP_ADDR)')
     .option(
       '--token <token>',
@@ -38,4 +41,5 @@ export function withHttpFlags(command: Command): Command {
     .option('--datacenter <name>', 'datacenter to query; default: that of the agent')
     .addOption(partitionOption())
     .option('--stale', 'allow a stale response from any server')
+    .optionsGroup('')
 }

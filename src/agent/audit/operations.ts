@@ -7,6 +7,7 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'PUT /v1/isthmus/shares': 'share',
   'DELETE /v1/isthmus/shares': 'unshare',
   'POST /v1/isthmus/offboard': 'peering offboard',
+  'POST /v1/isthmus/invitations': 'invite',
   'POST /v1/peering/token': 'peering generate-token',
   'PUT /v1/isthmus/guests/:name': 'guest write',
   'POST /v1/isthmus/guests/:name/convert': 'guest convert',

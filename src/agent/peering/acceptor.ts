@@ -168,7 +168,8 @@ export class Acceptor implements PeerStreamHandlers {
     if (!peering || hasEnded(peering)) return refused
     const { secrets, modRevision } = await this.#options.records.secrets(peerId)
     const streamSecret = newSecret()
-    const next = secrets?.role === 'acceptor' ? exchange(secrets, secret, streamSecret) : undefined
+    const isOpen = secrets?.role === 'acceptor' && this.#options.clock.nowMs() < (secrets.expiresAtMs ?? Infinity)
+    const next = isOpen ? exchange(secrets, secret, streamSecret) : undefined
     refineActor({ name: `peer ${peering.name}` })
     // Of two callers that redeem the same secret at once, only one succeeds.
     if (!next || !(await this.#options.records.swapSecrets(peerId, next, modRevision))) return refused

@@ -279,7 +279,7 @@ export class Peerings {
     const peering = await this.#locks.run(name, async () => {
       if (convertsGuest) await markConverting(name, this.#records)
       else refuseGuest(tables.peering(name).value)
-      return this.#acceptorFor(name, request.meta, secret)
+      return this.#acceptorFor(request, secret)
     })
     return encodeToken({
       ca: roots.map(root => withNewline(root.rootCert)),
@@ -296,7 +296,7 @@ export class Peerings {
    * Creates the acceptor's record or reuses it, with a new establishment secret. A peering that the peer terminated is recreated under a
    * new id.
    */
-  async #acceptorFor(name: string, meta: Record<string, string> | undefined, secret: string): Promise<Peering> {
+  async #acceptorFor({ peerName: name, meta, expiresAtMs }: GenerateTokenRequest, secret: string): Promise<Peering> {
     const { tables } = this.#options
     for (;;) {
       const current = tables.peering(name).value
@@ -304,7 +304,7 @@ export class Peerings {
       checkWritable(current)
       if (current && current.state !== 'TERMINATED') {
         const { secrets, modRevision } = await this.#records.secrets(current.id)
-        const next = withToken(secrets?.role === 'acceptor' ? secrets : undefined, secret)
+        const next = withToken(secrets?.role === 'acceptor' ? secrets : undefined, secret, expiresAtMs)
         if (!(await this.#records.swapSecrets(current.id, next, modRevision))) continue
         await this.#records.touch(current)
         this.#needToken.delete(current.id)
@@ -313,7 +313,7 @@ export class Peerings {
       if (current) await this.#forget(current)
       const created = newPeering(name, meta)
       const stored = await this.#records.update(name, found => (found && found.state !== 'TERMINATED' ? undefined : created), [
-        putSecrets(created.id, withToken(undefined, secret)),
+        putSecrets(created.id, withToken(undefined, secret, expiresAtMs)),
       ])
       if (stored?.id === created.id) return created
     }

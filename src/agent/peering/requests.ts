@@ -8,6 +8,8 @@ export interface GenerateTokenRequest {
   peerName: string
   meta?: Record<string, string>
   serverExternalAddresses?: string[]
+  /** When the token expires. Default: never. */
+  expiresAtMs?: number
 }
 
 export interface EstablishRequest {

@@ -11,6 +11,8 @@ import { Locality } from '../../mesh/catalog/node.ts'
 export const AcceptorSecrets = z.object({
   role: z.literal('acceptor'),
   establishment: z.string().optional(),
+  /** When the establishment secret expires. Only that of an invitation does. */
+  expiresAtMs: z.number().optional(),
   pending: z.string().optional(),
   active: z.string().optional(),
 })
@@ -37,8 +39,9 @@ export function newSecret(): string {
 }
 
 /** Stores the secret of a new token. An unused older token becomes invalid; streams are not disturbed. */
-export function withToken(secrets: AcceptorSecrets | undefined, establishment: string): AcceptorSecrets {
-  return { ...secrets, role: 'acceptor', establishment: digest(establishment) }
+export function withToken(secrets: AcceptorSecrets | undefined, establishment: string, expiresAtMs?: number): AcceptorSecrets {
+  const { expiresAtMs: _former, ...kept } = secrets ?? {}
+  return { ...kept, role: 'acceptor', establishment: digest(establishment), ...(expiresAtMs !== undefined && { expiresAtMs }) }
 }
 
 /** Replaces the establishment secret by a new pending one. Returns undefined when `offered` is wrong. */
@@ -52,7 +55,8 @@ export function authorize(secrets: AcceptorSecrets, offered: string): { secrets:
   // Always run both comparisons, so that timing does not reveal which secret exists.
   const isPending = matches(secrets.pending, offered)
   const isActive = matches(secrets.active, offered)
-  if (isPending) return { secrets: { role: 'acceptor', establishment: secrets.establishment, active: secrets.pending }, promoted: true }
+  const { pending, ...kept } = secrets
+  if (isPending) return { secrets: { ...kept, active: pending }, promoted: true }
   return isActive ? { secrets, promoted: false } : undefined
 }
 

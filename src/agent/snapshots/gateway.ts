@@ -33,6 +33,7 @@ import { addExportedToPartitions, addImportedFrom, exportersTo } from './partiti
 import { placeOf } from './place.ts'
 import { addServers, carriesStreamsOfOthers } from './server-routes.ts'
 import { addGuest, guestSettingsOf } from './guests.ts'
+import { wanBindKey } from '../../mesh/catalog/single-host.ts'
 
 /** Option in the gateway's Proxy.Config, for gateways with a single address. */
 const lanNamesOnWan = 'isthmus_lan_names_on_wan'
@@ -73,6 +74,7 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
   const metrics = metricsSettings(service.proxy.config, builder.read(context.tables.configEntry('proxy-defaults', 'global'))?.config)
   const unreachable = unreachableServices(builder, context)
   const peerLimits = builder.read(context.tables.configEntry('mesh', 'mesh'))?.peerLimits
+  const wanBind = service.proxy.config?.[wanBindKey]
   return {
     proxyId: service.id,
     kind: 'mesh-gateway',
@@ -82,7 +84,7 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
     spiffeId: meshGatewayId(context.ca.trustDomain, context.datacenter, context.tables.partitionName),
     protocol: 'tcp',
     listen: listenAddress(instance),
-    wan: wanAddress(instance),
+    wan: { ...wanAddress(instance), ...(typeof wanBind === 'string' && wanBind !== '' && { address: wanBind }) },
     lanNamesOnWan: service.proxy.config?.[lanNamesOnWan] === true,
     expose: [],
     defaultAction: 'deny',

@@ -16,6 +16,7 @@ import { needsOwnGateway } from './reverse.ts'
 import { rootsOfPeer } from './roots.ts'
 import { addSubscribedNames } from './subscribed-names.ts'
 import { overrideFor, trafficOf, upstreamIn } from './traffic.ts'
+import { heldTarget } from './held-port.ts'
 
 export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const proxy = instance.service
@@ -52,7 +53,7 @@ export interface Dialled {
 function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream, client, locality } = dialled
   const { destinationName: service, destinationPeer: peer = '' } = upstream
-  const found = peerTarget(service, peer, dialled, builder, context)
+  const found = peerTarget(service, peer, dialled, builder, context) ?? heldTarget(upstream, builder, context)
   if (found === undefined) return
   // A peered upstream has no discovery chain, but the load balancing and timeouts of a resolver of its name apply.
   const resolver = builder.read(context.tables.configEntry('service-resolver', service))

@@ -13,11 +13,15 @@ import type { CliContext } from '../context.ts'
 import { editEntry } from '../edit-entry.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
 import { listImports, unsharedNotes } from './import-list.ts'
+import { closePorts, parseListen, readPorts, refuseCuttingOff, withPort } from './import-ports.ts'
+import type { HostPort } from '../../lib/net/address.ts'
+import { hostService } from '../../mesh/catalog/single-host.ts'
 
 interface Flags {
   for?: string[]
   host?: string[]
   peer?: string[]
+  listen?: HostPort
   dryRun?: boolean
   format: string
 }
@@ -40,12 +44,15 @@ export function registerImport(program: Command, context: CliContext): void {
   const summary = "Let your services call a peer's, or list who can and on which terms"
   const add = agentCommand<Flags>(program, 'import', summary, context, async call => {
     const { flags, args, client } = call
-    if ((flags.for ?? flags.host ?? flags.dryRun) === undefined) return listImports(call)
-    if (args.length === 0 || !(flags.for ?? flags.host) || flags.for?.length === 0 || flags.host?.length === 0)
-      throw new UserError('Write it as: isthmus import SERVICE@PEER... --for SERVICE [--host HOST]')
+    if ((flags.for ?? flags.host ?? flags.listen ?? flags.dryRun) === undefined) return listImports(call)
+    if (args.length === 0 || !(flags.for ?? flags.host ?? flags.listen) || flags.for?.length === 0 || flags.host?.length === 0)
+      throw new UserError(
+        'Write it as: isthmus import SERVICE@PEER... --for SERVICE [--host HOST], or: isthmus import SERVICE@PEER --listen PORT',
+      )
     const targets = byPeer(args)
-    const diff = await change(call, targets, (items = [], services) => services.reduce((all, name) => withItem(all, name, flags), items))
-    if (diff.length === 0 && flags.format !== 'json') say(context, 'Already imported. To see the imports: isthmus import')
+    if (flags.listen) await importAtPort(call, targets, flags.listen)
+    else if ((await allow(call, targets, flags)).length === 0 && flags.format !== 'json')
+      say(context, 'Already imported. To see the imports: isthmus import')
     const known = new KnownNames(client)
     const peers = [...targets.keys()].filter(each => each !== '*')
     printNotes(context, [...(await known.serviceNotes(flags.for ?? [], { onlyTypos: true })), ...(await known.peeringNotes(peers))])
@@ -53,6 +60,7 @@ export function registerImport(program: Command, context: CliContext): void {
   })
   withFormat(add)
     .argument('[service...]', "SERVICE@PEER; SERVICE may end in *, and the peer '*' stands for all peers without imports of their own")
+    .option('--listen <[address:]port>', 'open a port of this host that leads to the service; default address: 127.0.0.1', parseListen)
     .option('--for <caller>', "a local service or edge gateway that may call, or '*' for all; comma-separated or repeated", commaSeparated)
     .option(
       '--host <host>',
@@ -70,6 +78,20 @@ export function registerImport(program: Command, context: CliContext): void {
     .option(...dryRun)
 }
 
+function allow(call: AgentCall<Flags>, targets: Map<string, string[]>, flags: Flags): Promise<string[]> {
+  return change(call, targets, (items = [], services) => services.reduce((all, name) => withItem(all, name, flags), items))
+}
+
+async function importAtPort(call: AgentCall<Flags>, targets: Map<string, string[]>, at: HostPort): Promise<void> {
+  const { flags, args, client } = call
+  if (/[*,]/.test(args.join())) throw new UserError('A port leads to one service. Write it as: isthmus import SERVICE@PEER --listen PORT')
+  const [peer, [service]] = [...targets][0]!
+  if ((await new KnownNames(client).peerings())?.includes(peer) === false)
+    throw new UserError(`There is no peer ${peer}. "isthmus peering list" shows the names, and "isthmus accept FILE" adds one.`)
+  if (!flags.for) await refuseCuttingOff(call, peer)
+  await withPort(call, service!, peer, at, () => allow(call, targets, { ...flags, for: [hostService, ...(flags.for ?? [])] }))
+}
+
 /** Never deletes an imported-services entry, because without one, every local service may call the peer. */
 async function unimport(call: AgentCall<Flags>): Promise<void> {
   const { flags, args, client } = call
@@ -80,6 +102,10 @@ async function unimport(call: AgentCall<Flags>): Promise<void> {
   const known = new KnownNames(client)
   const peerings = await known.peerings()
   const stillAllowed = new Map<string, string[]>()
+  const dropsHost = flags.for ? flags.for.includes(hostService) : !flags.host
+  const isNamed = (service: string, peer: string) =>
+    targets.has(peer) && (flags.peer !== undefined || targets.get(peer)!.some(each => isSameName(each, service)))
+  const ports = dropsHost ? (await readPorts(client)).filter(each => isNamed(each.DestinationName, each.DestinationPeer ?? '')) : []
   const diff = await change(call, targets, (items, services, peer) => {
     if (items === undefined && peer !== '*' && peerings?.includes(peer) === false)
       throw new UserError(`There is no peering ${peer}, so nothing was withdrawn; "isthmus peering list" shows the names`)
@@ -89,12 +115,20 @@ async function unimport(call: AgentCall<Flags>): Promise<void> {
           'To allow only some: isthmus import SERVICE@PEER --for SERVICE. To allow none: isthmus unimport --peer PEER',
       )
     const chosen = (items ?? []).filter(item => flags.peer ?? services.some(name => isSameName(name, item.Name)))
-    demandListed(chosen, services, peer, flags)
+    // Offboarding a peer removes its imports, but leaves their ports.
+    const hasPort = (name: string) => ports.some(each => each.DestinationPeer === peer && isSameName(each.DestinationName, name))
+    demandListed(
+      chosen,
+      services.filter(name => !hasPort(name)),
+      peer,
+      flags,
+    )
     const kept = (items ?? []).flatMap(item => (chosen.includes(item) ? withoutParts(item, flags) : item))
     stillAllowed.set(peer, coveredBy(kept, chosen, peer))
     return kept
   })
-  if (diff.length === 0 && flags.format !== 'json')
+  if (ports.length > 0) await closePorts(call, ports)
+  else if (diff.length === 0 && flags.format !== 'json')
     say(call.context, 'Nothing is imported from that peer, so no local service may call it.')
   printNotes(call.context, await known.peeringNotes([...targets.keys()].filter(each => each !== '*')))
   const isEnforced = client.accessHeaders.every(each => readAccessHeader(each)?.IsEnforced !== false)

@@ -2,7 +2,7 @@
  * `isthmus share` and `isthmus unshare`: create, list and revoke shares. A share is an export plus an intention, which together let a
  * peer's service call a service of this cluster.
  */
-import { InvalidArgumentError, type Command } from 'commander'
+import { InvalidArgumentError, Option, type Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
@@ -25,10 +25,13 @@ import { warnOfDetached } from '../detached-proxies.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../quota-flags.ts'
 import { withFlags } from '../with-flags.ts'
+import { parseApp, withApp, type App } from './share-app.ts'
+import { expandCallers, isBarePeer, printImportSteps } from './share-callers.ts'
 
 interface Flags extends QuotaFlags {
   with?: string[]
   peer?: string[]
+  app?: App
   path?: string[]
   method?: string[]
   for?: string
@@ -42,7 +45,7 @@ interface Flags extends QuotaFlags {
 
 const callers = [
   '--with <caller>',
-  "SERVICE@PEER, or '*@PEER' for any service of the peer; comma-separated or repeated",
+  "PEER, SERVICE@PEER, or '*@PEER' for any service of the peer; comma-separated or repeated",
   commaSeparated,
 ] as const
 const dryRun = ['--dry-run', 'show the changes without making them'] as const
@@ -60,14 +63,18 @@ export function registerShare(program: Command, context: CliContext): void {
     }
     const Limits = quotaOf(flags)
     if (flags.resume) {
-      if (flags.resume.length === 0 || Object.values({ ...terms, ...Limits }).some(each => each !== undefined))
+      if (flags.resume.length === 0 || Object.values({ ...terms, ...Limits, app: flags.app }).some(each => each !== undefined))
         throw new UserError('Write it as: isthmus share --resume PEER')
       return change(call, 'PUT', { Resume: flags.resume })
     }
-    if (Object.values({ ...terms, ...Limits, callers: flags.with, dryRun: flags.dryRun }).every(each => each === undefined))
+    if (Object.values({ ...terms, ...Limits, app: flags.app, callers: flags.with, dryRun: flags.dryRun }).every(each => each === undefined))
       return list(call)
-    if (args.length === 0 || flags.with === undefined) throw new UserError('Write it as: isthmus share SERVICE... --with SERVICE@PEER')
-    await change(call, 'PUT', { ...terms, Limits }).catch((error: unknown) => {
+    if (args.length === 0 || flags.with === undefined)
+      throw new UserError('Write it as: isthmus share SERVICE... --with SERVICE@PEER, or: isthmus share SERVICE --app URL --with PEER')
+    const peers = flags.with.filter(isBarePeer)
+    flags.with = await expandCallers(call, flags.with)
+    const write = () => change(call, 'PUT', { ...terms, Limits })
+    await (flags.app ? withApp(call, flags.app, write) : write()).catch((error: unknown) => {
       // The error for a refused renewal ends with a command to run. Remove the parentheses around the error, so that the command can be
       // pasted.
       if (error instanceof UserError)
@@ -76,8 +83,14 @@ export function registerShare(program: Command, context: CliContext): void {
     })
     const known = new KnownNames(call.client)
     printNotes(context, [...(await known.serviceNotes(args)), ...(await known.peeringNotes(flags.with.map(each => each.split('@')[1]!)))])
+    if (flags.format !== 'json' && !flags.dryRun) await printImportSteps(call, peers, flags.app?.port)
   })
     .argument('[service...]', 'services of this cluster')
+    .addOption(
+      new Option('--app <url>', 'first register the running app at http://HOST:PORT, or h2c://, grpc:// or tcp://')
+        .argParser(parseApp)
+        .conflicts('dryRun'),
+    )
     .option(...callers)
     .option('--path <path>', 'allow only this path and those below it; repeatable', collectTexts)
     .option('--method <method>', 'allow only these HTTP methods; comma-separated or repeated', commaSeparated)
@@ -102,6 +115,10 @@ export function registerShare(program: Command, context: CliContext): void {
     // Reject an empty flag value, as from an unset shell variable, because it would revoke every peer's shares.
     if ((args.length === 0 && (flags.with ?? flags.peer) === undefined) || flags.with?.length === 0 || flags.peer?.length === 0)
       throw new UserError('Write it as: isthmus unshare SERVICE... [--with SERVICE@PEER], or: isthmus unshare --peer PEER')
+    // A bare peer name stands for all callers of that peer.
+    const { with: named = [], peer = [] } = flags
+    if (named.some(isBarePeer))
+      Object.assign(flags, { with: named.filter(each => !isBarePeer(each)), peer: [...peer, ...named.filter(isBarePeer)] })
     await change(call, 'DELETE', { Peers: flags.peer })
   })
   withFormat(unshare)

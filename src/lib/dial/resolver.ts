@@ -6,6 +6,7 @@ import dns from 'node:dns'
 import { isIP } from 'node:net'
 import { systemClock, type Clock } from '../clock.ts'
 import { RecentMap } from '../collections/recent-map.ts'
+import { noAddress } from '../net/address.ts'
 
 export const resolverLimits = {
   /** How long addresses are cached. getaddrinfo reports no TTL, so this is Envoy's default refresh rate. */
@@ -28,6 +29,7 @@ interface Entry {
 }
 
 async function systemLookup(name: string): Promise<string[]> {
+  if (name === noAddress) throw Object.assign(new Error('this gateway only dials out'), { code: 'ENOTFOUND' })
   // These are the hints that `net.connect` uses.
   const found = await dns.promises.lookup(name, { all: true, hints: process.platform === 'win32' ? 0 : dns.ADDRCONFIG })
   return found.map(each => each.address)

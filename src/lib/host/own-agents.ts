@@ -1,7 +1,7 @@
 /**
  * Lets programs find the local agents of their user. While it runs, an agent with `secure = true` keeps a folder `~/.isthmus/PORT` with its
  * address, its CA and a management token. Only that user can read the folder. A folder of another user, or of an agent that no longer runs,
- * is ignored.
+ * is ignored. Root also finds the agent that systemd runs.
  */
 import type { X509Certificate } from 'node:crypto'
 import { chmodSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
@@ -12,6 +12,9 @@ import { nodeCrypto } from '../node-on-demand.ts'
 import { certificateBlocks } from '../tls/pem.ts'
 import { pidRealm, processExists, startOfProcess } from './process-identity.ts'
 import { replaceFile } from './replace-file.ts'
+
+/** The `RuntimeDirectory` of the agent's systemd unit, which stands for its home. Only root can create it, so root trusts its owner. */
+export const systemAgentHome = '/run/isthmus'
 
 export interface OwnAgent {
   url: string
@@ -76,14 +79,18 @@ export class OwnAgentFolder {
 /** The running agent of this user at an address `host:port` or `https://host:port`. Undefined for plain HTTP. */
 export function findOwnAgent(home: string | undefined, address: string | undefined): OwnAgent | undefined {
   const [, host, port] = /^(?:https:\/\/)?(\[[^\]]*\]|[^:/]*):(\d+)\/?$/i.exec(address ?? '') ?? []
-  if (!home || host === undefined) return undefined
-  const agent = readFolder(folderOf(home, Number(port)))
-  return agent && isSameHost(host, new URL(agent.url).hostname) ? agent : undefined
+  if (host === undefined) return undefined
+  const agents = homesOf(home).flatMap(each => readFolder(folderOf(each, Number(port))) ?? [])
+  return agents.find(agent => isSameHost(host, new URL(agent.url).hostname))
 }
 
 /** All running agents of this user. */
 export function ownAgents(home: string | undefined): OwnAgent[] {
-  return home ? foldersIn(home).flatMap(name => readFolder(join(home, '.isthmus', name)) ?? []) : []
+  return homesOf(home).flatMap(each => foldersIn(each).flatMap(name => readFolder(join(each, '.isthmus', name)) ?? []))
+}
+
+function homesOf(home: string | undefined): string[] {
+  return [...(home ? [home] : []), ...(process.getuid?.() === 0 ? [systemAgentHome] : [])]
 }
 
 /**
@@ -138,7 +145,7 @@ function foldersIn(home: string): string[] {
 
 function readFolder(path: string): OwnAgent | undefined {
   try {
-    if (statSync(path).uid !== process.getuid?.()) return undefined
+    if (statSync(path).uid !== process.getuid?.() && !path.startsWith(`${systemAgentHome}/`)) return undefined
     const { url, pair, servedFile, pid, realm, start } = JSON.parse(readFileSync(join(path, 'agent.json'), 'utf8')) as Description
     const isRunning = realm === pidRealm() && processExists(pid) && start === startOfProcess(pid)
     if (!isRunning) return undefined

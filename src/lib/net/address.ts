@@ -43,6 +43,9 @@ export function hostOfUrl(url: string | URL): string {
   return new URL(url).hostname.replace(/^\[|\]$/g, '')
 }
 
+/** The host that a gateway advertises if it only dials out. No resolver has an address for it (RFC 6761 6.4). */
+export const noAddress = 'dials-out-only.invalid'
+
 export interface HostPort {
   host: string
   port: number

@@ -14,6 +14,7 @@ import { envoyKeyNote, onlyForEnvoys } from '../catalog/envoy-keys.ts'
 import { metricsKeys } from '../config/metrics-settings.ts'
 import { sourceAddressKey } from '../catalog/source-address.ts'
 import { isTracingKey } from '../config/tracing-settings.ts'
+import { holdPortKey, wanBindKey } from '../catalog/single-host.ts'
 
 type Settings = Readonly<Record<string, unknown>>
 /** Says what is wrong with a value; undefined if it takes effect. */
@@ -44,6 +45,7 @@ export const upstreamSettings: Readonly<Record<string, Judge>> = {
   passive_health_check: fits(PassiveHealthCheck),
   slow_start_ms: isNumber,
   tcp_multiplexing: isFlag,
+  [holdPortKey]: isFlag,
   prioritize_by_locality: value => (value === 'failover' ? undefined : 'only "failover" is supported'),
   mesh_gateway: elsewhere('set MeshGateway beside Config'),
   balance_outbound_connections: ofEnvoy,
@@ -58,6 +60,7 @@ export const proxySettings: Readonly<Record<string, Judge>> = {
   max_inbound_connections: isNumber,
   isthmus_lan_names_on_wan: isFlag,
   isthmus_terminate_http: isFlag,
+  [wanBindKey]: isText,
   [dedicatedKey]: isFlag,
   [sourceAddressKey]: isText,
   [httpProxyPortKey]: value => (portOf(value) ? undefined : 'write a port from 1 to 65535'),

@@ -158,6 +158,7 @@ export const visibleCases: VisibleCase[] = [
   { route: '/v1/health/node/*', path: '/v1/health/node/n1', rows: checks },
   { route: '/v1/health/checks/*', path: '/v1/health/checks/web', rows: checks },
   { route: '/v1/health/state/*', path: '/v1/health/state/any', rows: checks },
+  { method: 'POST', route: '/v1/isthmus/invitations', body: {}, needs: ['peering:write'] },
   { method: 'POST', route: '/v1/peering/token', body: {}, needs: ['peering:write'] },
   { method: 'POST', route: '/v1/peering/establish', body: {}, needs: ['peering:write'] },
   { route: '/v1/exported-services', needs: ['mesh:read'] },

@@ -1,0 +1,76 @@
+/** `isthmus down`: stops what `isthmus up` has started. With --purge, it also ends the partnerships and deletes the host's data. */
+import type { Command } from 'commander'
+import { apiPath } from '../../../api-client/api-path.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { offboardPath } from '../../../wire/access-report.ts'
+import { say } from '../../command.ts'
+import type { CliContext } from '../../context.ts'
+import { isMissing } from '../../known-names.ts'
+import { poll } from '../../poll.ts'
+import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
+import { Foreground, Supervised, supervisorOf } from './foreground.ts'
+import type { Host, Runner } from './host.ts'
+import { installedDirectory, Systemd } from './systemd.ts'
+
+/** How long peers get to reconnect to a host that was down. */
+const reconnectMs = 15_000
+
+export function registerDown(program: Command, context: CliContext): void {
+  program
+    .command('down')
+    .description('Stop sharing on this host, or remove its set-up')
+    .option('--purge', 'also offboard all partners, and delete the keys, data, units and users')
+    .option('--yes', 'purge without asking')
+    .option(...dataDirFlag)
+    .action(async (flags: { purge?: boolean; yes?: boolean; dataDir?: string }) => {
+      const host = findHost(flags, context)
+      const isInstalled = installedDirectory() === host.directory
+      if (isInstalled) demandRoot()
+      else if (!host.exists) throw new UserError(`"isthmus up" has set up nothing in ${host.directory}. If it had a --data-dir, add that.`)
+      const supervisor = supervisorOf(host)
+      const runner = isInstalled ? new Systemd(host, context) : supervisor ? new Supervised(host) : new Foreground(host, context)
+      const { name } = host.settings
+      if (!flags.purge) {
+        await runner.stop()
+        const where = flags.dataDir === undefined ? '' : ` --data-dir ${shellWord(flags.dataDir)}`
+        return say(context, `${name} is down, and keeps its data. To start it: isthmus up${isInstalled ? '' : ` --foreground${where}`}`)
+      }
+      if (!flags.yes) await confirm(host, context)
+      await offboardAll(host, runner, context).catch((error: unknown) =>
+        context.stderr.write(`Warning: not all partners were told, so ask them to offboard ${name}: ${messageOf(error)}\n`),
+      )
+      // If the supervisor is a container's main process, this command ends with it, so the data must be gone by then.
+      if (supervisor) host.remove('supervisor')
+      await runner.stop()
+      runner.uninstall()
+      host.remove()
+      say(context, `${name} is removed from this host.`)
+    })
+}
+
+async function confirm({ settings, directory }: Host, { stdin, stderr }: CliContext): Promise<void> {
+  stderr.write(`This ends all partnerships of ${settings.name}, and deletes its keys and data in ${directory}. Continue? [y/N] `)
+  const input = stdin[Symbol.asyncIterator]()
+  const answer = String((await input.next()).value)
+  await input.return?.()
+  if (!/^y(?:es)?$/i.test(answer.trim())) throw new UserError('Nothing was changed. To purge without this question, add --yes.')
+}
+
+/** A host that is down is started without its sidecars, so that the peers can be told while no call passes. */
+async function offboardAll(host: Host, runner: Runner, context: CliContext): Promise<void> {
+  const stopped = (['agent', 'gateway'] as const).filter(role => !runner.isRunning(role))
+  for (const role of stopped) await runner.restart(role)
+  const client = host.client()
+  const list = () => client.json<{ Name: string; State: string }[]>('GET', '/v1/peerings')
+  const isReached = ({ State }: { State: string }) => State === 'ACTIVE' || State === 'TERMINATED'
+  if (stopped.length > 0) await poll(async () => (await list()).every(isReached), reconnectMs)
+  for (const peering of await list()) {
+    const { Name } = peering
+    await client.call('POST', offboardPath, { body: { Peer: Name } })
+    await poll(() => isMissing(client, apiPath`/v1/peering/${Name}`))
+    const advice = `It is not connected, so ask its operator to run: isthmus peering offboard --name ${host.settings.name}`
+    say(context, `Offboarded ${Name}.${isReached(peering) ? '' : ` ${advice}`}`)
+  }
+}

@@ -1,0 +1,49 @@
+/** Applies the flags of `isthmus up` to a host's settings, and refuses what cannot work before anything is installed. */
+import { lookup } from 'node:dns/promises'
+import { isIP } from 'node:net'
+import { isLoopbackHost, type HostPort } from '../../../lib/net/address.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { isAnyAddress } from '../../../mesh/catalog/registration.ts'
+import { peerNamePattern } from '../../../mesh/names/service-name.ts'
+import { checkListenable } from '../../address.ts'
+import type { CliContext } from '../../context.ts'
+import { roles, type Host, type Runner } from './host.ts'
+
+export interface SettingFlags {
+  name?: string
+  /** False for --no-public. */
+  public?: HostPort | false
+  bind?: string
+}
+
+/** A flag that is left out keeps its stored value. Nothing is saved. */
+export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags, context: CliContext): Promise<void> {
+  const { settings } = host
+  const { name = settings.name, bind = settings.bind } = flags
+  if (!peerNamePattern.test(name))
+    throw new UserError('Give this host the name that partners will see, in lower-case letters, digits and dashes: --name NAME')
+  if (host.exists && name !== settings.name)
+    throw new UserError(`This host is named ${settings.name}, and its certificates carry that name. To start anew: isthmus down --purge`)
+  if (isIP(bind) === 0 || isAnyAddress(bind)) throw new UserError('--bind needs one fixed IP address of this host, such as 10.0.0.5.')
+  const held = roles.filter(role => runner.isRunning(role)).flatMap(role => host.listeners(role).map(each => each.port))
+  const wan = flags.public ? { ...flags.public, bind: await listenHost(flags.public, context) } : settings.public
+  host.settings = { ...settings, name, bind, public: flags.public === false ? undefined : wan }
+  const listeners = roles.flatMap(role => host.listeners(role))
+  if (new Set(listeners.map(each => each.port)).size < listeners.length)
+    throw new UserError(`isthmus needs port ${wan?.port} itself. Choose another one for --public, such as 8443.`)
+  for (const each of listeners) await checkListenable(held.includes(each.port) ? { ...each, port: 0 } : each, each.flag)
+}
+
+/** The public port listens on all addresses, because the public address may belong to a router, and the host's own may change. */
+async function listenHost({ host, port }: HostPort, { stderr }: CliContext): Promise<string> {
+  if (isAnyAddress(host) || port === 0) throw new UserError('--public needs the address that partners dial, such as mesh.example.com:8443.')
+  if (isLoopbackHost(host)) return host
+  if (isIP(host) === 4) return '0.0.0.0'
+  await lookup(host).catch(() =>
+    stderr.write(`Warning: ${host} has no address in DNS, so no partner can connect. Create the record, or correct --public.\n`),
+  )
+  return checkListenable({ host: '::', port: 0 }, '--public').then(
+    () => '::',
+    () => '0.0.0.0',
+  )
+}

@@ -1,0 +1,82 @@
+/** Writes the systemd units of `isthmus up`. They protect as those in examples/systemd do, but have fixed users, who can own any directory. */
+import { dirname, resolve } from 'node:path'
+import { systemAgentHome } from '../../../lib/host/own-agents.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import type { Host, Role } from './host.ts'
+
+/** The first line of a unit, before the data directory. Only a unit with this line is ever replaced or removed. */
+export const unitMark = '# Written by "isthmus up" for '
+
+/** The name of both the unit and its user. */
+export function unitName(role: Role): string {
+  return `isthmus-${role}`
+}
+
+const protections = `NoNewPrivileges=yes
+LockPersonality=yes
+PrivateDevices=yes
+PrivateTmp=yes
+ProtectClock=yes
+ProtectControlGroups=yes
+ProtectHome=tmpfs
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+ProtectSystem=strict
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX AF_NETLINK
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+SystemCallArchitectures=native
+UMask=0077`
+
+/** True for a path that the protections hide. */
+const isHidden = (path: string) => /^\/(?:home|root|run\/user|tmp|var\/tmp)\//.test(path)
+
+export function unitFile(host: Host, role: Role, node: string, program: string): string {
+  const odd = [host.directory, node, program].find(path => !/^[\p{L}\d /_.@+~=,-]+$/u.test(path))
+  if (odd) throw new UserError(`A systemd unit cannot name ${JSON.stringify(odd)}. Use a path without special characters.`)
+  // An upgrade replaces the package's directory, so the mount must be above it.
+  const installed = /^.*?\/node_modules(?=\/)/.exec(program)?.[0] ?? resolve(program, '../../..')
+  const visible = [node, installed, host.directory]
+    .filter(isHidden)
+    .map(path => (path === node && /\/bin\/node$/.test(path) ? dirname(path) : path))
+  const isAgent = role === 'agent'
+  // Both --public and --listen may name a port below 1024.
+  const capability = isAgent ? '' : 'CAP_NET_BIND_SERVICE'
+  return `${unitMark}${host.directory}
+# To change it: systemctl edit ${unitName(role)}
+[Unit]
+Description=isthmus ${role}
+Wants=${isAgent ? 'network-online.target' : 'isthmus-agent.service'}
+After=${isAgent ? 'network-online.target' : 'isthmus-agent.service'}
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+NotifyAccess=all
+${isAgent ? 'RuntimeDirectory=isthmus' : `Environment=ISTHMUS_HTTP_ADDR=${host.agentUrl} ISTHMUS_CACERT=${systemAgentHome}/ca.pem`}
+EnvironmentFile=-${host.path('environment')}
+ExecStart=${words([node, program, ...host.arguments(role)])}
+ExecReload=/bin/sh -c 'kill -${isAgent ? 'HUP' : 'USR2'} $MAINPID'
+Restart=always
+RestartSec=1
+TimeoutStopSec=60
+LimitNOFILE=1048576
+User=${unitName(role)}
+CacheDirectory=${unitName(role)}
+${isHidden(host.directory) ? 'BindPaths' : 'ReadWritePaths'}=${words([host.path(role)])}
+${visible.map(path => `BindReadOnlyPaths=${words([path])}\n`).join('')}
+CapabilityBoundingSet=${capability}
+AmbientCapabilities=${capability}
+${protections}
+
+[Install]
+WantedBy=multi-user.target
+`
+}
+
+function words(texts: readonly string[]): string {
+  return texts.map(text => (text.includes(' ') ? `"${text}"` : text)).join(' ')
+}

@@ -22,7 +22,7 @@ let last: Promise<unknown> = Promise.resolve()
 export async function listeningAddresses(port: number): Promise<string[]> {
   last = next ??= last.then(async () => {
     next = undefined
-    return (await Promise.all(['tcp', 'tcp6'].map(name => readTable(`/proc/net/${name}`).catch((): Table => [])))).flat()
+    return (await Promise.all(['tcp', 'tcp6'].map(name => readTable(`/proc/self/net/${name}`).catch((): Table => [])))).flat()
   })
   return [...new Set((await next).flatMap(([address, each]) => (each === port ? addressOf(address) : [])))]
 }

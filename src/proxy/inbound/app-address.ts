@@ -32,7 +32,7 @@ export class AppAddress {
   dial(app: App, timeoutMs: number, dial: (app: App, timeoutMs: number) => Promise<Dialed<Socket>> = dialPlain): Promise<Dialed<Socket>> {
     const { fallback, port } = app
     const dialFromSource = (at: App) =>
-      at.sourceAddress === hostSource ? dialFromHost(sourceAddress => dial({ ...at, sourceAddress }, timeoutMs)) : dial(at, timeoutMs)
+      at.sourceAddress === hostSource ? dialFromHost(at, ends => dial({ ...at, ...ends }, timeoutMs)) : dial(at, timeoutMs)
     const first = this.#mayFallBack(app)
       ? this.#loopback.connect(port, address => dial({ ...app, address }, timeoutMs), isRefused)
       : dialFromSource(app)

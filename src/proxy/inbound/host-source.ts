@@ -4,29 +4,49 @@
  */
 import { createSocket } from 'node:dgram'
 import type { Socket } from 'node:net'
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { listeningAddresses } from '../../lib/dial/listeners.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { hostSourceProblem, networkAddress } from '../../lib/net/host-network.ts'
-import type { Dialed } from '../upstream/dial.ts'
+import type { Dialed, PlainTarget } from '../upstream/dial.ts'
 
-/** Listing the interfaces takes milliseconds on a host with many containers, so it is not done for each connection. */
+/** Listing the interfaces and listeners takes milliseconds on a host with many containers, so it is not done for each connection. */
 const refreshMs = 1000
-let cached: { address: string | undefined; atMs: number } | undefined
+
+interface Ends {
+  address: string
+  sourceAddress: string
+}
+const recent = new Map<string, { ends: Promise<Ends | undefined>; atMs: number }>()
 
 /** The open connections by their source address. */
 const connections = new Map<string, Set<Socket>>()
 
-export async function dialFromHost(dial: (sourceAddress: string) => Promise<Dialed<Socket>>): Promise<Dialed<Socket>> {
-  const address = cached && performance.now() - cached.atMs < refreshMs ? cached.address : refresh()
-  if (address === undefined) return { ok: false, reason: 'refused', reset: 'remote connection failure', cause: hostSourceProblem() }
-  const dialed = await dial(address)
-  if (dialed.ok) closeWithAddress(dialed.stream, address)
-  else if (dialed.cause === 'EADDRNOTAVAIL' && refresh() !== address) return dialFromHost(dial)
+export async function dialFromHost(app: PlainTarget, dial: (ends: Ends) => Promise<Dialed<Socket>>): Promise<Dialed<Socket>> {
+  const ends = await recentEnds(app, refreshMs)
+  if (!ends) return { ok: false, reason: 'refused', reset: 'remote connection failure', cause: hostSourceProblem() }
+  const dialed = await dial(ends)
+  if (dialed.ok) closeWithAddress(dialed.stream, ends.sourceAddress)
+  // The host's address may just have changed, or the app may just have started.
+  else if (dialed.reason === 'refused' && !isSameJson(ends, await recentEnds(app, 0))) return dialFromHost(app, dial)
   return dialed
 }
 
-function refresh(): string | undefined {
-  cached = { address: networkAddress(), atMs: performance.now() }
-  return cached.address
+function recentEnds(app: PlainTarget, maxAgeMs: number): Promise<Ends | undefined> {
+  const [key, nowMs] = [`${app.address}:${app.port}`, performance.now()]
+  if (nowMs - (recent.get(key)?.atMs ?? -Infinity) >= maxAgeMs) recent.set(key, { ends: chooseEnds(app), atMs: nowMs })
+  return recent.get(key)!.ends
+}
+
+/**
+ * Some apps, such as RabbitMQ for AMQP, recognize a local client by the address that it dialled. So the host's address also replaces a
+ * loopback destination, unless a socket is bound to just one of the two, which may then belong to different programs.
+ */
+async function chooseEnds({ address, port }: PlainTarget): Promise<Ends | undefined> {
+  const sourceAddress = networkAddress()
+  if (sourceAddress === undefined) return undefined
+  const isKept = !address.startsWith('127.') || (await listeningAddresses(port)).some(each => each === address || each === sourceAddress)
+  return { address: isKept ? address : sourceAddress, sourceAddress }
 }
 
 /** Linux keeps a connection open after its address is removed, but delivers nothing, so requests on a pooled one would time out. */

@@ -288,3 +288,8 @@ t.test("probes reach an app that listens on the pod's address, or on loopback", 
     }
   }
 })
+
+t.test('the annotation source-address is validated and passed to the sidecar', async t => {
+  t.equal(inject({ 'source-address': 'host' }).config.sourceAddress, 'host')
+  t.throws(() => inject({ 'source-address': 'pod' }), /write "host"/)
+})

@@ -15,6 +15,7 @@ import { partitionOfNamespace, serverHost, type Settings } from '../settings.ts'
 import { Annotations, portOf, upstreamOf } from './annotations.ts'
 import { addVariables, awaitDrain, redirectProbes } from './app-containers.ts'
 import { captureContainer, captureName, configText, proxyVolumes, sharedFields, sidecarContainer } from './proxy-containers.ts'
+import { isSourceAddress } from '../../mesh/catalog/source-address.ts'
 
 export interface InjectOptions {
   settings: Settings
@@ -169,6 +170,9 @@ function configOf(pod: PodTemplate, apps: Container[], annotations: Annotations,
     hasOwnHook: pod.spec.containers.some(({ lifecycle }) => lifecycle?.preStop && !lifecycle.preStop.httpGet) || undefined,
     cronJob: options.cronJob,
     ...(podModes.some(each => each === namespace.labels?.[labels.inject]) && { isAdopted: true }),
+    sourceAddress: annotations.one('source-address', '"host", or an address such as 127.0.0.6', text =>
+      isSourceAddress(text) ? text : undefined,
+    ),
     tags: annotations.list('service-tags', 'tags', text => text),
     meta,
     upstreams: annotations.list(

@@ -44,6 +44,8 @@ export const PodConfig = z.object({
   routesByPort: z.boolean().optional(),
   /** True if the namespace's inject label was `observe` or `enforce` when the pod was created. */
   isAdopted: z.boolean().optional(),
+  /** The address from which the sidecar connects to the app, if an annotation sets it. */
+  sourceAddress: z.string().optional(),
   /** True if the app has its own preStop hook other than an HTTP one. That hook keeps the app running, independently of the sidecar. */
   hasOwnHook: z.boolean().optional(),
   tags: z.array(z.string()).default([]),

@@ -133,13 +133,13 @@ async function startNamedProxy(pod: OwnPod, own: OwnName, logger: Logger, signal
 }
 
 /** The warning weight is 0 because the server gives a pod without a port the status warning, and such a pod must get no calls. */
-function sidecarFields({ mode, upstreams, isAdopted }: PodConfig, { sidecarPort }: OwnName, isFirst: boolean): object {
+function sidecarFields({ mode, upstreams, isAdopted, sourceAddress }: PodConfig, { sidecarPort }: OwnName, isFirst: boolean): object {
   const proxy = {
     mode: isFirst && mode === 'transparent' ? mode : 'direct',
     upstreams: isFirst ? upstreams : [],
     // Set the source address in the registration. Otherwise the app would see its callers as 127.0.0.1 until a server has stored the pod's
     // record.
-    ...(isAdopted && { config: { [sourceAddressKey]: podSourceAddress } }),
+    ...((sourceAddress || isAdopted) && { config: { [sourceAddressKey]: sourceAddress ?? podSourceAddress } }),
   }
   return { connect: { sidecarService: { port: sidecarPort, weights: { passing: 1, warning: 0 }, proxy } } }
 }

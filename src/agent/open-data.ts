@@ -148,7 +148,8 @@ export interface WriterOptions {
 /** Creates the components that write to the store of one partition. */
 export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, options: WriterOptions, closing: Closing) {
   const { store, leaderStore, tables, shared, clock, logger } = options
-  const catalog = new Catalog({ store, tables, datacenter })
+  const olderServers = (format: number) => options.servers.olderThan(format)
+  const catalog = new Catalog({ store, tables, datacenter, olderServers })
   const lost = new LostProxies(store)
   return {
     catalog,
@@ -156,7 +157,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
     observations: new Observations({ store, tables, clock }),
     audit: new AuditLog(store),
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger })),
-    configEntries: new ConfigEntries({ store, tables, datacenter, olderServers: format => options.servers.olderThan(format) }),
+    configEntries: new ConfigEntries({ store, tables, datacenter, olderServers }),
     kv: new KvStore({ store, tables }),
     sessions: closing.keep(new Sessions({ store, leaderStore, tables, clock, logger, minTtlMs: sessionTtlMinMs })),
     transactions: new Transactions({ store, tables, datacenter }),

@@ -11,7 +11,8 @@ import { editEntry } from './edit-entry.ts'
 import { withStartingAgent } from './process/absent-agent.ts'
 import { memberMeta } from '../mesh/names/service-name.ts'
 import { hostSource, isSourceAddress, sourceAddressKey, sourceAddressMeta } from '../mesh/catalog/source-address.ts'
-import { hostSourceProblem } from '../lib/net/host-network.ts'
+import { hostSourceProblem, networkAddress } from '../lib/net/host-network.ts'
+import { demandHostSource } from '../registration/host-source-support.ts'
 
 export interface ServiceFlags {
   service?: string
@@ -75,6 +76,8 @@ export function serviceSource({ service, as: name, port, protocol, member, sourc
 
 /** Writes the flags that apply to the whole service into its service-defaults. */
 export async function applyServiceDefaults(call: AgentCall<ServiceFlags>): Promise<void> {
+  // The sidecar still starts, because the network may not be up yet.
+  if (call.flags.sourceAddress === hostSource && !networkAddress()) call.context.stderr.write(`Calls will fail: ${hostSourceProblem()}.\n`)
   await applyProtocol(call)
   // Do not wait for this write: the sidecar's own registration also contains the source address.
   void rememberSourceAddress(call).catch((error: unknown) =>
@@ -88,6 +91,7 @@ export async function applyServiceDefaults(call: AgentCall<ServiceFlags>): Promi
  */
 async function rememberSourceAddress({ client, flags: { as: name, sourceAddress } }: AgentCall<ServiceFlags>): Promise<void> {
   if (sourceAddress === undefined) return
+  if (sourceAddress === hostSource) await demandHostSource(path => client.json('GET', path))
   // Write the service's effective protocol too, because a new service-defaults entry without a protocol would make the service tcp.
   const { Chain } = await client.json<{ Chain: { Protocol: string } }>('GET', apiPath`/v1/discovery-chain/${name!}`)
   await editEntry<{ Protocol: string; Meta: Record<string, string> }>(client, 'service-defaults', name!, ({ Protocol, Meta }) =>

@@ -15,6 +15,9 @@ export const exposesChecksHeader = 'x-isthmus-exposes-checks'
 /** Header in the snapshot request of a proxy that applies `self.importedHosts`, `self.hostHeader` and `self.app.sourceAddress`. */
 export const appSettingsHeader = 'x-isthmus-app-settings'
 
+/** Header in the snapshot request of a proxy that applies the source address `host`. */
+export const hostSourceHeader = 'x-isthmus-host-source'
+
 /**
  * Header in a snapshot request, with the revision of the snapshot in use. A server that is behind that revision must catch up first, or it
  * would undo restrictions.
@@ -39,6 +42,8 @@ export const remoteProxyHeader = 'x-isthmus-remote-proxy'
 export const registrationTokenHeader = 'x-isthmus-registration-token'
 
 export const internalApi = {
+  /** GET -> the lowest data format among the servers. Needs no token. Servers before format 7 answer 404. */
+  dataFormat: '/v1/internal/isthmus/data-format',
   /**
    * GET, chunked application/x-ndjson, one SnapshotLine a line: first all resources and a `sync`, then changes, each group ended by a
    * `sync`. 404 until the proxy is registered.

@@ -185,6 +185,8 @@ export const HeardProxies = z.object({
   envoys: z.array(z.string()).optional(),
   /** The connected proxies that do not send `appSettingsHeader`. */
   lackingAppSettings: z.array(z.string()).optional(),
+  /** The connected proxies that do not send `hostSourceHeader`. */
+  lackingHostSource: z.array(z.string()).optional(),
   /** For each proxy, the expiry time of the last certificate that this server signed for it, in ms since the epoch. */
   signed: z.array(z.tuple([z.string(), z.number()])),
   /** The proxies whose ACL token this server refuses. */

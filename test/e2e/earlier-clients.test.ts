@@ -1,10 +1,12 @@
 // Requests of the command and the proxies of an earlier release, through a client agent.
 import { get, type IncomingMessage } from 'node:http'
+import { createInterface } from 'node:readline'
 import { buffer } from 'node:stream/consumers'
 import t from 'tap'
 import { readArchive } from '../../src/agent/backup/archive-with-key.ts'
-import { appSettingsHeader, exposesChecksHeader, internalApi } from '../../src/wire/internal-api.ts'
+import { appSettingsHeader, exposesChecksHeader, hostSourceHeader, internalApi } from '../../src/wire/internal-api.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
+import { dataFormat } from '../../src/lib/version.ts'
 
 t.setTimeout(120_000)
 const root = '11111111-2222-4333-8444-555555555555'
@@ -68,4 +70,29 @@ t.test('so is one that ignores a source address or a Host header', async t => {
   t.ok(await until('both are reported', async () => (await reported()).length === 2))
   earlier.destroy()
   t.ok(await until('both are resolved', async () => (await reported()).length === 0))
+})
+
+t.test('a proxy that cannot apply the source address host gets no way to its app', async t => {
+  const write = () =>
+    server.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'broker', Meta: { 'isthmus-source-address': 'host' } })
+  await write()
+  await host.api('PUT', '/v1/agent/service/register', { Name: 'broker', Port: 9, Connect: { SidecarService: {} } })
+  await until('the server has it', async () => (await server.api('GET', '/v1/catalog/services')).text.includes('broker-sidecar-proxy'))
+  const selfFor = async (headers: object) => {
+    const input = await ask(internalApi.snapshot('broker-sidecar-proxy'), {
+      [exposesChecksHeader]: '1',
+      [appSettingsHeader]: '1',
+      ...headers,
+    })
+    t.teardown(() => void input.destroy())
+    for await (const line of createInterface({ input }).on('error', () => {}))
+      if (line.includes('"kind":"self"')) return (JSON.parse(line) as { value: object }).value
+    return undefined
+  }
+  t.match(await selfFor({ [hostSourceHeader]: '1' }), { app: { port: 9, sourceAddress: 'host' } }, 'a current proxy gets the setting')
+  t.match(await selfFor({}), { app: { port: 0 }, refusesCallers: true }, 'an earlier one refuses callers')
+  const isReported = async () => (await server.cli('top', '--once')).stdout.includes('broker-sidecar-proxy refuses all callers')
+  t.ok(await until('it is reported', isReported), 'top reports it')
+  t.match((await write()).headers['x-isthmus-note'], 'refuses all callers', 'a write of the setting warns')
+  t.equal((await host.api('GET', internalApi.dataFormat)).json, dataFormat, "the client agent relays the servers' format")
 })

@@ -122,16 +122,27 @@ for (const isEnvoy of [false, true]) {
       await hostBecomes('api.example')
     })
 
-    if (isEnvoy) return
+    if (isEnvoy) {
+      const SidecarService = { Proxy: { Config: { isthmus_source_address: 'host' } } }
+      await cluster.api('PUT', '/v1/agent/service/register', { Name: 'api', Port, Connect: { SidecarService } })
+      t.ok(await until('calls fail', async () => (await send()).status === 503), 'an Envoy with the source address host refuses callers')
+      t.match((await cluster.cli('check')).stdout, 'cannot apply the source address "host"', 'check reports it')
+      return
+    }
     await t.test('settings that cannot work are refused or reported', async t => {
       const register = (proxy: object) =>
         cluster.api('PUT', '/v1/agent/service/register', { Name: 'db', Port, Connect: { SidecarService: { Proxy: proxy } } }, true)
       t.match(await register({ Config: { isthmus_source_address: '::1' } }), { status: 400, text: 'not an IPv4 loopback address' })
       t.match(await register({ ...Proxy, LocalServiceAddress: 'localhost' }), { status: 400, text: 'needs an app at an IPv4 address' })
       await register({})
-      t.match((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, '--source-address 127.0.0.6')
-      await register({ Config: Proxy.Config })
-      t.notMatch((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, '127.0.0.1', 'no warning with a source address')
+      t.match((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, '--source-address host')
+      await register({ Config: { isthmus_source_address: 'host' } })
+      t.match(
+        (await cluster.cli('share', 'api', '--with', 'web@east')).stderr,
+        'sees the partner as 127.0.0.6',
+        'also for HTTP and 127.0.0.6',
+      )
+      t.notMatch((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, 'sees the partner', 'no warning with host')
       const RequestHeaders = { Set: { Host: 'a b', Upgrade: 'x' } }
       const { headers } = await write({ Kind: 'service-router', Name: 'api', Routes: [{ Destination: { RequestHeaders } }] })
       t.match(JSON.stringify(headers), /is not HOST or HOST:PORT.*routes cannot modify it/)

@@ -147,6 +147,8 @@ t.test('the label decides the ports, the default and the address of the app, wit
   setLabel('enforce')
   await becomes(view, [`${pod.address}:8080`, [9090], 'deny', false], 'enforce')
   t.same(planOf(pod).self.app!.fallback, { address: '127.0.0.1', sourceAddress: '127.0.0.6' }, 'an app on loopback does not see 127.0.0.1')
+  await write({ kind: 'service-defaults', name: 'api', meta: { 'isthmus-source-address': 'host' } })
+  await becomes(() => planOf(pod).self.app!.fallback!.sourceAddress, 'host', "the service's source address applies to its pods")
   setLabel('observe')
   await becomes(view, [`${pod.address}:8080`, [9090], 'allow', true], 'observe')
 

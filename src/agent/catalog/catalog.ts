@@ -16,6 +16,7 @@ import { meshTarget } from './instances-table.ts'
 import { keys } from './keys.ts'
 import type { Tables } from './tables.ts'
 import { virtualAddressTag, VirtualIps, withVirtualAddress } from './virtual-ips.ts'
+import { refuseMisreadService } from './newer-fields.ts'
 
 /** The decoded body of PUT /v1/catalog/register. */
 export interface RegisterRequest {
@@ -70,8 +71,10 @@ export class Catalog {
   readonly #datacenter: string
   readonly #virtualIps: VirtualIps
   readonly #imports: Imports
+  readonly #olderServers: ((format: number) => string[]) | undefined
 
-  constructor(options: { store: Store; tables: Tables; datacenter: string }) {
+  constructor(options: { store: Store; tables: Tables; datacenter: string; olderServers?: (format: number) => string[] }) {
+    this.#olderServers = options.olderServers
     this.#store = options.store
     this.#tables = options.tables
     this.#datacenter = options.datacenter
@@ -80,6 +83,7 @@ export class Catalog {
   }
 
   async register(request: RegisterRequest): Promise<void> {
+    refuseMisreadService(request.service, this.#olderServers)
     const registration = checkRegistration(request, this.#datacenter)
     await commit(this.#store, this.#tables, () => this.#propose(registration, new Map()))
   }
@@ -94,6 +98,7 @@ export class Catalog {
    * conditions.
    */
   async change({ register = [], deregister = [], ops = [], compare = [] }: CatalogChange): Promise<void> {
+    for (const each of register) refuseMisreadService(each.service, this.#olderServers)
     const registrations = register.map(each => checkRegistration(each, this.#datacenter))
     try {
       await commit(this.#store, this.#tables, () => {

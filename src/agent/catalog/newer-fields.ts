@@ -7,7 +7,9 @@ import type { PermissionHeader } from '../../mesh/config/entry-members.ts'
 import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
 import { timeoutsOf } from '../../mesh/validation/timeout-notes.ts'
 import { importsFormat, newerMembersFormat, revocationsFormat } from './open-store.ts'
-import { hostSource, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
+import { hostSource, registersHostSource, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
+import type { NodeService } from '../../mesh/catalog/service.ts'
+import { MeshError } from '../../lib/errors.ts'
 
 interface NewerField {
   /** The name of the field or kind in the error message. */
@@ -100,6 +102,13 @@ export function newerFieldProblem(entry: ConfigEntry, olderServers: (format: num
     if (older.length > 0) return `the servers ${older.join(', ')} would ${row.risk ?? 'misread'} ${row.field}; update them first`
   }
   return undefined
+}
+
+/** Throws if a server of an earlier format would misread the registration. */
+export function refuseMisreadService(service: Partial<NodeService> | undefined, olderServers?: (format: number) => string[]): void {
+  const older = registersHostSource(service) ? (olderServers?.(revocationsFormat) ?? []) : []
+  if (older.length > 0)
+    throw new MeshError('bad-request', `the servers ${older.join(', ')} would misread the source address "host"; update them first`)
 }
 
 function sourcesOf(entry: ConfigEntry): IntentionSource[] {

@@ -1,32 +1,42 @@
 /** The warning of a share whose app would take the partner for a local client. */
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
-import { sourceAddressKey, sourceAddressMeta, sourceAddressOf } from '../../mesh/catalog/source-address.ts'
+import { isLoopbackHost } from '../../lib/net/address.ts'
+import { podSourceAddress } from '../../mesh/catalog/kubernetes.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
-import { isHttpLike } from '../../mesh/config/protocol.ts'
+import { hostSource, sidecarSourceAddress, sourceAddressKey, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
 import type { Tables } from './tables.ts'
 
+const sidecarAdvice = `On Linux, start its sidecar with --source-address host (Proxy.Config.${sourceAddressKey})`
+const podAdvice = 'Give its pods the annotation isthmus.mesh/source-address: host'
+
 export function sourceAddressNotes(service: string, tables: Tables): string[] {
-  if (isHttpLike(tables.protocol(service).value) || hasSourceAddress(service, tables)) return []
-  return [
-    `${service} is a tcp service: its app sees the partner as 127.0.0.1, so it must require credentials from there. PostgreSQL's default "trust" would make the partner a superuser. To connect from another address, ${sourceAddressAdvice(service, tables)}`,
+  const note = (seen: string, advice: string) => [
+    `${service === '*' ? 'by default, each app' : `the app of ${service}`} sees the partner as ${seen}, and may trust it like a local client. ${advice}, or make the app require credentials from there`,
   ]
-}
-
-/**
- * True if every sidecar of the service connects to its app from an address other than 127.0.0.1. `isthmus check` reports sidecars that
- * cannot.
- */
-function hasSourceAddress(service: string, tables: Tables): boolean {
-  const sidecars = tables.connectInstances(service).value
   const ofService = tables.configEntry('service-defaults', service).value?.meta?.[sourceAddressMeta]
-  const hasOwn = ({ node, service: { proxy } }: CheckServiceNode) =>
-    tables.pod(node.address).value?.mode !== undefined || (sourceAddressOf(proxy, ofService) ?? ipv4Loopback) !== ipv4Loopback
-  return sidecars.length > 0 && sidecars.every(hasOwn)
+  const instances = tables.connectInstances(service).value
+  if (instances.length === 0)
+    return ofService === hostSource || isRouted(service, tables) ? [] : note(ofService || ipv4Loopback, sidecarAdvice)
+  for (const sidecar of instances.filter(each => each.service.kind === 'connect-proxy')) {
+    if (sidecar.service.proxy.localServiceSocketPath) return note('a user of its unix socket', 'Register a TCP port with a source address')
+    const seen = loopbackSeen(sidecar, ofService, tables)
+    if (seen) return note(seen, tables.pod(sidecar.node.address).value ? podAdvice : sidecarAdvice)
+  }
+  return []
 }
 
-function sourceAddressAdvice(service: string, tables: Tables): string {
-  const [namespace] = tables.connectInstances(service).value.flatMap(({ node }) => tables.pod(node.address).value?.namespace ?? [])
-  return namespace === undefined
-    ? `start its sidecar with --source-address 127.0.0.6 (Proxy.Config.${sourceAddressKey})`
-    : `run: kubectl label namespace ${namespace} isthmus.mesh/inject=enforce --overwrite`
+/** The loopback address from which the sidecar connects to its app; undefined if it connects from a network address. */
+function loopbackSeen({ node, service }: CheckServiceNode, ofService: string | undefined, tables: Tables): string | undefined {
+  const source = sidecarSourceAddress(service, ofService)
+  if (source === hostSource) return undefined
+  const pod = tables.pod(node.address).value
+  if (pod?.mode) return pod.isCaptured ? undefined : (source ?? podSourceAddress)
+  const app = service.proxy.localServiceAddress || ipv4Loopback
+  return source ?? (app === '::1' ? app : isLoopbackHost(app) ? ipv4Loopback : undefined)
+}
+
+/** Such a name may have no app of its own. */
+function isRouted(service: string, tables: Tables): boolean {
+  const hasRoutes = (['service-router', 'service-splitter'] as const).some(kind => tables.configEntry(kind, service).value)
+  return hasRoutes || tables.configEntry('service-resolver', service).value?.redirect !== undefined
 }

@@ -11,6 +11,7 @@ import type { Tables } from '../catalog/tables.ts'
 import { isDown } from './endpoints.ts'
 import { appOf, isDraining } from './sidecar.ts'
 import { SnapshotBuilder, versionOf } from './snapshot-builder.ts'
+import { hostSource, registersHostSource } from '../../mesh/catalog/source-address.ts'
 
 /** A resource as it is sent: `text` is its JSON. */
 export interface SentResource {
@@ -50,8 +51,14 @@ export class OwnHost {
         return endpoints.some((each, i) => each !== value.endpoints[i]) ? { ...value, endpoints } : value
       })
     }
-    if (resource.kind === 'self' && !isConfirmed) return replaced<Self>(resource, value => this.#self(value))
-    return resource
+    if (resource.kind !== 'self') return resource
+    return replaced<Self>(resource, value => (isConfirmed ? this.#withHostSource(value) : this.#self(value)))
+  }
+
+  /** A server before format 7 omits the source address `host`, and so does one that has not stored the new registration yet. */
+  #withHostSource(self: Self): Self {
+    const isOmitted = self.app?.sourceAddress !== hostSource && registersHostSource(this.#tables.serviceOf(this.#node, self.proxyId))
+    return self.app && isOmitted ? { ...self, app: { ...self.app, sourceAddress: hostSource } } : self
   }
 
   #endpoint(endpoint: Endpoint, isConfirmed: boolean): Endpoint {

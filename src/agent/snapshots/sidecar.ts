@@ -34,7 +34,8 @@ import { recordingOf } from './recording.ts'
 import { callingPartitions } from '../catalog/partition-exports.ts'
 import { clusterOf, placeOf } from './place.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
-import { sourceAddressMeta, sourceAddressOf } from '../../mesh/catalog/source-address.ts'
+import { sidecarSourceAddress, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
+import { withoutHostSource } from '../../mesh/snapshot/without-host-source.ts'
 
 export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const service = instance.service.proxy.destinationServiceName ?? ''
@@ -43,8 +44,8 @@ export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder,
     part => callersOf(service, part, context),
     (peer, group) => rootsOfLivePeer(peer, group, context),
     (inboundPeers, part) => {
-      const self = sidecarSelf(instance, service, inboundPeers, part, context)
-      part.add('self', instance.service.id, withPod(self, instance, part, context.tables))
+      const self = withPod(sidecarSelf(instance, service, inboundPeers, part, context), instance, part, context.tables)
+      part.add('self', instance.service.id, context.lacksHostSource ? withoutHostSource(self) : self)
     },
   )
   builder.part(part => {
@@ -171,10 +172,11 @@ function exposedChecksOf(sidecar: CheckServiceNode, apps: readonly CheckServiceN
   return { paths: exposedPaths(checks.filter(each => each.serviceId === id)), sources: [...sources].filter(each => isIP(each) !== 0) }
 }
 
-export function appOf({ proxy }: NodeService, serviceSourceAddress: string | undefined): NonNullable<Self['app']> {
+export function appOf(sidecar: NodeService, serviceSourceAddress: string | undefined): NonNullable<Self['app']> {
+  const { proxy } = sidecar
   const app = { address: proxy.localServiceAddress || '127.0.0.1', port: proxy.localServicePort ?? 0 }
   if (proxy.localServiceSocketPath) return { ...app, socketPath: proxy.localServiceSocketPath }
-  const sourceAddress = sourceAddressOf(proxy, serviceSourceAddress)
+  const sourceAddress = sidecarSourceAddress(sidecar, serviceSourceAddress)
   return sourceAddress ? { ...app, sourceAddress } : app
 }
 

@@ -65,6 +65,8 @@ export interface SnapshotContext {
   names?: Iterable<string> | undefined
   /** True if the proxy runs on its agent's host. Such a proxy must not use a registration that is marked `runsElsewhere`. */
   isLocalProxy?: boolean | undefined
+  /** True if the proxy cannot apply the source address `host`. */
+  lacksHostSource?: boolean | undefined
   /** True if the cluster does not persist its data. */
   isTemporary?: boolean
 }

@@ -125,11 +125,14 @@ export class Snapshots {
       node = this.#context.node,
       held,
       names: given,
-      isLocalProxy,
-    }: { view?: () => TokenView; node?: string; held?: string | undefined; names?: string[]; isLocalProxy?: boolean } = {},
+      ...traits
+    }: { view?: () => TokenView; node?: string; held?: string | undefined; names?: string[] } & Pick<
+      SnapshotContext,
+      'isLocalProxy' | 'lacksHostSource'
+    > = {},
   ): Pick<SnapshotStream, 'flush' | 'close' | 'refusedImports'> | undefined {
     const names = given && new Set(given)
-    const context = { ...this.#context, node, names, isLocalProxy }
+    const context = { ...this.#context, node, names, ...traits }
     // Caches are keyed by the tables object, so reuse one filtered object for as long as the token's permissions stay the same.
     let seen: { view: TokenView; context: SnapshotContext; missing: MissingRules } | undefined
     let builder: SnapshotBuilder

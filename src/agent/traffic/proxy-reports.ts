@@ -43,6 +43,7 @@ export class ProxyReports {
   /** The streams of proxies that lack features: earlier releases and Envoys. */
   readonly #limited = new Set<{ proxy: string; isOutdated: boolean }>()
   readonly #lackingAppSettings = new Set<{ proxy: string }>()
+  readonly #lackingHostSource = new Set<{ proxy: string }>()
   #watch: { sinceMs: number; ask: TrafficAsk; end: Timer } | undefined
 
   constructor(clock: Clock) {
@@ -63,16 +64,26 @@ export class ProxyReports {
     return [...this.#limited].some(each => each.proxy === proxy && !each.isOutdated)
   }
 
+  /** True if the proxy has a snapshot stream from this server, and cannot apply the source address `host`. */
+  lacksHostSource(proxy: string): boolean {
+    return this.isEnvoy(proxy) || [...this.#lackingHostSource].some(each => each.proxy === proxy)
+  }
+
   /** Registers a snapshot stream of the proxy until `close` is called. */
-  follow(proxy: string, { isOutdated = false, isEnvoy = false, lacksAppSettings = false } = {}): { close(): void } {
+  follow(
+    proxy: string,
+    { isOutdated = false, isEnvoy = false, lacksAppSettings = false, lacksHostSource = false } = {},
+  ): { close(): void } {
     const stream = { proxy, isOutdated }
     if (isOutdated || isEnvoy) this.#limited.add(stream)
     if (lacksAppSettings) this.#lackingAppSettings.add(stream)
+    if (lacksHostSource) this.#lackingHostSource.add(stream)
     this.#streams.set(proxy, (this.#streams.get(proxy) ?? 0) + 1)
     return {
       close: () => {
         this.#limited.delete(stream)
         this.#lackingAppSettings.delete(stream)
+        this.#lackingHostSource.delete(stream)
         const left = this.#streams.get(proxy)! - 1
         if (left > 0) return void this.#streams.set(proxy, left)
         this.#streams.delete(proxy)
@@ -133,6 +144,7 @@ export class ProxyReports {
       ...(outdated.length > 0 && { outdated }),
       ...(envoys.length > 0 && { envoys }),
       ...(this.#lackingAppSettings.size > 0 && { lackingAppSettings: [...this.#lackingAppSettings].map(each => each.proxy) }),
+      ...(this.#lackingHostSource.size > 0 && { lackingHostSource: [...this.#lackingHostSource].map(each => each.proxy) }),
     }
   }
 

@@ -11,7 +11,7 @@ import { limitOfPeer, type Quota } from '../../mesh/config/quotas.ts'
 import { unenforcedOfProxy } from '../../mesh/catalog/unenforced-extension.ts'
 import type { Unenforced } from '../../mesh/config/entry-problems.ts'
 import { unboundGuard, unenforcedSetting } from '../../mesh/validation/unenforced.ts'
-import { sourceAddressKey, sourceAddressMeta, sourceAddressOf } from '../../mesh/catalog/source-address.ts'
+import { hostSource, sidecarSourceAddress, sourceAddressKey, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { importedHosts } from '../../mesh/authorization/imports.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
@@ -36,6 +36,7 @@ export function* unenforcedProblems(tables: Tables, by: Authorizer, heard: reado
   const lackingAppSettings = new Set(heard.flatMap(each => each.lackingAppSettings ?? []))
   yield* skippedAppSettings(tables, by, lackingAppSettings)
   yield* skippedHosts(tables, by, lackingAppSettings)
+  yield* closedSidecars(tables, by, new Set([...envoys, ...heard.flatMap(each => each.lackingHostSource ?? [])]))
   const gateways = tables.configEntries('api-gateway').value
   for (const entry of tables.configEntries().value) {
     if (!known.has(entry)) known.set(entry, unenforcedSetting(entry))
@@ -92,6 +93,26 @@ function* skippedNormalization(tables: Tables, by: Authorizer, outdated: Readonl
   }
 }
 
+function sourceAddressIn(tables: Tables, sidecar: NodeService): string | undefined {
+  const defaults = tables.configEntry('service-defaults', sidecar.proxy.destinationServiceName ?? '').value
+  return sidecarSourceAddress(sidecar, defaults?.meta?.[sourceAddressMeta])
+}
+
+/** `lacking` lists the proxies that cannot apply the source address `host` (mesh/snapshot/without-host-source.ts). */
+function* closedSidecars(tables: Tables, by: Authorizer, lacking: ReadonlySet<string>): Generator<Found> {
+  if (lacking.size === 0) return
+  const isClosed = ({ node, service }: CheckServiceNode) =>
+    lacking.has(proxyKey(node.node, service.id)) && !service.proxy.localServiceSocketPath && sourceAddressIn(tables, service) === hostSource
+  for (const name of tables.services().value.keys())
+    if (by.allows('service', 'read', name) && tables.instances(name).value.some(isClosed))
+      yield {
+        kind: 'not-enforced',
+        severity: 'critical',
+        text: `An instance of ${name} refuses all callers, because it cannot apply the source address "host".`,
+        advice: 'Run a current sidecar of isthmus on Linux, with a current agent, or set the source address 127.0.0.6.',
+      }
+}
+
 function* skippedAppSettings(tables: Tables, by: Authorizer, lacking: ReadonlySet<string>): Generator<Found> {
   if (lacking.size === 0) return
   for (const name of tables.services().value.keys()) {
@@ -100,8 +121,7 @@ function* skippedAppSettings(tables: Tables, by: Authorizer, lacking: ReadonlySe
       .value.flatMap(({ node, service }) => (lacking.has(proxyKey(node.node, service.id)) ? service : []))
     if (proxies.length === 0 || !by.allows('service', 'read', name)) continue
     const earlier = `an instance of ${name} or its client agent runs an earlier release`
-    const metaOf = (service = '') => tables.configEntry('service-defaults', service).value?.meta
-    if (proxies.some(({ proxy }) => sourceAddressOf(proxy, metaOf(proxy.destinationServiceName)?.[sourceAddressMeta])))
+    if (proxies.some(each => sourceAddressIn(tables, each)?.startsWith('127.')))
       yield problemOf(`the registration of ${name}`, {
         text: `${earlier}, which ignores ${sourceAddressKey}, so the app sees callers as 127.0.0.1`,
         advice: 'upgrade and restart both',

@@ -1,12 +1,14 @@
 /**
  * An Envoy that rejects a listener keeps the previous one, with its outdated intentions. This class lets the listener be sent again without
  * the settings that only the Envoy can validate: the format and file of its access log, and the operator's own JSON. An access log in a
- * directory that this host does not allow is never sent.
+ * directory that this host does not allow is never sent, nor is the source address `host`.
  */
 import { accessLogDirectories, accessLogVariable, isAllowedLogPath } from '../../lib/output/access-log-directories.ts'
 import type { Logger } from '../../lib/log.ts'
 import { refusedText } from '../../mesh/envoy/escape-hatches.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
+import { usesHostSource, withoutHostSource } from '../../mesh/snapshot/without-host-source.ts'
+import { envoyHostSourceNote } from '../../mesh/config/envoy-limits.ts'
 
 export class RefusedSettings {
   readonly #logger: Logger
@@ -32,9 +34,12 @@ export class RefusedSettings {
   usable(self: Self): Self {
     const lacksLogs = this.#isLogForbidden(self) || (self.accessLogs !== undefined && JSON.stringify(self.accessLogs) === this.#logs)
     const lacksListener = this.#publicListener !== undefined && self.envoy?.publicListenerJson === this.#publicListener
-    if (!lacksLogs && !lacksListener) return self
+    const lacksApp = usesHostSource(self)
+    if (!lacksLogs && !lacksListener && !lacksApp) return self
+    if (this.#usable?.of === self) return this.#usable.self
+    if (lacksApp) this.#logger.error(envoyHostSourceNote)
     const envoy = lacksListener ? { ...self.envoy, publicListenerJson: this.#accepted } : self.envoy
-    if (this.#usable?.of !== self) this.#usable = { of: self, self: { ...self, envoy, ...(lacksLogs && { accessLogs: undefined }) } }
+    this.#usable = { of: self, self: withoutHostSource({ ...self, envoy, ...(lacksLogs && { accessLogs: undefined }) }) }
     return this.#usable.self
   }
 

@@ -2,7 +2,8 @@
  * The source address from which a sidecar connects to its app. It keeps the app from treating callers from the mesh like local clients on
  * 127.0.0.1.
  */
-import type { ProxyConfig } from './service.ts'
+import { podMeta } from './kubernetes.ts'
+import type { NodeService, ProxyConfig } from './service.ts'
 import type { Unenforced } from '../config/entry-problems.ts'
 
 /** Key in a sidecar's `Config` that sets the source address. */
@@ -31,15 +32,30 @@ export function sourceAddressOf({ config }: Pick<ProxyConfig, 'config'>, ofServi
   return isSourceAddress(value) ? value : undefined
 }
 
+/** Like `sourceAddressOf`, for a registered sidecar. A pod registers `podSourceAddress` only as a default, which `host` overrides. */
+export function sidecarSourceAddress({ proxy, meta }: NodeService, ofService: string | undefined): string | undefined {
+  return ofService === hostSource && meta?.[podMeta.uid] ? hostSource : sourceAddressOf(proxy, ofService)
+}
+
+export function registersHostSource({ proxy }: Partial<NodeService> = {}): boolean {
+  return proxy?.config?.[sourceAddressKey] === hostSource
+}
+
+/** Returns the problem if a service-defaults entry has a value that sidecars would ignore. An empty value removes the source address. */
+export function invalidSourceMeta(meta: Readonly<Record<string, string>> | undefined): Unenforced | undefined {
+  const value = meta?.[sourceAddressMeta]
+  return value && !isSourceAddress(value) ? invalid(`Meta.${sourceAddressMeta}`) : undefined
+}
+
+function invalid(setting: string): Unenforced {
+  return { text: `${setting} is not an IPv4 loopback address or "host"`, advice: 'write "host", or an address such as 127.0.0.6' }
+}
+
 /** Returns the problem if the registration asks for a source address that its sidecar cannot use. */
 export function unusableSourceAddress(proxy: ProxyConfig): Unenforced | undefined {
   const { config, localServiceAddress: app, localServiceSocketPath } = proxy
   if (config?.[sourceAddressKey] === undefined) return undefined
-  if (sourceAddressOf(proxy) === undefined)
-    return {
-      text: `${sourceAddressKey} is not an IPv4 loopback address or "host"`,
-      advice: 'write "host", or an address such as 127.0.0.6',
-    }
+  if (sourceAddressOf(proxy) === undefined) return invalid(sourceAddressKey)
   if (localServiceSocketPath || (app && !/^[\d.]+$/.test(app)))
     return {
       text: `${sourceAddressKey} needs an app at an IPv4 address of its host, not at ${localServiceSocketPath || app}`,

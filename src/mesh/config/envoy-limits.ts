@@ -15,3 +15,5 @@ export function hasCustomLog(config: Readonly<Record<string, unknown>> = {}): bo
 }
 
 export const customLogNote = 'an access log in a custom listener of an Envoy is not redacted, and its path is not checked'
+
+export const envoyHostSourceNote = 'an Envoy cannot apply the source address "host", and refuses all callers: use a sidecar of isthmus'

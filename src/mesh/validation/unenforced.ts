@@ -14,10 +14,12 @@ import { ignoredTrust } from '../config/key-source.ts'
 import type { TerminatingGateway } from '../config/terminating-entry.ts'
 import { unenforcedExtension } from '../catalog/unenforced-extension.ts'
 import type { Unenforced } from '../config/entry-problems.ts'
+import { invalidSourceMeta } from '../catalog/source-address.ts'
 
 /** Returns the first unenforced setting of an entry, without regard to other entries. */
 export function unenforcedSetting(entry: ConfigEntry): Unenforced | undefined {
-  if (entry.kind === 'service-defaults' || entry.kind === 'proxy-defaults') return unenforcedExtension(entry.envoyExtensions)
+  if (entry.kind === 'service-defaults') return unenforcedExtension(entry.envoyExtensions) ?? invalidSourceMeta(entry.meta)
+  if (entry.kind === 'proxy-defaults') return unenforcedExtension(entry.envoyExtensions)
   if (entry.kind === 'http-route') return ofRoute(entry)
   if (entry.kind === 'api-gateway') return ofListeners(entry)
   if (entry.kind === 'terminating-gateway') return ofLinks(entry)

@@ -6,6 +6,8 @@ import { parseConfigEntry, ServiceDefaults } from '../../../src/mesh/config/conf
 import { ImportedServices } from '../../../src/mesh/config/imported-services.ts'
 import { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
 import { catalogScene } from '../../support/catalog-scene.ts'
+import { Catalog } from '../../../src/agent/catalog/catalog.ts'
+import { NodeService } from '../../../src/mesh/catalog/service.ts'
 
 t.test('IgnoreCase is refused until all servers know it', async t => {
   const scene = await catalogScene()
@@ -72,4 +74,23 @@ t.test('each newer field is named in the refusal', async t => {
     t.equal(problemOf(entry, 5), undefined, `${field} is accepted beside format 5`)
   }
   t.equal(problemOf({ Kind: 'proxy-defaults', Config: { contains: 'a' } }, 4), undefined, 'a key of an opaque Config is not a field')
+})
+
+t.test('the source address host is refused until all servers know it', async t => {
+  const scene = await catalogScene()
+  t.teardown(() => scene.close())
+  const older = ['b']
+  const options = { ...scene, datacenter: 'dc1', olderServers: (format: number) => (format > 6 ? older : []) }
+  const proxy = { destinationServiceName: 'db', config: { isthmus_source_address: 'host' } }
+  const service = NodeService.parse({ kind: 'connect-proxy', id: 'db-proxy', service: 'db-proxy', port: 1, proxy })
+  const register = () => new Catalog(options).register({ node: 'a', address: '127.0.0.1', service })
+  const write = (value: string) =>
+    new ConfigEntries(options).write(
+      ServiceDefaults.parse({ kind: 'service-defaults', name: 'db', meta: { 'isthmus-source-address': value } }),
+    )
+  await t.rejects(register(), /servers b would misread the source address/, 'in a registration')
+  await t.rejects(write('host'), /servers b would misread the source address/, 'in service-defaults')
+  older.pop()
+  await t.resolves(Promise.all([register(), write('host')]), 'both are stored after the update')
+  await t.rejects(write('hots'), /not an IPv4 loopback address or "host"/, 'a mistyped value does not mean 127.0.0.1')
 })

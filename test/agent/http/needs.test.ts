@@ -41,6 +41,7 @@ t.test('what needs nothing is this', t => {
       'GET /v1/coordinate/datacenters',
       'GET /v1/status/leader',
       'GET /v1/status/peers',
+      'GET /v1/internal/isthmus/data-format',
       'GET /v1/internal/ui/metrics-proxy/*',
       'GET /v1/isthmus/openapi.json',
     ],

@@ -16,6 +16,7 @@ import { isSameName } from '../../../mesh/names/service-name.ts'
 import {
   confirmsHeader,
   appSettingsHeader,
+  hostSourceHeader,
   exposesChecksHeader,
   heldRevisionHeader,
   internalApi,
@@ -34,7 +35,8 @@ import { SnapshotFeed, type Corrections } from './snapshot-feed.ts'
 import type { SnapshotText } from './snapshot-lines.ts'
 import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
 
-const featureHeaders = [exposesChecksHeader, confirmsHeader, appSettingsHeader]
+/** In the order of their releases, so a proxy sends the first few. */
+const featureHeaders = [exposesChecksHeader, confirmsHeader, appSettingsHeader, hostSourceHeader]
 
 export interface ProxySnapshotsOptions {
   link: ServerLink
@@ -139,9 +141,9 @@ export class ProxySnapshots {
     const [prefix, ask, process] = /^\/v1\/internal\/isthmus\/confirm\/([^/]+)\/([^/]+)\//.exec(request.url ?? '') ?? []
     const owner = prefix && this.#ownerOf(request, 'PUT', prefix)
     if (!owner) return false
-    return [featureHeaders, featureHeaders.filter(name => name !== appSettingsHeader)].some(features =>
-      this.#feeds.get(feedKey(isRemote ? { ...owner, isRemote } : owner, features))?.awaitsOthers(ask!, process!),
-    )
+    return featureHeaders
+      .map((_, i) => featureHeaders.slice(0, i + 1))
+      .some(features => this.#feeds.get(feedKey(isRemote ? { ...owner, isRemote } : owner, features))?.awaitsOthers(ask!, process!))
   }
 
   /** Identifies the proxy behind a request. Returns undefined for other requests: a proxy sends its token only in `X-Consul-Token`. */

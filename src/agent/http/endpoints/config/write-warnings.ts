@@ -12,6 +12,9 @@ import type { Tables } from '../../../catalog/tables.ts'
 import { emptySubsetNotes } from '../../../snapshots/empty-subsets.ts'
 import type { Call } from '../../route.ts'
 import { protocolNotes } from './protocol-notes.ts'
+import { hostSource, sourceAddressMeta } from '../../../../mesh/catalog/source-address.ts'
+import { proxyKey } from '../../../../wire/traffic-report.ts'
+import type { ProxyReports } from '../../../traffic/proxy-reports.ts'
 
 interface Source {
   tables: Tables
@@ -19,6 +22,7 @@ interface Source {
   visible: Pick<Tables, 'configEntry' | 'configEntries' | 'connectInstances'>
   datacenter: string
   trustDomain: string
+  reports?: Pick<ProxyReports, 'lacksHostSource'>
 }
 
 interface Write {
@@ -48,6 +52,7 @@ export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly 
     ...renewalNotes(stored, keepRestrictions(stored, normal), () => visible.configEntry('exported-services', partition).value),
     ...(isInBatch ? [] : relatedNotes(entry, source)),
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
+    ...hostSourceNotes(entry, source),
     ...protocolNotes(tables, { kind: entry.kind, name: configEntryName(entry) }, entry),
     ...(isInBatch ? [] : subsetNotes(normal, source)),
   ]
@@ -55,7 +60,13 @@ export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly 
 
 /** The tables for the warnings of an API call, in which a warning names only services that the caller may read. */
 export function warningSource({ agent, unfiltered }: Pick<Call, 'agent' | 'unfiltered'>): Source {
-  return { tables: unfiltered, visible: agent.tables, datacenter: agent.config.datacenter, trustDomain: agent.ca.trustDomain }
+  return {
+    tables: unfiltered,
+    visible: agent.tables,
+    datacenter: agent.config.datacenter,
+    trustDomain: agent.ca.trustDomain,
+    reports: agent.traffic.reports,
+  }
 }
 
 /** Warnings that depend only on the entry itself, so they can be shown to an unauthenticated caller. */
@@ -72,6 +83,14 @@ function relatedNotes(entry: ConfigEntry, { tables, visible }: Source): string[]
     ...edgeNotes(entry, tables),
     ...furtherPortNotes(entry, tables, visible),
   ]
+}
+
+function hostSourceNotes(entry: ConfigEntry, { visible, reports }: Source): string[] {
+  if (entry.kind !== 'service-defaults' || entry.meta?.[sourceAddressMeta] !== hostSource) return []
+  const sidecars = visible.connectInstances(entry.name).value
+  return sidecars.some(({ node, service }) => reports?.lacksHostSource(proxyKey(node.node, service.id)))
+    ? [`a sidecar of ${entry.name} cannot apply the source address "host", and so refuses all callers; for the remedy, run: isthmus check`]
+    : []
 }
 
 function furtherPortNotes(entry: ConfigEntry, tables: Tables, visible: Source['visible']): string[] {

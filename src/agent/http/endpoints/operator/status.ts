@@ -5,6 +5,7 @@ import { cutOffMs } from '../../../catalog/table-feed.ts'
 import { json } from '../../reply.ts'
 import type { Call, Route } from '../../route.ts'
 import { needsNothing } from '../../needs.ts'
+import { internalApi } from '../../../../wire/internal-api.ts'
 
 type Asked = Pick<Call, 'agent'>
 
@@ -56,5 +57,13 @@ export const statusRoutes: Route[] = [
     needs: needsNothing('clients ask for the leader before they have a token'),
     what: 'lists the addresses of the servers',
     handler: call => json(call.agent.servers.list().value.map(each => addressOf(call, each))),
+  },
+  {
+    method: 'GET',
+    path: internalApi.dataFormat,
+    mayLag: true,
+    needs: needsNothing('it tells no more than the version of the agent'),
+    what: 'returns the lowest data format among the servers',
+    handler: call => json(Math.min(...call.agent.servers.list().value.map(each => each.dataFormat))),
   },
 ]

@@ -22,6 +22,7 @@ import {
   confirmsHeader,
   DefaultCall,
   appSettingsHeader,
+  hostSourceHeader,
   exposesChecksHeader,
   FoundWay,
   heldRevisionHeader,
@@ -167,7 +168,8 @@ async function snapshot(call: Call): Promise<Reply> {
         expose?.(hasChecks && call.header(exposesChecksHeader) !== undefined)
       }
       const names = parseNames(call.header(namesHeader))
-      const stream = snapshots.stream(proxyId, send, { view, node, held: call.header(heldSnapshotHeader), names, isLocalProxy })
+      const [held, lacksHostSource] = [call.header(heldSnapshotHeader), call.header(hostSourceHeader) === undefined]
+      const stream = snapshots.stream(proxyId, send, { view, node, held, names, isLocalProxy, lacksHostSource })
       // The proxy was deregistered since the check above. It reconnects and then gets the error.
       if (!stream) return void response.end()
       const { socket } = response
@@ -177,7 +179,7 @@ async function snapshot(call: Call): Promise<Reply> {
       traffic.refusals.forget(proxyKey(node, proxyId))
       const [isOutdated, isEnvoy] = [call.header(exposesChecksHeader) === undefined, names.includes(resourceNames.allCallable)]
       const lacksAppSettings = call.header(appSettingsHeader) === undefined
-      const following = traffic.reports.follow(proxyKey(node, proxyId), { isOutdated, isEnvoy, lacksAppSettings })
+      const following = traffic.reports.follow(proxyKey(node, proxyId), { isOutdated, isEnvoy, lacksAppSettings, lacksHostSource })
       // This is undefined for a client-only sidecar, which has no registration and enforces only `imported-services` entries.
       const registered = call.unfiltered.serviceOf(node, proxyId)
       const process = call.header(confirmsHeader)?.slice(0, 64)

@@ -127,6 +127,12 @@ const table: Row[] = [
     packages: ['node:*', '@grpc/grpc-js', '@bufbuild/protobuf', 'lru-cache', 'zod'],
     why: 'what clusters tell each other',
   },
+  {
+    at: 'src/agent/sharing',
+    src: [...everyMesh, 'src/wire', 'src/agent/catalog', 'src/agent/audit/actor.ts'],
+    packages: ['zod'],
+    why: 'lists, revokes and expires shares, and compares access; knows no HTTP',
+  },
   { at: 'src/agent/snapshots', src: [...everyMesh, 'src/wire', 'src/agent/catalog'], packages: ['node:*'], why: 'what a proxy is told' },
   {
     at: 'src/agent/traffic',
@@ -155,6 +161,7 @@ const table: Row[] = [
       'src/agent/members',
       'src/agent/peering',
       'src/agent/servers',
+      'src/agent/sharing',
       'src/agent/snapshots',
       'src/agent/traffic',
       'src/agent/agentless',
@@ -350,7 +357,7 @@ t.test('each folder imports only what its row in the table allows', t => {
 /** The subfolders of a folder, lowest first: each imports only those before it. `.` stands for the files beside them. */
 const layers = {
   'src/mesh':
-    'names filter config match catalog routing sharing acl peering snapshot records balance authorization plan edge validation envoy explain',
+    'names filter config match catalog routing sharing acl peering snapshot records balance authorization plan edge validation envoy explain access',
   'src/proxy':
     'link keys io mux sockets http1 telemetry http2 identity upstream control quotas outbound inbound terminating gateway edge by-name capture . shared',
 }

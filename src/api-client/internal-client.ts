@@ -8,7 +8,7 @@ import type { Duplex } from 'node:stream'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
 import { MeshError, messageOf, type ErrorCode } from '../lib/errors.ts'
-import { appSettingsHeader, exposesChecksHeader, hostSourceHeader, proxyNode } from '../wire/internal-api.ts'
+import { appSettingsHeader, exposesChecksHeader, hostSourceHeader, proxyNode, calledNamesHeader } from '../wire/internal-api.ts'
 import { requestAgent } from './request.ts'
 
 const answerLimits = { maxBytes: 1024 * 1024, timeoutMs: 10_000 } as const
@@ -19,6 +19,7 @@ const codes: Partial<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'pe
 const featureHeaders = {
   [exposesChecksHeader]: '1',
   [appSettingsHeader]: '1',
+  [calledNamesHeader]: '1',
   ...(process.platform === 'linux' && { [hostSourceHeader]: '1' }),
 }
 

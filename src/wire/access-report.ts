@@ -17,8 +17,11 @@ export const AccessReport = z.object({
   Unconfirmed: z.array(Item),
   /** Access that remains open. Each `Advice` ends with the command that revokes it. */
   Open: z.array(Item),
-  /** The calls that a change of imports refuses. Absent if there are none. */
+  /** The calls that the change refuses, and (below) those that it allows to partners. Each is absent if there are none. */
   Refused: z.array(Item).optional(),
+  Allowed: z.array(Item).optional(),
+  /** Warnings about shares that the change affects, and about the report's own gaps. */
+  Notes: z.array(Item).optional(),
   /** The number of items that were left out to fit the size limit. */
   Omitted: z.number(),
 })
@@ -28,18 +31,26 @@ export type AccessReport = z.infer<typeof AccessReport>
 const maxHeaderLength = 3000
 
 /**
- * Shortens a report by keeping the first items of each list, up to `length` characters in total. If `Open` has items, `Unconfirmed` gets at
- * most two thirds of that length.
+ * Shortens a report by keeping the first items of each list, up to `length` characters in total. While a later list has items, a
+ * list gets at most two thirds of the remaining length.
  */
 export function shortened(report: AccessReport, length: number): AccessReport {
-  const fitting = (items: AccessReport['Open'], room: number) => items.filter(each => (room -= asciiJson(each).length + 1) >= 0)
-  const Unconfirmed = fitting(report.Unconfirmed, report.Open.length > 0 ? (length * 2) / 3 : length)
-  const Open = fitting(report.Open, length - asciiJson(Unconfirmed).length)
-  const Refused = fitting(report.Refused ?? [], length - asciiJson([Unconfirmed, Open]).length)
-  const count = (lists: Pick<AccessReport, 'Unconfirmed' | 'Open' | 'Refused'>) =>
-    lists.Unconfirmed.length + lists.Open.length + (lists.Refused?.length ?? 0)
-  const Omitted = report.Omitted + count(report) - count({ Unconfirmed, Open, Refused })
-  return { IsEnforced: report.IsEnforced, Confirmed: report.Confirmed, Unconfirmed, Open, ...(Refused.length > 0 && { Refused }), Omitted }
+  const short: AccessReport = {
+    IsEnforced: report.IsEnforced,
+    Confirmed: report.Confirmed,
+    Unconfirmed: [],
+    Open: [],
+    Omitted: report.Omitted,
+  }
+  const lists = (['Unconfirmed', 'Open', 'Allowed', 'Notes', 'Refused'] as const).filter(name => report[name]?.length)
+  for (const name of lists) {
+    let room = name === lists.at(-1) ? length : (length * 2) / 3
+    const fitting = report[name]!.filter(each => room >= 0 && (room -= asciiJson(each).length + 1) >= 0)
+    short[name] = fitting
+    short.Omitted += report[name]!.length - fitting.length
+    length -= asciiJson(fitting).length
+  }
+  return short
 }
 
 export function accessHeaders(report: AccessReport): Record<string, string> {
@@ -55,12 +66,15 @@ export function readAccessHeader(text: string): AccessReport | undefined {
 }
 
 /** Formats the report for a person. Returns no lines if no proxy is affected and no access is open. */
-export function accessLines({ Confirmed, Unconfirmed, Open, Refused = [], Omitted }: AccessReport): string[] {
+export function accessLines({ Confirmed, Unconfirmed, Open, Refused, Allowed, Notes, Omitted }: AccessReport): string[] {
+  const lines = (label: string, items: AccessReport['Open'] = []) => items.map(({ Text, Advice }) => `${label}: ${Text} ${Advice}`.trim())
   return [
     ...(Confirmed > 0 ? [`Confirmed by ${Confirmed} ${Confirmed === 1 ? 'proxy' : 'proxies'}.`] : []),
-    ...Unconfirmed.map(({ Text, Advice }) => `Not confirmed: ${Text} ${Advice}`),
-    ...Refused.map(({ Text, Advice }) => `Now refused: ${Text} ${Advice}`),
-    ...Open.map(({ Text, Advice }) => `Still open: ${Text} ${Advice}`),
+    ...lines('Not confirmed', Unconfirmed),
+    ...lines('Now allowed', Allowed),
+    ...lines('Now refused', Refused),
+    ...lines('Still open', Open),
+    ...lines('Warning', Notes),
     ...(Omitted > 0 ? [`And ${Omitted} more; see isthmus check, isthmus share and isthmus intention list.`] : []),
   ]
 }

@@ -18,6 +18,9 @@ export const appSettingsHeader = 'x-isthmus-app-settings'
 /** Header in the snapshot request of a proxy that applies the source address `host`. */
 export const hostSourceHeader = 'x-isthmus-host-source'
 
+/** Header in the snapshot request of a proxy that applies the intentions of called names across routes. */
+export const calledNamesHeader = 'x-isthmus-called-names'
+
 /**
  * Header in a snapshot request, with the revision of the snapshot in use. A server that is behind that revision must catch up first, or it
  * would undo restrictions.

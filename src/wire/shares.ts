@@ -6,6 +6,7 @@ import * as z from 'zod'
 import { duration } from '../lib/shape.ts'
 import { Quota } from '../mesh/config/quotas.ts'
 import type { AccessReport } from './access-report.ts'
+import { type ShareState, hasExpired } from '../mesh/sharing/share-state.ts'
 
 export const sharesPath = '/v1/isthmus/shares'
 
@@ -41,6 +42,8 @@ export interface ShareResult {
   Warnings: string[]
   /** The services, callers and peers of a DELETE for which nothing was revoked. */
   Unmatched?: string[]
+  /** After a DELETE: set if a caller that it names can still call. `Access.Open` says how. */
+  IsStillOpen?: boolean
   /** After a PUT: the URLs at which guests call the services. */
   URLs?: string[]
   /** After a PUT: set if it replaced terms that allowed calls. Those terms may be wider than the new ones. */
@@ -55,8 +58,16 @@ export interface ShareRow {
   Peer: string
   /** Empty for an export without an intention. */
   Caller: string
-  /** `all`, `denied`, `expired at …`, or the allowed requests. */
+  /** Earlier servers do not send it: use `shareStateOf`. */
+  State?: ShareState
+  /** For display: `all`, `none`, `denied`, `expired at …`, or the requests that pass. */
   Access: string
+  /** The other services to which the calls are routed or fail over. */
+  Targets?: string[] | undefined
+  /** True for an exported share whose routes let no call through. */
+  IsBlocked?: boolean | undefined
+  /** Sentences about shared calls that are refused, and about terms that are not enforced. */
+  Notes?: string[] | undefined
   Exported: boolean
   /** When the share expires or expired, in RFC 3339; empty for never. */
   ExpiresAt: string
@@ -83,4 +94,11 @@ export interface ShareRow {
   Resource?: string | undefined
   /** Set if the row is not a share, but a notice that Kubernetes resources cannot share the service with the peer. */
   Suspension?: { Text: string; Advice: string } | undefined
+}
+
+export function shareStateOf({ State, Suspension, Caller, Access }: ShareRow): ShareState {
+  if (State) return State
+  if (Suspension) return 'suspended'
+  if (Caller === '') return 'export-only'
+  return hasExpired({ action: 'deny', description: Access }) ? 'expired' : Access === 'denied' ? 'denied' : 'active'
 }

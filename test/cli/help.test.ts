@@ -12,7 +12,10 @@ const isthmus = (...args: string[]) => execFileSync(process.execPath, [cliPath, 
 
 t.test('commands are listed by task, and their examples have valid flags', async t => {
   t.match(isthmus('--help'), /with a partner:\n {2}up .*\n {2}share .*Run a cluster.*\n {2}dev .*Other:.*\n {2}help /s)
-  t.match(isthmus('share', '--help'), /Options:\n {2}--app .*Connection to the agent:\n {2}--http-addr .*Examples:\n {2}isthmus share api --app/s)
+  t.match(
+    isthmus('share', '--help'),
+    /Options:\n {2}--app .*Connection to the agent:\n {2}--http-addr .*Examples:\n {2}isthmus share api --app/s,
+  )
   const [program, context] = [new Command().exitOverride(), processContext()]
   for (const group of commands) (await group.load())(program, context)
   for (const [words, lines] of Object.entries(examples)) {

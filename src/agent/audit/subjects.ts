@@ -9,6 +9,10 @@ import { configEntryKinds, type ConfigEntry } from '../../mesh/config/config-ent
 import { keys } from '../catalog/keys.ts'
 import { encodeConfigEntry } from '../../wire/config-entry-json.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'
+import { callerText } from '../../mesh/access/access-text.ts'
+import { isInAuditMode } from '../../mesh/authorization/intention-sources.ts'
+import { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
+import { isRevocation } from '../../mesh/sharing/share-state.ts'
 
 export type Stored = Record<string, unknown>
 
@@ -109,7 +113,10 @@ export const subjects: readonly Subject[] = [
 
 function configEntry(stored: Stored): object {
   const { Kind: _kind, Name: _name, ...entry } = encodeConfigEntry(stored as ConfigEntry) as Stored
-  return entry
+  // In audit mode, a revocation differs from a denial, although the API shows both alike.
+  const intentions = stored as ServiceIntentions
+  const revoked = intentions.kind === 'service-intentions' && isInAuditMode(intentions) ? intentions.sources.filter(isRevocation) : []
+  return revoked.length > 0 ? { ...entry, Revoked: revoked.map(callerText) } : entry
 }
 
 /** The secret is included so that generating a new token counts as a change. It is redacted later. */

@@ -10,7 +10,7 @@ import { itemKey, itemsOf, type ItemEntry, type ItemKind } from '../../mesh/shar
 import type { Suspension } from '../../mesh/sharing/suspension.ts'
 import { listsPeers, withChangedPeers } from '../../mesh/config/changed-peers.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
-import { providersOf, type ServiceIntentions } from '../../mesh/config/intention-entry.ts'
+import { providersOf, type ServiceIntentions, IntentionSource } from '../../mesh/config/intention-entry.ts'
 import { keepRestrictions } from '../../mesh/validation/restrictions.ts'
 import type { ShareEntries, ShareEntry } from '../../mesh/sharing/shares.ts'
 import { hostConflict } from '../../mesh/authorization/imports.ts'
@@ -29,6 +29,9 @@ import { captureMark, hasCaptureSettings } from '../../mesh/plan/transparent.ts'
 import { VirtualIps } from './virtual-ips.ts'
 import { newerFieldProblem } from './newer-fields.ts'
 import { refuseUnenforced } from './enforced-entries.ts'
+import { routedEntries } from '../../mesh/access/partner-access.ts'
+import { sourcesFrom } from '../../mesh/authorization/effective-access.ts'
+import { withStoredTerms } from '../../mesh/sharing/share-state.ts'
 
 /**
  * Marks a stored service-defaults entry whose missing protocol means tcp. In entries of earlier releases, it meant the protocol of
@@ -92,10 +95,11 @@ export class ConfigEntries {
     const name = configEntryName(given)
     return this.#commit(given.kind, () => {
       const current = this.#tables.configEntry(given.kind, name).value
-      const next = keepClaims(current, keepRestrictions(isComplete ? undefined : current, given))
+      const next = keepClaims(current, withStoredMarks(current, keepRestrictions(isComplete ? undefined : current, given)))
       // Writing an identical entry succeeds, whatever revision is given.
       if (isSameRecord(current, next)) return { result: true }
       if (cas !== undefined && cas !== (current?.modifyIndex ?? 0)) return { result: false }
+      this.#refuseIfMisread(next)
       const compare = this.#checkTogether(next.kind, name, next)
       refuseUnenforced(next, this.#tables)
       const key = keys.configEntry(next.kind, name)
@@ -135,7 +139,11 @@ export class ConfigEntries {
     const written = await this.#change(options, view => {
       const suspensions = suspends?.(view) ?? []
       const peers = suspensions.map(each => each.peer)
-      const entries = compute(view).map(entry => {
+      const { chain } = routedEntries((kind, name) => this.#tables.configEntry(kind, name).value, {
+        partition: view.partition,
+        datacenter: this.#datacenter,
+      })
+      const entries = compute({ ...view, chain }).map(entry => {
         const { kind, name } = entry
         const stored = view.entry(kind, name)
         // An exported-services entry that has Meta is not deleted with its last export.
@@ -450,6 +458,17 @@ function tooLarge(changes: readonly EntryChange[]): MeshError {
     'too-large',
     `this change would write more than ${maxChangeBytes / 1024} KiB, because it rewrites ${entries}; ${advice}`,
   )
+}
+
+/** Keeps the fields of intention sources that no client can see, so that not even a complete write removes them by omission. */
+function withStoredMarks(stored: ConfigEntry | undefined, entry: ConfigEntry): ConfigEntry {
+  if (stored?.kind !== 'service-intentions' || entry.kind !== stored.kind) return entry
+  const former = (source: IntentionSource) =>
+    sourcesFrom(stored, source).find(each => isSameName(each.name, source.name) && each.action === 'deny')
+  return {
+    ...entry,
+    sources: entry.sources.map(each => (each.peer && each.action === 'deny' ? withStoredTerms(each, former(each)) : each)),
+  }
 }
 
 function putEntry(key: string, stored: ConfigEntry | undefined, entry: ConfigEntry): Op {

@@ -3,6 +3,7 @@ import { wanAddress } from '../../mesh/catalog/service.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { guestHost, guestHostProblem } from '../../mesh/names/guest-names.ts'
 import type { Tables } from './tables.ts'
+import { namesLeadingTo } from './chains.ts'
 
 /** The default port of a mesh gateway, for a URL that is asked for before one is registered. */
 const defaultPort = 8443
@@ -15,4 +16,9 @@ export function guestUrl(service: string, peer: string, tables: Tables): string 
   const [gateway] = tables.gateways().value
   const port = gateway ? wanAddress(gateway).port : defaultPort
   return `https://${guestHost(service, peer, domain)}${port === 443 ? '' : `:${port}`}`
+}
+
+/** Returns the names that lead to the service, including its own, and that fit into a host name of the guest. */
+export function guestNamesOf(service: string, guest: string, tables: Tables): string[] {
+  return namesLeadingTo(tables, service).value.filter(name => guestHostProblem(name, guest) === undefined)
 }

@@ -10,6 +10,8 @@ import { importsFormat, newerMembersFormat, revocationsFormat } from './open-sto
 import { hostSource, registersHostSource, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
 import { MeshError } from '../../lib/errors.ts'
+import { isInAuditMode } from '../../mesh/authorization/intention-sources.ts'
+import { isRevocation } from '../../mesh/sharing/share-state.ts'
 
 interface NewerField {
   /** The name of the field or kind in the error message. */
@@ -28,6 +30,12 @@ const newerFields: readonly NewerField[] = [
     isUsedBy: entry => entry.kind === 'service-defaults' && entry.meta?.[sourceAddressMeta] === hostSource,
   },
   { field: 'imported-services', sinceFormat: importsFormat, risk: 'not enforce', isUsedBy: entry => entry.kind === 'imported-services' },
+  {
+    field: 'a revocation unless you remove isthmus-audit from the Meta of its entry',
+    sinceFormat: revocationsFormat,
+    risk: 'not enforce',
+    isUsedBy: entry => entry.kind === 'service-intentions' && isInAuditMode(entry) && entry.sources.some(isRevocation),
+  },
   { field: 'Guests', sinceFormat: importsFormat, isUsedBy: entry => entry.kind === 'mesh' && entry.guests !== undefined },
   { field: 'Contains', sinceFormat: newerMembersFormat, isUsedBy: entry => headerMatchesOf(entry).some(each => each.contains) },
   { field: 'IgnoreCase', sinceFormat: newerMembersFormat, isUsedBy: entry => headerMatchesOf(entry).some(each => each.ignoreCase) },

@@ -6,6 +6,7 @@ import { isSameJson } from '../../lib/collections/same-json.ts'
 import { withChangedPeers } from '../../mesh/config/changed-peers.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
 import type { Topics } from './topics.ts'
+import { isInAuditMode } from '../../mesh/authorization/intention-sources.ts'
 
 /** Topic name prefix for each kind of config entry. */
 const classes = { 'exported-services': 'peer-exports', 'service-intentions': 'peer-intentions' } as const
@@ -22,14 +23,16 @@ export function delegatePeerTopics(topics: Topics): void {
 export function touchPeerTopics(topics: Topics, before: ConfigEntry | undefined, after: ConfigEntry | undefined): void {
   const kind = (before ?? after)?.kind
   if (kind !== 'exported-services' && kind !== 'service-intentions') return
-  const [one, other] = isSameJson(jwtOf(before), jwtOf(after)) ? withChangedPeers(before, after) : [before, after]
+  const [one, other] = withAffectedPeers(before, after)
   const [old, now] = [partsByPeer(one), partsByPeer(other)]
   for (const [peer, parts] of now) if (!isSameJson(parts, old.get(peer))) topics.touch(peerTopic(kind, peer))
   for (const peer of old.keys()) if (!now.has(peer)) topics.touch(peerTopic(kind, peer))
 }
 
-function jwtOf(entry: ConfigEntry | undefined): unknown {
-  return entry?.kind === 'service-intentions' ? entry.jwt : undefined
+/** Like `withChangedPeers`, but keeps all peers if a setting of the whole entry has changed. */
+export function withAffectedPeers<Entry extends ConfigEntry | undefined>(before: Entry, after: Entry): [Entry, Entry] {
+  const settingsOf = (entry: Entry) => entry?.kind === 'service-intentions' && [entry.jwt, isInAuditMode(entry)]
+  return isSameJson(settingsOf(before), settingsOf(after)) ? withChangedPeers(before, after) : [before, after]
 }
 
 function partsByPeer(entry: ConfigEntry | undefined): Map<string, unknown[]> {
@@ -37,6 +40,6 @@ function partsByPeer(entry: ConfigEntry | undefined): Map<string, unknown[]> {
   const add = (peer: string | undefined, part: unknown) => peer && (parts.get(peer)?.push(part) ?? parts.set(peer, [part]))
   if (entry?.kind === 'exported-services')
     for (const { name, consumers } of entry.services) for (const { peer } of consumers) add(peer, name)
-  if (entry?.kind === 'service-intentions') for (const source of entry.sources) add(source.peer, [entry.jwt, source])
+  if (entry?.kind === 'service-intentions') for (const source of entry.sources) add(source.peer, [entry.jwt, isInAuditMode(entry), source])
   return parts
 }

@@ -345,7 +345,7 @@ export class Tables {
 
   /**
    * Returns all service-intentions entries. This reader is woken only by changes of the sources that name `peer`, or of their entries'
-   * `jwt`.
+   * JWT requirement or audit mode.
    */
   intentionsFor(peer: string): Reading<EntryOf<'service-intentions'>[]> {
     return this.#topics.read(this.configEntries('service-intentions').value, peerTopic('service-intentions', peer))

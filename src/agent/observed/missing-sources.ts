@@ -1,21 +1,25 @@
 /** Decides which observed callers need an intention. A caller that any intention matches gets none, so that a suggestion never overrides a denial. */
 import { compareText } from '../../lib/collections/order.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
-import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
-import { isSameName } from '../../mesh/names/service-name.ts'
+import { type IntentionSource, ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import type { Suggestions } from '../../wire/observed.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { ObservedService } from './observations.ts'
+import { EffectiveAccess } from '../../mesh/authorization/effective-access.ts'
+import { withoutOwnPartition } from '../../mesh/config/entry-partition.ts'
 
 type Source = Pick<IntentionSource, 'name' | 'peer' | 'partition' | 'action' | 'permissions'>
 
-/** The sources that apply to a local caller, by precedence. `pending`: sources of the service that may not be stored yet. */
-export function matchingSources(tables: Tables, caller: string, service: string, pending: readonly Source[] = []): Source[] {
-  const stored = (name: string) => tables.configEntry('service-intentions', name).value?.sources ?? []
-  return [[...stored(service), ...pending], stored('*')].flatMap(sources => {
-    const local = sources.filter(({ peer, partition }) => !peer && (!partition || partition === tables.partitionName))
-    return [...local.filter(({ name }) => isSameName(name, caller)), ...local.filter(({ name }) => name === '*')]
-  })
+/** Returns the source that applies to a local caller, if any. `pending` has sources of the service that may not be stored yet. */
+export function matchingSource(tables: Tables, caller: string, service: string, pending: readonly Source[] = []): Source | undefined {
+  const stored = (name: string) => tables.configEntry('service-intentions', name).value
+  const added = withoutOwnPartition(
+    ServiceIntentions.parse({ kind: 'service-intentions', name: service, sources: pending }),
+    tables.partitionName,
+  ) as ServiceIntentions
+  const own = { ...added, sources: [...(stored(service)?.sources ?? []), ...added.sources] }
+  const entries = { intentions: (name: string) => (name === service ? own : stored(name)), protocol: () => 'http' }
+  return new EffectiveAccess(entries, { defaultAction: 'allow' }).of({ name: caller }, service).source
 }
 
 /** Returns the observed callers that no intention matches. `withDenied` includes callers whose latest call the default policy denied. */
@@ -31,7 +35,7 @@ export function missingSources(
   for (const caller of [...new Set(calls.map(each => each.caller))].sort(compareText)) {
     const latest = calls.find(each => each.caller === caller)!
     const byDefault = calls.find(each => each.caller === caller && !each.hasIntention)
-    const [source] = matchingSources(tables, caller, service, pending)
+    const source = matchingSource(tables, caller, service, pending)
     const why = `isthmus why ${shellWord(caller)} ${shellWord(service)}`
     if (source?.action === 'deny') notes.push({ Text: `${caller} has called ${service}, and an intention denies that.`, Next: why })
     else if (source?.permissions?.length && byDefault)

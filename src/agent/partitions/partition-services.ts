@@ -5,7 +5,6 @@ import type { Logger } from '../../lib/log.ts'
 import type { AccessControl } from '../acl/access-control.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import { Catalog } from '../catalog/catalog.ts'
-import { ShareExpiry } from '../catalog/share-expiry.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { AgentConfig } from '../config/load.ts'
 import { dataPlace } from '../config/data-place.ts'
@@ -18,6 +17,7 @@ import { Snapshots } from '../snapshots/snapshots.ts'
 import type { Store } from '../store/store.ts'
 import { leftNodes } from '../traffic/left-sidecars.ts'
 import { Traffic, type TrafficOptions } from '../traffic/traffic.ts'
+import { ShareExpiry } from '../sharing/share-expiry.ts'
 
 interface PartitionServicesOptions {
   /** The agent's own node; empty in the partitions that do not contain it. */

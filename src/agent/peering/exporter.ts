@@ -5,18 +5,16 @@
  */
 import { selfIssued } from '../../lib/tls/self-issued.ts'
 import { limitOfPeer } from '../../mesh/config/quotas.ts'
-import { isOwnTarget } from '../../mesh/routing/exported.ts'
 import { isSameName, sidecarSuffix } from '../../mesh/names/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { externalSni } from '../../mesh/names/sni.ts'
 import { meshGatewayId, serviceId } from '../../mesh/names/spiffe.ts'
-import { termsFor } from '../../mesh/sharing/terms.ts'
 import { withTerms } from '../../wire/peer-terms.ts'
 import { withOffer } from '../../wire/gateway-offer.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../wire/gen/peering.ts'
 import { ExportedService, ExportedServiceList } from '../../wire/gen/peerstream.ts'
 import { CheckServiceNode as WireInstance } from '../../wire/gen/service.ts'
-import { passedThrough, readChain } from '../catalog/chains.ts'
+import { readChain } from '../catalog/chains.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import type { Changed, Reading, Tables } from '../catalog/tables.ts'
 import { exportable, exportedNames } from './exported-names.ts'
@@ -26,6 +24,10 @@ import { addressesToWire, flatten, nodeToWire, toWire } from './instance-codec.t
 import { SharedNodeIds } from './shared-node-ids.ts'
 import { gatewayOffer } from './ways.ts'
 import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
+import { termsFor } from '../../mesh/access/offered-terms.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
+import { isExportedToPeer, leadsTo, passthroughTargets, servedElsewhereMeta, withinCluster } from '../../mesh/routing/exported.ts'
 
 export interface ExporterOptions {
   tables: Tables
@@ -47,10 +49,9 @@ interface Row {
   /** Whether the service has a sidecar, a native instance or a discovery chain. */
   mesh: boolean
   protocol: string
-  /** Other identities that callers may see: the target to which the service's discovery chain passes connections. */
-  others: readonly string[]
-  /** The services whose intentions authorize calls to this name: itself, or else the local targets of its discovery chain. */
-  authorizedBy: readonly string[]
+  chain: DiscoveryChain | undefined
+  /** The other local services that the chain leads or fails over to, in the spelling of their certificates. */
+  targets: readonly { service: string; isHealthy: boolean }[]
   plain: readonly CheckServiceNode[]
 }
 
@@ -119,7 +120,7 @@ export class Exporter {
     for (const row of rows) {
       const before = this.#rows.get(row.name)!
       if (before.ordinary !== row.ordinary || !isSameList(before.topics, row.topics)) return undefined
-      if (this.sendsTerms && (before.protocol !== row.protocol || !isSameList(before.authorizedBy, row.authorizedBy))) return undefined
+      if (this.sendsTerms && before.chain !== row.chain && !isSameJson(before.chain, row.chain)) return undefined
     }
     let flipped = false
     for (const row of rows) if (this.#keep(row)) flipped = true
@@ -257,10 +258,18 @@ export class Exporter {
    * was up.
    */
   #virtual(row: Row, into: Map<string, Made>): ExportedResource {
-    const { name, mesh, protocol, others } = row
+    const { name, mesh, protocol, chain, plain } = row
     if (!mesh) return noInstances
-    const from = [this.#gateways.index, this.#sharings, protocol, ...others]
-    return this.#make(into, `virtual ${name}`, from, () => encodeNodes(this.#synthetic(row)))
+    const { tables, peer } = this.#options
+    const usable = row.targets.filter(
+      ({ service }) => leadsTo(chain!, service) || isExportedToPeer(tables.exportsFor(peer).value, service, peer),
+    )
+    // Where the gateway passes connections through, callers see the identity of the target.
+    const others = usable.length > 0 && passthroughTargets(chain!).length > 0 ? usable.map(each => each.service) : []
+    const isServedElsewhere =
+      usable.some(each => each.isHealthy && !isSameName(each.service, name)) && plain.length > 0 && !plain.some(isHealthy)
+    const from = [this.#gateways.index, this.#sharings, protocol, isServedElsewhere, ...others]
+    return this.#make(into, `virtual ${name}`, from, () => encodeNodes(this.#synthetic(row, others, isServedElsewhere)))
   }
 
   #plain({ name, plain }: Row, into: Map<string, Made>): ExportedResource {
@@ -288,20 +297,21 @@ export class Exporter {
     const found = nameOwner(exportable(name, instances.value)).instances
     const plain = before && isSameList(before.plain, found) ? before.plain : found
     const compiled = chain.value.ok ? chain.value.chain : undefined
-    const target = compiled && passedThrough(compiled)
-    const behind = target && (isSameName(target.service, name) ? connect : tables.connectInstances(target.service))
-    // Certificates use the spelling that the service was registered with.
-    const identity = behind && (nameOwner(behind.value).spelling ?? target.service)
-    const targets = compiled ? Object.values(compiled.targets).flatMap(each => (isOwnTarget(each, compiled) ? each.service : [])) : []
+    const others = new Set(Object.values(compiled ? withinCluster(compiled).targets : {}).map(each => each.service))
+    const behind = [...others].map(service => ({ service, ...(isSameName(service, name) ? connect : tables.connectInstances(service)) }))
+    const targets = behind.map(({ service, value }) => ({
+      service: nameOwner(value).spelling ?? service,
+      isHealthy: value.some(isHealthy),
+    }))
     return {
       name,
-      topics: [...new Set([...instances.topics, ...connect.topics, ...chain.topics, ...(behind?.topics ?? [])])],
-      index: Math.max(instances.index, connect.index, chain.index, behind?.index ?? 0),
+      topics: [...new Set([instances, connect, chain, ...behind].flatMap(each => each.topics))],
+      index: Math.max(...[instances, connect, chain, ...behind].map(each => each.index)),
       ordinary: plain.length > 0,
       mesh: connect.value.length > 0 || (compiled !== undefined && compiled.default !== true),
       protocol: compiled?.protocol ?? 'tcp',
-      others: identity === undefined || identity === name ? [] : [identity],
-      authorizedBy: targets.some(each => isSameName(each, name)) ? [name] : [...new Set(targets)],
+      chain: compiled,
+      targets: targets.filter(each => each.service !== name),
       plain,
     }
   }
@@ -318,7 +328,7 @@ export class Exporter {
   }
 
   /** One virtual proxy instance for each local mesh gateway, in gateway order, with the gateway's address and health. */
-  #synthetic({ name, protocol, others }: Row): WireInstance[] {
+  #synthetic({ name, protocol }: Row, others: readonly string[], isServedElsewhere: boolean): WireInstance[] {
     const { ca, datacenter, peer } = this.#options
     const partition = this.#options.tables.partitionName
     return this.#gateways.value.map((gateway, i) => {
@@ -331,6 +341,7 @@ export class Exporter {
           ID: id,
           Service: name + sidecarSuffix,
           Address: service.address,
+          Meta: new Map(isServedElsewhere ? [[servedElsewhereMeta, 'true']] : []),
           Port: service.port ?? 0,
           Weights: { Passing: service.weights.passing, Warning: service.weights.warning },
           Proxy: { DestinationServiceName: name, DestinationServiceID: `${name}-instance-${i}` },
@@ -355,6 +366,10 @@ export class Exporter {
       })
     })
   }
+}
+
+function isHealthy({ checks }: CheckServiceNode): boolean {
+  return checks.every(each => each.status !== 'critical')
 }
 
 function isSame(a: readonly (readonly string[])[], b: readonly (readonly string[])[]): boolean {

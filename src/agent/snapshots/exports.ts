@@ -11,6 +11,7 @@ import {
   neverExported,
   readsRequests,
   type NamesByConsumer,
+  passthroughTargets,
 } from '../../mesh/routing/exported.ts'
 import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
 import { chainNames, namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
@@ -18,6 +19,8 @@ import { distinctNames } from '../catalog/name-owner.ts'
 import { versionOf, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { compileSources } from '../../mesh/authorization/intention-sources.ts'
 import { names as resourceNames, type Self } from '../../mesh/snapshot/snapshot.ts'
+import { activeFailovers } from './passthrough.ts'
+import { calledSources } from '../../mesh/authorization/called-name.ts'
 
 /** Peerings to which the service is exported, sorted. Consumers without a peering are ignored. */
 export function consumersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
@@ -75,6 +78,25 @@ export function callersOf(service: string, builder: SnapshotBuilder, context: Sn
   return peers.sort()
 }
 
+/** Adds the intentions of an exported name that also apply to its calls to other services. */
+export function addCalledName(name: string, builder: SnapshotBuilder, { tables }: SnapshotContext): void {
+  builder.add('intentions', resourceNames.called(name), {
+    sources: calledSources(builder.read(tables.configEntry('service-intentions', name))),
+  })
+}
+
+/** Calls `addCalledName` for each other exported name whose connections a gateway may pass through to the service. */
+export function addNamesPassedTo(service: string, builder: SnapshotBuilder, context: SnapshotContext): void {
+  const { tables, datacenter, ca } = context
+  const exports = builder.read(tables.configEntry('exported-services', tables.partitionName))
+  for (const name of exports ? builder.read(namesLeadingTo(tables, service)) : []) {
+    if (isSameName(name, service) || !hasConsumer(exports, name, () => true)) continue
+    const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain: ca.trustDomain }))
+    if (compiled.ok && passthroughTargets(compiled.chain).some(each => isSameName(each.service, service)))
+      addCalledName(name, builder, context)
+  }
+}
+
 /**
  * Returns a digest of the routes by which peers reach the service, for the sidecar's `peerRoutes`. The routes are hashed because they
  * contain the names of other services.
@@ -86,6 +108,9 @@ export function peerRoutesOf(service: string, builder: SnapshotBuilder, context:
     const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain: ca.trustDomain }))
     if (!compiled.ok) return []
     if (readsRequests(compiled.chain)) return [[name]]
+    // After a failover has ended, its callers must reconnect to return to the preferred target.
+    const failovers = activeFailovers(compiled.chain, builder, context.unfiltered ?? tables)
+    if (failovers.length > 0) return [[name, failovers.join()]]
     const { service: target = '', subset: { filter = '', onlyPassing = false } = {} } = passedThrough(compiled.chain) ?? {}
     return isSameName(name, target) && filter === '' && !onlyPassing ? [] : [[name, target, filter, onlyPassing]]
   })

@@ -10,18 +10,17 @@ import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
-import type { DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
-import { exportsToPartitions, neverExported, readsRequests, withinCluster } from '../../mesh/routing/exported.ts'
+import { exportsToPartitions, neverExported, withinCluster, terminatesTls } from '../../mesh/routing/exported.ts'
 import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
 import { listenAddress, wanAddress, type CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { externalSni, internalSni } from '../../mesh/names/sni.ts'
 import { names, type Self, type SniRoute } from '../../mesh/snapshot/snapshot.ts'
 import { meshGatewayId } from '../../mesh/names/spiffe.ts'
-import { passedThrough, readChain } from '../catalog/chains.ts'
+import { readChain } from '../catalog/chains.ts'
 import { distinctNames, nameOwner, unreachableBy } from '../catalog/name-owner.ts'
 import { addChain } from './chains.ts'
-import { allDown, lanEndpoints, subsetEndpoints, targetEndpoints, wanEndpoints } from './endpoints.ts'
-import { exportableNames, gatewayExports, hasLiveConsumer, isLive, readExportsTo } from './exports.ts'
+import { allDown, lanEndpoints, wanEndpoints } from './endpoints.ts'
+import { exportableNames, gatewayExports, hasLiveConsumer, isLive, readExportsTo, addCalledName } from './exports.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addReverse } from './reverse.ts'
 import { localRoots, rootsOfPeer } from './roots.ts'
@@ -34,17 +33,13 @@ import { placeOf } from './place.ts'
 import { addServers, carriesStreamsOfOthers } from './server-routes.ts'
 import { addGuest, guestSettingsOf } from './guests.ts'
 import { wanBindKey } from '../../mesh/catalog/single-host.ts'
+import { type Passthrough, addPassthrough } from './passthrough.ts'
 
 /** Option in the gateway's Proxy.Config, for gateways with a single address. */
 const lanNamesOnWan = 'isthmus_lan_names_on_wan'
-/**
- * Option in the gateway's Proxy.Config: terminate TLS of exported http, http2 and grpc at the gateway, as Consul does, even where no
- * request has to be read there.
- */
-const terminateHttp = 'isthmus_terminate_http'
 
 /** The route of an exported service, without the fields that differ by peer. */
-type ExportedRoute = Omit<SniRoute, 'sni' | 'peer'>
+type ExportedRoute = Omit<SniRoute, 'sni' | 'peer'> & Partial<Pick<Passthrough, 'failovers'>>
 
 export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { tables } = context
@@ -175,6 +170,8 @@ function addExported(
   if (!compiled.ok) return undefined
   const { chain } = compiled
   const addRouting = () => {
+    if (Object.values(withinCluster(chain).targets).some(each => !isSameName(each.service, service)))
+      addCalledName(service, builder, context)
     const upstream = { destinationType: 'service', destinationName: service, meshGateway: {} }
     addChain(
       withinCluster(chain),
@@ -187,9 +184,9 @@ function addExported(
   // A gateway always terminates the TLS of guests (partners that call with client certificates). So add the routing whenever the mesh entry
   // configures guests: checking whether a guest consumes this service would read every peering.
   if (isHttpLike(chain.protocol) && builder.read(tables.configEntry('mesh', 'mesh'))?.guests) addRouting()
-  if (!readsRequests(chain) && !(isHttpLike(chain.protocol) && isAsked(instance))) {
-    const endpoints = passedEndpoints(chain, builder, context)
-    return endpoints === undefined ? undefined : { service, endpoints, ...requestsOf(chain) }
+  if (!terminatesTls(chain, instance.service.proxy.config)) {
+    const passed = addPassthrough(chain, builder, context)
+    return passed && { service, ...passed, ...requestsOf(chain) }
   }
   if (!hasLiveConsumer(service, builder, context, peer => builder.read(tables.trustBundle(peer)))) return undefined
   addRouting()
@@ -208,32 +205,15 @@ function addPeer(peer: string, routes: ReadonlyMap<string, ExportedRoute>, build
   if (!isLivePeer) return false
   builder.part(part => {
     const exported = readExportsTo(peer, part, context)
-    for (const route of exported.includes('*') ? routes.values() : exported.flatMap(name => routes.get(name) ?? [])) {
+    for (const { failovers, ...route } of exported.includes('*') ? routes.values() : exported.flatMap(name => routes.get(name) ?? [])) {
       // Without the roots of a peer, a gateway that terminates TLS cannot verify its callers.
       if (route.upstream !== undefined && !services) continue
       const sni = externalSni(route.service, peer, ca.trustDomain, tables.partitionName)
-      part.add('exported', sni, { sni, peer, ...route })
+      const failover = failovers?.find(({ needs }) => exported.includes('*') || exported.includes(needs))
+      part.add('exported', sni, { sni, peer, ...route, ...failover?.route })
     }
   })
   return true
-}
-
-function isAsked({ service }: CheckServiceNode): boolean {
-  return service.proxy.config?.[terminateHttp] === true
-}
-
-/**
- * Adds the endpoints of the chain's single TLS passthrough target, and returns their resource name; undefined if there is no such target or
- * it has no mesh instances.
- */
-function passedEndpoints(chain: DiscoveryChain, builder: SnapshotBuilder, context: SnapshotContext): string | undefined {
-  const target = passedThrough(chain)
-  if (target === undefined) return undefined
-  const { instances } = nameOwner(builder.read(context.tables.connectInstances(target.service)))
-  if (instances.length === 0) return undefined
-  const endpoints = targetEndpoints(target)
-  builder.add('endpoints', endpoints, subsetEndpoints(instances, target.subset))
-  return endpoints
 }
 
 function addImported(peer: string, services: readonly string[], builder: SnapshotBuilder, context: SnapshotContext): void {

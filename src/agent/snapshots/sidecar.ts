@@ -21,7 +21,7 @@ import { captureSettings } from '../../mesh/plan/transparent.ts'
 import { unreachableBy } from '../catalog/name-owner.ts'
 import { consentOf } from './consent.ts'
 import { isDown, servingStatus } from './endpoints.ts'
-import { callersOf, sidecarExports, peerRoutesOf } from './exports.ts'
+import { callersOf, sidecarExports, peerRoutesOf, addNamesPassedTo } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { ipv6PortsOfOthers } from './ipv6-ports.ts'
 import { localRoots, rootsOfLivePeer } from './roots.ts'
@@ -53,6 +53,7 @@ export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder,
     part.add('intentions', service, intentions)
     addProviders(providersOf(intentions), part, context)
   })
+  builder.part(part => addNamesPassedTo(service, part, context))
   addUpstreams(instance, builder, context)
 }
 

@@ -11,7 +11,7 @@ import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { names, type LinkedService, type Resource, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { destinationSni, externalSni, internalSni } from '../../mesh/names/sni.ts'
 import { destinationOf } from '../../mesh/plan/transparent.ts'
-import { namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
+import { namesLeadingTo, readChain } from '../catalog/chains.ts'
 import { linkOf, plainInstances } from '../catalog/linked-services.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { subsetEndpoints } from './endpoints.ts'
@@ -20,6 +20,7 @@ import { localRoots } from './roots.ts'
 import { addSidecar } from './sidecar.ts'
 import { SnapshotBuilder, snapshotLimits, type SnapshotContext } from './snapshot-builder.ts'
 import { trafficOf } from './traffic.ts'
+import { passthroughTargets } from '../../mesh/routing/exported.ts'
 
 /** If `only` is given, all other linked services are left out. */
 export function addTerminatingGateway(gateway: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext, only?: string): void {
@@ -148,8 +149,8 @@ function exportedNames(service: string, builder: SnapshotBuilder, context: Snaps
   if (!builder.read(tables.configEntry('exported-services', tables.partitionName))) return []
   return [...new Set([service, ...builder.read(namesLeadingTo(tables, service))])].flatMap(name => {
     const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain }))
-    const target = compiled.ok ? passedThrough(compiled.chain) : undefined
-    if (target === undefined || !isSameName(target.service, service)) return []
+    const target = compiled.ok ? passthroughTargets(compiled.chain).find(each => isSameName(each.service, service)) : undefined
+    if (target === undefined) return []
     return consumersOf(name, builder, context).map((peer): [string, string] => [
       externalSni(name, peer, trustDomain, tables.partitionName),
       target.serviceSubset ?? '',

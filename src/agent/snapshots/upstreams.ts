@@ -17,6 +17,7 @@ import { rootsOfPeer } from './roots.ts'
 import { addSubscribedNames } from './subscribed-names.ts'
 import { overrideFor, trafficOf, upstreamIn } from './traffic.ts'
 import { heldTarget } from './held-port.ts'
+import { servedElsewhereMeta } from '../../mesh/routing/exported.ts'
 
 export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const proxy = instance.service
@@ -116,11 +117,13 @@ export function peerMetaOf(instances: readonly CheckServiceNode[]): PeerMeta | u
 
 /**
  * True if the peer's service has instances and all are unhealthy, so that there is nothing to dial behind its gateways. The imported
- * proxies cannot show this, because they carry only the gateways' health. False if the peer sent no plain instances.
+ * proxies cannot show this, because they carry only the gateways' health. False if the peer sent no plain instances, or routes the
+ * calls to another service.
  */
 export function hasNoInstance(service: string, peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
   const instances = builder.read(context.tables.instances(service, peer))
-  return instances.length > 0 && instances.every(each => isDown(servingStatus(each)))
+  if (instances.length === 0 || !instances.every(each => isDown(servingStatus(each)))) return false
+  return !builder.read(context.tables.connectInstances(service, peer)).some(each => each.service.meta?.[servedElsewhereMeta])
 }
 
 function healthyInstances(service: string, peer: string, builder: SnapshotBuilder, context: SnapshotContext): number {

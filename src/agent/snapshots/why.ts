@@ -7,7 +7,7 @@ import { membersOf } from '../../mesh/sharing/share-members.ts'
 import type { ConfigEntryKind } from '../../mesh/config/config-entry.ts'
 import { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import { isSuspended, resumeAdvice, suspensionText } from '../../mesh/sharing/suspension.ts'
-import { expiryText, hasExpired, isCaller, renewalAdvice, type PeerCaller } from '../../mesh/sharing/shares.ts'
+import { expiryText, renewalAdvice, type PeerCaller } from '../../mesh/sharing/shares.ts'
 import type { IntentionsEntry } from '../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../mesh/peering/freshness.ts'
 import { importEntryOf } from '../../mesh/authorization/imports.ts'
@@ -47,6 +47,10 @@ import { exportedChain } from '../catalog/partition-exports.ts'
 import { addChain } from './chains.ts'
 import { clusterOf } from './place.ts'
 import { upstreamIn } from './traffic.ts'
+import { hasExpired } from '../../mesh/sharing/share-state.ts'
+import { CalledName, calledSources } from '../../mesh/authorization/called-name.ts'
+import { EffectiveAccess, sourcesFrom } from '../../mesh/authorization/effective-access.ts'
+import { names } from '../../mesh/snapshot/resource-names.ts'
 
 /** Live peering state, which the stored records lack. */
 export interface PeeringFacts {
@@ -82,6 +86,7 @@ function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Enter
     partition: tables.partitionName,
     indexOf: (kind, name) => indexOf(context, kind, name),
     intentionsEntry: service => intentionsEntry(context, service),
+    calledName: name => new CalledName(calledSources(tables.configEntry('service-intentions', name).value)),
     expiredShare: (service, caller) => expiredShare(context, service, caller),
     chain: service => readChain(tables, { service, datacenter, trustDomain }).value,
     caller: undefined,
@@ -184,13 +189,14 @@ function intentionsEntry({ tables }: SnapshotContext, service: string): Intentio
 function expiredShare({ tables }: SnapshotContext, service: string, caller: PeerCaller): ReturnType<WhyScene['expiredShare']> {
   const resolver = (name: string) => tables.configEntry('service-resolver', name).value
   const main = resolver(service)?.redirect?.service ?? ''
-  // Search by descending precedence, like the sources of an entry. A member (an instance called by its own name) uses its service's
-  // intentions.
-  for (const name of [membersOf({ resolver }, main).includes(service) ? main : service, '*']) {
-    const entry = tables.configEntry('service-intentions', name).value
-    const source = entry?.sources.find(each => isCaller(each, caller) || isCaller(each, { ...caller, name: '*' }))
-    if (entry && source)
-      return hasExpired(source) ? { text: expiryText(entry, source), next: renewalAdvice(entry, source, Date.now()) } : undefined
+  const intentions = (name: string) => tables.configEntry('service-intentions', name).value
+  // A member (an instance called by its own name) uses its service's intentions.
+  const called = membersOf({ resolver }, main).includes(service) ? main : service
+  const { source } = new EffectiveAccess({ intentions, protocol: name => tables.protocol(name).value }).of(caller, called)
+  if (source) {
+    const entry = intentions(source.destination)!
+    const stored = sourcesFrom(entry, caller).find(each => each.name === source.name)!
+    return hasExpired(stored) ? { text: expiryText(entry, stored), next: renewalAdvice(entry, stored, Date.now()) } : undefined
   }
   const suspension = tables.suspensions().value.find(each => each.peer === caller.peer)
   return isSuspended(suspension, service) ? { text: suspensionText(suspension), next: resumeAdvice(suspension) } : undefined
@@ -312,7 +318,7 @@ function judgeOf(service: string, context: SnapshotContext): CalledSidecar | und
   const { plan: whole, resources } = compiled(proxy, isTerminating(proxy) ? withLinked(service) : addSidecar, context)
   const [linked] = (whole as SidecarPlan).linked.values()
   const plan = linked?.plan ?? whole
-  const intentions = resources.find(({ kind }) => kind === 'intentions')!.value as Intentions
+  const intentions = resources.find(({ kind, name }) => kind === 'intentions' && !name.startsWith(names.called('')))!.value as Intentions
   const tokens = new JwtVerifier((plan as SidecarPlan).jwtProviders)
   return { plan: plan as SidecarPlan, intentions, tokens: request => tokens.explain(request) }
 }

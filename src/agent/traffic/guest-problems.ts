@@ -16,6 +16,8 @@ import { describeCertificate } from '../peering/guest-certificates.ts'
 import { guestsOf, guestsTrustingRoots, namedGuests, type GuestPeering } from '../catalog/guest-list.ts'
 import { nodesOf, type Found } from './problems.ts'
 import type { TrafficScene } from './traffic-rows.ts'
+import { guestNamesOf } from '../catalog/guest-urls.ts'
+import { isExportedToPeer } from '../../mesh/routing/exported.ts'
 
 const warnsMs = 30 * 86_400_000
 const maxRefusals = 64
@@ -188,7 +190,8 @@ export function certificateFileReports(
 
 function* ofExport(service: string, peer: string, tables: Tables): Generator<Found> {
   const unshare = `isthmus unshare ${shellWord(service)} --peer ${peer}`
-  const hostProblem = guestHostProblem(service, peer)
+  const isExported = (name: string) => isExportedToPeer(tables.exportsFor(peer).value, name, peer)
+  const hostProblem = guestNamesOf(service, peer, tables).some(isExported) ? undefined : guestHostProblem(service, peer)
   if (hostProblem === undefined && isHttpLike(tables.protocol(service).value)) return
   yield {
     kind: 'guest-unserved',

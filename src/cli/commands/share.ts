@@ -7,7 +7,7 @@ import { doing } from '../../api-client/errors.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
-import { sharesPath, type ShareResult, type ShareRow } from '../../wire/shares.ts'
+import { sharesPath, type ShareResult, type ShareRow, shareStateOf } from '../../wire/shares.ts'
 import {
   agentCommand,
   checkFormat,
@@ -154,7 +154,13 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
 }
 
 /** Throws if nothing was revoked, or if the revocation is incomplete or not enforced. A mistyped name must not look like a revocation. */
-async function demandRevoked(call: AgentCall<Flags>, services: string[], { Diff, Unmatched = [], Access }: ShareResult): Promise<void> {
+async function demandRevoked(
+  call: AgentCall<Flags>,
+  services: string[],
+  { Diff, Unmatched = [], Access, IsStillOpen }: ShareResult,
+): Promise<void> {
+  if (IsStillOpen)
+    throw new UserError('The revocation is incomplete: calls still pass, as listed under "Still open". Take the steps above.')
   const doubt = Access?.IsEnforced === false ? '. A proxy named above may not enforce an earlier revocation.' : ''
   if (Diff.length === 0) throw new UserError(`No such share, so nothing was revoked; "isthmus share" lists them${doubt}`)
   if (Unmatched.length > 0) {
@@ -189,17 +195,19 @@ async function list({ client, flags, args, context }: AgentCall<Flags>): Promise
   const cells = rows.map(row => [
     row.Service,
     row.Caller ? `${row.Caller}@${row.Peer}` : `(${row.Peer})`,
-    `${row.Access}${row.Exported ? '' : ' (not exported)'}`,
+    `${row.Access}${shareStateOf(row) === 'audited' ? ' (denial only audited)' : ''}${row.Exported ? '' : ' (not exported)'}`,
     [row.Limits, row.PeerLimits && `peer: ${row.PeerLimits}`].filter(Boolean).join('; ') || '-',
     row.ExpiresAt || 'never',
   ])
   say(context, table([['Service', 'Caller', 'Access', 'Limits per instance', 'Expires'], ...cells]))
-  const details = rows.flatMap(({ Service, Peer, Caller, Members, HostHeader, Resource }) => [
+  const details = rows.flatMap(({ Service, Peer, Caller, Members, HostHeader, Resource, Targets }) => [
+    ...(Targets ? [`Calls to ${Service} can go to ${Targets.join(', ')}`] : []),
     ...(Resource ? [`${Service} for ${Caller}@${Peer} comes from Kubernetes: kubectl get ${Resource}`] : []),
     ...(Members ? [`Members of ${Service} for ${Peer}: ${Members.join(', ')}`] : []),
     ...(HostHeader ? [`Host header of ${Service}: ${HostHeader}`] : []),
   ])
   for (const line of new Set(details)) say(context, line)
+  for (const note of new Set(rows.flatMap(row => row.Notes ?? []))) context.stderr.write(`Warning: ${note}\n`)
   const early = rows.filter(row => row.ExpiredEarly)
   printNotes(
     context,

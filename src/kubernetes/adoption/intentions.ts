@@ -2,7 +2,7 @@
  * Suggests ServiceIntentions resources for missing intentions. An existing resource is extended as its author wrote it. It is not rebuilt
  * from the stored config entry, which may be out of date or have sources from other writers.
  */
-import { matchingSources, missingSources } from '../../agent/observed/missing-sources.ts'
+import { missingSources, matchingSource } from '../../agent/observed/missing-sources.ts'
 import type { ObservedService } from '../../agent/observed/observations.ts'
 import { isObject } from '../../lib/shape.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
@@ -30,7 +30,7 @@ export class IntentionResources {
   }
 
   isMatched(caller: string, service: string): boolean {
-    return matchingSources(this.#scope.parts.tables, caller, service).length > 0
+    return matchingSource(this.#scope.parts.tables, caller, service) !== undefined
   }
 
   /**

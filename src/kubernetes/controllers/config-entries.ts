@@ -16,10 +16,11 @@ import { keyOf, type CustomResource } from '../api/objects.ts'
 import { entryKinds, sharingKinds, type ResourceKind } from '../resources/kinds.ts'
 import { entryNameNotes } from '../resources/name-notes.ts'
 import { entryName, entryOf } from '../resources/specs.ts'
-import { asResource, isOperators, notesSource, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
+import { isOperators, notesSource, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
 import { EntryParts, refuseUndone, resourceMeta, withExpiry, type Plan } from './entry-parts.ts'
 import { applySharing } from './sharing.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
+import { writeEntries } from './access-events.ts'
 
 const kinds = [...entryKinds, ...sharingKinds]
 /** Without this setting, a peering token would contain the address of the server's pod, which peers cannot reach. */
@@ -84,7 +85,13 @@ async function collect(scope: Scope, kind: ConfigEntryKind, holders: Holders, fa
     if (source === undefined || holders.has(nameKey(name)) || (failed.has(source) && !hasLostName(scope, source, name))) continue
     const remove = () =>
       kind === 'mesh' && hasGateway(scope) ? writeDefaultMesh(scope) : configEntries.delete(kind, name, entry.modifyIndex)
-    await asResource(source, 'config delete', remove).catch((error: unknown) => errors.push(error))
+    await writeEntries(
+      scope,
+      entryKinds.find(each => each.entry === kind)!,
+      source,
+      'config delete',
+      remove,
+    ).catch((error: unknown) => errors.push(error))
   }
   return errors
 }
@@ -104,7 +111,7 @@ async function apply(
   const notes: string[] = []
   if (isItemKind(kind))
     notes.push(...(await entryParts.apply(resourceKind, resource, async () => planOf(scope, kind, name, await defined()), hold)))
-  else await writeWhole(scope, (await defined())!, keyOf(resource))
+  else await writeWhole(scope, resourceKind, (await defined())!, keyOf(resource))
   hold()
   if (!entry) return notes
   const source = notesSource(scope)
@@ -159,10 +166,11 @@ function planOf(scope: Scope, kind: ItemKind, name: string, defined: ConfigEntry
   }
 }
 
-async function writeWhole({ parts: { tables, configEntries } }: Scope, entry: ConfigEntry, source: string): Promise<void> {
+async function writeWhole(scope: Scope, kind: ResourceKind, entry: ConfigEntry, source: string): Promise<void> {
+  const { tables, configEntries } = scope.parts
   const stored = tables.configEntry(entry.kind, configEntryName(entry)).value
   const write = () => configEntries.write(entry, stored?.modifyIndex ?? 0, { isComplete: true })
-  if (configEntries.compare(entry) !== 'same' && !(await asResource(source, 'config write', write)))
+  if (configEntries.compare(entry) !== 'same' && !(await writeEntries(scope, kind, source, 'config write', write)))
     throw new MeshError('conflict', 'the entry was changed at the same time; retrying')
 }
 

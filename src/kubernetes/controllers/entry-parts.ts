@@ -11,15 +11,17 @@ import { claimedChanges, claimsOf, kubectlName, resourcesOfItem, sourceMeta } fr
 import { ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import { hasItems, itemsOf, itemText, peerOfItem, type Item, type ItemEntry } from '../../mesh/sharing/entry-items.ts'
 import type { IntentionSource, ServiceIntentions } from '../../mesh/config/intention-entry.ts'
-import { deniedIfExpired, expiryOf, grantsAccess, hasExpired, isCaller } from '../../mesh/sharing/shares.ts'
+import { deniedIfExpired, grantsAccess, isCaller } from '../../mesh/sharing/shares.ts'
 import { protocolOf } from '../../mesh/config/protocol.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
-import type { ResourceKind } from '../resources/kinds.ts'
+import { type ResourceKind, entryKinds, sharingKinds } from '../resources/kinds.ts'
 import { mergePart, type Part, type Writer } from '../resources/merge.ts'
-import { asResource, isOperators, resourcesOf } from '../resources/status.ts'
+import { isOperators, resourcesOf } from '../resources/status.ts'
 import { PeerRules } from './peer-rules.ts'
 import type { Scope } from './work-queue.ts'
+import { expiryOf, hasExpired } from '../../mesh/sharing/share-state.ts'
+import { writeEntries } from './access-events.ts'
 
 /** The input of a `Plan`. A plan is computed again after a write conflict, so it must read config entries from `view`. */
 export interface Planning {
@@ -94,7 +96,8 @@ export class EntryParts {
     let outcome = this.#merge(id, plan, changeView(tables))
     if (outcome.changes.length === 0) return outcome
     const write = () => configEntries.changeClaimed(view => (outcome = this.#merge(id, plan, view)).changes)
-    await asResource(id.slice(id.indexOf('/') + 1), operation, write)
+    const kind = [...entryKinds, ...sharingKinds].find(each => id.startsWith(`${each.kind.toLowerCase()}/`))!
+    await writeEntries(this.#scope, kind, id.slice(id.indexOf('/') + 1), operation, write)
     return outcome
   }
 

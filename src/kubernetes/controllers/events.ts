@@ -17,19 +17,29 @@ interface PodEvent {
   id?: string
 }
 
-export async function postEvent({ client }: Cluster, { namespace, name, uid }: MeshPod, { reason, message, id }: PodEvent): Promise<void> {
-  const now = new Date().toISOString()
-  const event = {
+export function postEvent(cluster: Cluster, { namespace, name, uid }: MeshPod, { reason, message, id }: PodEvent): Promise<void> {
+  return sendEvent(cluster, {
     metadata: { name: id === undefined ? `isthmus-name.${uid}` : `isthmus-${hash('sha256', `${reason} ${id}`).slice(0, 16)}.${uid}` },
     involvedObject: { apiVersion: 'v1', kind: 'Pod', namespace, name, uid },
     type: 'Warning',
     reason,
-    message: message.slice(0, 1000),
+    message,
+  })
+}
+
+export async function sendEvent<Event extends { involvedObject: { namespace: string }; message: string }>(
+  { client }: Cluster,
+  given: Event,
+): Promise<void> {
+  const now = new Date().toISOString()
+  const event = {
+    ...given,
+    message: given.message.slice(0, 1000),
     source: { component: 'isthmus' },
     firstTimestamp: now,
     lastTimestamp: now,
   }
-  await client.send('POST', corePath(namespace, 'events'), event).catch((error: unknown) => {
+  await client.send('POST', corePath(given.involvedObject.namespace, 'events'), event).catch((error: unknown) => {
     // The event exists already, or its namespace is being deleted.
     if (![403, 404, 409].some(status => hasStatus(error, status))) throw error
   })

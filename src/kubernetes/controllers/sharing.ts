@@ -4,13 +4,12 @@
  */
 import { putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
-import { demandHttp, demandReachableByGuests, shareNotes } from '../../agent/catalog/share-request.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { claimsOf } from '../../mesh/sharing/claims.ts'
 import { itemKey, itemsOf } from '../../mesh/sharing/entry-items.ts'
 import { entryNotes } from '../../mesh/validation/entry-notes.ts'
 import type { ImportedServices } from '../../mesh/config/imported-services.ts'
-import { expiryText, grantsAccess, share, type PeerCaller, type ShareEntries } from '../../mesh/sharing/shares.ts'
+import { expiryText, grantsAccess, type PeerCaller, type ShareEntries } from '../../mesh/sharing/shares.ts'
 import { isSuspended } from '../../mesh/sharing/suspension.ts'
 import type { SharePeriod } from '../../mesh/catalog/kubernetes.ts'
 import { hostHeaderMeta } from '../../mesh/match/host-rewrite.ts'
@@ -24,6 +23,10 @@ import { isOperators, notesSource, operatorsOnly } from '../resources/status.ts'
 import { withExpiry, type EntryParts, type Plan, type Planning } from './entry-parts.ts'
 import { policyRefusal } from './peer-rules.ts'
 import type { Scope } from './work-queue.ts'
+import { shareNotes } from '../../agent/sharing/share-notes.ts'
+import { demandHttp, demandReachableByGuests } from '../../agent/sharing/share-request.ts'
+import { share } from '../../mesh/access/share.ts'
+import { sharingView } from '../../agent/sharing/sharing-view.ts'
 
 export function applySharing(scope: Scope, parts: EntryParts, kind: ResourceKind, resource: CustomResource): Promise<string[]> {
   const apply = (define: () => Promise<Plan>) => parts.apply(kind, resource, define)
@@ -129,7 +132,7 @@ function notesOfShare(scope: Scope, definition: ShareDefinition): string[] {
   return [
     ...new Set([
       ...notes,
-      ...shareNotes(definition, { ...notesSource(scope), mayRead: () => true }),
+      ...shareNotes(definition, sharingView(notesSource(scope)), scope.parts.tables),
       ...nameNotes(
         scope.parts.tables,
         services,

@@ -10,7 +10,8 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import { claimsOf, kubectlName, withClaims, type Claim } from '../../mesh/sharing/claims.ts'
 import { entryOfItems, itemKey, itemsOf, itemText, type Item, type ItemEntry, type ItemKind } from '../../mesh/sharing/entry-items.ts'
 import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
-import { grantsAccess, hasExpired, wasDenied } from '../../mesh/sharing/shares.ts'
+import { grantsAccess } from '../../mesh/sharing/shares.ts'
+import { hasExpired, wasDenied } from '../../mesh/sharing/share-state.ts'
 
 /** The items that a resource defines in one entry. */
 export interface Part {

@@ -3,7 +3,6 @@
  * import`. An empty list grants nothing.
  */
 import * as z from 'zod'
-import { readShareRequest, type Shared } from '../../agent/catalog/share-request.ts'
 import { readDuration } from '../../lib/duration.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { checkImportedServices, ImportedServices, normaliseImports } from '../../mesh/config/imported-services.ts'
@@ -14,6 +13,7 @@ import { parseServiceName } from '../../mesh/explain/why-report.ts'
 import { peerNamePattern } from '../../mesh/names/service-name.ts'
 import type { CustomResource } from '../api/objects.ts'
 import { parseSpec } from './specs.ts'
+import { readShareRequest, type Shared } from '../../agent/sharing/share-request.ts'
 
 const names = z.array(z.string().min(1).max(256)).max(50).optional()
 

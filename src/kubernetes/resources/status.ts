@@ -1,5 +1,5 @@
 /** Selects the resources of a partition, and reports the outcome of each in its Synced condition. */
-import { actingAs } from '../../agent/audit/actor.ts'
+import { actingAs, type CommittedChange } from '../../agent/audit/actor.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { compareText } from '../../lib/collections/order.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
@@ -13,8 +13,8 @@ import { resourcePath, type ResourceKind } from './kinds.ts'
 export { sourceMeta } from '../../mesh/sharing/claims.ts'
 
 /** Attributes a write to a custom resource in the audit log. The Kubernetes audit log records who edited the resource. */
-export function asResource<T>(source: string, operation: string, write: () => Promise<T>): Promise<T> {
-  return actingAs({ operation, name: `Kubernetes resource ${source}` }, write)
+export function asResource<T>(source: string, operation: string, write: () => Promise<T>, changes: CommittedChange[] = []): Promise<T> {
+  return actingAs({ operation, name: `Kubernetes resource ${source}`, changes }, write)
 }
 
 export function isOperators({ cluster }: Scope, { metadata }: CustomResource): boolean {

@@ -196,28 +196,70 @@ export function compileIntentions(sources: readonly Source[], context: Authorize
     all: () => [...local.values(), ...[...context.peers.keys()].flatMap(realm => ofPeer(realm) ?? [])],
   }
   const blocks = blocksByPeer.of(sources)
-  const sideWith = ({ key, ...origin }: Origin, decision: Decision) => {
-    const side: Side = { ...origin, defaultAllow: decision.allow, named: new Map(), known: new Map(), otherwise: plainRule(decision) }
-    compileSide(
-      side,
-      blocks.flatMap(byPeer => byPeer.get(key) ?? []),
+  return new CompiledAuthorizer(origins, origin =>
+    sideOf(
+      origin,
+      blocks.flatMap(byPeer => byPeer.get(origin.key) ?? []),
       context,
-    )
+    ),
+  )
+}
+
+/** The rule that applies to one caller. */
+export interface CallerRule {
+  /** Undefined if the default applies. */
+  source: Source | undefined
+  /** Which well-formed requests the rule allows until it expires. */
+  requests: 'all' | 'some' | 'none'
+  /** True if audit mode lets requests through that the rule denies. */
+  isAudited: boolean
+  authorize: (request: HttpFacts | undefined, tokens?: TokenReader) => Decision
+}
+
+type RuleContext = Pick<AuthorizeContext, 'defaultAction' | 'deniedByDefault' | 'httpLike'>
+
+/**
+ * Compiles the sources of one origin as `compileIntentions` does, for callers that are known by name instead of by certificate. `key` is
+ * the value of `peer` in these sources.
+ */
+export function compileOrigin(sources: readonly Source[], key: string, context: RuleContext): (caller: string) => CallerRule {
+  const side = sideOf({ key, peer: '', trustDomain: '', partition: '' }, sources, context)
+  const known = new Map<Rule, CallerRule>()
+  return caller => {
+    const rule = ruleFor(caller, side)
+    if (!known.has(rule)) known.set(rule, callerRule(rule, context.httpLike))
+    return known.get(rule)!
+  }
+}
+
+function callerRule(rule: Rule, httpLike: boolean): CallerRule {
+  const needsToken = rule.requires !== undefined || rule.source?.permissions?.some(each => each.jwt)
+  const possible = httpLike ? [rule.decision, ...rule.byPermission, ...(needsToken ? [rule.unproven] : [])] : [rule.connection]
+  return {
+    source: rule.source,
+    requests: possible.every(each => each.allow) ? 'all' : possible.some(each => each.allow) ? 'some' : 'none',
+    isAudited: possible.some(each => each.audited),
+    authorize: (request, tokens) => decide(rule, request, tokens),
+  }
+}
+
+function sideOf({ key, ...origin }: Origin, sources: readonly Source[], context: RuleContext): Side {
+  const sideWith = (decision: Decision) => {
+    const side: Side = { ...origin, defaultAllow: decision.allow, named: new Map(), known: new Map(), otherwise: plainRule(decision) }
+    compileSide(side, sources, context)
     return side
   }
-  return new CompiledAuthorizer(origins, origin => {
-    if (origin.key !== '') return sideWith(origin, foreignDefault)
-    const localDefault: Decision = { allow: context.defaultAction === 'allow', reason: 'default', rule: '' }
-    const own = sideWith(origin, localDefault)
-    if (context.deniedByDefault)
-      own.strict = { callers: new Set(context.deniedByDefault.map(nameKey)), side: sideWith(origin, { ...localDefault, allow: false }) }
-    return own
-  })
+  if (key !== '') return sideWith(foreignDefault)
+  const localDefault: Decision = { allow: context.defaultAction === 'allow', reason: 'default', rule: '' }
+  const own = sideWith(localDefault)
+  if (context.deniedByDefault)
+    own.strict = { callers: new Set(context.deniedByDefault.map(nameKey)), side: sideWith({ ...localDefault, allow: false }) }
+  return own
 }
 
 const blocksByPeer = new BlockCache(groupByPeer)
 
-function groupByPeer(sources: readonly Source[]): Map<string, Source[]> {
+export function groupByPeer(sources: readonly Source[]): Map<string, Source[]> {
   const groups = new Map<string, Source[]>()
   for (const source of sources) {
     const peer = source.peer ?? ''
@@ -229,7 +271,7 @@ function groupByPeer(sources: readonly Source[]): Map<string, Source[]> {
 }
 
 /** Adds sources in order of precedence. After the first `*`, no further source can match. */
-function compileSide(side: Side, list: Source[], context: AuthorizeContext): void {
+function compileSide(side: Side, list: readonly Source[], context: RuleContext): void {
   const precedence = (source: Source) => precedenceOf(source.name, source.destination)
   for (const source of list.toSorted((a, b) => precedence(b) - precedence(a))) {
     if (source.name === '*') {

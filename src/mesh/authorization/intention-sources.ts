@@ -5,9 +5,9 @@
 import { BlockCache } from '../../lib/collections/block-cache.ts'
 import type { IntentionSource, Permission, ServiceIntentions } from '../config/intention-entry.ts'
 import { precedenceOf } from '../config/intention.ts'
-import { hasExpired, type ExpiredSource } from '../sharing/shares.ts'
 import { names, type Intentions } from '../snapshot/snapshot.ts'
 import { plainHeaderMatch } from '../match/header-match.ts'
+import { hasExpired, type StoredSource, isRevocation } from '../sharing/share-state.ts'
 
 type Source = Intentions['sources'][number]
 type EntrySettings = Pick<ServiceIntentions, 'name' | 'jwt'> & { isAudited: boolean }
@@ -17,7 +17,7 @@ export const auditMeta = 'isthmus-audit'
 
 /** The warning that operators see wherever they write or list an entry in audit mode. */
 export function auditNote(service: string): string {
-  return `the intentions of ${service} are in audit mode: every caller that they deny gets through, even where the default is to deny, and unlisted callers are authorized as usual`
+  return `the intentions of ${service} are in audit mode: every caller that they deny gets through, even where the default is to deny, unless its share was revoked or has expired, and unlisted callers are authorized as usual`
 }
 
 /** An entry is replaced and never modified, so it is compiled once for all sidecars. */
@@ -36,10 +36,24 @@ export function compileSources(entryOf: (name: string) => ServiceIntentions | un
 }
 
 function blocksOf(entry: ServiceIntentions | undefined): Source[][] {
-  return entry ? blocks.of(entry.sources, { name: entry.name, jwt: entry.jwt, isAudited: entry.meta?.[auditMeta] === 'true' }) : []
+  return entry ? blocks.of(entry.sources, settingsOf(entry)) : []
 }
 
-function sourceOf({ partition, beforeExpiry: _stored, ...source }: ExpiredSource, entry: EntrySettings): Source {
+/** Compiles some of an entry's sources, without caching them. */
+export function sourcesOf(entry: ServiceIntentions, sources: readonly IntentionSource[]): Source[] {
+  return sources.map(each => sourceOf(each, settingsOf(entry)))
+}
+
+export function isInAuditMode(entry: ServiceIntentions | undefined): boolean {
+  return entry?.meta?.[auditMeta] === 'true'
+}
+
+function settingsOf(entry: ServiceIntentions): EntrySettings {
+  return { name: entry.name, jwt: entry.jwt, isAudited: isInAuditMode(entry) }
+}
+
+function sourceOf(stored: StoredSource, entry: EntrySettings): Source {
+  const { partition, beforeExpiry: _terms, isRevoked: _mark, ...source } = stored
   return {
     ...source,
     ...(partition && { peer: names.partitionSource(partition) }),
@@ -47,8 +61,8 @@ function sourceOf({ partition, beforeExpiry: _stored, ...source }: ExpiredSource
     destination: entry.name,
     precedence: precedenceOf(source.name, entry.name),
     ...(entry.jwt === undefined ? {} : { jwt: entry.jwt }),
-    // An expired source denies even in audit mode.
-    ...(entry.isAudited && !hasExpired(source) ? { audit: true } : {}),
+    // An expired or revoked share is denied even in audit mode.
+    ...(entry.isAudited && !hasExpired(stored) && !isRevocation(stored) ? { audit: true } : {}),
   }
 }
 

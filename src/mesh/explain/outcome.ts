@@ -3,25 +3,24 @@
  * to test entries and to preview changes. Endpoints, health and certificates are ignored. Chains, routes and intentions are compiled once
  * each, by the same functions as in a proxy.
  */
-import { compileIntentions, type Authorizer, type Decision } from '../authorization/authorize.ts'
+import type { Decision } from '../authorization/authorize.ts'
 import { isHttpLike, protocolOf } from '../config/protocol.ts'
 import { compileChain } from '../routing/discovery-chain-compiler.ts'
 import type { ChainTarget, DiscoveryChain } from '../routing/discovery-chain.ts'
 import type { EntrySet } from '../validation/entry-set.ts'
-import { consumersIn, isExportedToPartition, leadsTo, partitionConsumersIn, withinCluster, withinPartition } from '../routing/exported.ts'
+import { consumersIn, isExportedToPartition, withinCluster, withinPartition } from '../routing/exported.ts'
 import { afterNormalization, forwarded } from '../routing/forwarded.ts'
 import { importEntryOf, mayImport } from '../authorization/imports.ts'
-import { compileSources } from '../authorization/intention-sources.ts'
 import type { TokenReader } from '../authorization/jwt.ts'
 import { compileRouting, route, type SplitPlan, type ResolverPlan, type RoutingPlan } from '../routing/routing.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
-import { serviceId } from '../names/spiffe.ts'
 import type { ServiceName, Verdict } from './why-report.ts'
 import { targetName } from './why-route.ts'
 import { relativeTo } from '../config/entry-partition.ts'
 import { otherPartition } from '../names/partition-name.ts'
 import type { Observed } from '../catalog/kubernetes.ts'
-import { nameKey, shown } from '../names/service-name.ts'
+import { shown, isSameName } from '../names/service-name.ts'
+import { EffectiveAccess } from '../authorization/effective-access.ts'
 
 /** Data of the cluster that the entries belong to. */
 export interface OutcomeContext {
@@ -64,21 +63,24 @@ export interface Outcome {
 }
 
 const ownDomain = 'this.cluster'
-const peerDomain = (peer: string) => `${peer}.peer`
 
 const chainFor = { own: (chain: DiscoveryChain) => chain, peer: withinCluster, partition: withinPartition }
 
 type ChainRouting = { chain: DiscoveryChain; routing: RoutingPlan } | { problem: string }
 
 export class Outcomes {
+  readonly access: EffectiveAccess
   readonly #entries: EntrySet
   readonly #context: OutcomeContext
   readonly #routings = new Map<string, ChainRouting>()
-  readonly #sidecars = new Map<string, { authorizer: Authorizer; httpLike: boolean }>()
 
   constructor(entries: EntrySet, context: OutcomeContext) {
     this.#entries = entries
     this.#context = context
+    this.access = new EffectiveAccess(
+      { intentions: name => entries.get('service-intentions', name), protocol: name => this.#protocol(name) },
+      context,
+    )
   }
 
   of(asked: OutcomeCall): Outcome {
@@ -102,9 +104,13 @@ export class Outcomes {
       const resolver = split?.resolver ?? (taken.next as ResolverPlan)
       const [first = ''] = resolver.targets
       const id = resolver.targets.find(each => !this.#isCutOff(each, chainRouting.chain, call)) ?? first
-      return this.#target(id, chainRouting.chain, { ...call, request: forwarded(request, taken, split) })
+      return this.#target(id, chainRouting.chain, { ...call, request: forwarded(request, taken, split) }, request)
     })
     return settled(taken.entry, targets)
+  }
+
+  #protocol(service: string): string {
+    return protocolOf(this.#entries.serviceDefaults(service), this.#entries.proxyDefaults())
   }
 
   #exported(service: string): string[] {
@@ -125,7 +131,7 @@ export class Outcomes {
     return chainRouting
   }
 
-  #target(id: string, chain: DiscoveryChain, call: OutcomeCall): TargetOutcome {
+  #target(id: string, chain: DiscoveryChain, call: OutcomeCall, sent: RouteFacts): TargetOutcome {
     const target = chain.targets[id]
     const name = targetName(chain, id)
     if (target === undefined) {
@@ -140,18 +146,15 @@ export class Outcomes {
     if (target.datacenter !== chain.datacenter) return { target: name, verdict: 'unreachable', rule: '', text: 'in another datacenter' }
     if (this.#context.isUnlinked?.(service))
       return { target: name, verdict: 'unreachable', rule: '', text: 'it has no sidecar, and no terminating gateway links it' }
-    const { authorizer, httpLike } = this.#sidecar(service)
+    const httpLike = isHttpLike(this.#protocol(service))
     const { source, tokens } = call
     const normalization = this.#entries.get('mesh', 'mesh')?.http?.incoming?.requestNormalization
     const request = httpLike ? afterNormalization(normalization, call.request) : undefined
     if (typeof request === 'string') return { target: name, verdict: 'deny', rule: '', text: request }
-    const domain = source.peer === '' ? ownDomain : peerDomain(source.peer)
-    const principal = authorizer.identify(
-      serviceId(domain, 'dc', source.service, source.peer === '' ? (source.partition ?? chain.partition) : undefined),
-    )
-    const decision = principal && authorizer.authorize(principal, request, tokens)
-    if (decision === undefined)
-      return { target: name, verdict: 'deny', rule: '', text: `${service} does not accept callers from ${source.partition ?? source.peer}` }
+    const caller = { ...source, name: source.service }
+    const isRouted = !isSameName(service, chain.serviceName)
+    const atName = isRouted ? this.access.acrossRoutes(caller, chain.serviceName)?.authorize(httpLike ? sent : undefined) : undefined
+    const decision = atName?.allow === false ? atName : this.access.of(caller, service).authorize(request, tokens)
     return { target: name, ...outcomeOf(decision, source) }
   }
 
@@ -180,45 +183,6 @@ export class Outcomes {
       rule: '',
       text: `${name.partition ? `the partition ${name.partition}` : name.peer} decides by its own intentions, which are not known here`,
     }
-  }
-
-  #sidecar(service: string) {
-    let sidecar = this.#sidecars.get(service)
-    if (sidecar === undefined) {
-      const httpLike = isHttpLike(protocolOf(this.#entries.serviceDefaults(service), this.#entries.proxyDefaults()))
-      const { sources } = compileSources(name => this.#entries.get('service-intentions', name), service)
-      const peers = new Map(
-        this.#callers(service, 'peer').map(peer => [peerDomain(peer), { peer, trustDomain: peerDomain(peer), exportedPartition: '' }]),
-      )
-      const { defaultAction, observed } = this.#context
-      const isObserved = defaultAction === 'deny' && observed?.namespaces.has(nameKey(service))
-      const partitions = this.#callers(service, 'partition')
-      const authorizer = compileIntentions(sources, {
-        localTrustDomain: ownDomain,
-        localPartition: this.#entries.partition,
-        partitions,
-        peers,
-        ...(isObserved ? { defaultAction: 'allow', deniedByDefault: observed!.gateways } : { defaultAction }),
-        httpLike,
-      })
-      this.#sidecars.set(service, (sidecar = { authorizer, httpLike }))
-    }
-    return sidecar
-  }
-
-  /** Peers or partitions whose callers may reach a service: under its own name, or under a name whose chain leads to it. */
-  #callers(service: string, caller: 'peer' | 'partition'): string[] {
-    const consumersOf = (name: string) => (caller === 'peer' ? consumersIn : partitionConsumersIn)(this.#entries.exports, name)
-    const found = new Set(consumersOf(service))
-    for (const kind of ['service-router', 'service-splitter', 'service-resolver'] as const) {
-      for (const { name } of this.#entries.all(kind)) {
-        const consumers = consumersOf(name)
-        if (consumers.length === 0) continue
-        const chainRouting = this.#routing(name, caller)
-        if ('chain' in chainRouting && leadsTo(chainRouting.chain, service)) for (const each of consumers) found.add(each)
-      }
-    }
-    return [...found]
   }
 }
 

@@ -8,7 +8,7 @@ import type { EntryName, EntrySet } from '../validation/entry-set.ts'
 import { nameKey } from '../names/service-name.ts'
 import { requestFacts } from '../routing/forwarded.ts'
 import type { Claims, TokenReader } from '../authorization/jwt.ts'
-import { Outcomes, type Outcome, type OutcomeCall, type OutcomeContext } from './outcome.ts'
+import { Outcomes, type Outcome, type OutcomeCall, type OutcomeContext, type CallEnds } from './outcome.ts'
 import type { Verdict } from './why-report.ts'
 import { byteString } from '../match/path.ts'
 
@@ -140,7 +140,7 @@ export function breaks({ call, before, after }: ChangedCase): boolean {
   return mayPass && now.some(isRefusal) && (now.every(isRefusal) || !then.some(isRefusal))
 }
 
-export function requestText({ call: { method, target, headers, claims } }: ChangedCase): string {
+export function requestText({ call: { method, target, headers, claims } }: { call: Omit<BoundaryCase, keyof CallEnds> }): string {
   const more = [...headers.map(pair => pair.join(': ')), ...Object.keys(claims).map(each => `a token of ${each}`)]
   return `${method} ${target}${more.length === 0 ? '' : ` with ${more.join(', ')}`}`
 }
@@ -151,7 +151,7 @@ export function gapsOf({ unsampled, cut, gaps }: WhatIf): string[] {
   return cut ? [...lines, 'incomplete: the rules need more test calls than the maximum'] : lines
 }
 
-function claimsReader(claims: Record<string, Claims>): TokenReader {
+export function claimsReader(claims: Record<string, Claims>): TokenReader {
   return { claims: provider => (Object.hasOwn(claims, provider) ? claims[provider] : undefined) }
 }
 

@@ -14,12 +14,13 @@ import type { SidecarPlan } from '../plan/plan.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
 import { names, type Intentions } from '../snapshot/snapshot.ts'
 import type { Provenance, ServiceName, WhyRule, WhyStep } from './why-report.ts'
-import { shown } from '../names/service-name.ts'
+import { shown, isSameName } from '../names/service-name.ts'
 import { decisionCode } from './decision-facts.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { isObject } from '../../lib/shape.ts'
 import { partitionOf } from '../names/partition-name.ts'
 import { afterNormalization } from '../routing/forwarded.ts'
+import { CalledName } from '../authorization/called-name.ts'
 
 /** The sidecar of the called service. */
 export interface CalledSidecar {
@@ -82,6 +83,25 @@ export function explainIntentions(
     ...(from.length > 0 ? { from } : {}),
     intentions: rules,
     ...(next === '' ? {} : { next }),
+  }
+}
+
+/** Returns a failed step if a partner's call is routed to another service, and the intentions of the name that it called refuse it. */
+export function explainCalledName(
+  { plan: { self, l7 } }: CalledSidecar,
+  { source, destination: { service: name }, request }: { source: ServiceName; destination: ServiceName; request: RouteFacts },
+  entries: Entries & { calledName(name: string): CalledName },
+): WhyStep | undefined {
+  const rule = isSameName(name, self.service) ? undefined : entries.calledName(name).ruleOf(source.peer, source.service)
+  const decision = rule?.authorize(l7 ? request : undefined)
+  if (decision === undefined || decision.allow) return undefined
+  return {
+    step: 'intentions',
+    state: 'failed',
+    code: decisionCode(decision)!,
+    text: `${ruleOf(rule!.source!)} does not allow it, and also applies to the calls that go to ${self.service}`,
+    from: [{ entry: `service-intentions/${name}`, index: entries.indexOf('service-intentions', name) ?? 0 }],
+    next: `to see the terms: isthmus share ${shellWord(name)}`,
   }
 }
 

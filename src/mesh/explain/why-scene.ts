@@ -13,6 +13,7 @@ import type { LinkFacts } from './why-linked.ts'
 import type { Provenance, ServiceName, WhyCertificate } from './why-report.ts'
 import type { ImportedFacts, ServingInstances } from './why-target.ts'
 import type { Guest } from '../peering/guest.ts'
+import { CalledName } from '../authorization/called-name.ts'
 
 /** The sidecar of a local caller. */
 export interface CallerFacts {
@@ -78,6 +79,8 @@ export interface WhyScene {
    * could share the service are suspended. Otherwise returns undefined.
    */
   expiredShare(service: string, caller: PeerCaller): { text: string; next: string } | undefined
+  /** Returns the intentions of a name that also apply where a partner's call is routed to another service. */
+  calledName(name: string): CalledName
   chain(service: string): CompiledChain
   caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined
   peer(name: string): PeerFacts | undefined

@@ -18,7 +18,7 @@ import { originText, type Origin } from './edge-admission.ts'
 import { consentStep, endedStep } from './why-consent.ts'
 import { explainEdge, type EdgeFacts } from './why-edge.ts'
 import { hostStep, ownTlsStep, type DialledName } from './why-host.ts'
-import { explainIntentions, type CalledSidecar } from './why-intentions.ts'
+import { explainIntentions, type CalledSidecar, explainCalledName } from './why-intentions.ts'
 import type { Located } from './why-kubernetes.ts'
 import { explainLink } from './why-linked.ts'
 import { parseServiceName, settle, type Provenance, type ServiceName, type WhyProbe, type WhyReport, type WhyStep } from './why-report.ts'
@@ -31,6 +31,8 @@ import { clientOnlyService } from '../catalog/client-only.ts'
 import { hostOf } from '../plan/mesh-names.ts'
 import { partitionOf } from '../names/partition-name.ts'
 import { guestCertificateStep, guestCredentialStep, guestGatewayStep } from './why-guest.ts'
+import { withSharedFailovers } from '../plan/shared-failovers.ts'
+import { passthroughTargets } from '../routing/exported.ts'
 
 export interface Question {
   source: ServiceName
@@ -443,9 +445,9 @@ class Explanation {
       return this.#passedThrough(undefined)
     }
     if (found.upstream === undefined) {
-      const endpoints = endpointViews(found.endpoints, each => this.#scene.health(destination.service, '', each))
+      const endpoints = endpointViews(found.endpoints, each => this.#scene.health(found.failover ?? destination.service, '', each))
       const healthy = endpoints.filter(each => each.healthy).length
-      const text = `${proxyId} passes ${sni} through to ${endpoints.length} endpoint${endpoints.length === 1 ? '' : 's'}, ${healthy} healthy`
+      const text = `${proxyId} passes ${sni} through to ${endpoints.length} endpoint${endpoints.length === 1 ? '' : 's'}, ${healthy} healthy${found.failover ? `, failing over to ${found.failover}` : ''}`
       if (healthy > 0) this.#add({ step: 'gateway', state: 'ok', text, endpoints })
       else
         this.#add({
@@ -456,6 +458,7 @@ class Explanation {
           endpoints,
           next: `find the failing checks with GET /v1/health/service/${destination.service}`,
         })
+      if (found.failover) return [{ name: found.failover, plan: undefined, request: this.#question.request }]
       return this.#passedThrough(found.service)
     }
     this.#add({ step: 'gateway', state: 'ok', text: `${proxyId} terminates TLS for ${sni} and routes each request` })
@@ -463,18 +466,19 @@ class Explanation {
   }
 
   #routedAtGateway(upstream: string, plan: GatewayPlan): ReachedTarget[] {
-    const { destination, request } = this.#question
+    const { source, destination, request } = this.#question
     const compiled = this.#scene.chain(destination.service)
-    const { steps, targets } = explainRoute(upstream, compiled, plan, request, entry => this.#from(entry))
+    const exported = plan.guests.get(source.peer)?.exports ?? plan.self.consumerExports?.[source.peer]?.names
+    const { steps, targets } = explainRoute(upstream, compiled, withSharedFailovers(plan, exported), request, entry => this.#from(entry))
     this.steps.push(...steps)
     return targets
   }
 
-  /** Returns the target of a connection that a mesh gateway passes through. The discovery chain of such a service has only one target. */
+  /** Returns the target of a connection that a mesh gateway passes through. That is the preferred target of its chain. */
   #passedThrough(service: string | undefined): ReachedTarget[] {
     const { destination, request } = this.#question
     const compiled = this.#scene.chain(service ?? destination.service)
-    const [first] = compiled.ok ? Object.values(compiled.chain.targets) : []
+    const [first] = compiled.ok ? [...passthroughTargets(compiled.chain), ...Object.values(compiled.chain.targets)] : []
     return [{ name: first?.service ?? destination.service, plan: undefined, request }]
   }
 
@@ -505,6 +509,9 @@ class Explanation {
       this.steps.push(...explainTarget(plan, { target, health, imported, served: called?.plan.self.protocol, certificates, nowMs }))
     } else if (this.#question.source.peer === '') return
     this.steps.push(...links.filter(each => !isMissing(each)))
+    const atName = called && explainCalledName(called, this.#question, this.#scene)
+    if (atName)
+      return this.#add(this.#withExpiry(target === undefined ? atName : { ...atName, target }, this.#question.destination.service))
     const step = peer === '' ? this.#intentionsStep(called, uri, request) : this.#decidedByPeer({ service, peer }, plan!, request)
     if (step !== undefined) this.#add(this.#withExpiry(target === undefined ? step : { ...step, target }, service))
   }

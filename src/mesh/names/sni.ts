@@ -33,6 +33,12 @@ export function peerOfSni(sni: string, trustDomain: string): string | undefined 
   return sni.endsWith(suffix) ? sni.slice(0, -suffix.length).split('.').at(-1) : undefined
 }
 
+/** Returns the service in an `externalSni` of this trust domain, or undefined for any other name. */
+export function serviceOfSni(sni: string, trustDomain: string): string | undefined {
+  const suffix = `.external.${trustDomain}`
+  return sni.endsWith(suffix) ? sni.slice(0, -suffix.length).split('.').slice(0, -3).join('.') : undefined
+}
+
 /** The peering server of a cluster: the SNI that a dialer sends, and the DNS name in the server's certificate. */
 export function peeringServerName(datacenter: string, trustDomain: string): string {
   return `server.${datacenter}.peering.${trustDomain}`

@@ -74,11 +74,12 @@ function routeCompiler(context: RouteContext): (row: RouteRow, sni: string) => G
     const { endpoints, picker } = targets.get(value.endpoints)!
     let known = previous?.get(value.sni)
     if (known?.version !== version || known.route.scope !== scope || known.route.picker !== picker) {
-      const { service, peer, partition, upstream, hasRequests } = value
+      const { service, peer, partition, upstream, hasRequests, failover } = value
       const optional = {
         ...(partition && { partition }),
         ...(upstream === undefined ? {} : { upstream }),
         ...(hasRequests && { hasRequests }),
+        ...(failover && { failover }),
       }
       known = { version, route: { sni, service, peer, scope, endpoints, picker, ...optional } }
     }

@@ -32,6 +32,7 @@ import { isExternalSniOf } from '../names/sni.ts'
 import {
   addressOf,
   isBehindGateways,
+  names,
   type ChainResource,
   type Endpoint,
   type GuestResource,
@@ -48,6 +49,7 @@ import {
 } from '../snapshot/snapshot.ts'
 import { partitionOfId, trustDomainOf } from '../names/spiffe.ts'
 import { nameKey } from '../names/service-name.ts'
+import { CalledName } from '../authorization/called-name.ts'
 
 export type { RootsPlan }
 
@@ -126,6 +128,8 @@ export interface SidecarPlan {
   authorizer: Authorizer
   /** The sources that the authorizer is compiled from. */
   intentions: Intentions['sources']
+  /** The intentions of the exported names that gateways pass through to this service, by lower-case name. */
+  calledNames: ReadonlyMap<string, CalledName>
   /** True if the app speaks HTTP or gRPC, so that each request is authorized. Otherwise the connection is authorized as a whole. */
   l7: boolean
   /** CA roots of the local cluster and of every known peer, by realm (trust domain and partition). */
@@ -165,6 +169,8 @@ export interface GatewayRoute extends EndpointsPlan {
   upstream?: string | undefined
   /** True if the passed-through traffic is HTTP or gRPC. */
   hasRequests?: boolean | undefined
+  /** Set while passed-through connections fail over: the service that gets them. */
+  failover?: string | undefined
 }
 
 export interface ReversePlan extends Reverse {
@@ -186,6 +192,8 @@ export interface GatewayPlan {
   /** Upstreams for requests whose TLS ends here, by name. */
   upstreams: ReadonlyMap<string, UpstreamPlan>
   chains: ReadonlyMap<string, ChainPlan>
+  /** The intentions of the exported names whose requests may go to another service, by lower-case name. */
+  calledNames: ReadonlyMap<string, CalledName>
   /** Settings for reverse sessions (connections that a gateway behind NAT opens to receive calls), by peer. */
   reverse: ReadonlyMap<string, ReversePlan>
   /**
@@ -300,6 +308,7 @@ class Compiler {
       revision,
       self,
       ...this.#authorizer(inboundRoots),
+      calledNames: this.#calledNames(),
       l7: isHttpLike(self.protocol),
       roots: this.#roots.accepted,
       inboundRoots,
@@ -352,6 +361,7 @@ class Compiler {
       roots: this.#roots.accepted,
       upstreams,
       chains,
+      calledNames: this.#calledNames(),
       reverse,
       guests: patched(
         (this.#previous as GatewayPlan | undefined)?.guests,
@@ -374,9 +384,10 @@ class Compiler {
   #linked(): Map<string, LinkedPlan> {
     const linked = new Map<string, LinkedPlan>()
     const { draining, partition } = this.#self
+    const called = [...this.#others.keys()].filter(key => key.startsWith(`intentions/${names.called('')}`))
     for (const { name, version, value } of allOf(this.#others, 'linked')) {
       const roots = Array.from(this.#roots.offered.keys(), each => `roots/${each}`)
-      const keys = [...roots, `intentions/${name}`, ...value.jwtProviders.map(each => `jwt-provider/${each}`)]
+      const keys = [...roots, ...called, `intentions/${name}`, ...value.jwtProviders.map(each => `jwt-provider/${each}`)]
       const own = keys.flatMap(key => this.#resources.get(key) ?? [])
       const part = this.#memo.part<LinkedPlan>(`linked/${name}`, [version, draining, ...own.map(each => each.version)].join(), before => {
         const self: Resource = { kind: 'self', name, version, value: { ...value.self, draining, ...(partition && { partition }) } }
@@ -386,6 +397,15 @@ class Compiler {
       linked.set(name, part)
     }
     return linked
+  }
+
+  #calledNames(): ReadonlyMap<string, CalledName> {
+    const prefix = names.called('')
+    const changed = this.#changedNames('intentions').flatMap(name => (name.startsWith(prefix) ? name.slice(prefix.length) : []))
+    return patched(this.#previous?.calledNames, changed, name => {
+      const found = valueOf(this.#resources, 'intentions', names.called(name))
+      return found && new CalledName(found.value.sources)
+    })
   }
 
   #changedNames(kind: ResourceKind): string[] {

@@ -1,6 +1,6 @@
 /**
  * Finds the peers and partitions that a service is exported to, and the part of its discovery chain that their callers may use. That part
- * has no targets in other peers, partitions or datacenters, and for peers no failover. The `consul` service is never exported.
+ * has no targets in other peers, partitions or datacenters. The `consul` service is never exported.
  */
 import { isHttpLike } from '../config/protocol.ts'
 import type { ExportedServices } from '../config/config-entry.ts'
@@ -83,7 +83,7 @@ export function isExportedToPartition(entry: ExportedServices | undefined, servi
 
 const restrictedChains = new WeakMap<DiscoveryChain, DiscoveryChain>()
 
-/** Returns the part of a chain that callers from a peer may use: only local targets, and no failover. */
+/** Returns the part of a chain that callers from a peer may use: only local targets. `mayFailOverTo` restricts it further. */
 export function withinCluster(chain: DiscoveryChain): DiscoveryChain {
   let restrictedChain = restrictedChains.get(chain)
   if (restrictedChain === undefined) restrictedChains.set(chain, (restrictedChain = restricted(chain)))
@@ -91,9 +91,14 @@ export function withinCluster(chain: DiscoveryChain): DiscoveryChain {
 }
 
 function restricted(chain: DiscoveryChain): DiscoveryChain {
+  const isOwn = (id: string) => isOwnTarget(chain.targets[id]!, chain)
   const nodes = Object.entries(chain.nodes).map(([key, node]) => {
-    const { failover: _, ...resolver } = node.resolver ?? {}
-    return [key, node.resolver ? { ...node, resolver } : node] as const
+    const { failover, ...resolver } = node.resolver ?? {}
+    const targets = node.resolver && isOwn(node.resolver.target) ? (failover?.targets.filter(isOwn) ?? []) : []
+    return [
+      key,
+      node.resolver ? { ...node, resolver: { ...resolver, ...(targets.length > 0 && { failover: { targets } }) } } : node,
+    ] as const
   })
   const targets = Object.entries(chain.targets).filter(([, target]) => isOwnTarget(target, chain))
   return { ...chain, nodes: Object.fromEntries(nodes) as DiscoveryChain['nodes'], targets: Object.fromEntries(targets) }
@@ -149,9 +154,34 @@ function withoutOthers(whole: DiscoveryChain): DiscoveryChain {
   return { ...chain, nodes, targets, ...(leaves(chain.startNode) && { startNode: elsewhere.key, startVia: [] }) }
 }
 
+/** True if a route, split or redirect leads to the local service. A failover does not count. */
 export function leadsTo(chain: DiscoveryChain, service: string): boolean {
-  return Object.values(chain.targets).some(target => isSameName(target.service, service) && isOwnTarget(target, chain))
+  const preferred = Object.values(chain.nodes).flatMap(({ resolver }) => chain.targets[resolver?.target ?? ''] ?? [])
+  return preferred.some(target => isSameName(target.service, service) && isOwnTarget(target, chain))
 }
+
+/** A peer fails over only to a service that it can reach anyway. `exported` has the lower-case names that are exported to it. */
+export function mayFailOverTo(chain: DiscoveryChain, service: string, exported: readonly string[]): boolean {
+  return exported.includes('*') || exported.includes(nameKey(service)) || leadsTo(chain, service)
+}
+
+/** Returns the local targets of a chain that starts with a resolver: the preferred one, and then its failover targets. */
+export function passthroughTargets(chain: DiscoveryChain): ChainTarget[] {
+  const { nodes, startNode, targets } = withinCluster(chain)
+  const { resolver } = nodes[startNode] ?? {}
+  return resolver ? [resolver.target, ...(resolver.failover?.targets ?? [])].flatMap(id => targets[id] ?? []) : []
+}
+
+/**
+ * True if a mesh gateway with this Proxy.Config terminates TLS for a peer's calls. With `isthmus_terminate_http` it does so for every HTTP
+ * service, as Consul does.
+ */
+export function terminatesTls(chain: DiscoveryChain, config: Readonly<Record<string, unknown>> | undefined): boolean {
+  return readsRequests(chain) || (isHttpLike(chain.protocol) && config?.['isthmus_terminate_http'] === true)
+}
+
+/** Key in the Meta of an exported virtual proxy. It says that the name's own instances are down, but another target serves its calls. */
+export const servedElsewhereMeta = 'isthmus-served-elsewhere'
 
 /** True if an HTTP chain begins with a router or a splitter. The mesh gateway of an exported service then terminates TLS. */
 export function readsRequests({ protocol, nodes, startNode }: DiscoveryChain): boolean {

@@ -6,10 +6,9 @@
  */
 import * as z from 'zod'
 import { visible } from '../../lib/text/escaped-text.ts'
-import type { IntentionSource, ServiceIntentions } from '../config/intention-entry.ts'
 import { PeerLimit, Quota, quotaText } from '../config/quotas.ts'
-import { expiryOf, grantsAccess, hasExpired, pathText } from './shares.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
+import { termsLine } from './terms-line.ts'
 
 export const termsLimits = {
   /** Maximum size of one peer's terms as JSON, which the importer stores in the record of the peering. */
@@ -37,8 +36,12 @@ export const Grant = z.object({
   caller: name,
   /** Absent if all requests are allowed. */
   requests: z.array(Requests).optional(),
+  /** True if the exporter's routes refuse some of these requests. */
+  dependsOnRoute: z.boolean().optional(),
   limits: Quota.optional(),
   expiresAt: time.optional(),
+  /** For `*`: the expiry times of the shares whose callers this grant does not cover. Earlier releases do not send it. */
+  exceptExpired: z.array(time).optional(),
 })
 export type Grant = z.infer<typeof Grant>
 
@@ -65,71 +68,13 @@ export interface EndedShare extends Pick<Grant, 'service' | 'protocol' | 'caller
 /** Terms as the importer stores them. */
 export type KnownTerms = Omit<Terms, 'expiries'> & { ended: EndedShare[] }
 
-export interface ExportedName {
-  name: string
-  protocol: string
-  /** The services whose intentions authorize calls to this name. The first one that allows a caller supplies that caller's terms. */
-  authorizedBy: readonly string[]
-}
-
-export function termsFor(
-  peer: string,
-  exported: readonly ExportedName[],
-  intentions: readonly ServiceIntentions[],
-  limit: PeerLimit | undefined,
-): Terms {
-  const entries = new Map(intentions.map(each => [nameKey(each.name), each]))
-  // The peer's intention sources for a service, by descending precedence.
-  const sourcesAt = (service: string) =>
-    [nameKey(service), '*'].flatMap(key => {
-      const entry = entries.get(key)
-      return entry?.sources.filter(each => each.peer === peer).map(source => ({ source, needsJwt: entry.jwt !== undefined })) ?? []
-    })
-  const all = exported.flatMap(({ name: service, protocol, authorizedBy }) => {
-    const grants = new Map<string, Grant>()
-    for (const sources of authorizedBy.map(sourcesAt)) {
-      for (const caller of sources.map(each => each.source.name)) {
-        const { source, needsJwt } = sources.find(each => each.source.name === caller || each.source.name === '*')!
-        // Skip a caller that only a wildcard source allows. Its name may come from a source that denies it, and the peer must not learn of
-        // denials.
-        if (source.name === caller && grantsAccess(source) && !grants.has(caller))
-          grants.set(caller, { service, protocol: Grant.shape.protocol.parse(protocol), caller, ...allowedBy(source, needsJwt) })
-      }
-    }
-    return [...grants.values()]
-  })
-  const expired = intentions.flatMap(({ sources }) => sources.filter(each => each.peer === peer && hasExpired(each)))
-  const expiries = [...new Set(expired.flatMap(each => utc(expiryOf(each)) ?? []))].sort().slice(-termsLimits.ended)
-  let room = termsLimits.bytes - JSON.stringify(expiries).length - 1024
-  const grants = all.filter(each => (room -= new TextEncoder().encode(JSON.stringify(each)).length + 1) >= 0)
-  const { peer: _name, ...peerLimits } = limit ?? {}
-  return { grants, expiries, ...(limit && { peerLimits }), ...(grants.length < all.length && { isPartial: true }) }
-}
-
-function allowedBy({ permissions = [], limits, expiresAt }: IntentionSource, needsJwt: boolean): Partial<Grant> {
-  const requests = permissions
-    .filter(each => each.action === 'allow')
-    .map(({ http = {}, jwt }) => ({
-      path: pathText(http) || undefined,
-      methods: http.methods,
-      needsHeader: Boolean(http.header?.length) || undefined,
-      needsJwt: needsJwt || jwt !== undefined || undefined,
-    }))
-  return { requests: requests.length > 0 ? requests : needsJwt ? [{ needsJwt }] : undefined, limits, expiresAt: utc(expiresAt) }
-}
-
-function utc(text: string | undefined): string | undefined {
-  const ms = Date.parse(text ?? '')
-  return Number.isNaN(ms) ? undefined : new Date(ms).toISOString().replace('.000Z', 'Z')
-}
-
 /**
  * Merges new terms into the stored ones, and records the shares that `before` had and `next` lacks as ended. A caller whose own grant is
- * replaced by `*` has lost nothing, unless the grant expired.
+ * replaced by `*` has lost nothing, unless an expired share still denies it.
  */
 export function rememberTerms(before: KnownTerms | undefined, { expiries, ...next }: Terms, nowMs: number): KnownTerms {
   const keyOf = ({ service, caller }: Pick<Grant, 'service' | 'caller'>) => JSON.stringify([nameKey(service), caller])
-  const granted = new Set(next.grants.map(keyOf))
+  const granted = new Map(next.grants.map(each => [keyOf(each), each]))
   const expired = new Set(expiries)
   const lost = (next.isPartial ? [] : (before?.grants ?? [])).map(({ service, protocol, caller, expiresAt = '' }): EndedShare => {
     const now = new Date(nowMs).toISOString().replace(/\.\d+/, '')
@@ -137,9 +82,10 @@ export function rememberTerms(before: KnownTerms | undefined, { expiries, ...nex
       ? { service, protocol, caller, how: 'expired', at: expiresAt }
       : { service, protocol, caller, how: 'withdrawn', at: now }
   })
-  const ended = [...(before?.ended ?? []).filter(each => nowMs - Date.parse(each.at) < termsLimits.endedMs), ...lost].filter(
-    each => !granted.has(keyOf(each)) && (each.how === 'expired' || !granted.has(keyOf({ ...each, caller: '*' }))),
-  )
+  const ended = [...(before?.ended ?? []).filter(each => nowMs - Date.parse(each.at) < termsLimits.endedMs), ...lost].filter(each => {
+    const forAll = granted.get(keyOf({ ...each, caller: '*' }))
+    return !granted.has(keyOf(each)) && (!forAll || (each.how === 'expired' && (forAll.exceptExpired?.includes(each.at) ?? true)))
+  })
   return { ...next, ended: ended.slice(-termsLimits.ended) }
 }
 
@@ -168,15 +114,14 @@ export function termsText(terms: KnownTerms | undefined, service: string, caller
   const share = shareOf(terms, service, caller)
   if (share === undefined) return terms && !terms.isPartial ? `its terms list no share of ${service} for ${caller}` : undefined
   if ('how' in share) return undefined
-  const parts = [requestsText(share), quotaText(share.limits), share.expiresAt && `until ${share.expiresAt}`]
   const whom = share.caller === '*' ? `all our services, unless it denies ${caller}` : caller
-  return `its terms for ${whom}: ${parts.filter(Boolean).join('; ')}`
+  return `its terms for ${whom}: ${termsLine(requestsText(share), quotaText(share.limits), share.expiresAt)}`
 }
 
 /** Which requests a grant allows, in a few words. The peer has written the paths, so their control characters are escaped. */
-export function requestsText({ requests }: Grant): string {
+export function requestsText({ requests, dependsOnRoute }: Grant): string {
   const texts = requests?.map(({ methods, path, needsHeader, needsJwt }) =>
     [methods?.join('|'), path, needsHeader && '(by header)', needsJwt && '(with JWT)'].filter(Boolean).join(' '),
   )
-  return texts ? visible(texts.join(', ')) : 'all'
+  return `${dependsOnRoute ? 'part of: ' : ''}${texts ? visible(texts.join(', ')) : 'all'}`
 }

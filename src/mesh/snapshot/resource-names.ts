@@ -27,6 +27,8 @@ export const names = {
   /** Reserved name by which a sidecar with an HTTP proxy port subscribes to the `captured` resource. */
   captured: '?captured',
   isReserved: (name: string) => name.startsWith('?'),
+  /** Name of the `intentions` resource with the sources of a called name that also apply at other services. */
+  called: (name: string) => `?called=${name.toLowerCase()}`,
   /** The name of a chain's target. */
   target: (service: string, id: string) => `${service}/${id}`,
   /** Resource name of the local cluster's CA roots. No peer can have this name. */

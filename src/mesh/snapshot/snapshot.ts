@@ -189,6 +189,7 @@ export type Roots = z.infer<typeof Roots>
 /**
  * All intentions for this service and for `*`, by descending precedence. Resource name: the service. A source in another partition has
  * `names.partitionSource` as its peer, so that a proxy of a release without partitions never mistakes it for a local source.
+ * A resource named by `names.called` instead has the sources of an exported name that is routed (authorization/called-name.ts).
  */
 export const Intentions = z.object({
   sources: z.array(
@@ -358,6 +359,8 @@ export const SniRoute = z.object({
   upstream: z.string().optional(),
   /** True if the passed-through traffic is HTTP or gRPC, so that an endpoint that shuts down can tell its callers itself. */
   hasRequests: z.boolean().optional(),
+  /** Set while passed-through connections fail over: the service that gets them. */
+  failover: z.string().optional(),
 })
 export type SniRoute = z.infer<typeof SniRoute>
 

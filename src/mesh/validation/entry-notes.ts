@@ -103,6 +103,9 @@ function intentionNameNotes({ name, sources }: Extract<ConfigEntry, { kind: 'ser
     ...sources
       .filter(each => !each.peer && ofPeer.test(each.name))
       .map(each => `the source ${local(each.name)}, and matches no caller of a peer: name the service in Name, and the peer in Peer`),
+    ...sources
+      .filter(({ peer = '' }) => peer !== peer.toLowerCase().trim())
+      .map(each => `the Peer ${JSON.stringify(each.peer)} matches no caller, because the names of peers are in lower case, without spaces`),
     ...[name, ...sources.map(each => each.name)]
       .filter(each => each !== each.trim())
       .map(each => `${JSON.stringify(each)} begins or ends with whitespace, and does not match ${JSON.stringify(each.trim())}`),

@@ -12,7 +12,8 @@ import { configEntryName } from './config-entry-check.ts'
 import type { ConfigEntry, ExportedServices } from '../config/config-entry.ts'
 import type { IntentionSource } from '../config/intention-entry.ts'
 import { quotaText } from '../config/quotas.ts'
-import { grantsAccess, hasExpired, pathText, withDenial, withStoredTerms } from '../sharing/shares.ts'
+import { grantsAccess, pathText } from '../sharing/shares.ts'
+import { hasExpired, withDenial, withStoredTerms } from '../sharing/share-state.ts'
 
 /** Limited, because all warnings for an entry are sent in one HTTP header. */
 const maxNotes = 5

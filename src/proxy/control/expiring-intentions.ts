@@ -5,7 +5,7 @@ import { negligibleSkewMs, type ClusterClock } from '../../lib/time/cluster-cloc
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import type { Resources } from '../../mesh/plan/plan.ts'
 import type { Intentions, Resource } from '../../mesh/snapshot/snapshot.ts'
-import { expiredMark } from '../../mesh/sharing/shares.ts'
+import { expiredDescription } from '../../mesh/sharing/share-state.ts'
 
 type Source = Intentions['sources'][number]
 
@@ -76,6 +76,6 @@ function byHostClock(source: Source, hostLeadMs: number): Source {
 }
 
 function denial(source: Source): Source {
-  const description = `${expiredMark}${source.expiresAt}`
+  const description = expiredDescription(source.expiresAt!, '')
   return { ...source, description, action: 'deny', permissions: undefined, audit: undefined, expiresAt: undefined }
 }

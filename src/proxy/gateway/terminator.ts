@@ -1,7 +1,7 @@
 /**
  * Terminates TLS at a mesh gateway for exported HTTP services that need L7 routing. A caller is authenticated with the roots of the one
  * peer that the server name is for. Its requests go to a sidecar of the service, with X-Forwarded-Client-Cert naming the caller. That
- * sidecar authorizes the caller; the gateway does not.
+ * sidecar authorizes the caller. The gateway only applies the called name's intentions to requests for other services (route-guard.ts).
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
@@ -30,6 +30,8 @@ import { chooseAlpn, muxProtocol, type ProxyIdentity } from '../identity/tls.ts'
 import { Upstreams, type RoutedPlan } from '../outbound/upstreams.ts'
 import { xfccElement } from '../identity/xfcc.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
+import { withSharedFailovers } from '../../mesh/plan/shared-failovers.ts'
+import { routeGuard } from './route-guard.ts'
 
 /** An exported service whose TLS this gateway terminates. */
 interface ExportedService {
@@ -50,7 +52,7 @@ interface GatewayCaller extends Caller {
 interface FormerRoute {
   upstream: string
   /** The last plan in which the gateway terminated TLS for the name. */
-  plan: RoutedPlan
+  plan: GatewayPlan
   timer: NodeJS.Timeout
 }
 
@@ -111,7 +113,7 @@ export class Terminator {
     this.#identity = identity
     const rootPemsOf = () => [...plan.roots.values()].find(({ peer }) => peer === this.#peer)?.pems ?? []
     if (identity !== undefined) this.#tlsServer.setIdentity(identity, { rootPemsOf }, plan.self.incomingTls)
-    const routed = withFormerRoutes(plan, [...this.#former.values()])
+    const routed = withSharedFailovers(withFormerRoutes(plan, [...this.#former.values()]), plan.self.consumerExports?.[this.#peer]?.names)
     const releaseOld = identity && this.#upstreams.update(routed, identity)
     const protocols = protocolsOf(routed)
     for (const [name, service] of this.#services) if (protocols.get(name) !== service.protocol) this.#services.delete(name)
@@ -219,13 +221,21 @@ export class Terminator {
     return { socket, tlsPeer, service, served }
   }
 
-  #serveRequests(socket: TLSSocket, { name, http2, requests }: ExportedService, { uri }: PeerIdentity, xfcc: string): ServedConnection {
+  #serveRequests(
+    socket: TLSSocket,
+    { name, http2, requests }: ExportedService,
+    { uri, identity }: PeerIdentity,
+    xfcc: string,
+  ): ServedConnection {
     useSharedBuffer(socket)
     const connection = this.#options.recorder.connection('gateway', name, socket, { peerUri: uri, serverName: socket.servername })
-    if (http2 !== undefined) return http2.serve(socket, connection, xfcc)
+    const servername = normalizedServerName(socket.servername)
+    const caller = { name: identity?.kind === 'service' ? identity.service : '', peer: this.#peer, isGuest: false }
+    const guard = routeGuard(() => this.#former.get(servername)?.plan ?? this.#plan!, name, caller)
+    if (http2 !== undefined) return http2.serve(socket, connection, xfcc, guard)
     const { logger } = this.#options
     const isIsthmus = socket.alpnProtocol === muxProtocol
-    const client: Client = { address: socket.remoteAddress ?? '', xfcc, isIsthmus, connection }
+    const client: Client = { address: socket.remoteAddress ?? '', xfcc, isIsthmus, connection, guard }
     const router = () => this.#upstreams.router(name) ?? noRouter
     const newHandler = () => new OutboundHttp1({ name, router, requests, failures: this.#failures, logger }, client)
     if (!isIsthmus) return serveHttp1(socket, newHandler(), defaultHttp1Limits)
@@ -245,7 +255,7 @@ export class Terminator {
     if (!this.#tlsServer.isStillTrusted(caller)) return void socket.destroy()
     const servername = normalizedServerName(socket.servername)
     if (this.#serviceOf(servername) !== service || this.#former.has(servername) || this.#plan!.self.draining) served.drain()
-    else served.reauthorize()
+    served.reauthorize()
     if (this.#orphans.has(servername)) served.closeWhenIdle?.()
   }
 }

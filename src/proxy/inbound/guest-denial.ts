@@ -6,9 +6,9 @@ import { forwardedUri, type Authorizer, type Decision } from '../../mesh/authori
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import { isGuestTrustDomain } from '../../mesh/names/guest-names.ts'
 import { parseSpiffeId } from '../../mesh/names/spiffe.ts'
-import { hasExpired } from '../../mesh/sharing/shares.ts'
 import { denied, type Refused } from '../http1/request-handler.ts'
 import { denyHeader } from '../telemetry/caller.ts'
+import { hasExpired } from '../../mesh/sharing/share-state.ts'
 
 /**
  * The cause for a guest to which the service is not exported. An expiry removes the export, so the two cases look the same. The mesh
@@ -22,7 +22,14 @@ export function guestDenial(decision: Decision, xfcc: string | undefined, author
   if (uri === undefined) return undefined
   const caller = authorizer.identify(uri)
   if (!isGuestTrustDomain((caller?.identity ?? parseSpiffeId(uri))?.trustDomain ?? '')) return undefined
-  const cause = caller ? causeOf(decision, authorizer.sourceOf(caller)) : notExportedToGuest
+  return caller ? guestRefusal(decision, authorizer.sourceOf(caller)) : withCause(notExportedToGuest)
+}
+
+export function guestRefusal(decision: Decision, source: ReturnType<Authorizer['sourceOf']>): Refused {
+  return withCause(causeOf(decision, source))
+}
+
+function withCause(cause: string): Refused {
   return { ...denied, body: `isthmus: ${cause}\n`, headers: [denyHeader, cause] }
 }
 

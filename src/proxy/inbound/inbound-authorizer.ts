@@ -23,6 +23,8 @@ import { guestDenial } from './guest-denial.ts'
 
 export interface InboundAuthorizerOptions {
   tlsPeer: PeerIdentity
+  /** Set if a peer has called another name than this service's. Returns the decision of that name's intentions if they refuse. */
+  calledName?: ((request: HttpFacts | undefined) => Decision | undefined) | undefined
   binding: () => SidecarBinding
   former?: Pick<DrainingCallers, 'forNewRequests' | 'forOpenRequests'>
   /** True if the proxy runs in the process of its app. */
@@ -45,7 +47,7 @@ export interface RequestAuthorization {
   record?: RequestRecord
 }
 
-const malformed: Refused = { ok: false, status: 400, body: 'malformed request path', reason: 'malformed-path' }
+export const malformedPath: Refused = { ok: false, status: 400, body: 'malformed request path', reason: 'malformed-path' }
 const refusals = new WeakMap<Decision, Refused>()
 
 function refusalOf(decision: Decision): Refused {
@@ -118,9 +120,9 @@ export class InboundAuthorizer {
     request.decision = countDecision(decision, request.xfcc)
     if (abnormal !== undefined) {
       const { status, text, target } = abnormal
-      return { ...malformed, status, body: text, ...(status === 307 && { headers: ['location', target] }) }
+      return { ...malformedPath, status, body: text, ...(status === 307 && { headers: ['location', target] }) }
     }
-    if (decision.malformed === true) return malformed
+    if (decision.malformed === true) return malformedPath
     if (!decision.allow) return guestDenial(decision, request.xfcc, plan.authorizer) ?? refusalOf(decision)
     request.caller = request.xfcc === undefined ? principal : plan.authorizer.identify(forwardedUri(request.xfcc) ?? '')
     if (request.tokens !== undefined) {
@@ -177,6 +179,7 @@ export class InboundAuthorizer {
       const known = former?.identify(tlsPeer.uri)
       if (known) decision = former!.authorizeForwarded(known, xfcc, head, tokens)
     }
+    if (decision.allow) decision = this.#options.calledName?.(head) ?? decision
     if (record !== undefined) {
       record.decision = decision
       record.xfcc = xfcc

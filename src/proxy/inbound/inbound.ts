@@ -15,7 +15,7 @@ import type { Decision, Principal } from '../../mesh/authorization/authorize.ts'
 import { hasNewRestart } from '../../mesh/catalog/gateway-restarts.ts'
 import { parsePodSni } from '../../mesh/catalog/kubernetes.ts'
 import { isHttp2, isHttpLike } from '../../mesh/config/protocol.ts'
-import { peerOfSni } from '../../mesh/names/sni.ts'
+import { peerOfSni, serviceOfSni } from '../../mesh/names/sni.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import { serveHttp1 } from '../http1/connection.ts'
@@ -28,7 +28,7 @@ import { AppDialer, type DialApp } from './app-dialer.ts'
 import { appHttp2Pool, appPool, type AppHttp2Pool, type AppPool } from './app-pools.ts'
 import type { CallerObserver } from './caller-observer.ts'
 import { InboundHttp1, inboundHttp2 } from './inbound-http.ts'
-import { expiredCaller, InboundAuthorizer, unknownCaller } from './inbound-authorizer.ts'
+import { expiredCaller, InboundAuthorizer, unknownCaller, type InboundAuthorizerOptions } from './inbound-authorizer.ts'
 import { callerOf } from '../telemetry/caller.ts'
 import { InboundMeter } from './inbound-meter.ts'
 import { serveInboundTcp } from './inbound-tcp.ts'
@@ -49,6 +49,7 @@ import { cutConnection, retire } from '../io/retire.ts'
 import { CallQuotas, type QuotaGate } from '../quotas/call-quotas.ts'
 import type { QuotaCounters } from '../quotas/quota-counters.ts'
 import { DrainingCallers, isForeignCaller } from './draining-callers.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 
 /** Minimum interval between log lines about the same audited rule. */
 const auditLogIntervalMs = 10_000
@@ -83,6 +84,7 @@ interface Link {
   meter: InboundMeter
   outside: OutsideService | undefined
   furtherPort: number | undefined
+  calledName: InboundAuthorizerOptions['calledName']
 }
 
 export interface InboundOptions extends EarliestTime {
@@ -296,6 +298,14 @@ export class Inbound {
     }
   }
 
+  #calledName(socket: TLSSocket, tlsPeer: PeerIdentity): Link['calledName'] {
+    const { binding } = this.#options
+    const { service, trustDomain } = binding()!.plan.self
+    const [name, peer, { identity }] = [serviceOfSni(normalizedServerName(socket.servername), trustDomain), this.#peerOf(tlsPeer), tlsPeer]
+    if (name === undefined || isSameName(name, service) || identity?.kind !== 'service') return undefined
+    return request => binding()!.plan.calledNames.get(name)?.refusal(peer, identity.service, request)
+  }
+
   #outsideOf(socket: TLSSocket): OutsideService | undefined {
     return this.#options.outsideOf?.(normalizedServerName(socket.servername))
   }
@@ -306,7 +316,8 @@ export class Inbound {
     const plan = outside && (() => binding()!.plan)
     const connection = recorder.connection('inbound', '', socket, { peerUri: tlsPeer.uri, serverName: socket.servername, plan })
     const quotas = this.#quotas.gate(this.#capacity(protocol, outside), isMultiplexed(socket))
-    const link = { ...to, quotas, connection, meter: new InboundMeter(metrics.callers, () => binding()!, tlsPeer.uri) }
+    const calledName = this.#calledName(socket, tlsPeer)
+    const link = { ...to, quotas, connection, calledName, meter: new InboundMeter(metrics.callers, () => binding()!, tlsPeer.uri) }
     if (isHttp2(protocol)) return this.#serveHttp2(socket, tlsPeer, link)
     if (isHttpLike(protocol)) {
       if (socket.alpnProtocol !== muxProtocol) return this.#serveHttp1(socket, tlsPeer, link, false)
@@ -329,7 +340,7 @@ export class Inbound {
       binding: this.#options.binding,
       dialer: this.#appDialer,
       callerUri: tlsPeer.uri,
-      authorize: isOpen => this.#authorizeTcp(tlsPeer, isOpen),
+      authorize: isOpen => this.#authorizeTcp(tlsPeer, isOpen, link),
       countDecision: decision => this.#countDecision(decision, tlsPeer),
       allowed: this.#decisions.allow,
       enterQuotas: () => this.#enterTcp(stream, tlsPeer, link.quotas),
@@ -350,7 +361,7 @@ export class Inbound {
     link.meter.countBytes(stream)
     return serveHttp1(
       stream,
-      new InboundHttp1({ ...this.#handlerOptions(tlsPeer), ...link, pool: this.#appPool, dialer: this.#appDialer, isIsthmusClient }),
+      new InboundHttp1({ ...this.#handlerOptions(tlsPeer, link), ...link, pool: this.#appPool, dialer: this.#appDialer, isIsthmusClient }),
       this.#limits,
     )
   }
@@ -377,7 +388,7 @@ export class Inbound {
     return serveHttp2(
       socket,
       inboundHttp2({
-        ...this.#handlerOptions(tlsPeer),
+        ...this.#handlerOptions(tlsPeer, link),
         ...link,
         pool: this.#appHttp2Pool,
         dialer: this.#appDialer,
@@ -389,10 +400,11 @@ export class Inbound {
   }
 
   /** Options that the handlers of HTTP/1.1 and HTTP/2 have in common. */
-  #handlerOptions(tlsPeer: PeerIdentity) {
+  #handlerOptions(tlsPeer: PeerIdentity, { calledName }: Link) {
     const binding = () => this.#options.binding()!
     const authorizer = new InboundAuthorizer({
       tlsPeer,
+      calledName,
       binding,
       former: this.#former,
       isInApp: this.#options.dialApp !== undefined,
@@ -408,12 +420,12 @@ export class Inbound {
   }
 
   /** Authorizes a TCP connection, which has no requests. */
-  #authorizeTcp(tlsPeer: PeerIdentity, isOpen: boolean): Decision {
+  #authorizeTcp(tlsPeer: PeerIdentity, isOpen: boolean, { calledName }: Link): Decision {
     if (Date.now() >= tlsPeer.validUntilMs) return expiredCaller
     const former = isOpen ? this.#former.forOpenRequests : this.#former.forNewRequests
     const authorizer = isForeignCaller(former, tlsPeer.uri) ? former! : this.#options.binding()!.plan.authorizer
     const principal: Principal | undefined = authorizer.identify(tlsPeer.uri)
-    const decision = principal ? authorizer.authorize(principal, undefined) : unknownCaller
+    const decision = principal ? (calledName?.(undefined) ?? authorizer.authorize(principal, undefined)) : unknownCaller
     this.#noteDecision(decision, tlsPeer)
     return decision
   }

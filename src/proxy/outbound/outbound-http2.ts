@@ -18,7 +18,7 @@ import { asHttp1 } from '../http2/http1-stream.ts'
 import type { Http2Limits } from '../http2/limits.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
 import { OutboundHttp1 } from './outbound-http1.ts'
-import { OutboundRequest, type Acquire, type Client, type OutboundOptions } from './outbound-request.ts'
+import { OutboundRequest, type Acquire, type Client, type OutboundOptions, type RouteGuard } from './outbound-request.ts'
 import type { RecordedConnection } from '../telemetry/request-record.ts'
 
 export interface OutboundHttp2Options extends OutboundOptions {
@@ -41,10 +41,10 @@ export class OutboundHttp2 {
   }
 
   /** Serves one connection. `xfcc` is the X-Forwarded-Client-Cert element of an authenticated client; absent for the app. */
-  serve(socket: Socket, connection: RecordedConnection, xfcc?: string): HttpConnection {
+  serve(socket: Socket, connection: RecordedConnection, xfcc?: string, guard?: RouteGuard): HttpConnection {
     const { logger, name, limits } = this.#options
     const isIsthmus = (socket as TLSSocket).alpnProtocol === isthmusHttp2
-    const client: Client = { address: socket.remoteAddress ?? '', xfcc, isIsthmus, connection }
+    const client: Client = { address: socket.remoteAddress ?? '', xfcc, isIsthmus, connection, guard }
     const handler: Http2RequestHandler = {
       reportUnreached: isIsthmus,
       open: (fields, startedMs) => new RoutedRequest(fields, startedMs, this.#options, client),

@@ -1,14 +1,14 @@
 /**
  * One request to an upstream, independent of its protocol: chooses route and target, and applies failover, retries, limits, timeouts and
  * metrics. The codec (proxy/http1 or proxy/http2) sends the request and reports how each attempt ended. The server's sidecar authorizes
- * it, so nothing is authorized here.
+ * it.
  */
 import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
 import { isRefusal, type UpstreamProblem } from '../../mesh/plan/plan.ts'
-import type { RouteFacts } from '../../mesh/match/http-facts.ts'
+import type { RouteFacts, HttpFacts } from '../../mesh/match/http-facts.ts'
 import { hostOfRoute, rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
@@ -97,6 +97,14 @@ export interface Client {
   xfcc: string | undefined
   isIsthmus: boolean
   connection: RecordedConnection
+  guard?: RouteGuard | undefined
+}
+
+/** The hook by which a mesh gateway keeps a partner's request from a target. */
+export interface RouteGuard {
+  /** Copies the request before its route edits it. Returns undefined if there is nothing to check. */
+  capture(head: HttpFacts): HttpFacts | undefined
+  refusal(sent: HttpFacts, targetService: string): Refused | undefined
 }
 
 /** Acquires a stream to an upstream for one attempt. `fresh`: the stream must not have carried a request before. */
@@ -119,6 +127,8 @@ export class OutboundRequest<S extends { stream: unknown }> {
   /** The Host that the client sent. Set only if the route has replaced it. */
   private askedHost: string | undefined
   private head: OutboundHead | undefined
+  /** The request as the client sent it, if its guard needs that. */
+  private sent: HttpFacts | undefined
   private tried: Set<Upstream> | undefined
 
   constructor(options: OutboundOptions, acquire: Acquire<S>, client: Client) {
@@ -161,7 +171,8 @@ export class OutboundRequest<S extends { stream: unknown }> {
     const limits = admission?.limits
     this.attempts.begin(limits?.retry ?? route.retry)
     const upstream = router.target(routed.resolver)
-    const withheld = refusalOf(upstream?.plan.problem)
+    this.sent = this.client.guard?.capture(head)
+    const withheld = refusalOf(upstream?.plan.problem) ?? this.guardRefusal(upstream)
     if (withheld !== undefined) {
       this.upstream = upstream
       return withheld
@@ -189,11 +200,15 @@ export class OutboundRequest<S extends { stream: unknown }> {
   }
 
   /**
-   * Checks only the admission of a gateway. The server's identity needs no check here: when it is no longer trusted, its connection
+   * Checks only a gateway's own rules. The server's identity needs no check here: when it is no longer trusted, its connection
    * is closed.
    */
   reauthorize(): Refused | undefined {
-    return this.options.admission?.readmit()
+    return this.options.admission?.readmit() ?? this.guardRefusal(this.upstream)
+  }
+
+  private guardRefusal(upstream: Upstream | undefined): Refused | undefined {
+    return this.sent && upstream && this.client.guard!.refusal(this.sent, upstream.plan.resource.service)
   }
 
   allowedUntilMs(): number {
@@ -227,7 +242,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     if ((outcome.source === 'upstream' || outcome.source === 'internal') && name !== '') {
       failures.report('info', name, failureText(name, outcome, this.attempts, admission ? edgeSettings : settings), record)
     }
-    this.tried = this.routed = this.head = undefined
+    this.tried = this.routed = this.head = this.sent = undefined
     this.attempts.end(outcome)
     recordRequest(this.options.requests, outcome)
   }
@@ -244,7 +259,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
 
   private acquireStream(fresh: boolean): MaybePromise<S> {
     const { upstream, attempts } = this
-    if (upstream === undefined) return this.nextTarget(noUpstream)
+    if (upstream === undefined || this.guardRefusal(upstream) !== undefined) return this.nextTarget(noUpstream)
     const made = this.acquire(upstream, attempts, fresh)
     if (!(made instanceof Promise)) return this.withStream(made)
     const { attemptId } = attempts

@@ -2,7 +2,6 @@
 import { get } from 'node:http'
 import t, { type Test } from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { hasExpired } from '../../../src/mesh/sharing/shares.ts'
 import type { Resource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { offboardPath } from '../../../src/wire/access-report.ts'
 import { auditPath, changeLines, type AuditRecord } from '../../../src/wire/audit.ts'
@@ -16,6 +15,7 @@ import { issue } from '../../support/partner-pki.ts'
 import { call } from '../../support/processes.ts'
 import { seeded } from '../../support/seeded.ts'
 import { eventually, until } from '../../support/until.ts'
+import { hasExpired } from '../../../src/mesh/sharing/share-state.ts'
 
 const guests = Array.from({ length: 160 }, (_, i) => `guest-${i}`)
 const { cert } = issue('web')

@@ -23,6 +23,7 @@ import {
   proxyNode,
   registrationTokenHeader,
   remoteProxyHeader,
+  calledNamesHeader,
 } from '../../../wire/internal-api.ts'
 import { namesHeader, namesHeaders, namesRefusal, parseNames } from '../../../wire/name-subscriptions.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
@@ -36,7 +37,7 @@ import type { SnapshotText } from './snapshot-lines.ts'
 import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
 
 /** In the order of their releases, so a proxy sends the first few. */
-const featureHeaders = [exposesChecksHeader, confirmsHeader, appSettingsHeader, hostSourceHeader]
+const featureHeaders = [exposesChecksHeader, confirmsHeader, appSettingsHeader, calledNamesHeader, hostSourceHeader]
 
 export interface ProxySnapshotsOptions {
   link: ServerLink

@@ -7,7 +7,6 @@ import { compileRules } from '../../../mesh/acl/compile-rules.ts'
 import type { AclToken, Grants } from '../../../mesh/acl/records.ts'
 import { parseRules } from '../../../mesh/acl/rules.ts'
 import { templateRules } from '../../../mesh/acl/templates.ts'
-import { accessOf, type AccessRules, type OpenAccess } from '../../../mesh/validation/open-access.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { accessorOfNode } from '../../agentless/lost-proxies.ts'
 import { isProxyNode, livenessId } from '../../catalog/liveness-check.ts'
@@ -15,6 +14,7 @@ import type { JoinToken } from '../../members/join-tokens.ts'
 import { aclOf } from '../endpoints/acl/acl-access.ts'
 import type { Call } from '../route.ts'
 import type { Unconfirmed } from './enforcement.ts'
+import { accessOf, type AccessRules, type OpenAccess } from '../../../mesh/access/open-access.ts'
 
 export const enrolledDescription = (joinTokenId: string) => `enrolled with the join token ${joinTokenId}`
 

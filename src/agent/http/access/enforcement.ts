@@ -4,7 +4,6 @@ import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../../mesh/catalog/check.ts'
 import { clientOnlyService } from '../../../mesh/catalog/client-only.ts'
-import type { OpenAccess } from '../../../mesh/validation/open-access.ts'
 import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
 import { relayedProcess } from '../../../wire/internal-api.ts'
 import { ProxyStreams, serverApi, type ConcernedProxies, type ProxyStream } from '../../../wire/server-link.ts'
@@ -14,6 +13,7 @@ import { isNodeLost, isProxyNode, livenessId } from '../../catalog/liveness-chec
 import { confirmationLimits, isConcerned } from '../../traffic/confirmations.ts'
 import { isProxy, proxyNames, registeredProxies } from '../../traffic/registered-proxies.ts'
 import type { AgentParts } from '../parts.ts'
+import type { OpenAccess } from '../../../mesh/access/open-access.ts'
 
 export type EnforcingParts = Pick<AgentParts, 'tables' | 'traffic' | 'others' | 'servers'>
 export type Concerned = Omit<ConcernedProxies, 'revision'>

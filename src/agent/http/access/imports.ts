@@ -2,11 +2,11 @@
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
-import type { OpenAccess } from '../../../mesh/validation/open-access.ts'
 import { coversService, serviceOfHost } from '../../../mesh/names/imported-hosts.ts'
 import { importCommand, importedHosts, importEntryOf, mayImport } from '../../../mesh/authorization/imports.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
 import type { ProxyStream } from '../../../wire/server-link.ts'
+import type { OpenAccess } from '../../../mesh/access/open-access.ts'
 
 export interface ChangedImports {
   before?: ImportedServices | undefined

@@ -1,12 +1,12 @@
 /** Reports the access that remains after a node is removed from the cluster: its proxies may still run, and its tokens stay valid. */
 import { shellWord } from '../../../lib/text/shell-word.ts'
-import type { OpenAccess } from '../../../mesh/validation/open-access.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { proxyNames } from '../../traffic/registered-proxies.ts'
 import type { Call } from '../route.ts'
 import { agentlessNodes, certificateAccess } from './credentials.ts'
-import { viewerOf } from './report.ts'
 import { accessRules } from './rules.ts'
+import { viewerOf } from './sharing.ts'
+import type { OpenAccess } from '../../../mesh/access/open-access.ts'
 
 /** The services whose certificates the proxies of a node have. Call it before the node is removed. */
 export async function servicesOn({ unfiltered, agent }: Call, node: string): Promise<string[]> {
@@ -43,7 +43,7 @@ export async function accessAfterLeave(call: Call, nameOrId: string): Promise<()
         : 'If the host is not trusted, find them with isthmus acl token list, and evict each accessor.'
     return [
       { Text: `the proxies on ${node} follow their last rules if they still run, and its tokens stay valid.`, Advice: tokens },
-      ...(await certificateAccess(call, node, services, accessRules(unfiltered, agent.acl, by))),
+      ...(await certificateAccess(call, node, services, accessRules(unfiltered, agent, by))),
     ]
   }
 }

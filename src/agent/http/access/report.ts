@@ -1,39 +1,43 @@
 /**
- * Builds the access report of a request: which proxies have applied its changes, and which access stays open. The audit writer collects the
- * committed changes for every route (attributed.ts), so a new endpoint that changes intentions, exports, peerings or tokens gets a report
- * without any code of its own.
+ * Builds the access report of a request: which proxies have applied its changes, what partners gain and lose, and which access stays open.
+ * The audit writer collects the committed changes for every route (attributed.ts), so a new endpoint that changes config entries, peerings
+ * or tokens gets a report without any code of its own.
  */
 import { shellWord } from '../../../lib/text/shell-word.ts'
-import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
 import { withChangedPeers } from '../../../mesh/config/changed-peers.ts'
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
 import { envoyRevocationNote } from '../../../mesh/config/envoy-limits.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
 import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
-import {
-  accessOf,
-  accessOfPeer,
-  changedRules,
-  dormantAccess,
-  isLocal,
-  originKey,
-  revokedRules,
-  rulesOf,
-  type AccessRules,
-  type OpenAccess,
-} from '../../../mesh/validation/open-access.ts'
 import { partitionOf } from '../../../mesh/names/partition-name.ts'
-import { namesExportedTo } from '../../../mesh/routing/exported.ts'
+import { namesExportedTo, hasConsumer, passthroughTargets } from '../../../mesh/routing/exported.ts'
 import type { StoredPeering } from '../../../mesh/peering/peering.ts'
 import { shortened, type AccessReport } from '../../../wire/access-report.ts'
 import { currentActor, type CommittedChange } from '../../audit/actor.ts'
 import type { JoinToken } from '../../members/join-tokens.ts'
 import type { Call } from '../route.ts'
 import { joinTokenAccess, tokenAccess, unreachedAgents } from './credentials.ts'
-import { confirmChange, type Concerned, type EnforcingParts, type Unconfirmed } from './enforcement.ts'
+import { confirmChange, type Concerned, type Unconfirmed } from './enforcement.ts'
 import { ImportChange } from './imports.ts'
 import { accessRules, exportsOf } from './rules.ts'
+import {
+  accessOf,
+  accessOfPeer,
+  changedRules,
+  dormantAccess,
+  isLocal,
+  revokedRules,
+  rulesOf,
+  type AccessRules,
+  type OpenAccess,
+} from '../../../mesh/access/open-access.ts'
+import { originKey } from '../../../mesh/authorization/effective-access.ts'
+import { namesLeadingTo } from '../../catalog/chains.ts'
+import { sharingSource, sourceWithProxies, viewerOf, partsOf } from './sharing.ts'
+import { accessDeciding, effectLists, effectsOfChanges } from '../../sharing/effects.ts'
+import { sharingView } from '../../sharing/sharing-view.ts'
 
 /** Maximum length of a report in a response body. */
 const maxLength = 32 * 1024
@@ -43,15 +47,6 @@ export interface Known {
   /** Peers whose remaining access the report must list. */
   peers?: readonly string[]
   concerned?: Concerned
-}
-
-export function viewerOf({ caller }: Call): Authorizer {
-  try {
-    return caller.overlooks ? managementAuthorizer : caller.authorizer
-  } catch {
-    // The token is unknown, which a route that needs no token accepts. Such a caller may read nothing.
-    return denyAllAuthorizer
-  }
 }
 
 /** Reports on the changes that this request has committed since the previous call. Returns undefined if they do not affect access. */
@@ -69,12 +64,12 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const peers = of<StoredPeering>('peering').flatMap(({ before, after }) => (before && !after ? before.name : []))
   const tokens = of<AclToken>('token', 'login').flatMap(({ before, after }) => (before ? { before, after } : []))
   const joinTokens = of<JoinToken>('join-token').flatMap(({ before, after }) => (before && !after ? before : []))
+  const deciding = accessDeciding(changes)
   const changesPermissions = tokens.length > 0 || of('policy', 'role').some(each => each.before)
-  if (!known && !changesPermissions && [intentions, exports, imports, peers, joinTokens].every(each => each.length === 0)) return undefined
+  if (!known && !changesPermissions && [deciding, imports, peers, joinTokens].every(each => each.length === 0)) return undefined
 
   const { agent, unfiltered: tables } = call
   const by = viewerOf(call)
-  const [all, visible] = [managementAuthorizer, by].map(each => accessRules(tables, agent.acl, each)) as [AccessRules, AccessRules]
   const [before, after] = [rulesOf(intentions.map(([old]) => old)), rulesOf(intentions.map(([, next]) => next))]
   const [exportedBefore, exportedAfter] = [exports.flatMap(([old]) => exportsOf(old)), exports.flatMap(([, next]) => exportsOf(next))]
   const stillExported = new Set(exportedAfter.map(({ service, to }) => `${service} ${originKey(to)}`))
@@ -86,15 +81,21 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const revoked = revokedRules(before, after)
 
   const consent = new ImportChange(imports, tables.configEntries('imported-services').value)
+  // The intentions of a routed name are also applied by gateways, and by the sidecars that its connections are passed through to.
+  const { access } = sharingView(sharingSource(call))
+  const called = [...intentions.map(([old, next]) => (old ?? next)!.name), ...(known?.concerned?.services ?? [])]
+  const exported = tables.configEntry('exported-services', call.partition).value
+  const routed = called.filter(name => access.otherTargets(name).length > 0 && hasConsumer(exported, name, () => true))
   const services = [
     ...consent.callers,
-    ...intentions.map(([old, next]) => (old ?? next)!.name),
+    ...called,
+    ...routed.flatMap(name => passthroughTargets(access.entries.chain!(name)!).map(each => each.service)),
     ...unexported.map(each => each.service),
     ...ofDeleted,
   ]
-  const meshGateways = exports.length + peers.length > 0 || changed.some(each => !isLocal(each.source))
+  const meshGateways = exports.length + peers.length + routed.length > 0 || changed.some(each => !isLocal(each.source))
   const concerned = {
-    services: [...services, ...(known?.concerned?.services ?? [])],
+    services,
     meshGateways: meshGateways || known?.concerned?.meshGateways === true,
     ofImports: imports.length > 0,
   }
@@ -102,6 +103,13 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     concerned.services.length > 0 || concerned.meshGateways
       ? await confirmChange(partsOf(call), concerned, by, call.signal)
       : { confirmed: 0, unconfirmed: [], envoys: [], streams: [] }
+  const leading = deciding.flatMap(({ kind, name }) => (kind === 'exported-services' ? reexported.map(each => each.service) : name))
+  const sharing = await sourceWithProxies(
+    call,
+    leading.includes('*') ? undefined : leading.flatMap(name => namesLeadingTo(tables, name).value),
+  )
+  const effects = effectLists(await effectsOfChanges(deciding, sharing))
+  const [all, visible] = [managementAuthorizer, by].map(each => accessRules(tables, agent, each)) as [AccessRules, AccessRules]
   // Mesh gateways refuse a peer to which a service is not exported, whatever the service's sidecars do. An Envoy gateway is the exception,
   // because it keeps its open connections.
   const isCutAtGateways =
@@ -128,7 +136,10 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   ]
   const agents = changesPermissions ? unreachedAgents(call) : []
   const isCut = isCutAtGateways && intentions.length + unexported.length + peers.length > 0
-  return reportOf(confirmed, [...unconfirmed, ...agents], open, isCut, consent.refused(streams, by))
+  return reportOf(confirmed, [...unconfirmed, ...agents], open, isCut, {
+    ...effects,
+    Refused: [...consent.refused(streams, by), ...effects.Refused],
+  })
 }
 
 export function reportOf(
@@ -136,18 +147,14 @@ export function reportOf(
   unconfirmed: readonly Unconfirmed[],
   open: readonly OpenAccess[],
   isCutAtGateways = false,
-  refused: readonly OpenAccess[] = [],
+  { Refused = [], ...effects }: Pick<AccessReport, 'Refused' | 'Allowed' | 'Notes'> = {},
 ): AccessReport {
   const IsEnforced = !unconfirmed.some(({ lacking }) => lacking === 'gateway' || (lacking === 'sidecar' && !isCutAtGateways))
   const distinct = (items: readonly OpenAccess[]) => [...new Map(items.map(({ Text, Advice }) => [Text, { Text, Advice }])).values()]
   return shortened(
-    { IsEnforced, Confirmed, Unconfirmed: distinct(unconfirmed), Open: distinct(open), Refused: distinct(refused), Omitted: 0 },
+    { IsEnforced, Confirmed, Unconfirmed: distinct(unconfirmed), Open: distinct(open), Refused: distinct(Refused), ...effects, Omitted: 0 },
     maxLength,
   )
-}
-
-export function partsOf({ agent: { traffic, others, servers }, unfiltered: tables }: Call): EnforcingParts {
-  return { tables, traffic, servers, ...(others && { others }) }
 }
 
 /**

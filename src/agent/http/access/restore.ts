@@ -4,20 +4,23 @@ import { listed } from '../../../lib/text/listed.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
-import { lostShares, returnedAccess, type OpenAccess } from '../../../mesh/validation/open-access.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { accessLines } from '../../../wire/access-report.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import type { AgentParts } from '../parts.ts'
 import type { Call } from '../route.ts'
 import { confirmChange, type EnforcingParts } from './enforcement.ts'
-import { partsOf, reportOf } from './report.ts'
-import { accessRules } from './rules.ts'
+import { reportOf } from './report.ts'
+import type { OpenAccess } from '../../../mesh/access/open-access.ts'
+import { effectLists, effectsOfRestore } from '../../sharing/effects.ts'
+import type { AccessChange } from '../../../mesh/access/access-changes.ts'
+import { revocationAdvice } from '../../../mesh/access/access-text.ts'
+import { partsOf } from './sharing.ts'
 
 type Parts = EnforcingParts & Pick<AgentParts, 'acl'>
-type Cluster = Parts & { partitions?: AgentParts['partitions'] | undefined }
+type Cluster = Parts & Pick<AgentParts, 'config'> & { partitions?: AgentParts['partitions'] | undefined }
 
-/** Kinds of config entries that can restrict access, besides intentions and exports, which are compared rule by rule. */
+/** Kinds of config entries that can restrict access, in ways that the comparison of effective access does not cover. */
 const restricting = new Set([
   'mesh',
   'imported-services',
@@ -35,7 +38,7 @@ const maxNamed = 20
 
 /** Call this before the restore, and call the returned function afterwards to get the report as human-readable lines. */
 export function watchRestore(call: Call): () => Promise<string[]> {
-  return watch({ ...partsOf(call), acl: call.agent.acl, partitions: call.agent.partitions }, call.signal)
+  return watch({ ...partsOf(call), acl: call.agent.acl, config: call.agent.config, partitions: call.agent.partitions }, call.signal)
 }
 
 /** Like `watchRestore`, for a stopped server: the report has no confirmations of proxies. */
@@ -49,17 +52,19 @@ function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise
   return async () => {
     const reports = [...read()].map(async ([partition, after]) => {
       const former = before.get(partition)
-      const open = [
-        ...returnedAccess(former?.rules ?? { ...after.rules, intentions: [] }, after.rules),
-        ...revertedEntries(former?.entries, after.entries),
-      ]
-      const refused = former
-        ? [...revertedGuestSettings(former.guestSettings, after.guestSettings), ...lostShares(former.rules, after.rules)]
-        : []
       const { confirmed, unconfirmed } = signal
         ? await confirmChange(after.parts, { services: ['*'], meshGateways: true, ofImports: true }, managementAuthorizer, signal)
         : { confirmed: 0, unconfirmed: [] }
-      const lines = accessLines(reportOf(confirmed, unconfirmed, open, false, refused)).map(line =>
+      const source = { tables: after.parts.tables, datacenter: cluster.config.datacenter }
+      const effects = await effectsOfRestore([former?.all ?? [], after.all], [(former ?? after).defaultAction, after.defaultAction], source)
+      const open = [...effects.gained.map(reopened), ...revertedEntries(former?.entries, after.entries)]
+      const Refused = [
+        ...revertedGuestSettings(former?.guestSettings ?? [], after.guestSettings),
+        ...effects.lost
+          .filter(each => each.caller.peer)
+          .map(({ text }) => ({ Text: `${text}.`, Advice: 'If it needs that access, repeat the share command with those terms.' })),
+      ]
+      const lines = accessLines(reportOf(confirmed, unconfirmed, open, false, { Refused, Notes: effectLists(effects).Notes })).map(line =>
         line.replace(/^Still open/, 'Open again'),
       )
       for (const { peer } of after.parts.tables.suspensions().value)
@@ -69,6 +74,11 @@ function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise
     })
     return (await Promise.all(reports)).flat()
   }
+}
+
+function reopened({ caller, name, text, isPartial }: AccessChange): OpenAccess {
+  const again = isPartial ? 'If the later terms are right, set them again. ' : ''
+  return { Text: `${text}, as in the backup.`, Advice: again + revocationAdvice(caller, name) }
 }
 
 function partitionsOf(cluster: Cluster): Parts[] {
@@ -84,7 +94,8 @@ function stateOf({ tables, acl }: { tables: Tables; acl: Parts['acl'] }) {
     guestSettings: domain
       ? ['--domain', domain, '--cert-file', ...(files ? [files.certificate, '--key-file', files.privateKey] : [''])]
       : [],
-    rules: accessRules(tables, acl, managementAuthorizer),
+    all: tables.configEntries().value,
+    defaultAction: acl.defaultIntentionPolicy,
     entries: new Map(entries.map(each => [`${each.kind}/${configEntryName(each)}`, each as object])),
   }
 }

@@ -1,25 +1,34 @@
-/** Reads the intentions and exports of a partition as input for access reports. The result does not follow later changes. */
+/** Reads the intentions and exports of a partition as input for access reports. */
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
-import { isLocal, type AccessRules, type Origin } from '../../../mesh/validation/open-access.ts'
 import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
 import { isExportedToPeer, partitionConsumersIn } from '../../../mesh/routing/exported.ts'
 import { namesLeadingTo } from '../../catalog/chains.ts'
 import { observedServices } from '../../catalog/observed-services.ts'
 import type { Tables } from '../../catalog/tables.ts'
 import type { AgentParts } from '../parts.ts'
+import { isLocal, type AccessRules } from '../../../mesh/access/open-access.ts'
+import type { Origin } from '../../../mesh/authorization/effective-access.ts'
+import { storedEntries } from '../../sharing/sharing-view.ts'
+import { PartnerAccess, routedEntries } from '../../../mesh/access/partner-access.ts'
 
 /** The result has only the intentions that `by` may read. A service counts as exported if an exported service routes to it. */
-export function accessRules(tables: Tables, acl: Pick<AgentParts['acl'], 'defaultIntentionPolicy'>, by: Authorizer): AccessRules {
+export function accessRules(tables: Tables, { acl, config }: Pick<AgentParts, 'acl' | 'config'>, by: Authorizer): AccessRules {
   const exports = tables.configEntry('exported-services', tables.partitionName).value
+  const mayRead = (name: string) => by.allows('intention', 'read', name)
+  const entries = routedEntries(storedEntries(tables), { partition: tables.partitionName, datacenter: config.datacenter })
   return {
-    intentions: tables.configEntries('service-intentions').value.filter(each => by.allows('intention', 'read', each.name)),
-    allowsByDefault: acl.defaultIntentionPolicy === 'allow',
-    observed: new Map([...observedServices(tables).namespaces].filter(([name]) => by.allows('intention', 'read', name))),
+    access: new PartnerAccess(entries, { defaultAction: acl.defaultIntentionPolicy }),
+    mayRead,
+    get intentions() {
+      return tables.configEntries('service-intentions').value.filter(each => mayRead(each.name))
+    },
+    get observed() {
+      return new Map([...observedServices(tables).namespaces].filter(([name]) => mayRead(name)))
+    },
     isExported: (service, to) =>
       service === '*'
         ? exportsOf(exports).some(each => isSameOrigin(each.to, to))
         : namesLeadingTo(tables, service).value.some(name => isExportedBy(exports, name, to)),
-    nowMs: Date.now(),
   }
 }
 

@@ -41,7 +41,9 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
     const { verdict, targets } = outcomes.of({ source: asking, destination, request: requestFacts('GET', '/', []) })
     const names = targets.map(each => each.target)
     const isRouted = names.some(each => !isSameName(each, shown(destination)))
-    return { verdict, isPerRequest: isPerRequest(entries, source, destination), targets: isRouted ? names : [] }
+    const isPerRequest =
+      isLocal(destination) && outcomes.access.of({ ...source, name: source.service }, destination.service).requests === 'some'
+    return { verdict, isPerRequest, targets: isRouted ? names : [] }
   }
   const judgeUpstream = (destination: ServiceName): Omit<Neighbour, keyof ServiceName> => {
     const judged = judge(self, destination)
@@ -104,12 +106,4 @@ function callersOf(self: ServiceName, { agent: { tables }, unfiltered }: ViewCal
   ]
   const isNamed = ({ peer, partition }: ServiceName) => named.some(each => each.peer === peer && each.partition === partition)
   return [...named, ...registered, ...consumers.filter(each => !isNamed(each))]
-}
-
-function isPerRequest(entries: EntrySet, source: ServiceName, destination: ServiceName): boolean {
-  const entry = isLocal(destination) ? entries.get('service-intentions', destination.service) : undefined
-  const named = (name: string) =>
-    entry?.sources.find(each => isSameName(each.name, name) && (each.peer ?? '') === source.peer && each.partition === source.partition)
-  const found = named(source.service) ?? named('*')
-  return Boolean(found?.permissions?.length || (found?.action === 'allow' && entry?.jwt?.providers.length))
 }

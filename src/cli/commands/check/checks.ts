@@ -11,7 +11,7 @@ import { hostOf } from '../../../mesh/plan/mesh-names.ts'
 import { hasEnded } from '../../../mesh/peering/peering.ts'
 import { shortTime, skewLimitsMs, type TrafficSummary } from '../../../mesh/records/traffic-summary.ts'
 import type { ImportRow } from '../../../wire/imports.ts'
-import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
+import { sharesPath, type ShareRow, shareStateOf } from '../../../wire/shares.ts'
 import { withFlags } from '../../with-flags.ts'
 import { allowedCaller, checkTerms, readImports } from '../import-list.ts'
 import type { TokenView } from '../join-token.ts'
@@ -22,6 +22,7 @@ import { usableGuestShares } from './guest-shares.ts'
 import { passingDespite, pathResults, type ServiceProbe } from './peer-paths.ts'
 import { failed, groupsOf, listedOnce, ok, warning, type Result } from './result.ts'
 import { someCaller } from '../../../mesh/names/service-name.ts'
+import { guestHostProblem } from '../../../mesh/names/guest-names.ts'
 
 const dayMs = 86_400_000
 const warnsMs = { backup: 7 * dayMs, share: 3 * dayMs }
@@ -254,7 +255,14 @@ async function checkShares(
   const healthy: ShareRow[] = []
   for (const row of rows) {
     if (row.Suspension) results.push(warning(row.Suspension.Text, row.Suspension.Advice))
-    const result = row.Access !== 'denied' && (await checkShare(row, nowMs, () => explain(row)))
+    results.push(...(row.Notes ?? []).map(note => warning(note, undefined)))
+    // A guest reaches a service whose name does not fit into a host name through an alias, which has a row of its own.
+    const isBehindAlias =
+      guestHostProblem(row.Service, row.Peer) &&
+      summary.peers.some(each => each.isGuest && each.peer === row.Peer) &&
+      rows.some(each => each.Peer === row.Peer && each.Targets?.includes(row.Service))
+    const result =
+      !['denied', 'suspended'].includes(shareStateOf(row)) && !isBehindAlias && (await checkShare(row, nowMs, () => explain(row)))
     if (result && 'report' in result && isGuestProblem(row.Peer, result.report, summary)) continue
     if (result && 'report' in result) unreachable.push({ ...result, row })
     else if (result && result.State === 'ok' && usable.has(row)) healthy.push(row)
@@ -298,16 +306,17 @@ async function checkMembers(client: AgentClient, { Service, Caller, Peer, Member
   return results
 }
 
-async function checkShare(
-  { Service, Caller, Peer, Access, ExpiresAt, ExpiredEarly, Renewal }: ShareRow,
-  nowMs: number,
-  explain: () => Promise<WhyReport>,
-): Promise<Result | Unreachable | undefined> {
+async function checkShare(row: ShareRow, nowMs: number, explain: () => Promise<WhyReport>): Promise<Result | Unreachable | undefined> {
+  const { Service, Caller, Peer, Access, ExpiresAt, ExpiredEarly, Renewal } = row
   const name = `${Service} for ${Caller && `${Caller}@`}${Peer}`
   const pair = `${shellWord(Service)} --with ${shellWord(`${Caller || 'SERVICE'}@${Peer}`)}`
   const share = `isthmus share ${pair}`
   if (ExpiredEarly) return failed(`${name} ${expiredEarly(ExpiresAt)}`, Renewal)
-  if (Access.startsWith('expired')) return warning(`${name} ${Access}`, Renewal ?? `to remove it: isthmus unshare ${pair}`)
+  if (shareStateOf(row) === 'audited')
+    return warning(`${name} is open, because its denial is only audited`, `to end it: isthmus unshare ${pair}`)
+  if (row.IsBlocked)
+    return failed(`${name} is shared, but every call is routed to a service that refuses it`, `see: isthmus share ${shellWord(Service)}`)
+  if (shareStateOf(row) === 'expired') return warning(`${name} ${Access}`, Renewal ?? `to remove it: isthmus unshare ${pair}`)
   const expiring =
     Date.parse(ExpiresAt) - nowMs < warnsMs.share
       ? warning(`${name} expires at ${ExpiresAt}`, Renewal ?? `to extend it: ${share} --for 30d`)

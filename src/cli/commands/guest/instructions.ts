@@ -11,12 +11,13 @@ import { certificateBlocks } from '../../../lib/tls/pem.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { guestNamePattern } from '../../../mesh/names/guest-names.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import { expiredMark } from '../../../mesh/sharing/shares.ts'
 import type { GuestList, GuestView } from '../../../wire/guests.ts'
-import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
+import { sharesPath, type ShareRow, shareStateOf } from '../../../wire/shares.ts'
 import { say, type AgentCall } from '../../command.ts'
 import { printNotes } from '../../known-names.ts'
 import { readGuests } from './settings.ts'
+import { precedenceOf } from '../../../mesh/config/intention.ts'
+import { termsLine } from '../../../mesh/sharing/terms-line.ts'
 
 export async function printInstructions({ client, context, args }: AgentCall): Promise<void> {
   const name = args[0]!.toLowerCase()
@@ -79,21 +80,26 @@ function certificateStep(name: string, caller: string, guest: GuestView | undefi
 
 /** Returns the share that is in force for each of the guest's callers. */
 function sharesOf(service: string, { Name, Callers }: GuestView, all: readonly ShareRow[]): ShareRow[] {
-  const rows = all.filter(each => each.Peer === Name)
-  const rowOf = (called: string, caller: string) => rows.find(each => isSameName(each.Service, called) && each.Caller === caller)
+  const rows = all
+    .filter(each => each.Peer === Name && (each.Service === '*' || isSameName(each.Service, service)))
+    .sort((a, b) => precedenceOf(b.Caller, b.Service) - precedenceOf(a.Caller, a.Service))
   return Callers.flatMap(({ Name: Caller }) => {
-    const row = rowOf(service, Caller) ?? rowOf(service, '*') ?? rowOf('*', Caller) ?? rowOf('*', '*')
-    const isInForce = row && row.Access !== 'denied' && !row.Access.startsWith(expiredMark)
+    const row = rows.find(each => each.Caller === Caller || each.Caller === '*')
+    const isInForce = row && shareStateOf(row) === 'active' && !row.IsBlocked
     return isInForce ? { ...row, Caller } : []
   })
 }
 
 /** Returns the terms of a share, and a call that they allow. Only a GET is left uncommented, because partners run the text as a script. */
 function callLines(curl: string, url: string, { Caller, Access, Limits, ExpiresAt, Paths = [], Methods = [] }: ShareRow): string[] {
-  const terms = [Access === 'all' ? 'all requests' : Access, Limits && `${Limits} per instance`, ExpiresAt && `until ${ExpiresAt}`]
+  const terms = termsLine(
+    Access === 'all' ? 'all requests' : Access.replaceAll(/ if routed to [^;]+/g, ' on some routes'),
+    Limits && `${Limits} per instance`,
+    ExpiresAt,
+  )
   const isGet = Methods.length === 0 || Methods.includes('GET')
   const call = `${isGet ? curl : `# ${curl} -X ${Methods[0]}`} ${shellWord(`${url}${Paths[0] ?? '/'}`)}`
-  return [`#    Allowed for ${Caller}: ${terms.filter(Boolean).join('; ')}`, call].map(visible)
+  return [`#    Allowed for ${Caller}: ${terms}`, call].map(visible)
 }
 
 function callStep(curl: string, name: string, calls: readonly string[], { Domain, Gateways }: GuestList): string[] {

@@ -22,6 +22,7 @@ import { registerIntentionSuggest } from './suggest.ts'
 import { registerIntentionTest } from './test-cases.ts'
 import { isMissing, KnownNames, printNotes } from '../../known-names.ts'
 import { atDestination, noteMissingExport, splitPartition } from './partitions.ts'
+import { hasExpired } from '../../../mesh/sharing/share-state.ts'
 
 const base = '/v1/connect/intentions'
 
@@ -257,7 +258,7 @@ async function refusePeer({ client, sameAgent }: AgentCall, { source, destinatio
   const answer = await client.call('GET', apiPath`/v1/config/service-intentions/${destination}`, {}, [404])
   const entry = answer.status === 404 ? undefined : (client.parse(answer.body) as IntentionsEntry)
   const stored = entry?.Sources?.find(each => each.Name === source && each.Peer === peer)
-  if (action === 'allow' && stored?.['Action'] === 'deny' && String(stored['Description']).startsWith('expired at '))
+  if (action === 'allow' && hasExpired({ action: String(stored?.['Action']), description: String(stored?.['Description']) }))
     throw new UserError(
       `${source}@${peer} is a service of a peer, and its share has expired. To renew it: ${shareCommand(action, `${source}@${peer}`, destination)} --for 30d${sameAgent}`,
     )

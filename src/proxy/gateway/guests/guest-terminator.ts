@@ -30,6 +30,8 @@ import { FailureLog } from '../../telemetry/failure-log.ts'
 import type { TerminatorOptions } from '../terminator.ts'
 import { GuestCall, notExported, type GuestConnection, type SharedService } from './guest-call.ts'
 import { GuestCredentials, type GuestIdentity, type Unidentified } from './guest-identity.ts'
+import { withSharedFailovers } from '../../../mesh/plan/shared-failovers.ts'
+import { routeGuard } from '../route-guard.ts'
 
 export const guestConnectionLimits = {
   /** A client that is not identified has this long to send a request and read the refusal. */
@@ -50,7 +52,7 @@ interface GuestCaller extends Accepted {
  * The parts of a plan that apply to all guests. A terminator must read nothing else from a plan, because it is updated only when these
  * parts or its own guest change.
  */
-export type GuestRouting = Pick<GatewayPlan, 'self' | 'upstreams' | 'chains' | 'routable' | 'roots'>
+export type GuestRouting = Pick<GatewayPlan, 'self' | 'upstreams' | 'chains' | 'calledNames' | 'routable' | 'roots'>
 
 const nobody: GuestResource = { trustDomain: '', cas: [], callers: [], exports: [] }
 
@@ -110,15 +112,16 @@ export class GuestTerminator {
     this.#identity = identity
     this.#guest = guest
     this.#services.clear()
-    const releaseOld = this.#upstreams?.update(plan, identity)
+    const releaseOld = this.#upstreams?.update(withSharedFailovers(plan, guest.exports), identity)
     if (this.#guest !== before) {
       this.#credentials = new GuestCredentials(this.#guest)
       this.#presented = undefined
       for (const caller of this.#tlsServer.callers) this.#review(caller)
     }
-    for (const { served } of this.#tlsServer.callers)
+    for (const { served } of this.#tlsServer.callers) {
       if (plan.self.draining) served.drain()
-      else served.reauthorize()
+      served.reauthorize()
+    }
     releaseOld?.()
   }
 
@@ -178,7 +181,8 @@ export class GuestTerminator {
     }
     useSharedBuffer(socket)
     this.#budgets[identity ? 'identified' : 'refused'].add(socket)
-    const client = { address, xfcc: undefined, isIsthmus: false, connection }
+    const guard = identity && routeGuard(() => this.#plan, service, { name: identity.caller, peer: this.#name, isGuest: true })
+    const client = { address, xfcc: undefined, isIsthmus: false, connection, guard }
     const served = serveAnyHttp(socket, () => new GuestCall(guestConnection), client, outsideLimits, logger)
     const common = { socket, served, identity, anchors, trustDomain: this.#guest.trustDomain }
     if (!identity) return { ...common, tlsPeer: { validUntilMs: nowMs + guestConnectionLimits.refusedMs } }
@@ -207,7 +211,7 @@ export class GuestTerminator {
     }
     if (this.#upstreams === undefined) {
       this.#upstreams = new Upstreams(this.#options.metrics, defaultHttp2Limits)
-      this.#upstreams.update(plan, this.#identity)
+      this.#upstreams.update(withSharedFailovers(plan, this.#guest.exports), this.#identity)
     }
     const { protocol } = (plan.chains.get(name) ?? plan.upstreams.get(name)!).resource
     const service = { name, protocol, router: this.#upstreams.router(name)!, requests: this.#options.metrics.requests('gateway', name) }

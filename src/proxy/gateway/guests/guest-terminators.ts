@@ -59,9 +59,9 @@ export class GuestTerminators {
    */
   update(plan: GatewayPlan, identity: ProxyIdentity | undefined): void {
     const before = this.#plan
-    const { self, upstreams, chains, routable, roots } = plan
+    const { self, upstreams, chains, calledNames, routable, roots } = plan
     const concernsAll = before === undefined || this.#isUpdating || identity !== this.#identity || !isSameRouting(before, plan)
-    if (concernsAll) this.#routing = { self, upstreams, chains, routable, roots }
+    if (concernsAll) this.#routing = { self, upstreams, chains, calledNames, routable, roots }
     this.#plan = plan
     this.#identity = identity
     this.#isUpdating = true
@@ -136,6 +136,10 @@ export class GuestTerminators {
 /** `routable` is not compared, because it is derived from the upstreams and chains. */
 function isSameRouting(a: GuestRouting, b: GuestRouting): boolean {
   return (
-    a.upstreams === b.upstreams && a.chains === b.chains && changedKeys(a.roots, b.roots).length === 0 && isDeepStrictEqual(a.self, b.self)
+    a.upstreams === b.upstreams &&
+    a.chains === b.chains &&
+    a.calledNames === b.calledNames &&
+    changedKeys(a.roots, b.roots).length === 0 &&
+    isDeepStrictEqual(a.self, b.self)
   )
 }

@@ -2,7 +2,6 @@
 import { MeshError } from '../../../../lib/errors.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
 import type { AclToken } from '../../../../mesh/acl/records.ts'
-import type { OpenAccess } from '../../../../mesh/validation/open-access.ts'
 import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
 import { evictPath, EvictRequest, type Removal } from '../../../../wire/access-report.ts'
 import { isProxyNode, livenessCheck, proxyLivenessName } from '../../../catalog/liveness-check.ts'
@@ -17,7 +16,7 @@ import {
 } from '../../access/credentials.ts'
 import { confirmChange, proxyStreams } from '../../access/enforcement.ts'
 import { servicesOn } from '../../access/nodes.ts'
-import { partsOf, reportOf, viewerOf } from '../../access/report.ts'
+import { reportOf } from '../../access/report.ts'
 import { accessRules } from '../../access/rules.ts'
 import { badRequest } from '../../errors.ts'
 import { permissions } from '../../needs.ts'
@@ -25,6 +24,8 @@ import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { aclOf } from '../acl/acl-access.ts'
+import { viewerOf, partsOf } from '../../access/sharing.ts'
+import type { OpenAccess } from '../../../../mesh/access/open-access.ts'
 
 /** A token in use on a node. */
 interface Use {
@@ -99,7 +100,7 @@ async function evict(call: Call): Promise<Reply> {
       Text: `${service} stays registered with the agent on ${node}, and its proxy keeps serving without updates.`,
       Advice: `Give it another token, or run there: isthmus services deregister --id ${shellWord(tables.serviceOf(node, proxyId)?.proxy.destinationServiceId || proxyId)}`,
     })),
-    ...(await certificateAccess(call, 'it', [...registered, ...tokens.flatMap(identitiesOf)], accessRules(tables, agent.acl, by))),
+    ...(await certificateAccess(call, 'it', [...registered, ...tokens.flatMap(identitiesOf)], accessRules(tables, agent, by))),
   ]
   const removed = await confirm()
   const report = reportOf(

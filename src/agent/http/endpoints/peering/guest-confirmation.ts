@@ -9,9 +9,10 @@ import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { confirmationLimits } from '../../../traffic/confirmations.ts'
 import { certificateFileReports } from '../../../traffic/guest-problems.ts'
 import { confirmChange, type Unconfirmed } from '../../access/enforcement.ts'
-import { partsOf, reportOf, viewerOf } from '../../access/report.ts'
+import { reportOf } from '../../access/report.ts'
 import { json, type Reply } from '../../reply.ts'
 import type { Call } from '../../route.ts'
+import { viewerOf, partsOf } from '../../access/sharing.ts'
 
 const pollMs = 250
 /** Time for a gateway to read the files again and report the result. Until then, a problem may be one that the operator has just fixed. */

@@ -25,15 +25,19 @@ import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { confirmSettings } from './guest-confirmation.ts'
-import { rowsOf } from './shares.ts'
 import { decodeToken } from '../../../../mesh/peering/peering-token.ts'
+import { sharingSource } from '../../access/sharing.ts'
+import { shareRows } from '../../../sharing/share-rows.ts'
+import { sharingView } from '../../../sharing/sharing-view.ts'
+import { termsLine } from '../../../../mesh/sharing/terms-line.ts'
 
 const texts = { prefix: 'Request decode failed' }
 
 /** The shares that the caller may read, by peer. */
-function sharesByPeer(call: Call): Map<string, ShareRow[]> {
+function sharesByPeer(call: Call, peers?: string[]): Map<string, ShareRow[]> {
   const byPeer = new Map<string, ShareRow[]>()
-  for (const row of rowsOf(call.agent.tables, call.partition)) byPeer.set(row.Peer, [...(byPeer.get(row.Peer) ?? []), row])
+  for (const row of shareRows(sharingView(sharingSource(call)), call.agent.tables, peers))
+    byPeer.set(row.Peer, [...(byPeer.get(row.Peer) ?? []), row])
   return byPeer
 }
 
@@ -85,7 +89,7 @@ async function put(call: Call): Promise<Reply> {
       'guests need a domain, whose names you point to your mesh gateways. Set it with: isthmus guest configure --domain DOMAIN',
     )
   await agent.peerings.putGuest(name, guest, casOf(call))
-  const shares = sharesByPeer(call).get(name) ?? []
+  const shares = sharesByPeer(call, [name]).get(name) ?? []
   const inherited = isNew ? shares.filter(row => row.Exported).map(shareLine) : []
   const view = viewOf(tables.peering(name).value!, shares, call)
   const early = [...view.CAs, ...view.Callers.flatMap(each => each.Certificates)].filter(each => Date.parse(each.NotBefore) > Date.now())
@@ -110,12 +114,12 @@ async function convert(call: Call): Promise<Reply> {
   const { acceptWildcards, serverExternalAddresses, dryRun } = decodeBody(call.body, ConvertRequest, texts)
   if (!call.unfiltered.peering(name).value?.guest)
     throw new MeshError('not-found', `there is no guest ${name}; "isthmus guest list" shows the names`)
-  const Shares = (sharesByPeer(call).get(name) ?? []).map(shareLine)
+  const Shares = (sharesByPeer(call, [name]).get(name) ?? []).map(shareLine)
   if (dryRun) return json({ Shares } satisfies ConvertResult)
   // After the conversion, the peer chooses the names of its own services. A wildcard share then admits callers that nobody here has
   // registered.
-  const all = rowsOf(call.unfiltered, call.partition).filter(row => row.Peer === name)
-  const wildcards = all.filter(row => row.Access !== 'denied' && (row.Service === '*' || row.Caller === '*'))
+  const all = shareRows(sharingView(sharingSource(call)), call.unfiltered, [name])
+  const wildcards = all.filter(row => row.State !== 'denied' && (row.Service === '*' || row.Caller === '*'))
   if (wildcards.length > 0 && !acceptWildcards) {
     const named = wildcards.map(shareLine).filter(line => Shares.includes(line))
     throw badRequest(
@@ -135,8 +139,8 @@ async function convert(call: Call): Promise<Reply> {
   return json({ Shares, PeeringToken, Warnings } satisfies ConvertResult)
 }
 
-function shareLine({ Service, Caller, Peer, Access, Limits, ExpiresAt }: ShareRow): string {
-  const terms = [Access, Limits, ExpiresAt && !Access.startsWith('expired') && `until ${ExpiresAt}`].filter(Boolean).join('; ')
+function shareLine({ Service, Caller, Peer, State, Access, Limits, ExpiresAt }: ShareRow): string {
+  const terms = termsLine(Access, Limits, State === 'expired' ? '' : ExpiresAt)
   return `${Service} for ${Caller ? `${Caller}@` : ''}${Peer} (${terms})`
 }
 

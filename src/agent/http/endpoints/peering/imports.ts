@@ -16,7 +16,7 @@ import { permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import type { Route } from '../../route.ts'
 
-function rowsOf(tables: Tables): ImportRow[] {
+export function importRows(tables: Tables): ImportRow[] {
   const entries = tables.configEntries('imported-services').value
   const peers = new Set([...tables.peerings().value.filter(each => !hasEnded(each) && !each.guest), ...entries].map(each => each.name))
   return [...peers].sort(compareText).flatMap(peer => rowsOfPeer(peer, entries, tables))
@@ -105,5 +105,5 @@ export const importsRoute: Route = {
     { resource: 'peering', access: 'read' },
   ]),
   what: 'lists which services here can call which services of peers, and on which terms',
-  handler: call => json(rowsOf(call.unfiltered)),
+  handler: call => json(importRows(call.unfiltered)),
 }

@@ -8,8 +8,10 @@ import { permission } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
-import { rowsOf } from './shares.ts'
 import { revocationsFormat } from '../../../catalog/open-store.ts'
+import { sharingSource } from '../../access/sharing.ts'
+import { shareRows } from '../../../sharing/share-rows.ts'
+import { sharingView } from '../../../sharing/sharing-view.ts'
 
 const maxTtlMs = 365 * 86_400_000
 
@@ -33,13 +35,15 @@ async function invite(call: Call): Promise<Reply> {
 }
 
 /** Says how the name has been in use. An invitation that nobody has accepted may be replaced, with the shares that were made for it. */
-function formerUse({ unfiltered: tables, partition }: Call, name: string): string | undefined {
+function formerUse(call: Call, name: string): string | undefined {
+  const tables = call.unfiltered
   const peering = tables.peering(name).value
   // Generating the token refuses a guest, with its own advice.
   if (peering?.guest) return undefined
   if (tables.trustBundle(name).value) return `${name} is a peer already`
   if (peering?.state === 'PENDING') return undefined
-  if (rowsOf(tables, partition, [name]).some(row => row.Access !== 'denied')) return `services are already shared with the name ${name}`
+  if (shareRows(sharingView(sharingSource(call)), tables, [name]).some(row => row.State !== 'denied'))
+    return `services are already shared with the name ${name}`
   const isImported = tables.configEntry('imported-services', name).value?.services.some(each => each.callers.length > 0)
   return isImported ? `services are already imported from the name ${name}` : undefined
 }

@@ -1,7 +1,7 @@
 /** POST /v1/isthmus/offboard: removes everything that this partition has for a peer, so that a later peering of that name starts with nothing. */
 import { MeshError } from '../../../../lib/errors.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
-import { withoutPeer, type ShareEntries } from '../../../../mesh/sharing/shares.ts'
+import type { ShareEntries } from '../../../../mesh/sharing/shares.ts'
 import { hasEnded } from '../../../../mesh/peering/peering.ts'
 import { offboardPath, OffboardRequest, type Removal } from '../../../../wire/access-report.ts'
 import { reportAccess } from '../../access/report.ts'
@@ -9,7 +9,8 @@ import { permissions } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
-import { diffOf } from './shares.ts'
+import { diffOf } from '../../../sharing/share-diff.ts'
+import { withoutPeer } from '../../../../mesh/access/unshare.ts'
 
 async function offboard(call: Call): Promise<Reply> {
   const request = decodeBody(call.body, OffboardRequest, { prefix: 'Request decode failed' })

@@ -31,6 +31,7 @@ import {
   remoteProxyHeader,
   SignRequest,
   SignResponse,
+  calledNamesHeader,
 } from '../../../../wire/internal-api.ts'
 import { NameChange, nameLimits, namesHeader, namesRefusal, parseNames } from '../../../../wire/name-subscriptions.ts'
 import { NamesChanged, serverApi } from '../../../../wire/server-link.ts'
@@ -188,6 +189,7 @@ async function snapshot(call: Call): Promise<Reply> {
         process: process ?? '',
         nodeId: call.unfiltered.node(node).value?.id ?? '',
         isEnvoy,
+        appliesCalledNames: !isEnvoy && call.header(calledNamesHeader) !== undefined,
       }
       const flush = process === undefined ? undefined : () => stream.flush()
       const service = clientOnlyService(proxyId)

@@ -1,21 +1,16 @@
 /**
- * Validates a request to share a service (export it to a peer and allow the peer's callers), and produces its warnings. The share command
- * and the Kubernetes Share resource both use these functions.
+ * Validates a request to share a service (export it to a peer and allow the peer's callers). The share command and
+ * the Kubernetes Share resource both use these functions.
  */
 import { MeshError } from '../../lib/errors.ts'
-import { quotaText } from '../../mesh/config/quotas.ts'
-import { memberNamesOf } from '../../mesh/sharing/share-members.ts'
 import type { PeerCaller, ShareTerms } from '../../mesh/sharing/shares.ts'
 import { parseServiceName } from '../../mesh/explain/why-report.ts'
 import { isHostHeader } from '../../mesh/match/host-rewrite.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
-import { isOwnTarget } from '../../mesh/routing/exported.ts'
-import { isSameName, memberMeta, nameKey } from '../../mesh/names/service-name.ts'
-import { readChain } from './chains.ts'
-import { sourceAddressNotes } from './source-address-notes.ts'
-import type { Tables } from './tables.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import { guestHostProblem } from '../../mesh/names/guest-names.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
+import type { Tables } from '../catalog/tables.ts'
+import { guestNamesOf } from '../catalog/guest-urls.ts'
 
 /** Sharing a member (an instance that peers call by its own name) needs up to five writes, and etcd allows 128 in a transaction. */
 const maxMembers = 20
@@ -75,59 +70,18 @@ export function demandReachableByGuests(
         ? `it is a tcp service, and only HTTP can carry the name of a guest's caller to the sidecar. If it speaks HTTP or gRPC, ${remedy}; otherwise the partner needs a peering`
         : members.length > 0
           ? 'members are only for peers'
-          : guestHostProblem(service, peer)
+          : aliasProblem(service, peer, tables)
       if (problem !== undefined) throw badRequest(`cannot share ${service} with the guest ${peer}: ${problem}`)
     }
 }
 
-export interface NotesSource {
-  tables: Tables
-  /** The in-memory tables, filtered to what the recipient of the warnings may read. */
-  visible: Pick<Tables, 'configEntry' | 'connectInstances'>
-  mayRead: (service: string) => boolean
-  datacenter: string
-  trustDomain: string
-}
-
-/** Returns the warnings for a share. Call it after the share is stored. */
-export function shareNotes({ services, callers, members }: Shared, source: NotesSource): string[] {
-  const { tables, visible } = source
-  const notes: string[] = []
-  for (const service of services) {
-    const wildcards = visible.configEntry('service-intentions', service).value?.sources.filter(each => each.name === '*') ?? []
-    for (const { peer, limits, expiresAt: end } of wildcards)
-      if ((end || quotaText(limits)) && callers.some(each => each.peer === peer && each.name !== '*'))
-        notes.push(`the limits and expiry of *@${peer} at ${service} do not apply to callers with a share of their own`)
-    notes.push(...sourceAddressNotes(service, tables))
-    for (const target of targetsOf(service, source).filter(each => !services.includes(each)))
-      notes.push(`requests for ${service} are routed to ${target}, whose own intentions apply: share it, too`)
-  }
-  const present = new Set(visible.connectInstances(services[0]!).value.flatMap(each => memberNamesOf(each.service.meta)))
-  const absent = members.filter(each => !present.has(each))
-  if (absent.length > 0)
-    notes.push(
-      `no instance of ${services[0]} is the member ${absent.join(', ')} yet: that needs a pod of that name, or a sidecar started with --member NAME or with Meta.${memberMeta}`,
-    )
-  for (const { name, peer } of callers) {
-    const { guest } = tables.peering(peer).value ?? {}
-    if (guest && name !== '*' && !guest.callers.some(each => each.name === name))
-      notes.push(
-        `the guest ${peer} has no caller ${name}; add it with: isthmus guest update ${peer} --caller ${shellWord(`${name}=@FILE`)}`,
-      )
-  }
-  if (tables.gateways().value.length === 0) notes.push('peers call through a mesh gateway, and none is registered: start "isthmus gateway"')
-  return notes
+function aliasProblem(service: string, guest: string, tables: Tables): string | undefined {
+  if (guestNamesOf(service, guest, tables).length > 0) return undefined
+  return `${guestHostProblem(service, guest)}. Write a service-resolver with a suitable name that redirects to it, and share both names`
 }
 
 function isTcp(service: string, tables: Tables): boolean {
   return !isHttpLike(tables.protocol(service).value)
-}
-
-/** The other local services that the requests for a service are routed to. */
-export function targetsOf(service: string, { tables, datacenter, trustDomain, mayRead }: NotesSource): string[] {
-  const compiled = readChain(tables, { service, datacenter, trustDomain }).value
-  const targets = compiled.ok ? Object.values(compiled.chain.targets).filter(each => isOwnTarget(each, compiled.chain)) : []
-  return distinct(targets.map(each => each.service)).filter(each => !isSameName(each, service) && mayRead(each))
 }
 
 export function callerOf(text: string): PeerCaller {

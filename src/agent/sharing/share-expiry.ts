@@ -9,11 +9,12 @@ import type { Logger } from '../../lib/log.ts'
 import { whenDue } from '../../lib/time/validity.ts'
 import { sourceMeta } from '../../mesh/sharing/claims.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
-import { expire, hasLostTerms, type ShareEntries } from '../../mesh/sharing/shares.ts'
+import { hasLostTerms, type ShareEntries } from '../../mesh/sharing/shares.ts'
 import { actingAs } from '../audit/actor.ts'
-import type { ConfigEntries } from './config-entries.ts'
 import { withRecordedTerms, type RecordedChange } from './recorded-terms.ts'
-import type { Tables } from './tables.ts'
+import type { ConfigEntries } from '../catalog/config-entries.ts'
+import type { Tables } from '../catalog/tables.ts'
+import { expire } from '../../mesh/access/unshare.ts'
 
 /** Delay before a failed write is retried. */
 const recheckMs = 15_000

@@ -1,11 +1,17 @@
-// Which calls a report names as still allowed after a revocation, or as allowed again after a restore.
+// Which calls a report names as still allowed after a revocation.
 import t from 'tap'
 import type { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
-import { accessOf, dormantAccess, returnedAccess, type AccessRules, type OpenAccess } from '../../../src/mesh/validation/open-access.ts'
 import { auditMeta } from '../../../src/mesh/authorization/intention-sources.ts'
+import { accessOf, dormantAccess, type AccessRules, type OpenAccess } from '../../../src/mesh/access/open-access.ts'
+import { PartnerAccess } from '../../../src/mesh/access/partner-access.ts'
 
 /** Each rule is `ACTION CALLER[@PEER] SERVICE`. */
-function rulesOf(lines: string[], more: Partial<AccessRules> = {}, terms: object = {}, meta: object = {}): AccessRules {
+function rulesOf(
+  lines: string[],
+  more: Partial<AccessRules> & { allowsByDefault?: boolean } = {},
+  terms: object = {},
+  meta: object = {},
+): AccessRules {
   const rules = lines.map(line => line.split(' ') as [string, string, string])
   const intentions = [...new Set(rules.map(each => each[2]))].map(name => ({
     kind: 'service-intentions',
@@ -14,8 +20,10 @@ function rulesOf(lines: string[], more: Partial<AccessRules> = {}, terms: object
     sources: rules
       .filter(each => each[2] === name)
       .map(([action, caller]) => ({ action, name: caller.split('@')[0], peer: caller.split('@')[1], ...terms })),
-  }))
-  return { intentions: intentions as ServiceIntentions[], allowsByDefault: false, isExported: () => true, nowMs: Date.now(), ...more }
+  })) as ServiceIntentions[]
+  const entries = { intentions: (name: string) => intentions.find(each => each.name === name), protocol: () => 'http' }
+  const access = new PartnerAccess(entries, { defaultAction: more.allowsByDefault ? 'allow' : 'deny' })
+  return { access, intentions, mayRead: () => true, isExported: () => true, ...more }
 }
 
 const advice = (open: OpenAccess[]) => open.map(each => each.Advice.replace('To end it: isthmus ', ''))
@@ -49,18 +57,9 @@ t.test('an intention without an export is dormant', async t => {
   t.match(dormantAccess({ peer: 'east' }, 'api', rules), [{ Text: /applies again with the next export/ }])
 })
 
-t.test('a restore returns grants, exports, wider terms and what a later denial had closed', async t => {
-  const shared = ['allow web@east api']
-  const returned = (before: AccessRules, after: AccessRules) => advice(returnedAccess(before, after))
-  const unshare = ['unshare api --with web@east']
-  t.strictSame(returned(rulesOf([]), rulesOf(shared)), unshare, 'a grant')
-  t.strictSame(returned(rulesOf(shared, { isExported: () => false }), rulesOf(shared)), unshare, 'an export')
-  t.strictSame(
-    returned(rulesOf(shared, {}, { expiresAt: '2099-01-01T00:00:00Z' }), rulesOf(shared)),
-    [`If the later terms are right, set them again. ${unshare[0]}`],
-    'a share without its expiry',
-  )
-  t.strictSame(returned(rulesOf(['allow *@east api', 'deny web@east api']), rulesOf(['allow *@east api'])), unshare, 'a denial')
-  t.strictSame(returned(rulesOf(shared), rulesOf(shared)), [], 'nothing has changed')
-  t.strictSame(returned(rulesOf(shared), rulesOf([])), [], 'a restore that revokes')
+t.test('a wildcard that denies one path leaves the others to the default policy', async t => {
+  const terms = { action: undefined, permissions: [{ action: 'deny', http: { pathPrefix: '/admin' } }] }
+  t.match(accessOf({ name: 'job' }, 'api', rulesOf(['deny * api'], { allowsByDefault: true }, terms)), [
+    { Text: /job may call api \(not \/admin\*\)/ },
+  ])
 })

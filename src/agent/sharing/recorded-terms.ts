@@ -5,8 +5,9 @@
 import * as z from 'zod'
 import { decode } from '../../lib/shape.ts'
 import { IntentionSource, type ServiceIntentions } from '../../mesh/config/intention-entry.ts'
-import { deniedIfExpired, hasLostTerms, isCaller, withStoredTerms } from '../../mesh/sharing/shares.ts'
+import { deniedIfExpired, hasLostTerms, isCaller } from '../../mesh/sharing/shares.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
+import { withStoredTerms } from '../../mesh/sharing/share-state.ts'
 
 export interface RecordedChange {
   Name: string

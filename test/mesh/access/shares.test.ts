@@ -4,11 +4,13 @@ import { compileIntentions } from '../../../src/mesh/authorization/authorize.ts'
 import { FairShare } from '../../../src/mesh/balance/fair-share.ts'
 import { checkConfigEntry, normaliseConfigEntry } from '../../../src/mesh/validation/config-entry-check.ts'
 import type { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
-import { share, unshare, type ShareEntries } from '../../../src/mesh/sharing/shares.ts'
+import type { ShareEntries } from '../../../src/mesh/sharing/shares.ts'
 import { compileSources } from '../../../src/mesh/authorization/intention-sources.ts'
 import { consumersIn } from '../../../src/mesh/routing/exported.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import * as fc from '../../support/fast-check.ts'
+import { share } from '../../../src/mesh/access/share.ts'
+import { unshare } from '../../../src/mesh/access/unshare.ts'
 
 const peers = ['east', 'north']
 const calls = ['api', 'db'].flatMap(service => peers.flatMap(peer => ['web', 'job'].map(name => ({ service, peer, name }))))

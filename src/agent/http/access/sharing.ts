@@ -1,0 +1,46 @@
+/** Gives a request the sharing functions' view of the cluster, limited by its token. */
+import type { Call } from '../route.ts'
+import { chainNames } from '../../catalog/chains.ts'
+import { type EnforcingParts, proxyStreams } from './enforcement.ts'
+import { shareRows, suspensionRows } from '../../sharing/share-rows.ts'
+import { type SharingSource, sharingView } from '../../sharing/sharing-view.ts'
+import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { hasConsumer } from '../../../mesh/routing/exported.ts'
+import type { ShareRow } from '../../../wire/shares.ts'
+
+type Reading = Pick<Call, 'agent' | 'unfiltered' | 'caller'>
+
+export function viewerOf({ caller }: Pick<Call, 'caller'>): Authorizer {
+  try {
+    return caller.overlooks ? managementAuthorizer : caller.authorizer
+  } catch {
+    // The token is unknown, which a route that needs no token accepts. Such a caller may read nothing.
+    return denyAllAuthorizer
+  }
+}
+
+export function partsOf({ agent: { traffic, others, servers }, unfiltered: tables }: Reading): EnforcingParts {
+  return { tables, traffic, servers, ...(others && { others }) }
+}
+
+export function sharingSource(call: Reading): SharingSource {
+  const by = viewerOf(call)
+  return { tables: call.unfiltered, datacenter: call.agent.config.datacenter, mayRead: name => by.allows('intention', 'read', name) }
+}
+
+/** Like `sharingSource`, with the proxies of all servers that apply shares across routes. Without such routes, no server is asked. */
+export async function sourceWithProxies(call: Reading, names = chainNames(call.unfiltered).value): Promise<SharingSource> {
+  const source = sharingSource(call)
+  const { tables, access } = sharingView(source)
+  const exports = tables.configEntry('exported-services', tables.partitionName).value
+  const targets = names.filter(name => hasConsumer(exports, name, () => true)).flatMap(name => access.otherTargets(name))
+  if (targets.length === 0) return source
+  const services = [...new Set([...targets, ...tables.configEntries('terminating-gateway').value.map(each => each.name)])]
+  return { ...source, proxies: (await proxyStreams(partsOf(call), { services, meshGateways: true, revision: 0 })).streams }
+}
+
+/** Lists the shares and suspensions that the client may read. */
+export async function listShares(call: Reading): Promise<ShareRow[]> {
+  const view = sharingView(await sourceWithProxies(call))
+  return [...shareRows(view, call.agent.tables), ...call.unfiltered.suspensions().value.flatMap(suspensionRows)]
+}

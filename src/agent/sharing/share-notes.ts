@@ -1,0 +1,96 @@
+/** The warnings for a share. The share command and the Kubernetes Share resource both use them. */
+import { sourceAddressNotes } from '../catalog/source-address-notes.ts'
+import { Tables } from '../catalog/tables.ts'
+import type { Shared } from './share-request.ts'
+import type { SharingView } from './sharing-view.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import { callerText, ruleText } from '../../mesh/access/access-text.ts'
+import { routeNotes } from '../../mesh/access/route-notes.ts'
+import { inheritedSource } from '../../mesh/access/share.ts'
+import { quotaText } from '../../mesh/config/quotas.ts'
+import { memberMeta } from '../../mesh/names/service-name.ts'
+import { memberNamesOf } from '../../mesh/sharing/share-members.ts'
+import { type PeerCaller, type ShareEntries, type ShareTerms, accessText } from '../../mesh/sharing/shares.ts'
+import { termsLine } from '../../mesh/sharing/terms-line.ts'
+
+const maxOverrides = 20
+
+/** `view` must include the share. `visible` is filtered to what the recipient of the warnings may read. */
+export function shareNotes({ services, callers, members }: Shared, view: SharingView, visible: Pick<Tables, 'connectInstances'>): string[] {
+  const { tables } = view
+  const notes: string[] = []
+  for (const service of services) {
+    const overrides = callers.flatMap(each => [...overrideNotes(service, each, view)])
+    notes.push(
+      ...overrides.slice(0, maxOverrides),
+      ...(overrides.length > maxOverrides ? [`and ${overrides.length - maxOverrides} more such overrides`] : []),
+    )
+    for (const caller of callers) notes.push(...wildcardNotes(service, caller, view), ...routeNotes(view.access.of(caller, service), view))
+    notes.push(...sourceAddressNotes(service, tables))
+  }
+  const present = new Set(visible.connectInstances(services[0]!).value.flatMap(each => memberNamesOf(each.service.meta)))
+  const absent = members.filter(each => !present.has(each))
+  if (absent.length > 0)
+    notes.push(
+      `no instance of ${services[0]} is the member ${absent.join(', ')} yet: that needs a pod of that name, or a sidecar started with --member NAME or with Meta.${memberMeta}`,
+    )
+  for (const { name, peer } of callers) {
+    const { guest } = tables.peering(peer).value ?? {}
+    if (guest && name !== '*' && !guest.callers.some(each => each.name === name))
+      notes.push(
+        `the guest ${peer} has no caller ${name}; add it with: isthmus guest update ${peer} --caller ${shellWord(`${name}=@FILE`)}`,
+      )
+  }
+  if (tables.gateways().value.length === 0) notes.push('peers call through a mesh gateway, and none is registered: start "isthmus gateway"')
+  return [...new Set(notes)]
+}
+
+/** Names the wildcard shares from which first shares inherit terms. `entries` must be those from before the change. */
+export function inheritanceNotes({ services, callers }: Shared, terms: ShareTerms, entries: ShareEntries): string[] {
+  return services.flatMap(service =>
+    callers.flatMap(caller => {
+      const source = inheritedSource(entries, service, caller, terms)
+      if (source === undefined) return []
+      const [wildcard, kept] = [
+        `${callerText(source)} => ${source.destination}`,
+        termsLine(source.action === 'deny' ? 'all' : accessText(source), quotaText(source.limits), source.expiresAt),
+      ]
+      return `${callerText(caller)} at ${service} inherits its other terms from ${wildcard} (${kept}), and will not follow later changes of that share`
+    }),
+  )
+}
+
+/** Warns if the share of a named caller leaves out the quota or the expiry of the service's wildcard share. */
+function* wildcardNotes(service: string, caller: PeerCaller, { access }: SharingView): Generator<string> {
+  const [own, wildcard] = [caller.name, '*'].map(name => access.direct.of({ ...caller, name }, service).source)
+  if ((wildcard?.expiresAt && !own?.expiresAt) || (quotaText(wildcard?.limits) && !quotaText(own?.limits)))
+    yield `the limits and expiry of *@${caller.peer} at ${service} do not apply to callers with a share of their own`
+}
+
+/** Warns where a share with all of a peer's callers takes precedence over an intention for all services, whichever of them is new. */
+function* overrideNotes(service: string, { name, peer }: PeerCaller, { tables, access, mayRead }: SharingView): Generator<string> {
+  if (service !== '*' && name !== '*') return
+  const services =
+    service === '*'
+      ? tables
+          .configEntries('service-intentions')
+          .value.map(each => each.name)
+          .filter(each => each !== '*')
+      : [service]
+  for (const caller of service === '*' ? [{ name, peer }] : access.direct.callersOf([], { peer })) {
+    const general = access.direct.of(caller, '*')
+    for (const each of general.source && mayRead('*') ? services.filter(mayRead) : []) {
+      const applied = access.direct.of(caller, each)
+      const { source } = applied
+      if (source?.name !== '*' || source.destination === '*') continue
+      const [now, former] = [applied, general].map(rule =>
+        termsLine(ruleText(rule), quotaText(rule.source!.limits), rule.source!.expiresAt),
+      )
+      const who = callerText(caller)
+      const later = source.expiresAt && general.requests !== 'none' ? `, and denies ${who} there once it has expired` : ''
+      const advice =
+        caller.name === '*' ? '' : `; to avoid that, ${general.requests === 'none' ? 'unshare' : 'share'} ${each} with ${who} by name`
+      if (now !== former) yield `*@${peer} => ${each} (${now}) overrides ${who} => * (${former})${later}${advice}`
+    }
+  }
+}

@@ -1,0 +1,118 @@
+/** Finds the calls that are still allowed after a revocation. Each finding comes with the command that revokes the access. */
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { listed } from '../../lib/text/listed.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import { auditMeta } from '../authorization/intention-sources.ts'
+import { isSameName, nameKey } from '../names/service-name.ts'
+import type { IntentionSource, ServiceIntentions } from '../config/intention-entry.ts'
+import { grantsAccess } from '../sharing/shares.ts'
+import { type MayRead, callerText, isReadable, passingText, revocationAdvice, serviceText } from './access-text.ts'
+import { type NameAccess, PartnerAccess, isNamed } from './partner-access.ts'
+import { type Caller, type Origin, originKey, sourcesFrom } from '../authorization/effective-access.ts'
+
+export interface OpenAccess {
+  Text: string
+  Advice: string
+}
+
+export interface AccessRules {
+  access: PartnerAccess
+  /** The entries that the report's reader may read. */
+  intentions: readonly ServiceIntentions[]
+  mayRead: MayRead
+  /** The Kubernetes namespace of each service in the mode `observe`, by lower-case service name. */
+  observed?: ReadonlyMap<string, string>
+  /** Whether an export lets that peer or partition reach the service, which may be `*`. */
+  isExported(service: string, to: Origin): boolean
+}
+
+/** A source of the intentions of a service. */
+export interface Rule {
+  service: string
+  source: IntentionSource
+}
+
+export const isLocal = ({ peer, partition }: Origin) => !peer && !partition
+const ruleKey = ({ service, source }: Rule) => `${nameKey(service)} ${originKey(source)} ${nameKey(source.name)}`
+const overlaps = (one: string, other: string) => one === '*' || other === '*' || isSameName(one, other)
+
+export function rulesOf(entries: readonly (ServiceIntentions | undefined)[]): Rule[] {
+  return entries.flatMap(entry => entry?.sources.map(source => ({ service: entry.name, source })) ?? [])
+}
+
+/** The rules of `after` that are new or have other terms. Swap the arguments to get the rules that were removed or changed. */
+export function changedRules(before: readonly Rule[], after: readonly Rule[]): Rule[] {
+  const former = new Map(before.map(each => [ruleKey(each), each.source]))
+  return after.filter(each => !isSameJson(former.get(ruleKey(each)), each.source))
+}
+
+/** The rules that were removed, and the new denials. */
+export function revokedRules(before: readonly Rule[], after: readonly Rule[]): Rule[] {
+  const present = new Set(after.map(ruleKey))
+  return [...before.filter(each => !present.has(ruleKey(each))), ...changedRules(before, after).filter(each => !grantsAccess(each.source))]
+}
+
+/** Lists everything that currently lets the caller reach the service. Both names may be `*`. */
+export function accessOf(caller: Caller, service: string, rules: AccessRules): OpenAccess[] {
+  const open = openCalls(caller, service, rules).filter(each => isReachable(caller, each.name, rules))
+  return [...open.map(each => describe(each, rules)), ...(isLocal(caller) ? observing(service, rules) : [])]
+}
+
+/** Expands the wildcards into the callers and services that have intentions of their own. Exports are not considered. */
+function openCalls(caller: Caller, service: string, rules: AccessRules): NameAccess[] {
+  const { access, mayRead } = rules
+  const named = () => rules.intentions.flatMap(each => (each.name !== '*' && sourcesFrom(each, caller).length > 0 ? each.name : []))
+  return (service === '*' ? [...named(), '*'] : [service])
+    .flatMap(name => (caller.name === '*' ? access.ofOrigin(caller, name) : access.of(caller, name)))
+    .filter(each => each.caller.name === caller.name || isNamed(each))
+    .filter(each => each.name === service || (each.own.source?.destination ?? '*') !== '*')
+    .filter(each => each.isOpen && (isReadable(each, mayRead) || (isLocal(caller) && each.own.reason === 'default')))
+}
+
+function describe(access: NameAccess, { mayRead }: AccessRules): OpenAccess {
+  const { caller, name, routes } = access
+  const { source, reason } = routes.find(each => each.isOpen)!.rules[0]!
+  if (reason === 'audit' && !grantsAccess(source!)) return audited(caller, source!.destination)
+  const isExact = source && isSameName(source.name, caller.name) && isSameName(source.destination, name)
+  const by = source && !isExact ? `, by the intention ${callerText({ ...caller, name: source.name })} => ${source.destination}` : ''
+  const why = source ? `(${passingText(access, mayRead)})${by}` : 'by the default policy'
+  return { Text: `${callerText(caller)} may call ${serviceText(name)} ${why}.`, Advice: revocationAdvice(caller, name) }
+}
+
+function observing(service: string, { observed = new Map() }: AccessRules): OpenAccess[] {
+  const namespaces = new Set([...observed].flatMap(([name, namespace]) => (overlaps(name, service) ? namespace : [])))
+  return [...namespaces].map(namespace => ({
+    Text: `the namespace ${namespace} is in the mode observe: its pods accept plaintext from any caller, whatever the intentions say.`,
+    Advice: `To end it: kubectl label namespace ${namespace} isthmus.mesh/inject=enforce --overwrite`,
+  }))
+}
+
+/** Lists the access that a peer still has: in detail for the `changed` services, and as one summary for all others. */
+export function accessOfPeer(peer: string, changed: readonly string[], rules: AccessRules): OpenAccess[] {
+  const anyCaller = { name: '*', peer }
+  const shared = new Set(openCalls(anyCaller, '*', rules).flatMap(({ name }) => (rules.isExported(name, anyCaller) ? name : [])))
+  const others = [...shared].filter(each => !changed.some(name => overlaps(each, name)))
+  const summary = { Text: `${peer} keeps its shares of ${listed(others)}.`, Advice: `To end it: isthmus unshare --peer ${shellWord(peer)}` }
+  return [...[...new Set(changed)].flatMap(service => accessOf(anyCaller, service, rules)), ...(others.length > 0 ? [summary] : [])]
+}
+
+/** Lists the intentions that allow a peer or partition to call a service that is not exported to it. A new export would reactivate them. */
+export function dormantAccess(origin: Origin, service: string, rules: AccessRules): OpenAccess[] {
+  return openCalls({ ...origin, name: '*' }, service, rules)
+    .filter(({ name, own }) => name !== '*' && isSameName(own.source?.destination ?? '', name) && !rules.isExported(name, origin))
+    .map(({ caller, name }) => ({
+      Text: `the intention for ${callerText(caller)} at ${name} stays, and applies again with the next export.`,
+      Advice: revocationAdvice(caller, name),
+    }))
+}
+
+function isReachable(origin: Origin, service: string, rules: AccessRules): boolean {
+  return isLocal(origin) || rules.isExported(service, origin)
+}
+
+function audited(caller: Caller, service: string): OpenAccess {
+  return {
+    Text: `${callerText(caller)} gets through, because the intentions of ${service} are in audit mode.`,
+    Advice: `To end it, remove ${auditMeta} from the Meta of this entry: isthmus config read --kind service-intentions --name ${shellWord(service)}`,
+  }
+}

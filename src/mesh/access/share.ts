@@ -1,0 +1,170 @@
+/**
+ * Computes the changes of config entries that create or change shares: the exports and intentions, and the entries for the shared service's
+ * members (sharing/share-members.ts) and Host header.
+ */
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { callerText } from './access-text.ts'
+import { type Access, EffectiveAccess, sourcesFrom } from '../authorization/effective-access.ts'
+import { isInAuditMode } from '../authorization/intention-sources.ts'
+import { ExportedServices, ServiceDefaults } from '../config/config-entry.ts'
+import { IntentionSource, ServiceIntentions, type Permission } from '../config/intention-entry.ts'
+import { hostHeaderMeta } from '../match/host-rewrite.ts'
+import { isSameName } from '../names/service-name.ts'
+import { neverExported } from '../routing/exported.ts'
+import { isOfCommand, withCommandsNeed } from '../sharing/claims.ts'
+import { defaultsOf, membersOf, withMembers } from '../sharing/share-members.ts'
+import { type StoredSource, hasExpired } from '../sharing/share-state.ts'
+import {
+  type PeerCaller,
+  type ShareEntries,
+  type ShareEntry,
+  type ShareTerms,
+  expiryText,
+  exportItem,
+  grantOf,
+  grantsAccess,
+  isCaller,
+  permissionsOf,
+  renewalAdvice,
+  requestTermsOf,
+  revocationOf,
+} from '../sharing/shares.ts'
+
+export function share(entries: ShareEntries, services: readonly string[], callers: readonly PeerCaller[], terms: ShareTerms): ShareEntry[] {
+  let exports = entries.exports ?? ExportedServices.parse({ kind: 'exported-services', name: entries.partition })
+  const intentions = services.map(service => {
+    if (isSameName(service, neverExported))
+      throw new MeshError('bad-request', `${service} is the service of the servers, and cannot be shared`)
+    const entry = entries.intentions(service) ?? ServiceIntentions.parse({ kind: 'service-intentions', name: service })
+    let { sources } = entry
+    for (const caller of callers) {
+      const at = positionOf(caller, { ...entry, sources }, terms)
+      const before: StoredSource | undefined = sources[at]
+      const inherited = inheritedSource(entries, service, caller, terms)
+      const kept = inherited
+        ? {
+            ...inherited,
+            description: before?.description,
+            expiresAt: before?.expiresAt ?? inherited.expiresAt,
+            limits: before?.limits ?? inherited.limits,
+          }
+        : before && renewed(entry, before, terms)
+      const source = sharedSource(caller, kept, terms)
+      const lapsed = membersOf(entries, service).filter(each => before?.beforeExpiry?.members?.includes(each))
+      sources = at < 0 ? [...sources, source] : sources.with(at, source)
+      if (inherited && caller.name === '*')
+        sources = sources.concat(keptDenials(entries, service, caller.peer).filter(denial => !callers.some(each => isCaller(denial, each))))
+      for (const name of [service, ...lapsed, ...(terms.members ?? [])]) {
+        exports = withExport(exports, name, caller.peer)
+        if (isOfCommand(entry, { type: 'source', source })) exports = withCommandsNeed(exports, exportItem(name, caller.peer), true)
+      }
+    }
+    return { ...entry, sources }
+  })
+  const others = services.flatMap(each => [...withMembers(entries, each, terms.members ?? []), ...withHostHeader(entries, each, terms)])
+  return [exports, ...intentions, ...others]
+}
+
+/** Returns the position of the caller's source, or -1. Identities are case-sensitive, so only `replace` may change the spelling of a source. */
+function positionOf(caller: PeerCaller, { name: service, sources }: ServiceIntentions, terms: ShareTerms): number {
+  const exact = sources.findIndex(each => each.peer === caller.peer && each.name === caller.name)
+  const at = exact >= 0 ? exact : sources.findIndex(each => isCaller(each, caller))
+  if (at === exact || terms.replace) return at
+  const stored = callerText(sources[at]!)
+  throw new MeshError(
+    'bad-request',
+    `${service} has an intention for ${stored}, and ${callerText(caller)} would be another caller: write ${stored}, or add --replace to replace that intention`,
+  )
+}
+
+/**
+ * Returns the live wildcard share from which the caller inherits its other terms. That is the case if the caller has no share of its own,
+ * and `terms` set only a quota or an expiry.
+ */
+export function inheritedSource(entries: ShareEntries, service: string, caller: PeerCaller, terms: ShareTerms): Access['source'] {
+  const setsRequests = terms.replace || terms.replaceRequests || permissionsOf(terms)
+  if (setsRequests || !(terms.expiresAt || Object.values(terms.limits ?? {}).some(each => each !== undefined))) return undefined
+  const entry = entries.intentions(service)
+  const ofPeer = sourcesFrom(entry, caller)
+  if (ofPeer.some(each => isCaller(each, caller) && (grantsAccess(each) || hasExpired(each)))) return undefined
+  const others = entry && { ...entry, sources: ofPeer.filter(each => !isCaller(each, caller)) }
+  const access = new EffectiveAccess({ ...entries, intentions: name => (name === service ? others : entries.intentions(name)) })
+  const { source, requests } = access.of(caller, service)
+  if (source === undefined || requests === 'none') return undefined
+  if (source.jwt && !source.audit && (!isSameJson(source.jwt, entry?.jwt) || isInAuditMode(entry)))
+    throw new MeshError(
+      'bad-request',
+      `this would lift the JWT requirement of service-intentions/* for ${callerText(caller)}: enforce it in service-intentions/${service} first, or add --replace`,
+    )
+  return source
+}
+
+/** Returns revocations for the callers that the `*` entry denies, because a new wildcard for the service would take precedence. */
+function keptDenials(entries: ShareEntries, service: string, peer: string): IntentionSource[] {
+  const access = new EffectiveAccess(entries)
+  return access.callersOf([], { peer }).flatMap(caller => {
+    const { source, requests } = access.of(caller, service)
+    return requests === 'none' && service !== '*' && source?.destination === '*' ? revocationOf({ name: caller.name, peer }) : []
+  })
+}
+
+function withHostHeader(entries: ShareEntries, service: string, { hostHeader }: ShareTerms): ServiceDefaults[] {
+  const entry = defaultsOf(entries, service)
+  const { [hostHeaderMeta]: present = '', ...others } = entry.meta ?? {}
+  if (hostHeader === undefined || hostHeader === present) return []
+  const meta = hostHeader ? { ...others, [hostHeaderMeta]: hostHeader } : others
+  return [{ ...entry, meta: Object.keys(meta).length > 0 ? meta : undefined }]
+}
+
+/**
+ * Restores the terms that an expired source had before it expired. Throws if those terms are needed but were not stored, or if the renewed
+ * share would have no expiry.
+ */
+function renewed(entry: ServiceIntentions, source: IntentionSource, terms: ShareTerms): IntentionSource {
+  if (!hasExpired(source)) return source
+  const former = grantOf(source)
+  if (terms.replace || (terms.expiresAt && (former || terms.replaceRequests))) return former ?? { ...source, description: undefined }
+  throw new MeshError('bad-request', `${expiryText(entry, source)}; ${renewalAdvice(entry, source)}`)
+}
+
+function sharedSource(caller: PeerCaller, before: IntentionSource | undefined, terms: ShareTerms): IntentionSource {
+  const kept = terms.replace ? undefined : before
+  const keptPermissions = terms.replaceRequests ? undefined : kept?.permissions
+  const requests = withKeptRequests(terms, keptPermissions && requestTermsOf(kept!))
+  const permissions = permissionsOf(requests)
+  if (permissions && keptPermissions?.some(each => wouldBeWidened(each, requests)))
+    throw new MeshError(
+      'bad-request',
+      `this would remove restrictions of ${caller.name}@${caller.peer}: give both --path and --method, or add --replace to discard the present terms`,
+    )
+  const access = permissions ?? (keptPermissions?.length ? keptPermissions : undefined)
+  const limits = Object.entries({ ...kept?.limits, ...terms.limits }).filter(([, value]) => value)
+  return IntentionSource.parse({
+    ...caller,
+    description: before?.description,
+    ...(access ? { permissions: access } : { action: 'allow' }),
+    expiresAt: terms.expiresAt ?? kept?.expiresAt,
+    limits: limits.length > 0 ? Object.fromEntries(limits) : undefined,
+  })
+}
+
+/** New paths keep the present methods, and new methods keep the present paths. */
+function withKeptRequests({ paths, methods }: ShareTerms, kept: ShareTerms | undefined): ShareTerms {
+  return { paths: paths?.length ? paths : kept?.paths, methods: methods?.length ? methods : kept?.methods }
+}
+
+function wouldBeWidened({ action, jwt, http = {} }: Permission, { paths, methods }: ShareTerms): boolean {
+  const hasPath = http.pathExact || http.pathPrefix || http.pathRegex
+  return Boolean(
+    action === 'deny' || jwt || http.header?.length || (hasPath && !paths?.length) || (http.methods?.length && !methods?.length),
+  )
+}
+
+/** Adds an export under the service's own name, even if `*` already exports it, because the wildcard may be removed later. */
+function withExport(entry: ExportedServices, service: string, peer: string): ExportedServices {
+  if (entry.services.some(row => isSameName(row.name, service) && row.consumers.some(each => each.peer === peer))) return entry
+  const at = entry.services.findIndex(each => isSameName(each.name, service))
+  const row = { name: service, ...entry.services[at], consumers: [...(entry.services[at]?.consumers ?? []), { peer }] }
+  return { ...entry, services: at < 0 ? [...entry.services, row] : entry.services.with(at, row) }
+}

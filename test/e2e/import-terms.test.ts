@@ -1,4 +1,7 @@
 // The importer sees the terms of its shares, and nothing else of the exporter's rules. Both clusters are real processes.
+import { once } from 'node:events'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
 import t from 'tap'
 import type { ImportRow } from '../../src/wire/imports.ts'
 import { freePorts } from '../support/free-ports.ts'
@@ -7,7 +10,7 @@ import type { ClusterProcess } from '../support/processes.ts'
 import { eastName, exchange, startTwoClusters } from '../support/two-clusters.ts'
 
 t.setTimeout(600_000)
-const [proxyPort] = (await freePorts(1)) as [number]
+const [proxyPort, queryPort] = (await freePorts(2)) as [number, number]
 const scene = await startTwoClusters({ proxyFlags: { web: ['--http-proxy', `127.0.0.1:${proxyPort}`] } })
 t.teardown(() => scene.stop())
 const { east, west, apiPort, dbPort } = scene
@@ -54,6 +57,34 @@ await t.test('a caller whose share has ended is told how, while others keep the 
   }
   t.ok(await until('the sidecar logs the cause', logged), 'in the log, for TCP')
   t.match(await run(east, 'why', 'web', 'api@west'), 'it reports that west withdrew the share', 'and by why')
+})
+
+await t.test('that caller fails over while another target is healthy', async t => {
+  const spare = createServer((_, response) => response.end('the spare'))
+  await once(spare.listen(0, '127.0.0.1').unref(), 'listening')
+  await east.proxy('spare', 'sidecar', '--as', 'api', '--port', String((spare.address() as AddressInfo).port), '--protocol', 'http')
+  await east.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'front', Protocol: 'http' })
+  const Targets = [{ Service: 'api', Peer: 'west' }, { Service: 'api' }]
+  await east.api('PUT', '/v1/config', { Kind: 'service-resolver', Name: 'front', Failover: { '*': { Targets } } })
+  const url = 'http://front.virtual.consul/'
+  t.ok(await awaitBody(/the spare/, proxyPort, url), 'the call skips the ended share')
+  t.match(await run(east, 'why', 'web', url), /^allow: .*failed over to api$/m, 'why agrees')
+  const Service = { Service: 'api', Peer: 'west', Failover: { Targets: [{ Datacenter: 'east' }] } }
+  await east.api('POST', '/v1/query', { Name: 'near', Service })
+  const Upstreams = [{ DestinationType: 'prepared_query', DestinationName: 'near', LocalBindPort: queryPort, Config: { protocol: 'http' } }]
+  await east.api('PUT', '/v1/agent/service/register', {
+    ID: 'web-2',
+    Name: 'web',
+    Port: 9,
+    Connect: { SidecarService: { Proxy: { Upstreams } } },
+  })
+  await east.proxy('web-2', 'sidecar', '--for', 'web-2')
+  t.ok(await awaitBody(/the spare/, queryPort), 'a prepared query skips it, too')
+  await east.proxies.get('web-2')!.stop()
+  await east.api('PUT', '/v1/agent/service/deregister/web-2')
+  await east.proxies.get('spare')!.stop()
+  t.ok(await awaitBody(/RBAC/, proxyPort, url), 'without the spare, the peer decides')
+  await east.api('DELETE', '/v1/config/service-resolver/front')
 })
 
 await t.test('without an export, the call says whether the share expired or was withdrawn', async t => {

@@ -16,6 +16,7 @@ import { redirectToPartition } from '../../mesh/routing/exported.ts'
 import { exportedChain } from '../catalog/partition-exports.ts'
 import { closedTarget, exportedTarget, resolvedTarget } from './partition-targets.ts'
 import { clusterOf } from './place.ts'
+import { skipEndedTargets } from './ended-targets.ts'
 
 export function addLocalUpstream(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream } = dialled
@@ -102,12 +103,16 @@ function addTargets(
     // If the chain leads to a peer's service, it has no listener until that service is imported, like an upstream that names the peer.
     return
   }
-  const targets: Record<string, string> = {}
+  const resources = new Map<string, UpstreamResource>()
   for (const [node, target] of targetsOf(chain)) {
     const resource = targetOf(target, chain, node, dialled, builder, context)
-    if (resource === undefined) continue
-    const name = names.target(dialledName, target.id)
-    targets[target.id] = name
+    if (resource !== undefined) resources.set(target.id, resource)
+  }
+  skipEndedTargets(chain, resources, builder)
+  const targets: Record<string, string> = {}
+  for (const [id, resource] of resources) {
+    const name = names.target(dialledName, id)
+    targets[id] = name
     builder.add('upstream', name, { ...resource, protocol })
   }
   builder.add('chain', dialledName, resourceOf(chain, { protocol, ...at, chain, targets }))

@@ -33,13 +33,14 @@ export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: 
 }
 
 /**
- * Returns the first target in which the query finds instances. A peer's service that the caller may not import is returned only if nothing
- * else is found, so that the app learns why its calls fail.
+ * Returns the first target in which the query finds instances. A peer's service that the caller may not import, or whose share has ended,
+ * is returned only if nothing else is found, so that the app learns why its calls fail.
  */
 function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
   const { service } = query.service
   const { tables, datacenter } = context
   const places = [query.service, ...failoverTargets(query, datacenter)]
+  let ended: Target | undefined
   let refused: Target | undefined
   for (const { peer, partition: given } of places) {
     const partition = otherPartition(given, tables.partitionName)
@@ -55,8 +56,9 @@ function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBui
       // nor the health of the instances.
       const isFound = chosenBy(query, builder.read(tables.instances(service, peer))).length > 0
       const target = isFound ? peerTarget(service, peer, dialled, builder, context) : undefined
-      if (target && target.spiffeIds.length > 0) return target
-      refused ??= target
+      if (!target?.spiffeIds.length) refused ??= target
+      else if (target.shareEnd !== undefined) ended ??= target
+      else return target
       continue
     }
     const instances = builder.read(tables.connectInstances(service))
@@ -66,7 +68,7 @@ function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBui
     builder.add('endpoints', endpoints, lanEndpoints(chosen))
     return localTarget(nameOwner(instances).spelling ?? service, endpoints, context)
   }
-  return lastResort(query, dialled, builder, context) ?? refused
+  return lastResort(query, dialled, builder, context) ?? ended ?? refused
 }
 
 /** Falls back to instances whose agent is unreachable, which may still serve. They are used only if the query finds no other instance. */

@@ -143,6 +143,11 @@ for (const isEnvoy of [false, true]) {
         'also for HTTP and 127.0.0.6',
       )
       t.notMatch((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, 'sees the partner', 'no warning with host')
+      t.match(
+        (await register({})).headers['x-isthmus-note'],
+        'removes Proxy.Config.isthmus_source_address',
+        'a registration without it warns',
+      )
       const RequestHeaders = { Set: { Host: 'a b', Upgrade: 'x' } }
       const { headers } = await write({ Kind: 'service-router', Name: 'api', Routes: [{ Destination: { RequestHeaders } }] })
       t.match(JSON.stringify(headers), /is not HOST or HOST:PORT.*routes cannot modify it/)

@@ -147,7 +147,10 @@ async function define(scope: Scope, kind: ConfigEntryKind, resource: CustomResou
   // A resource that replaces an entry written outside Kubernetes must not silently drop that entry's restrictions. Intentions are exempt,
   // because a resource does not replace the sources that commands wrote.
   const isReplaced = stored?.meta?.[sourceMeta] === undefined && kind !== 'service-intentions'
-  const [omitted] = isReplaced ? omittedRestrictions(stored, normaliseConfigEntry(entry, tables.partitionName)) : []
+  // Nor does it replace the Meta that commands wrote.
+  const [omitted] = isReplaced
+    ? omittedRestrictions(stored, normaliseConfigEntry({ ...entry, meta: stored?.meta }, tables.partitionName))
+    : []
   if (omitted)
     throw new MeshError(
       'invalid',

@@ -38,6 +38,8 @@ function entryWarnings(kind: ConfigEntryKind, resource: CustomResource, former: 
   } catch (error) {
     if (!(error instanceof MeshError)) throw error
   }
+  // With a mesh gateway, the controller peers through it unless the resource says otherwise.
+  if (before?.kind === 'mesh' && entry?.kind === 'mesh' && cluster.settings.meshGateway) entry.peering ??= before.peering
   const tables = cluster.agent.partitions?.get(partition)?.tables
   return [
     ...(entry ? ownNotes(entry, cluster.agent.config.datacenter, partition) : []),

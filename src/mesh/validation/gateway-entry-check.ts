@@ -91,7 +91,7 @@ function* apiGatewayProblems({ listeners, meta }: ApiGateway): Iterable<string> 
   if (listeners.length === 0) yield 'api gateway must have at least one listener'
   const names = new Set<string>()
   const redirect = meta?.[redirectMeta]
-  if (redirect !== undefined && !(/^[1-9]\d*$/.test(redirect) && Number(redirect) <= 65535))
+  if (redirect && !(/^[1-9]\d*$/.test(redirect) && Number(redirect) <= 65535))
     yield `Meta.${redirectMeta} must be the port at which clients reach HTTPS, such as "443"`
   for (const listener of listeners) {
     const { name, port, protocol, tls } = listener

@@ -1,6 +1,7 @@
 /**
  * Keeps a config write from removing restrictions by accident. Consul's clients drop `ExpiresAt`, `Limits` and `PeerLimits` when they read
  * an entry and write it back. So a write that omits one of these fields keeps the stored value, and only an empty value removes it.
+ * The same holds for the keys in kept-keys.ts.
  * Clients older than Consul 1.17 also drop `RateLimits`, but newer clients omit it to remove it. So `RateLimits` is kept only if the
  * written entry has a `ModifyIndex`, which shows that it was read first.
  */
@@ -9,8 +10,10 @@ import type { EntrySet } from './entry-set.ts'
 import { isExportedToPeer } from '../routing/exported.ts'
 import { nameKey } from '../names/service-name.ts'
 import { configEntryName } from './config-entry-check.ts'
-import type { ConfigEntry, ExportedServices } from '../config/config-entry.ts'
+import { configEntryKinds, type ConfigEntry, type ConfigEntryKind, type ExportedServices } from '../config/config-entry.ts'
 import type { IntentionSource } from '../config/intention-entry.ts'
+import { keptKeys } from './kept-keys.ts'
+import { droppedFieldNotes } from './dropped-fields.ts'
 import { quotaText } from '../config/quotas.ts'
 import { grantsAccess, pathText } from '../sharing/shares.ts'
 import { hasExpired, withDenial, withStoredTerms } from '../sharing/share-state.ts'
@@ -18,8 +21,9 @@ import { hasExpired, withDenial, withStoredTerms } from '../sharing/share-state.
 /** Limited, because all warnings for an entry are sent in one HTTP header. */
 const maxNotes = 5
 
-/** Returns `entry` plus the restrictions of `stored` that it omits. Both entries must be normalized. */
-export function keepRestrictions(stored: ConfigEntry | undefined, entry: ConfigEntry): ConfigEntry {
+/** Returns `given` plus the restrictions of `stored` that it omits. Both entries must be normalized. */
+export function keepRestrictions(stored: ConfigEntry | undefined, given: ConfigEntry): ConfigEntry {
+  const entry = keptKeys.reduce((each, kept) => withKeptKey(stored, each, kept), given)
   if (entry.kind === 'mesh') {
     const peerLimits = entry.peerLimits ?? (stored?.kind === 'mesh' ? stored.peerLimits : undefined)
     const isHidden = entry.hideTermsFromPeers ?? (stored?.kind === 'mesh' && stored.hideTermsFromPeers)
@@ -53,6 +57,19 @@ function keptSource(before: IntentionSource | undefined, source: IntentionSource
   return { ...withStoredTerms(source, before), expiresAt: (source.expiresAt ?? before?.expiresAt) || undefined, limits }
 }
 
+function withKeptKey(stored: ConfigEntry | undefined, entry: ConfigEntry, { kind, block, key }: (typeof keptKeys)[number]): ConfigEntry {
+  if (kind !== entry.kind) return entry
+  const { [key]: written, ...others } = blockOf(entry, block)
+  const value = written ?? blockOf(stored, block)[key]
+  if (value === written && value !== '') return entry
+  const next = value === '' || value === undefined ? others : { ...others, [key]: value }
+  return { ...entry, [block.toLowerCase()]: Object.keys(next).length > 0 ? next : undefined }
+}
+
+function blockOf(entry: ConfigEntry | undefined, block: 'Meta' | 'Config'): Record<string, unknown> {
+  return (block === 'Meta' ? entry?.meta : entry?.kind === 'proxy-defaults' ? entry.config : undefined) ?? {}
+}
+
 /** The restrictions that a write keeps although it omits them, each with the value that would remove it. */
 export function omittedRestrictions(stored: ConfigEntry | undefined, entry: ConfigEntry): [what: string, removal: string][] {
   return missing(keepRestrictions(stored, entry), entry)
@@ -64,11 +81,13 @@ export function omittedRestrictions(stored: ConfigEntry | undefined, entry: Conf
  */
 export function restrictionNotes(stored: ConfigEntry | undefined, entry: ConfigEntry | undefined, { isComplete = false } = {}): string[] {
   const omitted = entry && !isComplete ? omittedRestrictions(stored, entry) : []
+  const next = entry && keepRestrictions(isComplete ? undefined : stored, entry)
   const hasDatedDenial = sourcesOf(entry).some(each => each.expiresAt && each.action === 'deny')
   return [
     ...(hasDatedDenial ? ['a denial does not end at ExpiresAt: that time applies if the caller is allowed again'] : []),
     ...omitted.map(([what, removal]) => `this write keeps ${what}; to remove that, write ${removal}`),
-    ...missing(stored, entry && keepRestrictions(isComplete ? undefined : stored, entry)).map(([what]) => `this removes ${what}`),
+    ...missing(stored, next).map(([what]) => `this removes ${what}`),
+    ...droppedFieldNotes(stored, next),
   ]
 }
 
@@ -88,13 +107,14 @@ export function renewalNotes(stored: ConfigEntry | undefined, next: ConfigEntry,
     })
 }
 
-/** Describes how a change affects limits and expiries, which testing individual calls would not reveal. */
+/** Describes how a change affects limits, expiries and protective settings, which testing individual calls would not reveal. */
 export function* restrictionWarnings(before: EntrySet, after: EntrySet): Iterable<string> {
-  for (const stored of [...before.all('service-intentions'), ...before.all('service-defaults'), ...before.all('mesh')]) {
+  for (const stored of (Object.keys(configEntryKinds) as ConfigEntryKind[]).flatMap(kind => before.all(kind))) {
     const name = configEntryName(stored)
     const next = after.get(stored.kind, name)
     if (next === stored) continue
-    for (const text of restrictionChanges(stored, next)) yield `${stored.kind}/${name}: ${text}`
+    for (const text of [...restrictionChanges(stored, next), ...droppedFieldNotes(stored, next, { skipsLimits: true })])
+      yield `${stored.kind}/${name}: ${text}`
     if (next) yield* renewalNotes(stored, next, () => after.exports)
   }
 }
@@ -131,6 +151,10 @@ function missing(from: ConfigEntry | undefined, other: ConfigEntry | undefined):
 }
 
 function* restrictionsOf(entry: ConfigEntry | undefined): Iterable<{ what: string; value: string; removal: string }> {
+  for (const { kind, block, key, what } of keptKeys) {
+    const value = kind === entry?.kind ? (blockOf(entry, block)[key] ?? '') : ''
+    if (value !== '') yield { what, value: JSON.stringify(value), removal: `${block} = { "${key}" = "" }` }
+  }
   if (entry?.kind === 'mesh')
     for (const each of entry.peerLimits ?? [])
       yield { what: `the limits of the peer ${each.peer}`, value: quotaText(each), removal: 'PeerLimits = []' }

@@ -5,7 +5,8 @@
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 import type { Entry, WhatIfAnswer } from '../../wire/ui-views.ts'
-import { entryText, type Intentions } from '../entries.ts'
+import { withRemovals } from './removals.ts'
+import { entryText } from '../entries.ts'
 import { api, conflict, readEntry } from '../live/api.ts'
 import { finish, Form, type Action } from '../parts/dialog.tsx'
 import { Icon } from '../parts/icon.tsx'
@@ -32,18 +33,8 @@ const titleOf = ({ before, after }: Change) => `${(after ?? before)!.Kind} ${(af
  * Converts an entry for writing. The entry `mesh` is read and deleted by that name, but written without a name. A restriction that the user
  * has removed must be sent as an empty value.
  */
-function asWritten(entry: Entry): object {
-  if (entry.Kind === 'mesh') return withEmpty({ ...entry, Name: undefined }, { PeerLimits: [] })
-  const { Sources } = entry as Intentions
-  return Array.isArray(Sources) ? { ...entry, Sources: Sources.map(each => withEmpty({ ...each }, { ExpiresAt: '', Limits: {} })) } : entry
-}
-
-/** Adds the fields of `empty` that `given` lacks. Names are compared as the API does, ignoring case and underscores. */
-function withEmpty(given: object, empty: object): object {
-  const names = new Set(
-    Object.entries(given).flatMap(([name, value]) => (value === undefined ? [] : name.replaceAll('_', '').toLowerCase())),
-  )
-  return { ...given, ...Object.fromEntries(Object.entries(empty).filter(([name]) => !names.has(name.toLowerCase()))) }
+function asWritten(before: Entry | null, entry: Entry): object {
+  return withRemovals(before, entry.Kind === 'mesh' ? { ...entry, Name: undefined } : entry)
 }
 
 /**
@@ -56,7 +47,7 @@ export async function preview(changes: Change[]): Promise<Previewed> {
   // Reject a new name with unprintable characters. The agent refuses them in a URL path, so the entry could not be deleted later.
   const unprintable = changes.find(({ before, after }) => !before && /[^\p{L}\p{M}\p{N}\p{P}\p{S} ]/u.test(after?.Name ?? ''))
   if (unprintable) throw new Error(`The name of ${titleOf(unprintable)} has an invisible character. Type it again.`)
-  const Write = changes.flatMap(({ after }) => (after ? asWritten(after) : []))
+  const Write = changes.flatMap(({ before, after }) => (after ? asWritten(before, after) : []))
   const Delete = changes.flatMap(({ before, after }) => (before && !after ? { Kind: before.Kind, Name: before.Name } : []))
   return { changes, answer: await api('POST', '/v1/isthmus/whatif', { Write, Delete }) }
 }
@@ -67,7 +58,7 @@ async function save(changes: readonly Change[]): Promise<void> {
     const { before, after } = change
     const cas = `?cas=${before?.ModifyIndex ?? 0}`
     try {
-      const isDone = await (after ? api('PUT', `/v1/config${cas}`, asWritten(after)) : api('DELETE', `${pathOf(before!)}${cas}`))
+      const isDone = await (after ? api('PUT', `/v1/config${cas}`, asWritten(before, after)) : api('DELETE', `${pathOf(before!)}${cas}`))
       if (isDone !== true) throw conflict(titleOf(change))
     } catch (cause) {
       throw i === 0 ? cause : new Error(`${messageOf(cause)}\nAlready saved: ${changes.slice(0, i).map(titleOf).join(', ')}.`, { cause })

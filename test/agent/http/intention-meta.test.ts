@@ -42,3 +42,12 @@ t.test('an intention shows the tokens that its entry demands, and a client may s
   t.match(await ask('GET', '/v1/config/service-intentions/shop'), { JWT: demanded, Sources: [{ Description: 'changed' }] })
   t.notOk('JWT' in (await ask<object>('GET', '/v1/connect/intentions/exact?source=web&destination=db')))
 })
+
+t.test("deleting the last intention warns that the entry's JWT requirement ends", async t => {
+  await ask('PUT', '/v1/config', { Kind: 'jwt-provider', Name: 'idp', JSONWebKeySet: { Local: { JWKS: 'e30=' } } })
+  const JWT = { Providers: [{ Name: 'idp' }] }
+  await ask('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'pay', Protocol: 'http' })
+  await ask('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'pay', JWT, Sources: [{ Name: 'web', Action: 'allow' }] })
+  const { headers } = await fetch(`${agent.url}/v1/connect/intentions/exact?source=web&destination=pay`, { method: 'DELETE' })
+  t.match(headers.get('x-isthmus-note'), 'this removes JWT')
+})

@@ -18,6 +18,7 @@ import { registrationNotes } from '../../../../mesh/validation/registration-note
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { filtered, handlerDemands, permission } from '../../needs.ts'
+import { reregistrationNotes } from '../../../../mesh/validation/reregistration-notes.ts'
 
 async function services(call: Call): Promise<Reply> {
   const { localAgent, config } = call.agent
@@ -71,6 +72,7 @@ async function register(call: Call): Promise<Reply> {
   const replaceExistingChecks = call.query.has('replace-existing-checks') && (replace === '' || replace === 'true')
   const leftNotes: string[] = []
   const onLeftChecks = (ids: string[]) => leftNotes.push(...ids.slice(0, maxLeftChecks).map(leftCheckNote))
+  const droppedNotes = new Set<string>()
   const confine = (instance: Sidecar) => {
     const { service: own, checks } = instance
     demandAgentRoom(
@@ -78,10 +80,11 @@ async function register(call: Call): Promise<Reply> {
       own,
       checks.map((_, i) => serviceCheckId(own.id, checks, i)),
     )
+    for (const note of reregistrationNotes(call.unfiltered.serviceOf(config.nodeName, own.id), own)) droppedNotes.add(note)
     return confineInstance(call, instance)
   }
   await localAgent.registerService(definition, { replaceExistingChecks, token: call.token, authorize, confine, onLeftChecks })
-  return empty(noteHeader([...registrationNotes(definition, config.datacenter), ...leftNotes]))
+  return empty(noteHeader([...registrationNotes(definition, config.datacenter), ...droppedNotes, ...leftNotes]))
 }
 
 const maxLeftChecks = 3

@@ -19,11 +19,12 @@ import { encodeGatewayService, gatewayServices } from './gateway-services.ts'
 import { nodeIdAfter } from '../../../catalog/node-id.ts'
 import { readTogether } from '../../../catalog/read-set.ts'
 import { LazyList } from '../../json-text.ts'
-import { cacheHeaders, json, type Reply } from '../../reply.ts'
+import { cacheHeaders, json, noteHeader, type Reply } from '../../reply.ts'
 import { checkDatacenter, decodeBody, refusePeer } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { importedNodes, instancesOf } from '../ui/ui-summary.ts'
 import { filtered, handlerDemands, named, needsNothing, permission } from '../../needs.ts'
+import { reregistrationNotes } from '../../../../mesh/validation/reregistration-notes.ts'
 
 const stringMap = z.record(z.string(), z.string()).nullable().optional()
 
@@ -65,8 +66,10 @@ async function register(call: Call): Promise<Reply> {
   call.caller.demandAll(registerPermissions(request, call.unfiltered))
   const id = request.skipNodeUpdate ? request.id : nodeIdAfter(call.unfiltered, request.node, request.id)
   for (const check of [request.check ?? [], request.checks ?? []].flat()) demandCheckRoom(call, request.node, check)
+  const stored = () => call.unfiltered.serviceOf(request.node, request.service?.id || (request.service?.service ?? ''))
+  const before = stored()
   await call.agent.catalog.register({ ...request, id, service: request.service && admitted(call, request.node, request.service) })
-  return json(true)
+  return json(true, noteHeader(reregistrationNotes(before, stored())))
 }
 
 async function deregister(call: Call): Promise<Reply> {

@@ -27,6 +27,7 @@ import { type Asked, filtered, handlerDemands, permission, permissions } from '.
 import { defaultPartition, otherPartition } from '../../../../mesh/names/partition-name.ts'
 import { observedServices } from '../../../catalog/observed-services.ts'
 import { callingPartitions } from '../../../catalog/partition-exports.ts'
+import { droppedFieldNotes } from '../../../../mesh/validation/dropped-fields.ts'
 
 const kind = 'service-intentions'
 const decodeTexts = { prefix: 'Failed to decode request body' } as const
@@ -109,19 +110,19 @@ function exactGet(call: Call): Reply {
 
 type Sources = ServiceIntentions['sources']
 
-/** Changes the sources of one destination. Retries up to 10 times if another write comes in between. */
-async function edit(call: Call, destination: string, change: (sources: Sources) => Sources | undefined): Promise<void> {
+/** Changes the sources of one destination, and returns warnings. Retries up to 10 times if another write comes in between. */
+async function edit(call: Call, destination: string, change: (sources: Sources) => Sources | undefined): Promise<string[]> {
   for (let attempt = 0; attempt < 10; attempt += 1) {
     const before = call.unfiltered.configEntry(kind, destination).value
     const sources = change(before?.sources ?? [])
-    if (sources === undefined) return
+    if (sources === undefined) return []
     const cas = before?.modifyIndex ?? 0
     const entry: ServiceIntentions = { ...(before ?? { kind, name: destination, createIndex: 0, modifyIndex: 0 }), sources }
     const done =
       sources.length === 0
         ? await call.agent.configEntries.delete(kind, destination, cas)
         : await call.agent.configEntries.write(entry, cas)
-    if (done) return
+    if (done) return droppedFieldNotes(before, sources.length === 0 ? undefined : entry)
   }
   throw new MeshError(
     'unavailable',
@@ -138,16 +139,14 @@ async function exactPut(call: Call): Promise<Reply> {
   refusePeerSpelling(call, named.name, destination.name)
   const isNamed = hasPartition(call.query.get('source')) || !request.sourcePartition
   const source = isNamed ? named : { ...named, partition: otherPartition(request.sourcePartition, call.unfiltered.partitionName) }
-  await edit(call, destination.name, sources => {
+  const notes = await edit(call, destination.name, sources => {
     const made = sourceOf(request, source.name, source.partition)
     const at = sources.findIndex(each => isSource(each, source))
     return at === -1 ? [...sources, made] : sources.with(at, { ...made, ...legacyOf(sources[at]!) })
   })
   const isMetaLost = Object.keys(request.meta ?? {}).length > 0
-  return json(
-    true,
-    noteHeader(isMetaLost ? ['Meta is not stored: write it into the service-intentions entry, as one for all sources'] : []),
-  )
+  if (isMetaLost) notes.push('Meta is not stored: write it into the service-intentions entry, as one for all sources')
+  return json(true, noteHeader(notes))
 }
 
 /**
@@ -177,11 +176,11 @@ function legacyOf(source: Sources[number]): Partial<Sources[number]> {
 async function exactDelete(call: Call): Promise<Reply> {
   const source = nameParam(call, 'source')
   const destination = nameParam(call, 'destination')
-  await edit(call, destination.name, sources => {
+  const notes = await edit(call, destination.name, sources => {
     const kept = sources.filter(each => !isSource(each, source))
     return kept.length === sources.length ? undefined : kept
   })
-  return json(true)
+  return json(true, noteHeader(notes))
 }
 
 async function match(call: Call): Promise<Reply> {
@@ -320,8 +319,8 @@ async function putById(call: Call): Promise<Reply> {
 async function deleteById(call: Call): Promise<Reply> {
   const found = byId(call)
   if (!found) throw new MeshError('invalid', `Cannot delete non-existent intention: '${call.rest}'`)
-  await edit(call, found.destinationName, sources => sources.filter(each => each.legacyId !== found.id))
-  return json(true)
+  const notes = await edit(call, found.destinationName, sources => sources.filter(each => each.legacyId !== found.id))
+  return json(true, noteHeader(notes))
 }
 
 export const intentionRoutes: Route[] = [

@@ -1,6 +1,6 @@
 /**
  * Enrols a workload once with a join token, and stores its ACL token and the cluster's CA in a directory. Later starts, and other processes
- * with the same join token and directory, reuse them without contacting a server.
+ * with the same join token and directory, reuse them without needing a server.
  */
 import { randomUUID, X509Certificate } from 'node:crypto'
 import { existsSync, linkSync, mkdirSync, readFileSync, rmSync } from 'node:fs'
@@ -27,7 +27,8 @@ export async function enrol(text: string, given: ProxyFlags, context: Environmen
   const directory = join(given.cacheDir ?? join(context.env['HOME'] || homedir(), '.isthmus'), `enrolled-${secret.split('.')[0]}`)
   const [tokenFile, caFile, accessorFile] = [join(directory, 'token'), join(directory, 'ca.pem'), join(directory, 'accessor')]
   const flags = { httpAddr: `https://${addresses[0]}`, ...(given.caPath === undefined && { caFile }), tokenFile, partition, ...given }
-  if (serverNames && (given.httpAddr ?? given.caFile ?? given.caPath) === undefined) {
+  const hasAlias = serverNames && (given.httpAddr ?? given.caFile ?? given.caPath) === undefined
+  if (hasAlias) {
     dialer.addAlias(addresses[0]!, serverNames.DNS)
     flags.tlsServerName ??= serverNames.TLS
   }
@@ -54,6 +55,8 @@ export async function enrol(text: string, given: ProxyFlags, context: Environmen
   // Use the roots from the enrolment file until the current ones are fetched.
   if (!hasCertificate(textOf(caFile))) replaceFile(caFile, roots.join('\n'), 0o644)
   const client = new AgentClient(flags, context)
+  // Another server may have the address by now. This request makes the dialer notice that, before a refused certificate can fail the start.
+  if (hasAlias) await client.call('GET', '/v1/status/leader', { signal: AbortSignal.timeout(2000) }).catch(() => {})
   void followRoots(() => client.endpoint, caFile, 0o644)
   // A proxy gets a cache directory, so that it can restart during a control-plane outage. A program that only makes calls gets none,
   // because it needs the current service names.

@@ -2,8 +2,10 @@
 import { mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { once } from 'node:events'
 import { join } from 'node:path'
+import { createServer } from 'node:tls'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
+import { issue } from '../support/partner-pki.ts'
 import { cliPath, start, until } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
@@ -88,12 +90,16 @@ t.test('unshare fails if a sidecar cannot learn of it', async t => {
   t.match(await on('server', 'unshare db --peer east'), { code: 0 })
 })
 
-t.test('a workload finds a server that has moved by its name, and keeps the node name on its volume', async t => {
+t.test('a workload follows its server by name, even if another has the address, and keeps its node name', async t => {
   const fields = JSON.parse(atob(readFileSync(await enrolment('--service moved'), 'utf8')))
   const ServerNames = { DNS: 'localhost', TLS: 'server.dc1.consul' }
   const moved = file('moved.enrol', btoa(JSON.stringify({ ...fields, ServerAddresses: [`127.0.0.2:${https}`], ServerNames })))
   mkdirSync(file('volume'), 0o700)
   file('volume/host-name', 'first')
+  await on('m', `run --join ${moved} --as moved --cache-dir ${file('volume')} -- true`)
+  const { cert, key } = issue('another server')
+  const other = createServer({ cert, key }).listen(https, '127.0.0.2')
+  t.teardown(() => void other.close())
   const sidecar = begin('m', `sidecar --join ${moved} --as moved --port ${https} --cache-dir ${file('volume')}`)
   await until('it runs', async () => sidecar.log().includes('is running'))
   t.match((await on('server', 'catalog nodes')).output, /^moved--first /m)

@@ -69,9 +69,10 @@ export class Dialer {
     this.#aliases.set(address, [splitHostPort(address)!.host, name])
   }
 
-  /** Swaps an address with its alias in the order of dialing. Call it when another server than the expected one has responded. */
-  reportWrongServer(host: string, port: number): void {
-    this.#aliases.get(hostPort(host, port))?.reverse()
+  /** Call it when another server than the expected one has responded at `reached`. The address or alias that led there is dialed last. */
+  reportWrongServer(host: string, port: number, reached: string | undefined): void {
+    const hosts = this.#aliases.get(hostPort(host, port))
+    if (hosts && (hosts[0] === host) === (reached === host)) hosts.reverse()
   }
 
   /** True if there is nothing to resolve or race, so that a hot path can call `net.connect` itself. */

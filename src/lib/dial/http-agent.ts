@@ -34,9 +34,10 @@ export function httpAgent(isTls: boolean, agentOptions: AgentOptions = {}): Agen
     if (options.socketPath || dialer.isSingleAttempt(host, port)) return createSocket(request, options, onCreated)
     const timer = options.timeout ? setTimeout(() => request.emit('timeout'), options.timeout).unref() : undefined
     let socket: Socket | undefined
-    request.once('socket', secured =>
-      secured.once('error', () => (secured as TLSSocket).authorizationError && dialer.reportWrongServer(host, port)),
-    )
+    request.once('socket', secured => {
+      const reached = socket?.remoteAddress
+      secured.once('error', () => (secured as TLSSocket).authorizationError && dialer.reportWrongServer(host, port, reached))
+    })
     dialer
       .connect({ host, port }, destroySignal(request))
       .finally(() => clearTimeout(timer))

@@ -1,4 +1,4 @@
-/** The reports of a pod's sidecar about its callers, and the intentions that a server suggests from them. */
+/** The reports of a proxy about its calls, and the intentions that a server suggests from them. */
 import * as z from 'zod'
 
 /** PUT ObservedReport -> ObservedReply. */
@@ -26,7 +26,23 @@ export const Sighting = z.discriminatedUnion('kind', [
 ])
 export type Sighting = z.infer<typeof Sighting>
 
-export const ObservedReport = z.object({ sightings: z.array(Sighting).max(maxSightings) })
+/** A successful call between the local `service` and the service `remote` of a peer, at most `ageMs` ago. */
+export const PeerCall = z.object({
+  service: z.string(),
+  peer: z.string(),
+  remote: z.string().max(256),
+  isInbound: z.boolean(),
+  ageMs: z
+    .number()
+    .min(0)
+    .max(2 ** 40),
+})
+export type PeerCall = z.infer<typeof PeerCall>
+
+export const ObservedReport = z.object({
+  sightings: z.array(Sighting).max(maxSightings),
+  peerCalls: z.array(PeerCall).max(maxSightings).default([]),
+})
 
 /** `again` has the indexes of the sightings to repeat, because the server cannot identify their source yet. */
 export const ObservedReply = z.object({ again: z.array(z.number()) })

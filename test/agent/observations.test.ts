@@ -34,6 +34,19 @@ t.test('after a restart, suggest prints entries that config write accepts', asyn
   }
 })
 
+t.test("a peer's last call is written once a minute, and survives a restart", async t => {
+  const dir = t.testdir()
+  const first = await agentParts({ dir, grpc: false })
+  const { observations } = first.parts
+  const note = (lastMs: number) => observations.noteLastCalls('api', [{ peeringId: 'p', remote: 'web', isInbound: true, lastMs }])
+  for (const lastMs of [1000, 61_000, 120_000, 0]) await note(lastMs)
+  await observations.note('api', [call('local')])
+  await first.close()
+  const second = await agentParts({ dir, grpc: false })
+  t.match(await second.parts.observations.list(), [{ lastCalls: [{ lastMs: 61_000 }] }])
+  await second.close()
+})
+
 t.test('a repeated call writes nothing, and refused callers displace only each other', async t => {
   const agent = await agentParts({ grpc: false })
   t.teardown(() => agent.close())

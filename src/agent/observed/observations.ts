@@ -10,6 +10,7 @@ import { putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Entry, Store } from '../store/store.ts'
+import { LastCall, withLastCalls } from './last-calls.ts'
 import type { Platform } from './platform.ts'
 
 /** `owner` is in the form that kubectl accepts, such as `deployment/web`. */
@@ -49,7 +50,7 @@ export type Observation = z.infer<typeof Observation>
 export type ObservationOf<K extends Observation['kind']> = Extract<Observation, { kind: K }>
 
 /** The stored record of one service, with the latest observation first. */
-const ObservedService = z.object({ service: z.string(), observations: z.array(Observation) })
+const ObservedService = z.object({ service: z.string(), observations: z.array(Observation), lastCalls: z.array(LastCall).optional() })
 export type ObservedService = z.infer<typeof ObservedService>
 
 export const observedLimits = { services: 5000, call: 500, plaintext: 100, 'lost-drain': 10, nameLength: 256 } as const
@@ -86,14 +87,29 @@ export class Observations {
 
   /** Resolves when the observations are durable. */
   note(service: string, seen: readonly Observation[]): Promise<void> {
+    return this.#update(service, ({ observations: stored }) => {
+      const news = seen.filter(each => (each.kind !== 'call' || each.caller.length <= observedLimits.nameLength) && isNews(each, stored))
+      return news.length === 0 ? undefined : { observations: merged(news, stored) }
+    })
+  }
+
+  noteLastCalls(service: string, seen: readonly LastCall[]): Promise<void> {
+    return this.#update(service, stored => {
+      const lastCalls = withLastCalls(stored.lastCalls ?? [], seen, this.nowMs())
+      return lastCalls && { lastCalls }
+    })
+  }
+
+  /** `edit` returns the fields to replace, or undefined to write nothing. */
+  #update(service: string, edit: (stored: ObservedService) => Partial<ObservedService> | undefined): Promise<void> {
     const key = keys.observed(service)
     return this.#lock.run(key, async () => {
       for (let attempt = 0; attempt < maxAttempts; attempt += 1) {
         const entry = await this.#store.get(key)
-        const stored = (entry && recordOf(entry)?.observations) ?? []
-        const news = seen.filter(each => (each.kind !== 'call' || each.caller.length <= observedLimits.nameLength) && isNews(each, stored))
-        if (news.length === 0) return
-        const ops = [putRecord(key, { service, observations: merged(news, stored) })]
+        const stored = (entry && recordOf(entry)) ?? { service, observations: [] }
+        const edited = edit(stored)
+        if (!edited) return
+        const ops = [putRecord(key, { ...stored, service, ...edited })]
         const { ok } = await this.#store.txn({ compare: [{ key, modRevision: entry?.modRevision ?? 0 }], ops })
         if (ok) return entry ? undefined : this.#prune()
       }

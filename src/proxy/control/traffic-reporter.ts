@@ -1,7 +1,7 @@
 /**
  * Reports the traffic of this process while the agent asks for it. It has no timer: the `sync` lines of the snapshot stream drive it. While
  * the agent asks for no reports, it only keeps a few samples of the counters, so that the first report already covers a whole window. The
- * warnings about upstreams come from the same samples.
+ * warnings about upstreams and the reports of calls with peers come from the same samples.
  */
 import { randomUUID } from 'node:crypto'
 import type { AgentAddress } from '../../lib/net/agent-address.ts'
@@ -9,10 +9,12 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'
 import { snapshotHeartbeatMs } from '../../wire/internal-api.ts'
+import { observedPath } from '../../wire/observed.ts'
 import { TrafficAsk, trafficReportPath, type TrafficReport, trafficWindowMs } from '../../wire/traffic-report.ts'
 import { durationBoundsMs } from '../telemetry/durations.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { InternalClient } from '../../api-client/internal-client.ts'
+import { PeerCalls } from './peer-calls.ts'
 import { TrafficHistory } from './traffic-history.ts'
 import { countedBetween, isEmpty, takeSample, type TrafficSample } from './traffic-sample.ts'
 import { UpstreamWarnings } from './upstream-warnings.ts'
@@ -37,6 +39,7 @@ export class TrafficReporter {
   readonly #samples: TrafficSample[]
   readonly #history: TrafficHistory
   readonly #warnings: UpstreamWarnings
+  readonly #peerCalls: PeerCalls
   #round: string | undefined
   #dueMs = 0
   /** The value of `metrics.activity()` at the last sample. */
@@ -51,6 +54,7 @@ export class TrafficReporter {
     // against the connection limit that they share.
     this.#agent = new InternalClient(agent, { keepAlive: agent.node !== undefined && agent.url.startsWith('https:') })
     signal.addEventListener('abort', () => this.#agent.close(), { once: true })
+    this.#peerCalls = new PeerCalls(peerCalls => this.#agent.put(observedPath(options.proxyId), { sightings: [], peerCalls }, signal))
     this.#samples = [takeSample(metrics, performance.now())]
     this.#history = new TrafficHistory(this.#samples[0]!)
   }
@@ -72,6 +76,10 @@ export class TrafficReporter {
     this.#history.add(samples.at(-1)!)
     while (nowMs - samples[1]!.atMs >= trafficWindowMs) samples.shift()
     const { plan } = this.#options.state
+    if (plan)
+      this.#peerCalls
+        .report(previous, samples.at(-1)!, plan)
+        .catch((error: unknown) => this.#options.logger.debug({ error: messageOf(error) }, 'failed to report calls with peers; retrying'))
     const isIdle = samples[0]!.counts === samples.at(-1)!.counts
     if (plan?.self.kind === 'sidecar' && !isIdle)
       this.#warnings.check(plan.self, countedBetween(samples[0]!, samples.at(-1)!, plan).upstreams, nowMs)

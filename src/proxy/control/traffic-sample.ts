@@ -15,6 +15,7 @@ export interface TrafficSample {
   /** Failures by the same names as `counts`, then by door (listener direction) and reason. */
   failures: Map<string, Map<string, FailureCause>>
   unanswered: Map<string, number>
+  answered: Map<string, number>
   transfers: Map<string, number>
   refusedHost: TrafficReport['refusedHost']
   unbound: readonly string[]
@@ -67,6 +68,7 @@ export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: Traff
     denials,
     failures,
     unanswered,
+    answered: new Map(metrics.answered),
     transfers: new Map(metrics.transfers),
     refusedHost: metrics.hostRefusals.recent,
     unbound: metrics.gauges.unbound(),

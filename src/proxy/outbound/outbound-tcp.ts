@@ -31,6 +31,7 @@ export function serveOutboundTcp(
   record: RequestRecord,
   unreachable: (record: RequestRecord) => void,
   unanswered: () => void,
+  answered?: () => void,
 ): ServedConnection {
   resetOnCrash(socket.pause())
   void dialFirstTarget(socket, router, record).then(found => {
@@ -45,6 +46,7 @@ export function serveOutboundTcp(
     socket.prependOnceListener('close', () => (record.endpoint = dialled.endpoint))
     if (socket.destroyed) return void stream.destroy()
     countIfUnanswered(socket, stream, unanswered)
+    if (answered) stream.once('data', answered)
     stream.once('close', () => {
       if (!stream.readableEnded && socket.readable && socket.bytesWritten > 0) record.cause = upstreamReset
     })

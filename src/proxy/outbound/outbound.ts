@@ -359,6 +359,7 @@ export class Outbound {
       failures.report('warn', name, `a connection to ${name} failed: ${why}`, record)
     }
     const tally = metrics.unanswered(name)
+    const answered = () => void metrics.answered.set(name, (metrics.answered.get(name) ?? 0) + 1)
     const denial = () =>
       `${shown(names.parse(name))} closed the connection without a response: ${shareEndOf(router()) ?? 'its intentions deny this caller, a quota is used up, or its app is down'}`
     const unanswered = (socket: ClientSocket) => {
@@ -373,7 +374,7 @@ export class Outbound {
     }
     return {
       serve: socket =>
-        serveOutboundTcp(toNodeSocket(socket), router(), recorded(socket).recordAtClose(), unreachable, () => unanswered(socket)),
+        serveOutboundTcp(toNodeSocket(socket), router(), recorded(socket).recordAtClose(), unreachable, () => unanswered(socket), answered),
       http1(socket) {
         const record = recorded(socket).recordAtClose()
         return new PlainHttp1({

@@ -71,6 +71,8 @@ export class ProxyMetrics {
   readonly #labels: { component: string; proxy?: string }
   /** The number of requests by upstream that took longer than `slowMs` because they were streams, downloads or uploads. */
   readonly transfers = new Map<string, number>()
+  /** Counts the outbound TCP connections that got a response, by upstream. */
+  readonly answered = new Map<string, number>()
   readonly hostRefusals = new HostRefusals()
   readonly guests = new GuestReport()
   readonly durations = new Map<string, Durations>()

@@ -2,7 +2,7 @@
 import { encode } from '../../../../lib/shape.ts'
 import { ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { entryWithSource, type IntentionsEntry } from '../../../../mesh/explain/entry-with-source.ts'
-import { ObservedReport, suggestionsPath, type Suggestions } from '../../../../wire/observed.ts'
+import { ObservedReport, suggestionsPath, type PeerCall, type Suggestions } from '../../../../wire/observed.ts'
 import { proxyNode } from '../../../../wire/internal-api.ts'
 import type { Tables } from '../../../catalog/tables.ts'
 import { missingSources } from '../../../observed/missing-sources.ts'
@@ -14,12 +14,28 @@ import type { Call, Route } from '../../route.ts'
 import { directOnly, localCaller, proxyOf, reportOf, serviceOfProxy } from '../proxies/internal.ts'
 
 async function report(call: Call): Promise<Reply> {
-  const { sightings } = reportOf(call, ObservedReport)
+  const { sightings, peerCalls } = reportOf(call, ObservedReport)
+  await notePeerCalls(call, peerCalls)
+  if (sightings.length === 0) return json({ again: [] })
   const { platform } = call.agent.observations
   const { proxyId, node } = proxyOf(call)
   const meta = call.unfiltered.serviceOf(node, proxyId)?.meta ?? {}
   const named = sightings.map(each => (each.kind === 'call' ? { ...each, caller: localCaller(call, each.caller) ?? '' } : each))
   return json({ again: (await platform?.report(serviceOfProxy(call)!, meta, named)) ?? [] })
+}
+
+/** A proxy reports only for services that its token may register, which for a terminating gateway include the linked ones. */
+async function notePeerCalls({ agent: { observations }, caller, unfiltered }: Call, calls: readonly PeerCall[]): Promise<void> {
+  for (const service of new Set(calls.map(each => each.service))) {
+    if (!caller.may('service', 'write', service)) continue
+    const seen = calls
+      .filter(each => each.service === service)
+      .flatMap(({ peer, remote, isInbound, ageMs }) => {
+        const peeringId = unfiltered.peering(peer).value?.id
+        return peeringId ? { peeringId, remote, isInbound, lastMs: observations.nowMs() - ageMs } : []
+      })
+    await observations.noteLastCalls(service, seen)
+  }
 }
 
 async function suggestions({ agent: { observations }, caller, query, unfiltered }: Call): Promise<Reply> {
@@ -49,7 +65,7 @@ export const observedRoutes: Route[] = [
     path: '/v1/internal/isthmus/observed/:proxy',
     needs: permission('service', 'write', serviceOfProxy),
     body: 'bytes',
-    what: 'the sidecar of a pod reports its callers, plaintext connections and a lost drain',
+    what: 'a proxy reports its calls with peers; in a pod, also its callers, plaintext connections and a lost drain',
     handler: report,
     takes: [proxyNode],
     agentLocal: true,

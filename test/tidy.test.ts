@@ -293,6 +293,8 @@ const table: Row[] = [
       'src/wire/shares.ts',
       'src/wire/guests.ts',
       'src/wire/imports.ts',
+      'src/wire/invitation.ts',
+      'src/wire/status.ts',
       'src/wire/access-report.ts',
     ],
     packages: ['preact', '@dagrejs/dagre'],
@@ -382,8 +384,8 @@ for (const [folder, list] of Object.entries(layers)) {
   })
 }
 
-t.test('the web UI takes only types from src/mesh, and makes no markup of text', t => {
-  const forbidden = /^import (?!type )[^']*'[./]+\/mesh\/|innerHTML|insertAdjacentHTML/im
+t.test('the web UI takes only types and share states from src/mesh, and makes no markup of text', t => {
+  const forbidden = /^import (?!type )[^']*'[./]+\/mesh\/(?!sharing\/share-state\.ts)|innerHTML|insertAdjacentHTML/im
   t.same(
     sources.filter(path => within(path, 'src/ui') && forbidden.test(readFileSync(path, 'utf8'))),
     [],

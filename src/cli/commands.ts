@@ -76,6 +76,12 @@ export const commands: readonly CommandGroup[] = [
   { names: ['members'], load: async () => (await import('./commands/members.ts')).registerMembers },
   { names: ['join-token'], load: async () => (await import('./commands/join-token.ts')).registerJoinToken },
   {
+    names: ['status'],
+    listed: ['status [options] [partner]', 'Show each partner: its connection, shares, last call and problems'],
+    load: async () => (await import('./commands/status.ts')).registerStatus,
+  },
+  { names: ['ui'], load: async () => (await import('./commands/ui.ts')).registerUi },
+  {
     names: ['check'],
     listed: ['check [options]', 'Check the agent, certificates, clocks, backups, peers and shares'],
     load: async () => (await import('./commands/check/check.ts')).registerCheck,

@@ -1,5 +1,6 @@
 /** The fields of config entries that the forms know, and functions that describe them briefly. Forms copy all other fields unchanged. */
 import type { ServiceName } from '../mesh/explain/why-report.ts'
+import { expiryOf, hasExpired } from '../mesh/sharing/share-state.ts'
 import type { Entry } from '../wire/ui-views.ts'
 import { isSame } from './text.ts'
 
@@ -73,7 +74,8 @@ export function callerOf({ Name, Peer = '', Partition }: Source, own: string): S
  */
 export function expiredAt({ Action, Description = '', ExpiresAt = '' }: Source): string | undefined {
   if (Date.parse(ExpiresAt) < Date.now()) return ExpiresAt
-  return Action === 'deny' ? /^expired at (\S+)/.exec(Description)?.[1] : undefined
+  const source = { action: 'deny', description: Description } as const
+  return Action === 'deny' && hasExpired(source) ? expiryOf(source) : undefined
 }
 
 /** Describes an HTTP match, such as `GET /items*, x-user = a`. The text is empty if every request matches. */

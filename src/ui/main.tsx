@@ -1,7 +1,7 @@
 /** The entry point of the web UI: the navigation, the connection status, and the page that the URL selects. */
 import { render, type ComponentChildren, type FunctionComponent } from 'preact'
 import { useErrorBoundary, useLayoutEffect, useRef, useState } from 'preact/hooks'
-import { signIn } from './forms/sign-in.tsx'
+import { signIn, signInByLink } from './forms/sign-in.tsx'
 import { partition, theme, token, useValue } from './live/state.ts'
 import { outage, useView } from './live/views.ts'
 import { AccessPage } from './pages/access.tsx'
@@ -16,6 +16,7 @@ import { OverviewPage } from './pages/overview.tsx'
 import { PeerPage } from './pages/peer.tsx'
 import { PeersPage } from './pages/peers.tsx'
 import { ServicePage, ServicesPage } from './pages/services.tsx'
+import { SharesPage } from './pages/shares.tsx'
 import { WhyPage } from './pages/why.tsx'
 import { AccessNotice } from './parts/access-notice.tsx'
 import { Overlays } from './parts/dialog.tsx'
@@ -29,11 +30,12 @@ import { messageOf, showInvisibleCharacters } from './text.ts'
 /** The link of a section leads to its first page. */
 const sections: { title: string; icon: IconName; pages: Record<string, FunctionComponent<Route>> }[] = [
   { title: 'Overview', icon: 'overview', pages: { '': OverviewPage } },
+  { title: 'Partners', icon: 'peers', pages: { peers: PeersPage, peer: PeerPage } },
+  { title: 'Shares', icon: 'arrow', pages: { shares: SharesPage } },
   { title: 'Mesh', icon: 'mesh', pages: { mesh: MeshPage } },
   { title: 'Services', icon: 'services', pages: { services: ServicesPage, service: ServicePage } },
   { title: 'Gateways', icon: 'gateways', pages: { gateways: GatewaysPage } },
   { title: 'Nodes', icon: 'nodes', pages: { nodes: NodesPage, node: NodePage } },
-  { title: 'Peers', icon: 'peers', pages: { peers: PeersPage, peer: PeerPage } },
   { title: 'Intentions', icon: 'intentions', pages: { intentions: IntentionsPage } },
   { title: 'Why', icon: 'why', pages: { why: WhyPage } },
   { title: 'Config entries', icon: 'config', pages: { config: ConfigPage } },
@@ -194,3 +196,5 @@ function MissingPage() {
 
 showInvisibleCharacters()
 render(<App />, document.getElementById('app')!)
+void signInByLink()
+addEventListener('hashchange', () => void signInByLink())

@@ -40,6 +40,12 @@ export interface GuestList {
   Guests: GuestView[]
 }
 
+/** The response to GET /v1/isthmus/guests/NAME/instructions. `Notes` are for the operator. */
+export interface GuestInstructions {
+  Text: string
+  Notes: string[]
+}
+
 /** The response to PUT /v1/isthmus/guests/NAME. */
 export interface GuestResult {
   Guest: GuestView

@@ -10,6 +10,7 @@ import type { Peering } from '../mesh/peering/peering.ts'
 import type { CompiledChain } from '../mesh/routing/discovery-chain-compiler.ts'
 import type { CallerTraffic, History, Problem, TrafficSummary } from '../mesh/records/traffic-summary.ts'
 import type { AuditRecord } from './audit.ts'
+import type { PartnerStatus } from './status.ts'
 
 export const viewsPath = '/v1/internal/isthmus/views'
 export const maxViews = 200
@@ -31,6 +32,7 @@ export interface Views {
   chain: CompiledChain
   nodes: NodeRow[]
   node: NodeView | null
+  partners: (PartnerStatus & Row)[]
   peers: PeerRow[]
   peer: Peering | null
   entries: Entry[]
@@ -60,6 +62,7 @@ const endpointsOf: Record<ViewName, string[]> = {
   chain: ['/v1/discovery-chain/'],
   nodes: ['/v1/catalog/nodes', '/v1/internal/ui/nodes'],
   node: ['/v1/catalog/node/', '/v1/health/node/', '/v1/internal/ui/node/'],
+  partners: ['/v1/isthmus/status', '/v1/isthmus/shares', '/v1/isthmus/imports', '/v1/isthmus/traffic', '/v1/peerings'],
   peers: ['/v1/peerings'],
   peer: ['/v1/peering/'],
   entries: ['/v1/config/'],
@@ -82,6 +85,16 @@ export function parseAsked(text: string): { version: string; key: string; name: 
   const key = text.slice(colon + 1)
   const name = key.split('?', 1)[0]!
   return { version: text.slice(0, Math.max(0, colon)), key, name, query: key.slice(name.length + 1) }
+}
+
+/** Returns the request for a token that has the permissions of `from`, and expires after `ttl`. */
+export function signInToken(from: TokenJson, ttl: string): object {
+  const kept = Object.entries(from).filter(([key]) => /^(Policies|Roles|ServiceIdentities|NodeIdentities|TemplatedPolicies)$/.test(key))
+  return {
+    ...Object.fromEntries(kept),
+    Description: `${from.Description || from.AccessorID}`.replace(/( \(web UI\))?$/, ' (web UI)'),
+    ExpirationTTL: ttl,
+  }
 }
 
 export interface Row {

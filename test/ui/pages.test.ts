@@ -4,6 +4,7 @@ import { createServer, request } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import type { Page } from 'playwright-core'
 import t from 'tap'
+import { against } from '../cli/harness.ts'
 import { dialogOf, field, follow, inspect, newProfile, plainHost, press, save, seen, skip, startBrowser, uiUrl } from './browser.ts'
 import { hostile, hostileShown, rootToken, startShop } from './shop-scene.ts'
 
@@ -20,7 +21,8 @@ const pages = {
   routing: ['service?name=catalog&tab=Routing', 'GET /search*'],
   nodes: ['nodes', 'app-1'],
   node: ['node?name=app-2', hostileShown],
-  peers: ['peers', 'Pending'],
+  peers: ['peers', 'Invited'],
+  shares: ['shares', 'Shared with partners'],
   intentions: ['intentions', hostileShown],
   config: ['config', 'service-router'],
   keys: ['kv?prefix=shop/', hostileShown],
@@ -54,7 +56,19 @@ t.test('the web UI', { skip }, async t => {
     t.same(await inspect(page, 'sign-in'), [])
     await page.keyboard.press('Escape')
     await signIn(page, rootToken)
-    await seen(page, 'Pending')
+    await seen(page, 'Invited')
+  })
+
+  await t.test('the link of `isthmus ui` signs in once', async t => {
+    const link = (await against(`http://127.0.0.1:${port}`)(['ui', '--token', rootToken])).stdout.trim()
+    const other = await newProfile(browser)
+    t.teardown(() => other.context.close())
+    const tab = await other.open(link)
+    await seen(tab, 'Invited')
+    t.notMatch(tab.url(), 'sign-in', 'the secret leaves the address')
+    await press(tab, 'Sign out')
+    await tab.goto(link)
+    await t.resolves(seen(dialogOf(tab), 'This link does not work'), 'a second use is refused')
   })
 
   await t.test('each page is accessible, and shows markup and direction marks as text', async t => {

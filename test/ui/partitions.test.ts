@@ -86,7 +86,18 @@ t.test('partitions', { skip }, async t => {
   })
 
   await t.test("every page opens with a team's token and names no server; another partition is refused", async t => {
-    for (const section of ['Overview', 'Services', 'Gateways', 'Nodes', 'Peers', 'Intentions', 'Config entries', 'Key/value', 'Access']) {
+    for (const section of [
+      'Overview',
+      'Services',
+      'Gateways',
+      'Nodes',
+      'Partners',
+      'Shares',
+      'Intentions',
+      'Config entries',
+      'Key/value',
+      'Access',
+    ]) {
       await follow(page, section)
       await page.getByRole('heading', { level: 1, name: section }).waitFor()
       await page.locator('.loading').first().waitFor({ state: 'detached' })

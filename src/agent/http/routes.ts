@@ -34,6 +34,7 @@ import { shareRoutes } from './endpoints/peering/shares.ts'
 import { snapshotRoutes } from './endpoints/operator/snapshot.ts'
 import { statusRoutes } from './endpoints/operator/status.ts'
 import { tapRoutes } from './endpoints/traffic/tap.ts'
+import { partnerStatusRoute } from './endpoints/peering/status.ts'
 import { observedRoutes } from './endpoints/traffic/observed.ts'
 import { trafficRoutes } from './endpoints/traffic/traffic.ts'
 import { txnRoutes } from './endpoints/kv/txn.ts'
@@ -59,6 +60,7 @@ export const routes: readonly Route[] = [
   ...guestRoutes,
   offboardRoute,
   importsRoute,
+  partnerStatusRoute,
   evictRoute,
   ...discoveryChainRoutes,
   ...connectRoutes,

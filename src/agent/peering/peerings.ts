@@ -490,6 +490,12 @@ export class Peerings {
     return this.#view.acknowledgedRoots(id)
   }
 
+  /** Returns when the peering's unused invitation expires, if it has one. */
+  async invitationExpiryMs(id: string): Promise<number | undefined> {
+    const { secrets } = this.#needToken.has(id) ? {} : await this.#records.secrets(id)
+    return secrets?.role === 'acceptor' && secrets.establishment ? secrets.expiresAtMs : undefined
+  }
+
   silentMs(id: string): number | undefined {
     return this.#view.silentMs(id)
   }

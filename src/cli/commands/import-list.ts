@@ -17,7 +17,7 @@ import { groupsOf, listedOnce, ok, warning, type Result } from './check/result.t
 
 const warnsMs = 7 * 86_400_000
 
-const shareTexts = { expired: 'expired', withdrawn: 'withdrawn', none: 'not shared', unknown: 'unknown' } as const
+export const shareTexts = { expired: 'expired', withdrawn: 'withdrawn', none: 'not shared', unknown: 'unknown' } as const
 
 export async function listImports({ client, flags, args, context }: AgentCall<{ format: string }>): Promise<void> {
   const all = await doing('listing imports', client.json<ImportRow[]>('GET', importsPath))

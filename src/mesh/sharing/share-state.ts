@@ -34,7 +34,7 @@ export function hasExpired(source: Described): boolean {
 }
 
 /** Returns when the source expires, or when it expired, in RFC 3339. */
-export function expiryOf(source: IntentionSource): string | undefined {
+export function expiryOf(source: Described & Pick<IntentionSource, 'expiresAt'>): string | undefined {
   return recordedExpiry(source)?.at ?? source.expiresAt
 }
 

@@ -3,10 +3,11 @@
  * the whole guest.
  */
 import { useState } from 'preact/hooks'
-import type { GuestCertificate, GuestView } from '../../wire/guests.ts'
+import type { GuestCertificate, GuestInstructions, GuestView } from '../../wire/guests.ts'
 import { api } from '../live/api.ts'
-import { confirmDelete, finish, Form, openDialog } from '../parts/dialog.tsx'
-import { Field } from '../parts/fields.tsx'
+import { confirmDelete, finish, Form, openDialog, openLoaded } from '../parts/dialog.tsx'
+import { CopyField, Field } from '../parts/fields.tsx'
+import { Notice } from '../parts/status.tsx'
 import { go } from '../route.ts'
 
 export const guestsUrl = '/v1/isthmus/guests'
@@ -20,6 +21,20 @@ export const addCredential = (guest?: Known) => openDialog(<CredentialForm guest
 export function removeCredential(guest: Known, what: string, credential: string): void {
   const consequence = 'Clients that use it are refused, and their connections are closed. A caller is removed with its last credential.'
   confirmDelete(what, consequence, () => write(guest, bodyOf(guest, credential)))
+}
+
+export function showInstructions(name: string): void {
+  openLoaded(async () => {
+    const { Text, Notes } = await api<GuestInstructions>('GET', `${guestsUrl}/${encodeURIComponent(name)}/instructions`)
+    return (
+      <Form title={`Instructions for ${name}`}>
+        {Notes.map(each => (
+          <Notice tone="warn">{each}</Notice>
+        ))}
+        <CopyField label="Text to send; it contains no secret" rows={16} value={Text} />
+      </Form>
+    )
+  })
 }
 
 function bodyOf({ CAs, Callers }: Known, removed = '') {

@@ -1,12 +1,14 @@
-/** The forms for the two steps of a peering: one cluster creates a token, and the other one enters it. */
+/** The forms for the two steps of a peering: one cluster creates an invitation or a token, and the other one enters it. */
+import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
+import type { InviteResult } from '../../wire/invitation.ts'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { finish, Form, openDialog } from '../parts/dialog.tsx'
 import { CopyField, Field } from '../parts/fields.tsx'
 import { Notice } from '../parts/status.tsx'
 import { go } from '../route.ts'
-import { words } from '../text.ts'
+import { date, words } from '../text.ts'
 
 const nameHint = 'What this cluster calls the other one: lower-case letters, digits and dashes.'
 
@@ -16,6 +18,7 @@ interface Known {
   meta?: Record<string, string> | undefined
 }
 
+export const invite = (name?: string) => openDialog(<InviteForm name={name} />)
 export const createPeeringToken = ({ name, meta }: Known) => openDialog(<TokenForm name={name} meta={meta} />)
 export const enterPeeringToken = ({ name, meta }: Known) => openDialog(<EstablishForm name={name} meta={meta} />)
 
@@ -28,11 +31,51 @@ function usePeerName(known: Known) {
     return { PeerName: name, Meta: known.meta }
   }
   const field = <Field label="Name of the peer" required disabled={!!known.name} hint={nameHint} value={name} onChange={setName} />
-  return { name, field, request, state: peers.find(each => each.id === name)?.state }
+  return { name, field, request }
+}
+
+function InviteForm(known: Known) {
+  const { name, field, request } = usePeerName(known)
+  const [made, setMade] = useState<InviteResult>()
+  const run = async () => setMade(await api<InviteResult>('POST', '/v1/isthmus/invitations', { PeerName: request().PeerName }))
+  if (made)
+    return (
+      <Secret label="Invitation" name={name} value={made.Invitation} isNew={!known.name} warnings={made.Warnings}>
+        Send it over a private channel. It works once, until {date(made.ExpiresAt)}. The partner saves it as a file, and runs{' '}
+        <code>isthmus up --name {name} --accept FILE</code>, or <code>isthmus accept FILE</code> where isthmus runs already.
+      </Secret>
+    )
+  return (
+    <Form
+      title="Invite a partner"
+      submit={{ text: 'Create invitation', run }}
+      other={{ text: 'Create a token', run: () => createPeeringToken(known) }}
+    >
+      <p>The partner will dial this cluster. If it runs Consul or an earlier release, create a token instead.</p>
+      {field}
+    </Form>
+  )
+}
+
+function Secret(props: { label: string; name: string; value: string; isNew: boolean; warnings?: string[]; children: ComponentChildren }) {
+  const { label, name, value, isNew, warnings, children } = props
+  const isConnected = useView('peers').value?.some(each => each.id === name && each.state === 'ACTIVE')
+  return (
+    <Form title={`${label} for ${name}`} other={isNew ? { text: `Go to ${name}`, run: () => go('peer', { name }) } : undefined}>
+      <p>{children}</p>
+      {warnings?.map(each => (
+        <Notice tone="warn">{each}</Notice>
+      ))}
+      <CopyField label={label} rows={5} value={value} />
+      <div role="status">
+        {isConnected ? <Notice tone="good">{name} is connected.</Notice> : <Notice tone="info">Waiting for {name} to connect…</Notice>}
+      </div>
+    </Form>
+  )
 }
 
 function TokenForm(known: Known) {
-  const { name, field, request, state } = usePeerName(known)
+  const { name, field, request } = usePeerName(known)
   const [addresses, setAddresses] = useState('')
   const [made, setMade] = useState('')
   const run = async () => {
@@ -42,24 +85,12 @@ function TokenForm(known: Known) {
     })
     setMade(answer.PeeringToken)
   }
-  if (made) {
+  if (made)
     return (
-      <Form title={`Token for ${name}`} other={known.name ? undefined : { text: `Go to ${name}`, run: () => go('peer', { name }) }}>
-        <p>
-          In the other cluster, choose <strong>Peers</strong>, then <strong>Enter a token</strong>. The token is a secret, works once, and
-          is not shown again.
-        </p>
-        <CopyField label="Peering token" rows={5} value={made} />
-        <div role="status">
-          {state === 'ACTIVE' ? (
-            <Notice tone="good">{name} is connected.</Notice>
-          ) : (
-            <Notice tone="info">Waiting for {name} to connect…</Notice>
-          )}
-        </div>
-      </Form>
+      <Secret label="Peering token" name={name} value={made} isNew={!known.name}>
+        Enter it in the other cluster. The token is a secret, works once, and is not shown again.
+      </Secret>
     )
-  }
   return (
     <Form title="Create a peering token" submit={{ text: 'Create token', run }}>
       <p>The other cluster will dial this one. If it cannot, as behind NAT, create the token there and enter it here.</p>
@@ -84,10 +115,10 @@ function EstablishForm(known: Known) {
     go('peer', { name })
   }
   return (
-    <Form title="Enter a peering token" submit={{ text: 'Establish', run }}>
+    <Form title="Accept an invitation" submit={{ text: 'Connect', run }}>
       {field}
       <Field
-        label="Peering token"
+        label="Invitation or peering token"
         required
         rows={5}
         hint="From the other cluster, which may run isthmus or Consul."

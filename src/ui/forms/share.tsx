@@ -37,14 +37,17 @@ async function preview(method: 'PUT' | 'DELETE', service: string, terms: object)
   return {
     ...(await send(true)),
     service,
-    save: () => send(false).then(() => finish(`${method === 'PUT' ? 'Shared' : 'Unshared'} ${service}`)),
+    save: () =>
+      send(false).then(({ IsStillOpen }) =>
+        finish(IsStillOpen ? `Saved, but the caller can still call ${service}` : `${method === 'PUT' ? 'Shared' : 'Unshared'} ${service}`),
+      ),
   }
 }
 
 export const addShare = (service: string, caller: ServiceName) =>
   openDialog(<ShareForm service={service} caller={caller.service} peer={caller.peer} />)
 
-export const isExpired = ({ Access }: ShareRow) => Access.startsWith('expired at ')
+export const isExpired = ({ State }: ShareRow) => State === 'expired'
 
 /** Opens the form for an existing share. With `renews`, a new lifetime is preselected. */
 export const editShare = (row: ShareRow, renews = isExpired(row)) =>
@@ -120,7 +123,14 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
           </p>
           <ServiceField label="Service" required peer="" {...bind('service')} />
           <div class="fields">
-            <Field label="Caller" required trims placeholder="Name, or * for all" {...bind('caller')} />
+            <Field
+              label="Caller"
+              required
+              trims
+              placeholder="Name, or * for all"
+              hint="Calls through import --listen come from host."
+              {...bind('caller')}
+            />
             <PeerField label="Peer" required {...bind('peer')} />
           </div>
         </>

@@ -5,7 +5,7 @@
 import { useEffect, useState } from 'preact/hooks'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { GuestCertificate, GuestList, GuestView } from '../../wire/guests.ts'
-import { addCredential, guestsUrl, removeCredential } from '../forms/guest.tsx'
+import { addCredential, guestsUrl, removeCredential, showInstructions } from '../forms/guest.tsx'
 import { api } from '../live/api.ts'
 import type { Loaded } from '../live/feed.ts'
 import { useView } from '../live/views.ts'
@@ -26,9 +26,14 @@ export function GuestActions({ name }: Peering) {
       go('peers')
     })
   return (
-    <button type="button" class="danger" onClick={remove}>
-      Delete
-    </button>
+    <>
+      <button type="button" onClick={() => showInstructions(name)}>
+        Instructions
+      </button>
+      <button type="button" class="danger" onClick={remove}>
+        Delete
+      </button>
+    </>
   )
 }
 
@@ -57,8 +62,8 @@ export function Guest(peering: Peering) {
           <Problems problems={problems} />
         </Card>
       )}
-      <Show view={useGuest(peering)}>{([guest]) => guest && <Details {...guest} />}</Show>
       <SharesCard service="" peer={name} />
+      <Show view={useGuest(peering)}>{([guest]) => guest && <Details {...guest} />}</Show>
       <UsageCard peer={name} />
     </>
   )
@@ -109,7 +114,7 @@ function Details(guest: GuestView) {
           ]}
         />
       </Card>
-      <Card title="URLs" about={`For the text to send to the partner, run: isthmus guest instructions ${Name}`}>
+      <Card title="URLs">
         <Table
           name="urls"
           rows={Object.values(URLs)}

@@ -1,33 +1,15 @@
 /** Shows which local services may call the services of one peer, with the terms (access, limits and expiry) that the peer has sent. */
-import { useEffect, useState } from 'preact/hooks'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { ImportRow } from '../../wire/imports.ts'
-import { addImport, importsKind, removeImport } from '../forms/import.tsx'
-import { api } from '../live/api.ts'
-import type { Loaded } from '../live/feed.ts'
+import { addImport, removeImport } from '../forms/import.tsx'
 import { useView } from '../live/views.ts'
 import { Card, Empty, Show } from '../parts/page.tsx'
+import { LastCall } from '../parts/partner.tsx'
 import { Name, ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
-import { date, messageOf, visible } from '../text.ts'
+import { date, visible } from '../text.ts'
 
 const ended = { expired: 'Expired', withdrawn: 'Withdrawn', none: 'Not shared' }
-
-/** Fetches the rows again whenever an imported-services entry or the peering changes. The peer's terms are stored in the peering. */
-function useImports({ modifyIndex, streamStatus }: Peering): Loaded<ImportRow[]> {
-  const entries = useView('entries', { kind: importsKind })
-  const [rows, setRows] = useState<Loaded<ImportRow[]>>({})
-  useEffect(() => {
-    if (entries.value === undefined) return setRows({})
-    let isLatest = true
-    api<ImportRow[]>('GET', '/v1/isthmus/imports').then(
-      value => isLatest && setRows({ value }),
-      (error: unknown) => isLatest && setRows({ error: { status: 0, text: messageOf(error) } }),
-    )
-    return () => void (isLatest = false)
-  }, [entries, modifyIndex, streamStatus.importedServices?.join()])
-  return entries.error ? { error: entries.error } : rows
-}
 
 function Terms({ Share, Access, Limits, PeerLimits }: ImportRow) {
   if (Share === 'unknown') return <span class="muted">Not sent by the peer</span>
@@ -54,8 +36,7 @@ function Action(row: ImportRow) {
   )
 }
 
-export function CallersCard(peering: Peering) {
-  const { name } = peering
+export function CallersCard({ name }: Pick<Peering, 'name'>) {
   return (
     <Card
       title={`Who may call ${name}`}
@@ -65,19 +46,20 @@ export function CallersCard(peering: Peering) {
         </button>
       }
     >
-      <Show view={useImports(peering)}>
-        {rows => (
+      <Show view={useView('partners')}>
+        {partners => (
           <Table
             name="callers"
-            rows={rows.filter(row => row.Peer === name)}
+            rows={partners.find(each => each.Name === name)?.Imports ?? []}
             id={row => JSON.stringify([row.Service, row.Caller])}
             empty={<Empty title={`Nothing is imported from ${name}`} />}
             columns={[
               { title: 'Service', cell: row => <ServiceLink service={row.Service} peer={name} /> },
               { title: 'Caller', cell: row => <Caller {...row} /> },
-              { title: 'Hosts', class: 'wide-only', cell: row => visible(row.Hosts.join(', ')) },
+              { title: 'At', class: 'wide-only', cell: row => [...row.Listen, ...row.Hosts].join(', ') || '–' },
               { title: 'Terms', class: 'wide-only', cell: row => <Terms {...row} /> },
               { title: 'Ends', class: 'wide-only', cell: row => (row.EndsAt || row.Share === 'active' ? date(row.EndsAt) : '–') },
+              { title: 'Last success', class: 'wide-only', cell: row => <LastCall at={row.LastCall} /> },
               { title: 'Actions', class: 'buttons', cell: row => <Action {...row} /> },
             ]}
           />

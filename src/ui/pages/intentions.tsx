@@ -4,6 +4,7 @@ import { editIntention } from '../forms/intention.tsx'
 import { useHasPartitions, useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { Empty, Page, Show, Unreadable } from '../parts/page.tsx'
+import { usePartner } from '../parts/partner.tsx'
 import { Name, ServiceLink, Status, Tags } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { date, nameText } from '../text.ts'
@@ -104,8 +105,14 @@ export function IntentionTable({ only }: { only?: (source: Source, destination: 
 function Decision({ entry, source }: { entry: Intentions; source: Source }) {
   const { Action } = source
   if (expiredAt(source)) return <Status of="deny">Expired</Status>
-  if (entry.Meta?.['isthmus-audit'] === 'true' && Action !== 'allow') return <Status of="warning">Audit only</Status>
+  if (entry.Meta?.['isthmus-audit'] === 'true' && Action !== 'allow') return <Audited entry={entry} source={source} />
   return Action ? <Status of={Action} /> : <Status of="depends">Per request</Status>
+}
+
+/** Audit mode does not apply to a revoked share, which only the share's state reveals. */
+function Audited({ entry, source }: { entry: Intentions; source: Source }) {
+  const share = usePartner(source.Peer ?? '')?.Shares.find(row => row.Service === entry.Name && row.Caller === source.Name)
+  return share?.State === 'denied' ? <Status of="deny" /> : <Status of="warning">Audit only</Status>
 }
 
 function rulesOf(entry: Intentions, { Name: caller, Peer, Action, Permissions = [], ExpiresAt }: Source): string[] {

@@ -1,4 +1,4 @@
-/** The overview page: current problems, then the size of the cluster, its traffic and its peers. */
+/** The overview page: the size of the cluster, its partners, current problems and traffic. */
 import type { HealthView, TrafficView } from '../../wire/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { Icon } from '../parts/icon.tsx'
@@ -27,22 +27,22 @@ export function OverviewPage() {
       <Facts
         figures
         of={{
+          Partners: link('peers', peers.value?.length),
           Services: link('services', health?.services),
           Nodes: link('nodes', health?.nodes),
-          Peers: link('peers', peers.value?.length),
           'Mesh gateways': link('services', health?.gateways, 'mesh-gateway'),
         }}
       />
+      {peers.value && (
+        <Card title="Partners">
+          <PeerTable peers={peers.value} />
+        </Card>
+      )}
       <Card title="Problems">
         <Show view={traffic}>{value => <ProblemList {...value} />}</Show>
       </Card>
       {health && health.failingCount > 0 && <FailingChecks {...health} />}
       {traffic.value && <Busiest {...traffic.value} />}
-      {peers.value && (
-        <Card title="Peers">
-          <PeerTable peers={peers.value} />
-        </Card>
-      )}
     </Page>
   )
 }

@@ -1,12 +1,13 @@
-/** One peer: the steps to the first call in each direction, its usage, what is imported and shared, and its stream. */
+/** One peer: its problems, what is shared in each direction, its usage, and last the details of its stream. */
 import type { Peering } from '../../mesh/peering/peering.ts'
-import { createPeeringToken, enterPeeringToken } from '../forms/peering.tsx'
+import { createPeeringToken, enterPeeringToken, invite } from '../forms/peering.tsx'
 import { editSplit } from '../forms/split.tsx'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { confirmDelete } from '../parts/dialog.tsx'
 import { Card, Empty, Facts, Page, Show } from '../parts/page.tsx'
-import { Notice, ServiceLink, Status } from '../parts/status.tsx'
+import { LastCall, PartnerState, usePartner } from '../parts/partner.tsx'
+import { Notice, ServiceLink } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { Problems } from '../parts/traffic.tsx'
 import { UsageCard } from '../parts/usage.tsx'
@@ -15,23 +16,27 @@ import { date, duration } from '../text.ts'
 import { Guest, GuestActions } from './guest.tsx'
 import { CallersCard } from './imports.tsx'
 import { metaTags } from './instances.tsx'
-import { InboundSteps, OutboundSteps } from './peer-steps.tsx'
-import { Age, GuestMark } from './peers.tsx'
+import { Age } from './peers.tsx'
 import { SharesCard } from './shares.tsx'
 
 export function PeerPage({ get }: Route) {
   const view = useView('peer', { name: get('name') })
   const peering = view.value
+  const partner = usePartner(peering?.name ?? '')
   const about = peering && (
     <>
-      <Status of={peering.state} />
-      {peering.isGuest ? <GuestMark /> : <Age of={peering.streamStatus.freshness} />}
+      <PartnerState {...peering} />
+      {partner && (partner.Shares.length > 0 || peering.isGuest) && (
+        <span>
+          Its last successful call: <LastCall at={partner.LastCall} />
+        </span>
+      )}
     </>
   )
   return (
     <Page
       title={get('name')}
-      above={[['Peers', href('peers')]]}
+      above={[['Partners', href('peers')]]}
       about={about}
       actions={peering && (peering.isGuest ? <GuestActions {...peering} /> : <Actions {...peering} />)}
     >
@@ -55,6 +60,11 @@ function Actions(peering: Peering) {
     )
   return (
     <>
+      {peering.state === 'PENDING' && (
+        <button type="button" onClick={() => invite(name)}>
+          Invite again
+        </button>
+      )}
       <button type="button" onClick={() => (peerId ? enterPeeringToken : createPeeringToken)(peering)}>
         {peerId ? 'Enter' : 'Create'} a new token
       </button>
@@ -67,23 +77,26 @@ function Actions(peering: Peering) {
 
 function Peer(peering: Peering) {
   const { name, warnings = [], streamStatus: stream, remote, peerId, peerServerAddresses, meta, ways } = peering
-  const problems = useView('traffic').value?.Problems.filter(each => each.Peer === name) ?? []
+  const problems = useView('traffic', { peer: name }).value?.Problems.filter(each => each.Peer === name) ?? []
   return (
     <>
+      {usePartner(name)?.Expiries.map(({ What, At }) => (
+        <Notice tone={Date.parse(At) > Date.now() ? 'info' : 'warn'}>
+          The {What} {Date.parse(At) > Date.now() ? 'expires' : 'expired'} on {date(At)}.
+        </Notice>
+      ))}
       {warnings.map(warning => (
         <Notice tone="warn">{warning}</Notice>
       ))}
-      <div class="pair">
-        <InboundSteps {...peering} />
-        <OutboundSteps {...peering} />
-      </div>
       {problems.length > 0 && (
         <Card title="Problems">
           <Problems problems={problems} />
         </Card>
       )}
+      <SharesCard service="" peer={name} />
+      <CallersCard {...peering} />
       <UsageCard peer={name} />
-      <Card title="Imports">
+      <Card title="Imported data">
         <Table
           name="imports"
           rows={stream.importedFreshness ?? []}
@@ -109,8 +122,6 @@ function Peer(peering: Peering) {
           ]}
         />
       </Card>
-      <CallersCard {...peering} />
-      <SharesCard service="" peer={name} />
       <Card title="Stream">
         <Facts
           of={{
@@ -119,6 +130,7 @@ function Peer(peering: Peering) {
             'Calls from it': ways?.incoming === 'reverse' ? 'Reverse: over sessions that the gateways here dial' : 'Direct',
             'Its datacenter': remote.datacenter,
             'Its servers': peerServerAddresses?.join(', '),
+            'Imported data': <Age of={stream.freshness} />,
             'Round-trip time': duration(stream.rttMs),
             'Last heartbeat': date(stream.lastHeartbeat),
             'Last received': date(stream.lastReceive),

@@ -1,10 +1,12 @@
-/** The peers of this cluster: the state of each peer stream, the age of its imported data, and how that data was last confirmed. */
+/** The partners of this cluster: whether each is connected, what is shared in both directions, its last call and its problems. */
 import type { Evidence, Freshness } from '../../mesh/peering/freshness.ts'
+import { warningsOf, type ImportStatus, type PartnerStatus, type ShareStatus } from '../../wire/status.ts'
 import type { PeerRow } from '../../wire/ui-views.ts'
 import { addCredential } from '../forms/guest.tsx'
-import { createPeeringToken, enterPeeringToken } from '../forms/peering.tsx'
+import { enterPeeringToken, invite } from '../forms/peering.tsx'
 import { useView } from '../live/views.ts'
 import { Empty, Page, Show } from '../parts/page.tsx'
+import { LastCall, PartnerState } from '../parts/partner.tsx'
 import { Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { href } from '../route.ts'
@@ -25,10 +27,6 @@ export function Age({ of }: { of: Freshness | undefined }) {
   )
 }
 
-export function GuestMark() {
-  return <span class="tag">Guest</span>
-}
-
 function PeeringButtons() {
   return (
     <>
@@ -36,10 +34,10 @@ function PeeringButtons() {
         Create a guest
       </button>
       <button type="button" onClick={() => enterPeeringToken({})}>
-        Enter a token
+        Accept an invitation
       </button>
-      <button type="button" class="primary" onClick={() => createPeeringToken({})}>
-        Create a token
+      <button type="button" class="primary" onClick={() => invite()}>
+        Invite a partner
       </button>
     </>
   )
@@ -49,7 +47,7 @@ export function PeersPage() {
   const peers = useView('peers')
   return (
     <Page
-      title="Peers"
+      title="Partners"
       about="Clusters that exchange services with this one, and guests, who call without a mesh."
       actions={!!peers.value?.length && <PeeringButtons />}
     >
@@ -60,10 +58,24 @@ export function PeersPage() {
   )
 }
 
+const isOpen = ({ State, Exported, IsBlocked }: ShareStatus) => Exported && !IsBlocked && (State === 'active' || State === 'audited')
+const isUsable = ({ Share, Consent }: ImportStatus) => Consent !== 'refused' && (Share === 'active' || Share === 'unknown')
+
+function servicesOf(rows: readonly { Service: string }[] = []): string {
+  const names = [...new Set(rows.map(each => each.Service))]
+  return names.slice(0, 3).join(', ') + (names.length > 3 ? ` and ${names.length - 3} more` : '') || '–'
+}
+
+function problemCount(partner: PartnerStatus | undefined) {
+  const count = partner && partner.Problems.length + warningsOf(partner).length
+  return count ? <Status of="warning">{count}</Status> : (count ?? '–')
+}
+
 export function PeerTable({ peers }: { peers: PeerRow[] }) {
+  const partners = new Map(useView('partners').value?.map(each => [each.Name, each]))
   const empty = (
-    <Empty title="No peers yet">
-      <p>Create a token in one cluster, and enter it in the other.</p>
+    <Empty title="No partners yet">
+      <p>One side creates an invitation, and the other accepts it.</p>
       <div class="actions">
         <PeeringButtons />
       </div>
@@ -76,19 +88,12 @@ export function PeerTable({ peers }: { peers: PeerRow[] }) {
       id={row => row.id}
       empty={empty}
       columns={[
-        {
-          title: 'Peer',
-          cell: row => (
-            <>
-              <a href={href('peer', { name: row.id })}>{row.id}</a> {row.isGuest && <GuestMark />}
-            </>
-          ),
-        },
-        { title: 'State', class: 'narrow', cell: row => <Status of={row.state} /> },
-        { title: 'Imported data', class: 'broad', cell: row => (row.isGuest ? '–' : <Age of={row.freshness} />) },
-        { title: 'RTT', class: 'number wide-only', cell: row => duration(row.rttMs) },
-        { title: 'Imports', class: 'number wide-only', cell: row => (row.isGuest ? '–' : row.imported) },
-        { title: 'Exports', class: 'number wide-only', cell: row => (row.isGuest ? '–' : row.exported) },
+        { title: 'Partner', cell: row => <a href={href('peer', { name: row.id })}>{row.id}</a> },
+        { title: 'State', cell: row => <PartnerState {...row} /> },
+        { title: 'It may call', class: 'wide-only', cell: row => servicesOf(partners.get(row.id)?.Shares.filter(isOpen)) },
+        { title: 'We may call', class: 'wide-only', cell: row => servicesOf(partners.get(row.id)?.Imports.filter(isUsable)) },
+        { title: 'Its last call', class: 'wide-only', cell: row => <LastCall at={partners.get(row.id)?.LastCall} /> },
+        { title: 'Problems', class: 'number', cell: row => problemCount(partners.get(row.id)) },
       ]}
     />
   )

@@ -1,7 +1,8 @@
-/** Lists shares: either the peers' callers that can reach one service, or the services that one peer can reach. */
+/** Lists shares: all of them, those of one service, or those with one peer. */
 import { useEffect, useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ShareRow } from '../../wire/shares.ts'
+import { shareAccessText } from '../../wire/status.ts'
 import { exportsEntry } from '../forms/export.tsx'
 import { editIntention } from '../forms/intention.tsx'
 import { addShare, editShare, isExpired, removeShare, sharesPath } from '../forms/share.tsx'
@@ -9,14 +10,17 @@ import { api } from '../live/api.ts'
 import type { Loaded } from '../live/feed.ts'
 import { useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
-import { Card, Empty, Show } from '../parts/page.tsx'
+import { Card, Empty, Page, Show } from '../parts/page.tsx'
+import { LastCall } from '../parts/partner.tsx'
 import { Name, ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { date, isSame, messageOf } from '../text.ts'
+import { CallersCard } from './imports.tsx'
 
-/** Fetches the shares again whenever the exports or intentions change. */
+/** Fetches the shares again whenever the exports, the intentions or the status change. Unlike the status, they need no `peering:read`. */
 function useShares(): Loaded<ShareRow[]> {
   const [exports, intentions] = [useView('entry', exportsEntry(useOwnPartition())), useView('entries', { kind: 'service-intentions' })]
+  const partners = useView('partners').value
   const [shares, setShares] = useState<Loaded<ShareRow[]>>({})
   useEffect(() => {
     if (exports.value === undefined) return setShares({})
@@ -26,29 +30,33 @@ function useShares(): Loaded<ShareRow[]> {
       (error: unknown) => isLatest && setShares({ error: { status: 0, text: messageOf(error) } }),
     )
     return () => void (isLatest = false)
-  }, [exports, intentions])
+  }, [exports, intentions, partners])
   return exports.error ? { error: exports.error } : shares
 }
 
-function termsOf(row: ShareRow): string {
-  const { Access, Exported, Limits } = row
-  if (row.Suspension) return `${row.Suspension.Text}; ${row.Suspension.Advice}`
-  // The text of an expired share has its former terms in parentheses.
-  if (isExpired(row)) return `was ${/\((.*)\)$/s.exec(Access)?.[1] ?? 'shared'}`
-  return [!Exported && 'not exported', Access, Limits].filter(Boolean).join('; ')
+function Terms(row: ShareRow) {
+  const text = isExpired(row) ? '–' : shareAccessText(row)
+  return (
+    <>
+      {row.State === 'audited' ? <strong class="tinted warn">{text}</strong> : text}
+      {row.Notes?.map(note => (
+        <p class="hint">{note}</p>
+      ))}
+    </>
+  )
 }
 
 function Expiry(row: ShareRow) {
   return (
     <>
       {isExpired(row) && <Status of="deny">Expired</Status>}{' '}
-      <span class="muted">{row.Caller === '' || row.Access === 'denied' ? '–' : date(row.ExpiresAt)}</span>
+      <span class="muted">{row.State === 'active' || isExpired(row) ? date(row.ExpiresAt) : '–'}</span>
     </>
   )
 }
 
 function Actions(row: ShareRow) {
-  const { Service, Caller, Peer, Access, Exported, Renewal } = row
+  const { Service, Caller, Peer, State, Exported, Renewal } = row
   const button = (text: string, label: string, run: () => void) => (
     <button type="button" class="small" aria-label={`${label} ${Caller}@${Peer}`} onClick={run}>
       {text}
@@ -57,8 +65,8 @@ function Actions(row: ShareRow) {
   return (
     <div class="row-actions">
       {Renewal && button('Renew', `Renew the share of ${Service} with`, () => editShare(row, true))}
-      {Caller && Access !== 'denied' && !isExpired(row) && button('Edit', `Edit the share of ${Service} with`, () => editShare(row))}
-      {(Exported || Access !== 'denied') && button('Unshare', `Unshare ${Service} from`, () => removeShare(row))}
+      {State === 'active' && button('Edit', `Edit the share of ${Service} with`, () => editShare(row))}
+      {(Exported || (State !== 'denied' && State !== 'suspended')) && button('Unshare', `Unshare ${Service} from`, () => removeShare(row))}
     </div>
   )
 }
@@ -79,11 +87,24 @@ function CallerName({ Service, Caller, Peer }: ShareRow) {
   )
 }
 
+export function SharesPage() {
+  const partners = useView('partners').value ?? []
+  return (
+    <Page title="Shares" about="What partners may call here, and what this cluster may call there.">
+      <SharesCard service="" peer="" />
+      {partners.map(({ Name: name, Imports }) => Imports.length > 0 && <CallersCard key={name} name={name} />)}
+    </Page>
+  )
+}
+
+const idOf = (row: ShareRow) => JSON.stringify([row.Service, row.Peer, row.Caller, row.Suspension])
+
 export function SharesCard({ service, peer }: ServiceName) {
-  const isShown = (row: ShareRow) => (peer ? row.Peer === peer : row.Service === '*' || isSame(row.Service, service))
+  const lastCalls = new Map(useView('partners').value?.flatMap(each => each.Shares.map(row => [idOf(row), row.LastCall] as const)))
+  const isShown = (row: ShareRow) => (peer ? row.Peer === peer : !service || row.Service === '*' || isSame(row.Service, service))
   return (
     <Card
-      title={`Shared with ${peer || 'peers'}`}
+      title={`Shared with ${peer || 'partners'}`}
       actions={
         <>
           {peer && (
@@ -102,13 +123,14 @@ export function SharesCard({ service, peer }: ServiceName) {
           <Table
             name="shares"
             rows={rows.filter(isShown)}
-            id={row => JSON.stringify([row.Service, row.Peer, row.Caller, row.Suspension])}
-            empty={<Empty title={peer ? `Nothing is shared with ${peer}` : 'Not shared with any peer'} />}
+            id={idOf}
+            empty={<Empty title={service ? 'Not shared with any partner' : `Nothing is shared with ${peer || 'partners'}`} />}
             columns={[
               { title: 'Service', cell: row => <ServiceLink service={row.Service} peer="" /> },
               { title: 'Caller', cell: row => <CallerName {...row} /> },
-              { title: 'Access', class: 'wide-only', cell: termsOf },
+              { title: 'Access', class: 'wide-only', cell: row => <Terms {...row} /> },
               { title: 'Expires', class: 'wide-only', cell: row => <Expiry {...row} /> },
+              { title: 'Last success', class: 'wide-only', cell: row => <LastCall at={lastCalls.get(idOf(row))} /> },
               { title: 'Actions', class: 'buttons several', cell: row => <Actions {...row} /> },
             ]}
           />

@@ -7,7 +7,7 @@ import type { ViewCall } from './view.ts'
 /** Maximum number of rows with a sparkline, and of caller rows. Services with problems come first, then the busiest. */
 const maxDetailed = 200
 
-export function readTraffic({ agent, caller }: ViewCall) {
+export function readTraffic({ agent, caller }: Pick<ViewCall, 'agent' | 'caller'>) {
   return agent.traffic.whole(caller.overlooks ? managementAuthorizer : caller.authorizer)
 }
 

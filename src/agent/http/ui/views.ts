@@ -14,6 +14,7 @@ import { readChain } from '../../catalog/chains.ts'
 import { partitionAcl } from '../endpoints/acl/acl-access.ts'
 import { encodeConfigEntry } from '../../../wire/config-entry-json.ts'
 import { auditKinds, auditRecords, readsAudit } from '../endpoints/operator/audit.ts'
+import { readsStatus, readStatus } from '../endpoints/peering/status.ts'
 import { everythingRead, whyReport } from '../endpoints/traffic/why.ts'
 import { badRequest } from '../errors.ts'
 import type { Query } from '../request.ts'
@@ -75,6 +76,17 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
   },
   nodes: { hasRows: true, read: nodeRows },
   node: { read: nodeView },
+  partners: {
+    needs: readsStatus,
+    isVolatile: true,
+    hasRows: true,
+    async read(call, reads) {
+      // Depend on these tables, so that a form's write shows before the next refresh.
+      reads.read(call.unfiltered.configEntries('imported-services'))
+      reads.read(call.unfiltered.peerings())
+      return (await readStatus(call)).Partners.map(each => Object.assign(each, { id: each.Name }))
+    },
+  },
   peers: {
     needs: readsPeerings,
     isVolatile: true,

@@ -1,117 +1,19 @@
-/**
- * `isthmus guest instructions`: prints set-up instructions to send to a guest, a partner that calls with a client certificate. The text
- * contains no secret, and can be printed before the guest is created.
- */
-import { isIP } from 'node:net'
+/** `isthmus guest instructions`: prints the text to send to a guest. It is composed here, because earlier servers have no route for it. */
 import { doing } from '../../../api-client/errors.ts'
-import { splitHostPort } from '../../../lib/net/address.ts'
-import { visible } from '../../../lib/text/escaped-text.ts'
-import { shellWord } from '../../../lib/text/shell-word.ts'
-import { certificateBlocks } from '../../../lib/tls/pem.ts'
-import { UserError } from '../../../lib/user-error.ts'
-import { guestNamePattern } from '../../../mesh/names/guest-names.ts'
-import { isSameName } from '../../../mesh/names/service-name.ts'
-import type { GuestList, GuestView } from '../../../wire/guests.ts'
-import { sharesPath, type ShareRow, shareStateOf } from '../../../wire/shares.ts'
+import { guestInstructions } from '../../../wire/guest-instructions.ts'
+import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
 import { say, type AgentCall } from '../../command.ts'
 import { printNotes } from '../../known-names.ts'
 import { readGuests } from './settings.ts'
-import { precedenceOf } from '../../../mesh/config/intention.ts'
-import { termsLine } from '../../../mesh/sharing/terms-line.ts'
 
 export async function printInstructions({ client, context, args }: AgentCall): Promise<void> {
   const name = args[0]!.toLowerCase()
-  if (!guestNamePattern.test(name)) throw new UserError(`${name} is not a name for a guest: use up to 40 of a-z, 0-9 and single hyphens`)
   const settings = await readGuests(client, name)
-  if (settings.Domain === '') throw new UserError('Guests have no domain yet. Set it with: isthmus guest configure --domain DOMAIN')
-  const guest = settings.Guests.find(each => each.Name === name)
-  const caller = guest?.Callers[0]?.Name ?? 'client'
-  const roots = settings.Certificate
-    ? undefined
-    : await doing('reading the CA', client.call('GET', '/v1/connect/ca/roots', { query: { pem: 'true' } }))
-  const caFile = roots && `${settings.Domain}-ca.pem`
-  const curl = (as: string) => `curl --cert ${as}.pem --key ${as}.key${caFile ? ` --cacert ${caFile}` : ''}`
-  const urls = Object.entries(guest?.URLs ?? {})
-  const rows = urls.length > 0 ? await doing('listing shares', client.json<ShareRow[]>('GET', sharesPath)) : []
+  const roots = await doing('reading the CA', client.call('GET', '/v1/connect/ca/roots', { query: { pem: 'true' } }))
+  const hasUrls = settings.Guests.some(each => Object.keys(each.URLs).length > 0)
+  const rows = hasUrls ? await doing('listing shares', client.json<ShareRow[]>('GET', sharesPath)) : []
   if (client.wasFiltered) printNotes(context, ['the token may not read all intentions, so calls are missing'])
-  const calls = urls.flatMap(([service, url]) => sharesOf(service, guest!, rows).flatMap(each => callLines(curl(each.Caller), url, each)))
-  const steps = [
-    certificateStep(name, caller, guest),
-    ...(roots
-      ? [
-          [
-            `Save our CA certificate. Trust it for these calls only.`,
-            `cat > ${caFile} <<'END'`,
-            ...certificateBlocks(String(roots.body)),
-            'END',
-          ],
-        ]
-      : []),
-    callStep(curl(caller), name, calls, settings),
-  ]
-  const text = steps.map(([title, ...commands], i) => `# ${i + 1}. ${title}\n${commands.join('\n')}`)
-  const heading = [
-    `# How ${name} calls our services: HTTPS or gRPC with a client certificate. There is nothing to install.`,
-    '# Run this text with sh, or paste its commands without the comments, which zsh does not accept at its prompt.',
-  ]
-  say(context, [heading.join('\n'), ...text].join('\n\n'))
-  if (guest === undefined) printNotes(context, [`there is no guest ${name} yet; create it when the partner has sent its certificate`])
-  else if (calls.length === 0) printNotes(context, [`no caller of ${name} has a share, so the text has no real URL`])
-}
-
-function certificateStep(name: string, caller: string, guest: GuestView | undefined): string[] {
-  const named = guest?.Callers.flatMap(each => each.SubjectAltNames) ?? []
-  if (named.length > 0)
-    return [
-      'Get a client certificate from your CA, with one of these subject alternative names and the usage clientAuth.',
-      ...named.map(each => `#      ${each}`),
-      `#    Put it into ${caller}.pem, followed by its intermediate certificates, and its key into ${caller}.key. You may renew it at any time.`,
-    ]
-  const request = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 -subj /CN=${`${caller}.${name}`.slice(0, 64)}`
-  const command = `${request} -addext extendedKeyUsage=clientAuth -keyout ${caller}.key -out ${caller}.pem`
-  if (guest === undefined) return [`Make a key and a certificate. Send us ${caller}.pem, and keep ${caller}.key secret.`, command]
-  // Print the openssl command commented out, because running it would overwrite the key of the registered certificate.
-  return [
-    `We have registered your certificate; this text calls it ${caller}.pem, and its key ${caller}.key.`,
-    '#    To renew it, run this in another folder, send us the new .pem file, and switch once we have registered it:',
-    `#    ${command}`,
-  ]
-}
-
-/** Returns the share that is in force for each of the guest's callers. */
-function sharesOf(service: string, { Name, Callers }: GuestView, all: readonly ShareRow[]): ShareRow[] {
-  const rows = all
-    .filter(each => each.Peer === Name && (each.Service === '*' || isSameName(each.Service, service)))
-    .sort((a, b) => precedenceOf(b.Caller, b.Service) - precedenceOf(a.Caller, a.Service))
-  return Callers.flatMap(({ Name: Caller }) => {
-    const row = rows.find(each => each.Caller === Caller || each.Caller === '*')
-    const isInForce = row && shareStateOf(row) === 'active' && !row.IsBlocked
-    return isInForce ? { ...row, Caller } : []
-  })
-}
-
-/** Returns the terms of a share, and a call that they allow. Only a GET is left uncommented, because partners run the text as a script. */
-function callLines(curl: string, url: string, { Caller, Access, Limits, ExpiresAt, Paths = [], Methods = [] }: ShareRow): string[] {
-  const terms = termsLine(
-    Access === 'all' ? 'all requests' : Access.replaceAll(/ if routed to [^;]+/g, ' on some routes'),
-    Limits && `${Limits} per instance`,
-    ExpiresAt,
-  )
-  const isGet = Methods.length === 0 || Methods.includes('GET')
-  const call = `${isGet ? curl : `# ${curl} -X ${Methods[0]}`} ${shellWord(`${url}${Paths[0] ?? '/'}`)}`
-  return [`#    Allowed for ${Caller}: ${terms}`, call].map(visible)
-}
-
-function callStep(curl: string, name: string, calls: readonly string[], { Domain, Gateways }: GuestList): string[] {
-  const gateway = splitHostPort(Gateways[0] ?? '')
-  if (calls.length === 0)
-    return ['Call a service once we have shared it.', `# ${curl} https://SERVICE--${name}.${Domain}:${gateway?.port ?? 8443}/`]
-  const host = gateway && (isIP(gateway.host) === 6 ? `[${gateway.host}]` : gateway.host)
-  return [
-    'Call the services. A refused call gets status 403 with the reason, and a call over your quota gets 429.',
-    ...calls,
-    '#    Send the host name both as the TLS server name (SNI) and as Host. A proxy needs settings for that:',
-    '#      nginx: proxy_ssl_server_name on;   HAProxy: sni str(NAME), check-sni NAME, and http-request set-header Host NAME',
-    ...(gateway ? [`#    If the name does not resolve yet, add: --connect-to ${shellWord(`::${host}:${gateway.port}`)}`] : []),
-  ]
+  const { Text, Notes } = guestInstructions(name, settings, rows, String(roots.body))
+  say(context, Text)
+  printNotes(context, Notes)
 }

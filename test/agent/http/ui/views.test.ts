@@ -1,5 +1,6 @@
 // What the agent does for the web UI: views, previews, and check-and-set of tokens and policies.
 import t from 'tap'
+import { statusPath, type Status } from '../../../../src/wire/status.ts'
 import { viewsPath, type MeshView, type ServiceRow, type ViewsAnswer, type WhatIfAnswer } from '../../../../src/wire/ui-views.ts'
 import { call } from '../../../support/processes.ts'
 import { severalServers } from '../../../support/several-servers.ts'
@@ -51,6 +52,7 @@ t.test('a token without permissions learns nothing, also of views that another t
   const refused = [
     'topology?name=web',
     'chain?name=web',
+    'partners',
     'peers',
     'peer?name=west',
     'entry?kind=service-intentions&name=ledger',
@@ -68,6 +70,20 @@ t.test('a token without permissions learns nothing, also of views that another t
     t.notMatch(JSON.stringify((await view(key, { token: '' })).value), names, key)
   }
   t.notMatch(JSON.stringify(await view('tokens')), rootToken, 'no view has secrets')
+})
+
+t.test('the status has the last calls only of services that the token may read, and a proxy reports only its own', async t => {
+  const { SecretID: token } = await tokenWith('status', 'mesh = "read" peering = "read" service "web" { policy = "write" }')
+  await register('app-0', { Service: 'reporter', Kind: 'connect-proxy', Proxy: { DestinationServiceName: 'web' } })
+  const body = { sightings: [], peerCalls: [{ service: 'ledger', peer: 'west', remote: 'shop', isInbound: true, ageMs: 0 }] }
+  const report = (as: string) => api('PUT', '/v1/internal/isthmus/observed/reporter?proxy-node=app-0', body, as)
+  const west = async (as: string) => (await api<Status>('GET', statusPath, undefined, as)).Partners.find(each => each.Name === 'west')!
+  await report(token)
+  t.equal((await west(rootToken)).LastCall, '', "a report of another service's call is ignored")
+  await report(rootToken)
+  t.match((await west(rootToken)).LastCall, /^20/)
+  t.equal((await west(token)).LastCall, '', 'the call is hidden')
+  await api('PUT', '/v1/catalog/deregister', { Node: 'app-0', ServiceID: 'reporter' })
 })
 
 t.test('a waiting request follows the policy of its token, and ends with the token', async t => {

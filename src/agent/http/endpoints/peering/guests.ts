@@ -14,6 +14,7 @@ import {
   type GuestResult,
   type GuestView,
 } from '../../../../wire/guests.ts'
+import { guestInstructions } from '../../../../wire/guest-instructions.ts'
 import type { ShareRow } from '../../../../wire/shares.ts'
 import { guestsOf } from '../../../catalog/guest-list.ts'
 import { guestUrl } from '../../../catalog/guest-urls.ts'
@@ -25,8 +26,9 @@ import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { confirmSettings } from './guest-confirmation.ts'
+import { readsStatus } from './status.ts'
 import { decodeToken } from '../../../../mesh/peering/peering-token.ts'
-import { sharingSource } from '../../access/sharing.ts'
+import { listShares, sharingSource } from '../../access/sharing.ts'
 import { shareRows } from '../../../sharing/share-rows.ts'
 import { sharingView } from '../../../sharing/sharing-view.ts'
 import { termsLine } from '../../../../mesh/sharing/terms-line.ts'
@@ -59,15 +61,20 @@ function viewOf({ name, guest, modifyIndex }: StoredPeering, shares: readonly Sh
   }
 }
 
-function list(call: Call): Reply {
+function list(call: Call, asked: string): GuestList {
   const tables = call.unfiltered
   const { domain = '', certificate = '' } = tables.configEntry('mesh', 'mesh').value?.guests ?? {}
-  const asked = call.query.get('name').toLowerCase()
   const guests = guestsOf(tables).filter(each => asked === '' || each.name === asked)
   const shares = sharesByPeer(call)
   const Gateways = [...new Set(tables.gateways().value.map(each => hostPort(wanAddress(each).address, wanAddress(each).port)))]
   const Guests = guests.map(each => viewOf(each, shares.get(each.name), call))
-  return json({ Domain: domain, Certificate: certificate, Gateways, Guests } satisfies GuestList)
+  return { Domain: domain, Certificate: certificate, Gateways, Guests }
+}
+
+async function instructions(call: Call): Promise<Reply> {
+  const name = call.params['name']!.toLowerCase()
+  const roots = call.agent.ca.roots().value.roots.map(each => each.rootCert)
+  return json(guestInstructions(name, list(call, name), await listShares(call), roots.join('')))
 }
 
 async function put(call: Call): Promise<Reply> {
@@ -151,7 +158,14 @@ export const guestRoutes: Route[] = [
     needs: permission('peering', 'read'),
     takes: ['name'],
     what: 'lists guests with their certificates and URLs',
-    handler: list,
+    handler: call => json(list(call, call.query.get('name').toLowerCase())),
+  },
+  {
+    method: 'GET',
+    path: `${guestsPath}/:name/instructions`,
+    needs: permissions(readsStatus),
+    what: 'returns the set-up instructions to send to a guest',
+    handler: instructions,
   },
   {
     method: 'PUT',

@@ -4,6 +4,7 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { Peering } from '../../../../mesh/peering/peering.ts'
 import { decodeToken } from '../../../../mesh/peering/peering-token.ts'
+import { decodeInvitation } from '../../../../wire/invitation.ts'
 import { dialledAddresses } from '../../../peering/redeem-token.ts'
 import { tokenNotes } from '../../../peering/ways.ts'
 import { blockingRead } from '../../blocking.ts'
@@ -59,7 +60,7 @@ async function establish(call: Call): Promise<Reply> {
   if (request.peeringToken === '') throw badRequest('PeeringToken is required in the payload when establishing a peering.')
   await call.agent.peerings.establish({
     peerName: request.peerName,
-    peeringToken: request.peeringToken,
+    peeringToken: /ISTHMUS\s/.test(request.peeringToken) ? decodeInvitation(request.peeringToken).peeringToken : request.peeringToken,
     meta: request.meta ?? undefined,
   })
   return json({})
@@ -107,7 +108,7 @@ export const peeringRoutes: Route[] = [
     atLeader: true,
     needs: permission('peering', 'write'),
     body: EstablishRequest,
-    what: 'establishes a peering with the cluster that generated a token',
+    what: 'establishes a peering with the cluster that generated a token or an invitation',
     handler: establish,
   },
   {

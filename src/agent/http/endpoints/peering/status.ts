@@ -1,0 +1,122 @@
+/** GET /v1/isthmus/status: groups the shares, imports, last calls and problems by partner. It decides nothing about access itself. */
+import { compareText } from '../../../../lib/collections/order.ts'
+import { hostPort } from '../../../../lib/net/address.ts'
+import { encode } from '../../../../lib/shape.ts'
+import type { Permission } from '../../../../mesh/acl/permission.ts'
+import { isSameName } from '../../../../mesh/names/service-name.ts'
+import type { StoredPeering } from '../../../../mesh/peering/peering.ts'
+import { Problem } from '../../../../mesh/records/traffic-summary.ts'
+import { partnerStateOf, statusPath, type PartnerStatus, type Status, type StatusProblem } from '../../../../wire/status.ts'
+import { describeCertificate } from '../../../peering/guest-certificates.ts'
+import { listenOf } from '../../../snapshots/upstreams.ts'
+import { listShares, viewerOf } from '../../access/sharing.ts'
+import { permissions } from '../../needs.ts'
+import { json } from '../../reply.ts'
+import type { Call, Route } from '../../route.ts'
+import { readTraffic } from '../../ui/usage-views.ts'
+import { importRows } from './imports.ts'
+
+type StatusCall = Pick<Call, 'agent' | 'unfiltered' | 'caller'>
+
+export const readsStatus = (): Permission[] => [
+  { resource: 'mesh', access: 'read' },
+  { resource: 'peering', access: 'read' },
+]
+
+export async function readStatus(call: StatusCall): Promise<Status> {
+  const { agent, unfiltered } = call
+  const [traffic, observed] = await Promise.all([readTraffic(call), agent.observations.list()])
+  const problems = traffic.problems.map(each => encode(Problem, each) as StatusProblem)
+  const lastCalls = grouped(
+    observed
+      .filter(({ service }) => viewerOf(call).allows('service', 'read', service))
+      .flatMap(({ service, lastCalls: calls = [] }) => calls.map(each => Object.assign({ service }, each))),
+    each => each.peeringId,
+  )
+  const shares = grouped(await listShares(call), row => row.Peer)
+  const imports = grouped(importRows(unfiltered), row => row.Peer)
+  const upstreams = grouped(imports.size > 0 ? peerUpstreams(call) : [], each => each.destination)
+  const names = new Set([...unfiltered.peerings().value.map(each => each.name), ...shares.keys(), ...imports.keys()])
+  names.delete('*')
+
+  const partner = async (name: string): Promise<PartnerStatus> => {
+    const peering = agent.peerings.read(name).value
+    const lastCall = (isInbound: boolean, services: string[], remote: string) => {
+      const calls = lastCalls.get(peering?.id ?? '') ?? []
+      const found = calls.filter(
+        each => each.isInbound === isInbound && services.some(service => covers(service, each.service)) && covers(remote, each.remote),
+      )
+      return found.length === 0 ? '' : new Date(found.reduce((latest, each) => Math.max(latest, each.lastMs), 0)).toISOString()
+    }
+    const listen = (service: string, local: string) => [
+      ...new Set(upstreams.get(`${service}@${name}`)?.flatMap(each => (covers(local, each.caller) ? each.at : []))),
+    ]
+    return {
+      Name: name,
+      State: peering ? partnerStateOf(peering) : 'absent',
+      LastCall: lastCall(true, ['*'], '*'),
+      Shares: (shares.get(name) ?? []).map(row =>
+        Object.assign(row, { LastCall: lastCall(true, [row.Service, ...(row.Targets ?? [])], row.Caller) }),
+      ),
+      Imports: (imports.get(name) ?? []).map(row =>
+        Object.assign(row, { Listen: listen(row.Service, row.Caller), LastCall: lastCall(false, [row.Caller], row.Service) }),
+      ),
+      Expiries: await expiriesOf(unfiltered.peering(name).value, call),
+      Problems: problems.filter(each => each.Peer === name),
+      Warnings: peering?.warnings ?? [],
+    }
+  }
+  return {
+    Name: agent.config.datacenter,
+    Time: new Date(agent.observations.nowMs()).toISOString(),
+    Partners: await Promise.all([...names].sort(compareText).map(partner)),
+    Problems: problems.filter(each => !names.has(each.Peer)),
+  }
+}
+
+/** A row without a caller stands for all callers. */
+function covers(inRow: string, name: string): boolean {
+  return inRow === '*' || inRow === '' || isSameName(inRow, name)
+}
+
+/** Lists the registered upstreams to peers that have a listener, as far as the token may read their sidecars. */
+function peerUpstreams({ agent: { tables } }: StatusCall) {
+  const proxies = [...tables.services().value.keys()].flatMap(name => tables.connectInstances(name).value.map(each => each.service.proxy))
+  return proxies.flatMap(({ destinationServiceName: caller = '', upstreams = [] }) =>
+    upstreams.flatMap(each => {
+      const { address, port, socketPath } = listenOf(each)
+      if (!each.destinationPeer || !(socketPath ?? port)) return []
+      return {
+        caller,
+        destination: `${each.destinationName}@${each.destinationPeer}`.toLowerCase(),
+        at: socketPath ?? hostPort(address, port),
+      }
+    }),
+  )
+}
+
+async function expiriesOf(peering: StoredPeering | undefined, { agent }: StatusCall): Promise<PartnerStatus['Expiries']> {
+  if (!peering?.guest) {
+    const atMs = peering && (await agent.peerings.invitationExpiryMs(peering.id))
+    return atMs ? [{ What: 'invitation', At: new Date(atMs).toISOString() }] : []
+  }
+  const { cas, callers } = peering.guest
+  const expiry = (What: string) => (pem: string) => ({ What, At: describeCertificate(pem).NotAfter })
+  return [...cas.map(expiry('CA certificate')), ...callers.flatMap(each => each.certificates.map(expiry(`certificate of ${each.name}`)))]
+}
+
+function grouped<Item>(items: readonly Item[], keyOf: (item: Item) => string): Map<string, Item[]> {
+  const groups = new Map(items.map(each => [keyOf(each), [] as Item[]]))
+  for (const each of items) groups.get(keyOf(each))!.push(each)
+  return groups
+}
+
+export const partnerStatusRoute: Route = {
+  method: 'GET',
+  path: statusPath,
+  // Only the leader knows the state of the peerings.
+  atLeader: true,
+  needs: permissions(readsStatus),
+  what: "returns each partner's state, shares, imports, last calls and problems",
+  handler: async call => json(await readStatus(call)),
+}

@@ -1,0 +1,20 @@
+/** The state and the last call of a partner, from the data of `isthmus status`. */
+import { partnerStateOf, partnerStateTexts, type PartnerStatus } from '../../wire/status.ts'
+import { useView } from '../live/views.ts'
+import { label } from '../text.ts'
+import { Status } from './status.tsx'
+
+/** Returns undefined while the view is loading, and if the token may not read it. */
+export function usePartner(name: string): PartnerStatus | undefined {
+  return useView('partners').value?.find(each => each.Name === name)
+}
+
+export function PartnerState(peering: Parameters<typeof partnerStateOf>[0]) {
+  const state = partnerStateOf(peering)
+  return state === 'guest' ? <span class="tag">Guest</span> : <Status of={peering.state}>{label(partnerStateTexts[state])}</Status>
+}
+
+export function LastCall({ at }: { at: string | undefined }) {
+  if (!at) return <span class="muted">{at === '' ? 'None recorded' : '–'}</span>
+  return <time dateTime={at}>{new Date(at).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'short' })}</time>
+}

@@ -1,0 +1,79 @@
+/**
+ * The response of GET /v1/isthmus/status, and the words in which `isthmus status` and the web UI both show it. The browser's bundle contains
+ * this file, so it may import only types.
+ */
+import type { Peering, PeeringState } from '../mesh/peering/peering.ts'
+import type { ImportRow } from './imports.ts'
+import type { ShareRow } from './shares.ts'
+import type { TrafficView } from './ui-views.ts'
+
+export const statusPath = '/v1/isthmus/status'
+
+export type StatusProblem = TrafficView['Problems'][number]
+
+interface Called {
+  /** The last successful call in RFC 3339, up to two minutes early. Empty if none is recorded. */
+  LastCall: string
+}
+
+export type ShareStatus = ShareRow & Called
+/** `Listen` has the addresses of the callers' upstreams for the service. */
+export type ImportStatus = ImportRow & Called & { Listen: string[] }
+
+/** A peer or a guest. `LastCall` is its last call to any local service. */
+export interface PartnerStatus extends Called {
+  Name: string
+  /** A guest has no connection to report. `absent` means that shares or imports name a peer that does not exist. */
+  State: 'connected' | 'disconnected' | 'invited' | 'connecting' | 'ended' | 'guest' | 'absent'
+  Shares: ShareStatus[]
+  Imports: ImportStatus[]
+  /** The partner's credentials that expire. Shares and imports have their own times. */
+  Expiries: { What: string; At: string }[]
+  Problems: StatusProblem[]
+  Warnings: string[]
+}
+
+export interface Status {
+  Name: string
+  Time: string
+  Partners: PartnerStatus[]
+  /** The problems that concern no single partner. */
+  Problems: StatusProblem[]
+}
+
+const states: Record<PeeringState, PartnerStatus['State']> = {
+  UNDEFINED: 'connecting',
+  PENDING: 'invited',
+  ESTABLISHING: 'connecting',
+  ACTIVE: 'connected',
+  FAILING: 'disconnected',
+  DELETING: 'ended',
+  TERMINATED: 'ended',
+}
+
+export function partnerStateOf({ state, isGuest }: Pick<Peering, 'state' | 'isGuest'>): PartnerStatus['State'] {
+  return isGuest && state === 'ACTIVE' ? 'guest' : states[state]
+}
+
+export const partnerStateTexts: Record<PartnerStatus['State'], string> = {
+  connected: 'connected',
+  disconnected: 'not connected',
+  invited: 'invited',
+  connecting: 'connecting',
+  ended: 'ended',
+  guest: 'guest',
+  absent: 'no peering',
+}
+
+/** Returns the warnings of the peering and the notes of its shares, which count as problems, too. */
+export function warningsOf({ Warnings, Shares }: Pick<PartnerStatus, 'Warnings' | 'Shares'>): string[] {
+  return [...Warnings, ...new Set(Shares.flatMap(row => row.Notes ?? []))]
+}
+
+/** Says what the caller of a share may do now. */
+export function shareAccessText({ State, Access, Exported, Limits, Suspension }: ShareRow): string {
+  if (Suspension) return `${Suspension.Text}; ${Suspension.Advice}`
+  if (State === 'expired' || State === 'denied') return State
+  const access = State === 'audited' ? 'open: the denial is only audited' : Access
+  return [!Exported && 'not exported', access, Limits].filter(Boolean).join('; ')
+}

@@ -2,7 +2,8 @@
 import { apiPath } from '../api-client/api-path.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { doing } from '../api-client/errors.ts'
-import { hostPort } from '../lib/net/address.ts'
+import { isOwnAddress } from '../lib/net/own-addresses.ts'
+import { hostOfUrl, hostPort, isLoopbackHost } from '../lib/net/address.ts'
 import { UserError } from '../lib/user-error.ts'
 import { hostService, managedTag, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
 import { isSameName, sidecarId } from '../mesh/names/service-name.ts'
@@ -22,6 +23,12 @@ export interface ProxyView {
   LocalServicePort?: number
   Config?: Record<string, unknown>
   Upstreams?: UpstreamView[]
+}
+
+/** The commands check ports on their own host, which proves nothing about another one. */
+export function demandLocalAgent({ address }: AgentClient, flag: string): void {
+  if (!address.startsWith('unix:') && !isLoopbackHost(hostOfUrl(address)) && !isOwnAddress(hostOfUrl(address)))
+    throw new UserError(`${flag} needs the agent of this host. Run the command on the host of ${address}.`)
 }
 
 export class ManagedService {

@@ -12,9 +12,11 @@ import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
 import { checkListenable, parseHostPort } from '../address.ts'
 import { parsePort, say, type AgentCall } from '../command.ts'
 import { isMissing, printNotes } from '../known-names.ts'
-import { ManagedService, type UpstreamView } from '../managed-service.ts'
+import { demandLocalAgent, ManagedService, type UpstreamView } from '../managed-service.ts'
 import { connectError, poll } from '../poll.ts'
 import { readImports } from './import-list.ts'
+import { listeningAddresses } from '../../lib/dial/listeners.ts'
+import { isSameAddress } from '../../lib/net/own-addresses.ts'
 
 type PortCall = AgentCall<{ dryRun?: boolean; format: string }>
 
@@ -43,6 +45,7 @@ export async function refuseCuttingOff({ client }: AgentCall, peer: string): Pro
 /** Opens the port, or moves the service's present one, and then calls `allow`. If either fails, the former state is restored. */
 export async function withPort<T>(call: PortCall, service: string, peer: string, at: HostPort, allow: () => Promise<T>): Promise<T> {
   const { client, flags, context } = call
+  demandLocalAgent(client, '--listen')
   const host = new ManagedService(client, hostService)
   if (await host.isTaken())
     throw new UserError(`--listen needs the service name ${hostService}, but another service has it. Rename that one.`)
@@ -95,7 +98,9 @@ export async function closePorts({ client, flags, context }: PortCall, closing: 
   }
 }
 
+/** Connects only where the system does not list its listeners, because a connection counts as a call. */
 async function isOpen({ LocalBindAddress: host = ipv4Loopback, LocalBindPort: port }: UpstreamView): Promise<boolean> {
+  if (process.platform === 'linux') return (await listeningAddresses(port)).some(each => isSameAddress(each, host))
   return (await connectError({ host, port })) === undefined
 }
 

@@ -19,9 +19,9 @@ interface AcceptFlags {
 }
 
 export function registerInvite(program: Command, context: CliContext): void {
-  agentCommand<{ for: string; renew?: boolean }>(program, 'invite', 'Create an invitation for a partner', context, async call => {
+  agentCommand<{ for?: string; renew?: boolean }>(program, 'invite', 'Create an invitation for a partner', context, async call => {
     const name = call.args[0]!
-    const body = { PeerName: name, TTL: durationText(call.flags.for), Renew: call.flags.renew }
+    const body = { PeerName: name, TTL: call.flags.for, Renew: call.flags.renew }
     const made = await doing(`inviting ${name}`, call.client.json<InviteResult>('POST', invitationsPath, { body }))
     const use = `  isthmus up --name ${name} --accept FILE\nWhere isthmus runs already:\n  isthmus accept FILE`
     say(
@@ -34,7 +34,7 @@ export function registerInvite(program: Command, context: CliContext): void {
     )
   })
     .argument('<name>', 'your name for the partner')
-    .option('--for <duration>', 'how long the partner can accept it', durationText, '7d')
+    .option('--for <duration>', 'how long the partner can accept it; default: 7d', durationText)
     .option('--renew', 'invite a present or former partner again; whoever accepts gets its shares')
 
   agentCommand<AcceptFlags>(program, 'accept', "Accept a partner's invitation", context, async ({ client, args, flags }) =>
@@ -58,7 +58,8 @@ export async function accept(
   const list = () => client.json<{ Name: string; State: string; PeerID?: string }[]>('GET', '/v1/peerings')
   const peerings = await doing('listing peerings', list())
   const same = peerings.find(each => each.PeerID === invitation.token.peerId && each.State === 'ACTIVE')
-  if (same && !(renew && same.Name === name)) return `Already connected to ${same.Name}.`
+  if (same && !(renew && same.Name === name))
+    return `Already connected to ${same.Name}, so nothing was changed. To use a newer invitation: isthmus accept FILE --renew`
   const isKnown = peerings.some(each => each.Name === name)
   if (!renew && (isKnown || (await hasAccess(client, name))))
     throw new UserError(

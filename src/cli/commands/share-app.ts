@@ -12,8 +12,9 @@ import { peerNamePattern, sidecarSuffix } from '../../mesh/names/service-name.ts
 import { parsePort, type AgentCall } from '../command.ts'
 import { editEntry } from '../edit-entry.ts'
 import { printNotes } from '../known-names.ts'
-import { ManagedService } from '../managed-service.ts'
+import { demandLocalAgent, ManagedService } from '../managed-service.ts'
 import { connectError } from '../poll.ts'
+import { networkAddress } from '../../lib/net/host-network.ts'
 
 export interface App extends HostPort {
   protocol: string
@@ -32,7 +33,12 @@ export function parseApp(text: string): App {
 }
 
 /** Registers the app as the service that the command names, and then calls `share`. */
-export async function withApp<T>({ client, args, context }: AgentCall, app: App, share: () => Promise<T>): Promise<T> {
+export async function withApp<T>(
+  { client, args, flags, context }: AgentCall<{ sourceAddress?: string }>,
+  app: App,
+  share: () => Promise<T>,
+): Promise<T> {
+  demandLocalAgent(client, '--app')
   const name = args.join()
   if (!peerNamePattern.test(name)) throw new UserError('--app needs one service name, of lower-case letters, digits and dashes.')
   if ([hostService, 'mesh-gateway', 'consul'].includes(name) || name.endsWith(sidecarSuffix))
@@ -41,6 +47,12 @@ export async function withApp<T>({ client, args, context }: AgentCall, app: App,
   if (await service.isTaken())
     throw new UserError(`A service ${name} is registered already. To share it, leave out --app. For another app, choose another name.`)
   const host = await listeningHost(app)
+  // An app beyond loopback sees a network address anyway.
+  const source = flags.sourceAddress ?? (isLoopbackHost(host) ? hostSource : undefined)
+  if (source === hostSource && networkAddress() === undefined)
+    throw new UserError(
+      'The app would take the partner for a local client: avoiding that needs Linux and an IPv4 network address. If the app requires credentials from local clients too, add: --source-address 127.0.0.1',
+    )
   const before = await service.read()
   const undo = [(): Promise<unknown> => service.write(before)]
   try {
@@ -53,12 +65,10 @@ export async function withApp<T>({ client, args, context }: AgentCall, app: App,
       return { Protocol: app.protocol }
     })
     await doing(`setting the protocol of ${name}`, setting)
-    // An app at any other address sees a network address anyway.
-    const Config = isLoopbackHost(host) ? { [sourceAddressKey]: hostSource } : {}
-    await service.write({ LocalServiceAddress: host, LocalServicePort: app.port, Config })
+    await service.write({ LocalServiceAddress: host, LocalServicePort: app.port, Config: { [sourceAddressKey]: source } })
     await service.awaitSidecar()
     const result = await share()
-    if (app.port === postgresPort)
+    if (app.port === postgresPort && !isLoopbackHost(source ?? ''))
       printNotes(context, [
         `PostgreSQL sees the partner at this host's network address. Give the partner a role with a password, add this line to pg_hba.conf, and reload:\n  host DATABASE ROLE ${isLoopbackHost(host) ? 'samehost' : 'samenet'} scram-sha-256`,
       ])

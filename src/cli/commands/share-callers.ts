@@ -1,8 +1,19 @@
-/** Expands a bare peer name in `share --with` to the service that makes the calls of the peer's `import --listen`. */
+/** The partner's side of `isthmus share`: which caller a bare peer name stands for, when it can call, and what it does next. */
 import { UserError } from '../../lib/user-error.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { say, type AgentCall } from '../command.ts'
+import { poll } from '../poll.ts'
+import { noAddress } from '../../lib/net/address.ts'
+
+interface PeeringView {
+  Name: string
+  State: string
+  IsGuest?: boolean
+  Ways?: { Incoming: string }
+}
+
+const readPeerings = (client: AgentCall['client']) => client.json<PeeringView[]>('GET', '/v1/peerings')
 
 export function isBarePeer(caller: string): boolean {
   return !caller.includes('@')
@@ -10,7 +21,7 @@ export function isBarePeer(caller: string): boolean {
 
 /** A bare name must be a peering, because it may also be a service whose `@PEER` was forgotten. */
 export async function expandCallers({ client }: AgentCall, callers: readonly string[]): Promise<string[]> {
-  const peerings = callers.some(isBarePeer) ? await client.json<{ Name: string; IsGuest?: boolean }[]>('GET', '/v1/peerings') : []
+  const peerings = callers.some(isBarePeer) ? await readPeerings(client) : []
   return callers.map(name => {
     if (!isBarePeer(name)) return name
     const peering = peerings.find(each => isSameName(each.Name, name))
@@ -22,6 +33,19 @@ export async function expandCallers({ client }: AgentCall, callers: readonly str
       throw new UserError(`${name} is a guest, so name its caller: --with CALLER@${name}. To see its callers: isthmus guest read ${name}`)
     return `${hostService}@${peering.Name}`
   })
+}
+
+/** A host that only dials out opens its reverse sessions at its first share with a peer. The peer's calls fail until it has noticed them. */
+export async function awaitReverseSessions({ client, context }: AgentCall, callers: readonly string[]): Promise<void> {
+  const services = await client.json<Record<string, { TaggedAddresses?: { wan?: { Address: string } } }>>('GET', '/v1/agent/services')
+  if (services['mesh-gateway']?.TaggedAddresses?.wan?.Address !== noAddress) return
+  const read = async () => (await readPeerings(client)).filter(({ Name }) => callers.some(each => isSameName(each.split('@')[1]!, Name)))
+  const isReverse = ({ Ways }: PeeringView) => Ways?.Incoming === 'reverse'
+  await poll(async () => (await read()).every(each => each.State !== 'ACTIVE' || each.IsGuest || isReverse(each)), 15_000)
+  for (const { Name, IsGuest } of (await read()).filter(each => !isReverse(each)))
+    context.stderr.write(
+      `Warning: ${Name} cannot reach this host yet. ${IsGuest ? 'A guest needs an open port: isthmus up --public HOST:PORT' : 'To find the cause: isthmus check'}\n`,
+    )
 }
 
 export async function printImportSteps({ client, args, context }: AgentCall, peers: readonly string[], port?: number): Promise<void> {

@@ -26,12 +26,13 @@ import { KnownNames, printNotes } from '../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../quota-flags.ts'
 import { withFlags } from '../with-flags.ts'
 import { parseApp, withApp, type App } from './share-app.ts'
-import { expandCallers, isBarePeer, printImportSteps } from './share-callers.ts'
+import { awaitReverseSessions, expandCallers, isBarePeer, printImportSteps } from './share-callers.ts'
 
 interface Flags extends QuotaFlags {
   with?: string[]
   peer?: string[]
   app?: App
+  sourceAddress?: string
   path?: string[]
   method?: string[]
   for?: string
@@ -62,6 +63,7 @@ export function registerShare(program: Command, context: CliContext): void {
       HostHeader: flags.hostHeader,
     }
     const Limits = quotaOf(flags)
+    if (flags.sourceAddress !== undefined && !flags.app) throw new UserError('--source-address needs --app URL')
     if (flags.resume) {
       if (flags.resume.length === 0 || Object.values({ ...terms, ...Limits, app: flags.app }).some(each => each !== undefined))
         throw new UserError('Write it as: isthmus share --resume PEER')
@@ -83,6 +85,7 @@ export function registerShare(program: Command, context: CliContext): void {
     })
     const known = new KnownNames(call.client)
     printNotes(context, [...(await known.serviceNotes(args)), ...(await known.peeringNotes(flags.with.map(each => each.split('@')[1]!)))])
+    if (flags.app) await awaitReverseSessions(call, flags.with)
     if (flags.format !== 'json' && !flags.dryRun) await printImportSteps(call, peers, flags.app?.port)
   })
     .argument('[service...]', 'services of this cluster')
@@ -106,6 +109,7 @@ export function registerShare(program: Command, context: CliContext): void {
     )
     .option('--host-header <host>', "send this Host to the app, such as localhost:8000, for all callers of the service; '' removes it")
   withFormat(withQuotaFlags(share))
+    .option('--source-address <ip>', "with --app: connect to the app from this loopback address; default: the host's network address")
     .option('--replace', 'discard the present terms of these callers; default: keep those that no flag changes')
     .option('--resume <peer>', 'let Kubernetes resources share with this peer again, after unshare --peer', commaSeparated)
     .option(...dryRun)

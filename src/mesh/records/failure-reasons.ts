@@ -51,7 +51,7 @@ const definitions = {
     denial: 'by the imports of this cluster',
   },
   'share-ended': {
-    call: { flag: '-', cause: 'the share has expired or was withdrawn', advice: 'To see which, and when: isthmus import' },
+    call: { flag: '-', cause: 'the share has expired, was withdrawn or is not offered', advice: 'To see which, and when: isthmus import' },
   },
   'chain-invalid': { why: 'the config entries for routing are not valid together' },
   'no-route': { why: 'no route, or no host or rule of a gateway, matches the request', call: { flag: 'NR', cause: 'no route matches' } },

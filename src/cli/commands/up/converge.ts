@@ -6,6 +6,7 @@ import { apiPath } from '../../../api-client/api-path.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
+import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
 import { accessors, roles, type Host, type Role, type Runner } from './host.ts'
 
@@ -39,6 +40,10 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
   const path = '/v1/agent/health/service/id/mesh-gateway'
   if (!(await poll(async () => (await host.client().call('GET', path, {}, [404, 429, 503])).status === 200)))
     throw new UserError('The mesh gateway runs, but its health check fails. Its log has the cause.')
+  if (host.settings.public)
+    await editEntry<{ Peering: { PeerThroughMeshGateways: boolean } }>(host.client(), 'mesh', 'mesh', ({ Peering }) =>
+      Peering?.PeerThroughMeshGateways ? undefined : { Peering: { ...Peering, PeerThroughMeshGateways: true } },
+    )
   host.settings.applied = wanted
   host.save()
   return isUpgrade || stale.length > 0

@@ -41,8 +41,8 @@ export function registerDown(program: Command, context: CliContext): void {
       await offboardAll(host, runner, context).catch((error: unknown) =>
         context.stderr.write(`Warning: not all partners were told, so ask them to offboard ${name}: ${messageOf(error)}\n`),
       )
-      // If the supervisor is a container's main process, this command ends with it, so the data must be gone by then.
-      if (supervisor) host.remove('supervisor')
+      // If the supervisor is a container's main process, this command ends with it, so the supervisor deletes the data.
+      if (supervisor) host.write('purge', host.read('supervisor'), 0o600)
       await runner.stop()
       runner.uninstall()
       host.remove()

@@ -95,7 +95,10 @@ export class Foreground extends Supervised {
   override stop(): Promise<void> {
     return (this.#stopping ??= Promise.all([this.#end('gateway'), this.#end('sidecars')])
       .then(() => this.#end('agent'))
-      .then(() => rmSync(this.host.path('supervisor'), { force: true })))
+      .then(() => {
+        if (this.host.read('purge') === identityOf(process.pid)) this.host.remove()
+        rmSync(this.host.path('supervisor'), { force: true })
+      }))
   }
 
   #spawn(role: Role, onReady = () => {}): void {
@@ -105,14 +108,21 @@ export class Foreground extends Supervised {
     const inherited = Object.entries(this.#context.env).filter(([name]) => !foreignVariable.test(name))
     const env = { ...Object.fromEntries(inherited), ISTHMUS_HTTP_ADDR: host.agentUrl, ISTHMUS_CACERT: host.caFile }
     const args = [...host.arguments(role), '--log-level', 'warn', ...(role === 'agent' ? [] : ['--drain-time', `${stopMs.drain}ms`])]
-    const child = spawn(process.execPath, [programPath(), ...args], { env, detached: true, stdio: ['ignore', 'pipe', 'inherit'] })
+    const child = spawn(process.execPath, [programPath(), ...args], { env, detached: true, stdio: ['ignore', 'pipe', 'pipe'] })
     // The shell's input ends when this process does.
     const guard = spawn('/bin/sh', ['-c', `read -r _; kill -TERM -${child.pid}`], { detached: true, stdio: ['pipe', 'ignore', 'ignore'] })
     for (const each of [child, guard]) each.on('error', error => this.#context.stderr.write(`${error.message}\n`))
     this.#children.set(role, child)
+    // The first agent warns that it creates a new cluster with ACLs, which is what `up` is for. Its errors are still shown.
+    let isQuiet = role === 'agent' && host.settings.applied === undefined
+    createInterface(child.stderr).on('line', line => {
+      if (!(isQuiet && line.startsWith('{"level":"warn"'))) this.#context.stderr.write(`${line}\n`)
+    })
     createInterface(child.stdout).on('line', line => {
-      if (line.startsWith('==> ')) onReady()
-      else if (role !== 'agent') this.#context.stdout.write(`${line}\n`)
+      if (line.startsWith('==> ')) {
+        isQuiet = false
+        onReady()
+      } else if (role !== 'agent') this.#context.stdout.write(`${line}\n`)
     })
     // A successor inherits the output, so `close` follows the exit of the last one.
     child.on('close', () => {

@@ -45,7 +45,7 @@ export const accessors = { gateway: '15740005-0000-4000-8000-000000000001', side
 const ports = { server: 8300, https: 8501, grpc_tls: 8503 }
 const gatewayPort = 8504
 /** Everything that `up` creates in the directory. `host.json` is removed last, so that an interrupted purge can be repeated. */
-const entries = [...roles, 'agent.d', 'gateway.json', 'gateway.token', 'sidecars.token', 'environment', 'supervisor', 'host.json']
+const entries = [...roles, 'agent.d', 'gateway.json', 'gateway.token', 'sidecars.token', 'environment', 'supervisor', 'purge', 'host.json']
 
 export class Host {
   readonly directory: string
@@ -90,8 +90,8 @@ export class Host {
     for (const name of ['gateway.token', 'sidecars.token']) this.write(name, this.read(name), 0o600)
   }
 
-  remove(except?: string): void {
-    for (const name of entries) if (name !== except) rmSync(this.path(name), { recursive: true, force: true, maxRetries: 3 })
+  remove(): void {
+    for (const name of entries) rmSync(this.path(name), { recursive: true, force: true })
     try {
       rmdirSync(this.directory)
     } catch {
@@ -147,7 +147,6 @@ export class Host {
       client_addr: [...new Set([this.#loopback, bind])].join(' '),
       ports: { ...ports, dns: -1 },
       ui_config: { enabled: true },
-      config_entries: { bootstrap: [{ Kind: 'mesh', Peering: { PeerThroughMeshGateways: true } }] },
     }
     const service = {
       kind: 'mesh-gateway',

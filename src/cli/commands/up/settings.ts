@@ -1,13 +1,15 @@
 /** Applies the flags of `isthmus up` to a host's settings, and refuses what cannot work before anything is installed. */
 import { lookup } from 'node:dns/promises'
 import { isIP } from 'node:net'
-import { isLoopbackHost, type HostPort } from '../../../lib/net/address.ts'
+import { hostPort, isLoopbackHost, type HostPort } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { isAnyAddress } from '../../../mesh/catalog/registration.ts'
 import { peerNamePattern } from '../../../mesh/names/service-name.ts'
 import { checkListenable } from '../../address.ts'
 import type { CliContext } from '../../context.ts'
 import { roles, type Host, type Runner } from './host.ts'
+import { fromEnvironment } from '../../../api-client/settings.ts'
+import { listeningAddresses } from '../../../lib/dial/listeners.ts'
 
 export interface SettingFlags {
   name?: string
@@ -32,6 +34,22 @@ export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags
   if (new Set(listeners.map(each => each.port)).size < listeners.length)
     throw new UserError(`isthmus needs port ${wan?.port} itself. Choose another one for --public, such as 8443.`)
   for (const each of listeners) await checkListenable(held.includes(each.port) ? { ...each, port: 0 } : each, each.flag)
+  const [before, now] = [settings.public, host.settings.public].map(each => each && hostPort(each.host, each.port))
+  if (before && before !== now)
+    context.stderr.write(
+      `Warning: partners and unused invitations still dial ${before}. If that no longer leads here, run for each: isthmus invite PARTNER --renew\n`,
+    )
+  await warnOfOtherAgent(host, context)
+}
+
+/** The next commands would change another cluster if a variable or the default port leads to it. */
+async function warnOfOtherAgent({ agentUrl }: Host, context: CliContext): Promise<void> {
+  const isDefaultTaken = (await listeningAddresses(8500)).length > 0
+  const address = fromEnvironment(context, 'HTTP_ADDR') ?? (isDefaultTaken ? '127.0.0.1:8500' : agentUrl)
+  if (!agentUrl.endsWith(address))
+    context.stderr.write(
+      `Warning: commands go to the agent at ${address}, not to this one. First run: export ISTHMUS_HTTP_ADDR=${agentUrl}\n`,
+    )
 }
 
 /** The public port listens on all addresses, because the public address may belong to a router, and the host's own may change. */

@@ -39,8 +39,8 @@ export function registerUp(program: Command, context: CliContext): void {
     .option(...dataDirFlag)
     .action(async (flags: Flags) => {
       const host = findHost(flags, context)
-      host.refuseForeignFiles()
       const runner = chooseRunner(host, flags, context)
+      host.refuseForeignFiles()
       await applyFlags(host, runner, flags, context)
       // A container repeats its command line at each start, so an invitation that is gone or refused must not stop a working host.
       const isRestart = runner instanceof Foreground && host.settings.applied !== undefined

@@ -1,7 +1,7 @@
 /** POST /v1/isthmus/invitations: a peering token that expires, and that passes on the access of a used name only on request. */
-import { noAddress, splitHostPort } from '../../../../lib/net/address.ts'
+import { noAddress } from '../../../../lib/net/address.ts'
 import { encodeInvitation, invitationsPath, InviteRequest, decodeInvitation, type InviteResult } from '../../../../wire/invitation.ts'
-import { serverAddresses } from '../../../peering/addresses.ts'
+import { wanAddress } from '../../../../mesh/catalog/service.ts'
 import { tokenNotes } from '../../../peering/ways.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
@@ -20,8 +20,8 @@ async function invite(call: Call): Promise<Reply> {
   if (ttlMs < 1000 || ttlMs > maxTtlMs) throw badRequest('an invitation lasts between 1s and 365d')
   const older = call.agent.servers.olderThan(revocationsFormat)
   if (older.length > 0) throw badRequest(`the servers ${older.join(', ')} would not let an invitation expire; update them first`)
-  const { value: addresses } = serverAddresses({ tables: call.unfiltered, addresses: () => [] })
-  if (addresses.length > 0 && addresses.every(each => splitHostPort(each)?.host === noAddress))
+  const gateways = call.unfiltered.gateways().value
+  if (gateways.length > 0 && gateways.every(each => wanAddress(each).address === noAddress))
     throw badRequest('no partner can reach this cluster. Let the partner invite you, or open a port: isthmus up --public HOST:PORT')
   const use = renew ? undefined : formerUse(call, peerName)
   if (use)

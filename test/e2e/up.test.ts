@@ -1,0 +1,147 @@
+// Two hosts of `isthmus up --foreground`, each on a loopback address of its own: mistakes, restarts and removal. docs/first-share.md has the
+// plain scenario, and scripts/systemd-hosts.sh runs it under systemd.
+import { randomInt } from 'node:crypto'
+import { once } from 'node:events'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { createServer } from 'node:http'
+import { join } from 'node:path'
+import t from 'tap'
+import { connectError } from '../../src/cli/poll.ts'
+import { decodeInvitation, encodeInvitation } from '../../src/wire/invitation.ts'
+import { isthmus } from '../cli/harness.ts'
+import { freePorts } from '../support/free-ports.ts'
+import { needsLinux } from '../support/needs.ts'
+import { call, cliPath, start, until, type Running } from '../support/processes.ts'
+import { SteadyTraffic } from '../support/steady-traffic.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
+
+const started: Running[] = []
+
+function hostNamed(name: string) {
+  const HOME = temporaryDirectory('up')
+  const address = `127.${randomInt(1, 255)}.${randomInt(256)}.1`
+  const directory = join(HOME, 'data')
+  const env = { HOME, ISTHMUS_DATA_DIR: directory, ISTHMUS_HTTP_ADDR: `https://${address}:8501` }
+  return {
+    address,
+    directory,
+    pids: () => ['agent', 'gateway', 'sidecars'].map(role => Number(readFileSync(join(directory, role, 'pid'), 'utf8'))),
+    run: (line: string, stdin = '') => isthmus(line.split(' '), { env, stdin }),
+    async up(...flags: string[]) {
+      const up = start(process.execPath, [cliPath, 'up', '--foreground', '--name', name, '--bind', address, ...flags], env)
+      started.push(up)
+      await until(`${name} is up or has failed`, async () => up.log().includes('\nNext') || up.child.stderr!.closed, 120_000)
+      return up
+    },
+  }
+}
+
+const refused = (stderr: RegExp) => ({ code: 1, stderr })
+const statusAt = (port: number) =>
+  call(port, '/').then(
+    each => each.status,
+    () => 0,
+  )
+
+t.setTimeout(400_000)
+
+await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, async t => {
+  const [appPort, publicPort, port, closedPort] = (await freePorts(4)) as [number, number, number, number]
+  const server = createServer((request, response) => request.resume().on('end', () => response.end('{}')))
+  await once(server.listen(appPort, '127.0.0.1').unref(), 'listening')
+  t.teardown(() => Promise.all(started.map(each => each.stop())))
+  const app = `--app http://localhost:${appPort} --source-address 127.0.0.6`
+  const [vendor, acme] = [hostNamed('vendor'), hostNamed('acme')]
+  const file = join(temporaryDirectory('invitation'), 'acme.invite')
+  const forged = (text: string, from: string | RegExp, to: string) =>
+    encodeInvitation(btoa(atob(decodeInvitation(text).peeringToken).replace(from, to)), '2999-01-01T00:00:00Z')
+
+  t.match((await vendor.up('--public', `127.0.0.1:${appPort}`)).log(), /EADDRINUSE.*--public/, 'a taken public port is refused')
+  t.notOk(existsSync(vendor.directory), 'before anything is created')
+  await vendor.up('--public', `127.0.0.1:${publicPort}`)
+  const expiring = (await vendor.run('invite late --for 1s')).stdout
+  const invitation = (await vendor.run('invite acme')).stdout
+
+  writeFileSync(file, forged(invitation, `:${publicPort}`, `:${closedPort}`))
+  t.match((await acme.up('--accept', file)).log(), /Cannot reach vendor at .* refused.*Nothing was installed/s, 'a wrong address is named')
+  t.notOk(existsSync(acme.directory), 'and the first run is undone')
+  writeFileSync(file, invitation)
+  const acmeUp = await acme.up('--accept', file)
+  t.match(acmeUp.log(), 'Connected to vendor.')
+
+  await t.test('invitations', async t => {
+    await until('it has expired', async () => Date.now() > Date.parse(decodeInvitation(expiring).expiresAt))
+    t.match(await acme.run('accept -', expiring), refused(/vendor belongs to a peer/), 'the name in it replaces no peer')
+    t.match(await acme.run('accept - --name other', expiring), refused(/expired at/))
+    t.match(await acme.run('accept - --name other', forged(expiring, '', '')), refused(/for a new one/), 'the inviter enforces the expiry')
+    t.notMatch((await acme.run('peering list')).stdout, 'other', 'a refusal leaves no peering')
+    t.match(await acme.run('accept - --renew', invitation), refused(/used already/))
+    await acme.run('share secret --with web@former')
+    t.match(await acme.run('accept -', forged(expiring, '"vendor"', '"former"')), refused(/former has shares/))
+    t.match(await acme.run('invite other'), refused(/up --public/), 'a host that only dials out cannot invite')
+    t.match(await vendor.run('invite acme'), refused(/is a peer already.*--renew/))
+    const renewal = await vendor.run('invite acme --renew')
+    t.match(await acme.run('accept - --renew', renewal.stdout), { code: 0, stdout: /^Connected/ })
+  })
+
+  await t.test('a refused share registers nothing', async t => {
+    t.match(await vendor.run(`share api --app tcp://localhost:${closedPort} --with acme`), refused(/Nothing listens at/))
+    t.match(await vendor.run(`share api ${app} --with acne`), refused(/no peer acne/))
+    t.match(await vendor.run(`share mesh-gateway ${app} --with acme`), refused(/Choose another/))
+    t.match(await vendor.run(`share api ${app.replace('http', 'tcp')} --with acme --path /v1`), refused(/tcp/))
+    for (const list of ['catalog services', 'config list --kind service-defaults', 'acl token list'])
+      t.notMatch((await vendor.run(list)).stdout, /\bapi\b/, list)
+  })
+
+  await t.test('an import before the share holds its port', async t => {
+    t.match(await acme.run(`import api@vendor --listen ${appPort}`), refused(/EADDRINUSE/))
+    await vendor.run(`share old ${app} --with web@acme`)
+    await until('acme knows the share', async () => (await acme.run('import')).stdout.includes(' web '))
+    t.match(await acme.run(`import api@vendor --listen ${port}`), refused(/cut them off.*import old@vendor --for web/s))
+    await acme.run('import old@vendor --for web')
+    t.match(await acme.run(`import api@vendor --listen ${port}`), { code: 0, stderr: /does not share api/ })
+    t.equal(await connectError({ host: '127.0.0.1', port }), undefined, 'the port is open')
+    t.match(await acme.run(`import old@vendor --listen ${port}`), refused(/leads to api@vendor already/))
+    t.match(await vendor.run(`share api ${app} --with acme`), { code: 0, stdout: /host@acme/ })
+    await until('the call passes', async () => (await statusAt(port)) === 200)
+  })
+
+  await t.test('a repeated up changes nothing, and after an upgrade it fails no call', async t => {
+    const before = vendor.pids()
+    t.match((await vendor.up()).log(), 'vendor is up already. Partners reach it')
+    t.same(vendor.pids(), before, 'the same processes run')
+    const settings = join(vendor.directory, 'host.json')
+    writeFileSync(settings, readFileSync(settings, 'utf8').replace('"program": "', '$&older'))
+    const traffic = new SteadyTraffic(port, { keepAlive: 1, fresh: 0, isRight: ({ status }) => status === 200 })
+    await vendor.up()
+    await traffic.reached(traffic.done + 20)
+    await traffic.end()
+    t.same(
+      vendor.pids().filter(pid => before.includes(pid)),
+      [],
+      'all processes are new',
+    )
+    t.same(traffic.failures, [], 'no call has failed')
+  })
+
+  await t.test('after a kill, the same command line starts the host again', async t => {
+    await acmeUp.stop('SIGKILL')
+    await until('its children have ended', async () =>
+      ['agent', 'gateway', 'sidecars'].every(role => !existsSync(join(acme.directory, role, 'pid'))),
+    )
+    t.notMatch((await acme.up('--accept', file)).log(), 'invitation', 'the used invitation is ignored')
+    await until('the call passes', async () => (await statusAt(port)) === 200)
+  })
+
+  await t.test('revoking and removing', async t => {
+    t.match(await vendor.run('unshare old --with acme'), { code: 0, stdout: /web@acme/ }, 'a bare peer stands for all its callers')
+    t.match(await acme.run('down --purge'), refused(/Nothing was changed/), 'a purge needs a confirmation')
+    t.match(await vendor.run('down --purge', 'y\n'), { code: 0, stdout: /Offboarded acme\.\nOffboarded late\. It is not connected/ })
+    t.notOk(existsSync(vendor.directory), 'the data is gone')
+    await until('acme is told', async () => (await acme.run('peering list')).stdout.includes('TERMINATED'))
+    await acme.run('peering offboard --name vendor')
+    t.equal(await connectError({ host: '127.0.0.1', port }), undefined, 'the port outlasts the partner')
+    t.match(await acme.run('unimport api@vendor'), { code: 0 })
+    t.equal(await connectError({ host: '127.0.0.1', port }), 'ECONNREFUSED', 'unimport closes it')
+  })
+})

@@ -107,11 +107,20 @@ class Ports {
   }
 }
 
+/** A page must not install units on this machine, so `up` runs with --foreground, and returns when it serves, as it does under systemd. */
+const launcher = `#!/bin/sh
+[ "$1" = up ] || exec "${process.execPath}" "${cliPath}" "$@"
+"${process.execPath}" "${cliPath}" "$@" --foreground > "$HOME/up.log" 2>&1 &
+until grep -qs '^Next' "$HOME/up.log" || ! kill -0 $!; do sleep 0.2; done
+cat "$HOME/up.log"
+kill -0 $!
+`
+
 /** A directory with `isthmus` in its PATH and as a package. */
 function directory(): { home: string; env: NodeJS.ProcessEnv } {
   const home = temporaryDirectory('docs')
   mkdirSync(join(home, 'bin'))
-  writeFileSync(join(home, 'bin', 'isthmus'), `#!/bin/sh\nexec "${process.execPath}" "${cliPath}" "$@"\n`)
+  writeFileSync(join(home, 'bin', 'isthmus'), launcher)
   chmodSync(join(home, 'bin', 'isthmus'), 0o755)
   mkdirSync(join(home, 'node_modules'))
   symlinkSync(resolve('.'), join(home, 'node_modules', 'isthmus'))
@@ -243,6 +252,8 @@ interface Network {
   others: Record<string, string>
   /** Makes the other hosts, and the links between all. */
   setUp: string
+  /** Why the apps of `setUp` cannot run here. */
+  missing?: string | false
 }
 
 const otherNetwork = (variable: string) =>
@@ -251,7 +262,31 @@ const otherNetwork = (variable: string) =>
 const firewall = (port?: number) => `nft 'add table inet wan; add chain inet wan in { type filter hook input priority 0; policy accept; }
   add rule inet wan in iifname wan ct state established,related accept${port ? `; add rule inet wan in iifname wan tcp dport ${port} accept` : ''}
   add rule inet wan in iifname wan meta l4proto { tcp, udp } drop'`
+const httpApp = (port: number, text: string) =>
+  `node -e 'http.createServer((_, response) => response.end("${text}\\n")).listen(${port}, "127.0.0.1")' &`
 const networks: readonly Network[] = [
+  {
+    // `vendor` (203.0.113.5) runs an API, and PostgreSQL, which refuses to be root. `customer` runs a webhook, and accepts no connection.
+    first: 'vendor',
+    others: { customer: 'second' },
+    missing: needsProgram('pg_lsclusters'),
+    setUp: `
+unshare --net sleep 1000 & second=$!
+${otherNetwork('second')}
+ip link add wan type veth peer name wan netns $second
+ip link set lo up; ip addr add 203.0.113.5/24 dev wan; ip link set wan up
+nsenter -t $second -n sh -c 'ip link set lo up; ip addr add 203.0.113.9/24 dev wan; ip link set wan up'
+${firewall(8443)}
+nsenter -t $second -n ${firewall()}
+${httpApp(8080, 'orders of the vendor')}
+nsenter -t $second -n ${httpApp(9000, 'webhook of acme')}
+export PATH=$PATH$(printf ':%s' /usr/lib/postgresql/*/bin) PGPASSWORD=$RANDOM$RANDOM
+unshare --map-user=65534 --map-group=65534 initdb --no-sync -D pg -U postgres > initdb.log 2>&1
+echo 'host shop acme samehost scram-sha-256' >> pg/pg_hba.conf
+unshare --map-user=65534 --map-group=65534 postgres -D pg -h 127.0.0.1 -k '' -c dynamic_shared_memory_type=mmap 2> postgres.log &
+until psql -h 127.0.0.1 -U postgres -c "create user acme password '$PGPASSWORD'" -c 'create database shop'; do sleep 0.2; done
+`,
+  },
   {
     // `west` (203.0.113.5, and 10.0.0.5 inside) and `east` (203.0.113.9). A firewall lets nobody in but at port 8443 of west.
     first: 'west',
@@ -331,7 +366,7 @@ for (const page of pages) {
     for (const network of networks) {
       const there = run.filter(({ host }) => host !== undefined && hostsOf(network).includes(host))
       if (there.length === 0) continue
-      const missing = missingForHosts()
+      const missing = missingForHosts() ?? (network.missing || undefined)
       const name = `on ${hostsOf(network).join(', ')}`
       await t.test(name, missing === undefined ? {} : { skip: missing }, t => tryOnHosts(t, page, there, network))
     }

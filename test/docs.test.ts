@@ -105,3 +105,10 @@ t.test('commands can be pasted into an interactive zsh', t => {
   t.same(Object.values(examples).flat().flatMap(unsafeToPaste), [], 'no example in the help has one')
   t.end()
 })
+
+t.test("the README's first commands are those that the first tutorial runs", t => {
+  const commands = (page: string) => readFileSync(page, 'utf8').match(/^isthmus (?:up|invite|share .*--app|import) .*/gm)
+  t.equal(commands('README.md')?.length, 9, 'the scenario takes nine commands')
+  t.same(commands('README.md'), commands('docs/first-share.md'))
+  t.end()
+})

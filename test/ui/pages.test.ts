@@ -87,6 +87,19 @@ t.test('the web UI', { skip }, async t => {
     await seen(page.getByRole('alert'), /<img src=x.*‹U\+202E›txt.exe" is not an HTTP method/)
   })
 
+  await t.test('the editor removes a kept setting that the user deletes', async t => {
+    const plain = { Kind: 'service-defaults', Name: 'broker' }
+    await api('PUT', '/v1/config', { ...plain, Meta: { 'isthmus-source-address': 'host' } })
+    await visit('config')
+    await press(page, 'Edit service-defaults broker')
+    await field(form, 'Entry as JSON').fill(JSON.stringify(plain))
+    await press(form, 'Preview')
+    await seen(form, 'removes the source address')
+    await save(page)
+    t.notMatch(JSON.stringify(await entry('service-defaults/broker')), 'isthmus-source-address')
+    await api('DELETE', '/v1/config/service-defaults/broker')
+  })
+
   await t.test('forms keep the members that they do not show', async t => {
     const intentions = await entry('service-intentions/payments')
     await visit('intentions')

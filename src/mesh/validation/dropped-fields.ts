@@ -7,7 +7,7 @@ import type { ConfigEntry, ConfigEntryKind } from '../config/config-entry.ts'
 
 const limitEnds = 'that limit no longer applies'
 const defaultLimit = 'the default limit applies'
-const anyToken = 'requests pass without that check of their JWT'
+const anyToken = 'callers that are allowed, now or later, pass without that check of their JWT'
 const defaultTls = 'the default TLS versions and ciphers are accepted'
 const otherGateways = 'calls to peers may use other mesh gateways, which a firewall may block'
 const uncaptured = 'sidecars may stop or start capturing the connections of their apps'

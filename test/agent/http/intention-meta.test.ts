@@ -50,4 +50,12 @@ t.test("deleting the last intention warns that the entry's JWT requirement ends"
   await ask('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'pay', JWT, Sources: [{ Name: 'web', Action: 'allow' }] })
   const { headers } = await fetch(`${agent.url}/v1/connect/intentions/exact?source=web&destination=pay`, { method: 'DELETE' })
   t.match(headers.get('x-isthmus-note'), 'this removes JWT')
+  await ask('PUT', '/v1/config', {
+    Kind: 'service-intentions',
+    Name: 'pay',
+    JWT,
+    Sources: [{ Name: 'web', Peer: 'east', Action: 'allow' }],
+  })
+  const { Warnings } = await ask<{ Warnings: string[] }>('DELETE', '/v1/isthmus/shares', { Services: ['pay'], Callers: ['web@east'] })
+  t.match(Warnings.join(), 'this removes JWT', 'so does unshare')
 })

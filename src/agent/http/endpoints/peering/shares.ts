@@ -24,6 +24,7 @@ import { revoke, stillPassing } from '../../../sharing/revocation.ts'
 import { diffOf, replacesTerms, suspensionLine } from '../../../sharing/share-diff.ts'
 import { sharingView, storedEntries } from '../../../sharing/sharing-view.ts'
 import { EntrySet } from '../../../../mesh/validation/entry-set.ts'
+import { droppedFieldNotes } from '../../../../mesh/validation/dropped-fields.ts'
 
 const resumeWarning =
   'all resources for this peer then apply, also those that were added since; list them with: kubectl get shares,serviceintentions,exportedservices -A'
@@ -124,9 +125,16 @@ function resultOf(call: Call, changes: readonly ShareChange[]): ShareResult {
   // Warn only of Envoys that may exist now. `isthmus top` reports an Envoy that connects later.
   const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
   const changed = changes.map(({ before, after }) => withChangedPeers(before, after)[1])
+  // An entry is deleted with its last source, so a later share would lack its JWT requirement.
+  const dropped = changes.flatMap(({ before, after }) =>
+    after.kind === 'service-intentions' && after.sources.length === 0 ? droppedFieldNotes(before, undefined) : [],
+  )
   return {
     Diff,
-    Warnings: [...new Set(changed.flatMap(each => (each.kind === 'service-defaults' ? [] : entryNotes(each, { mayHaveEnvoys }))))],
+    Warnings: [
+      ...new Set(changed.flatMap(each => (each.kind === 'service-defaults' ? [] : entryNotes(each, { mayHaveEnvoys })))),
+      ...new Set(dropped),
+    ],
   }
 }
 

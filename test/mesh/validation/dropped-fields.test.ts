@@ -67,7 +67,7 @@ const common = 'kind name createIndex modifyIndex status.conditions meta config'
 const otherKeys = {
   loosening: 'isthmus-audit',
   notInConfigEntries: `isthmus-restart isthmus-sidecars-token isthmus_wan_bind_address isthmus_hold_port isthmus_source_address
-    isthmus_dedicated isthmus_http_proxy_port`,
+    isthmus_dedicated isthmus_http_proxy_port isthmus_terminate_http isthmus-served-elsewhere`,
 }
 
 for (const kind of Object.keys(configEntryKinds) as ConfigEntryKind[]) {

@@ -186,7 +186,7 @@ t.test('offboarding leaves nothing for the next peering of that name', async t =
   await isthmus('share api --with web@other')
   t.match(await isthmus(`peering offboard --name ${eastName} --dry-run`), { code: 0, stdout: /- peering partner-east.*Dry run/s })
   t.ok(await passes(), 'the dry run changes nothing')
-  t.match(await isthmus(`peering offboard --name ${eastName}`), { code: 0, stderr: /^Confirmed by 3 proxies\.\n$/ })
+  t.match(await isthmus(`peering offboard --name ${eastName}`), { code: 0, stderr: /^Confirmed by 3 proxies\.\n(Now refused: .*\n){2}$/ })
   t.strictSame([await passes(), await tunnels()], [false, false], 'no call passes')
   const entries = await Promise.all(['exported-services', 'service-intentions', 'mesh'].map(kind => west.api('GET', `/v1/config/${kind}`)))
   t.notMatch(entries.map(each => each.text).join(), eastName, 'no entry names the peer')

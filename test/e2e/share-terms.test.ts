@@ -32,7 +32,7 @@ await t.test('a denial keeps the expiry and limits for a later allow', async t =
   const { Renewal: _renewal, Paths: _paths, Methods: _methods, ...restrictions } = shared
   for (const allow of [() => write('books', {}), () => cli('share books --with web@east')]) {
     await write('books', { Action: 'deny' })
-    t.strictSame(await row('books'), { ...restrictions, Access: 'denied' })
+    t.strictSame(await row('books'), { ...restrictions, State: 'denied', Access: 'denied' })
     await allow()
     t.strictSame(await row('books'), shared)
   }

@@ -238,3 +238,13 @@ t.test('a PeerPolicy and a Share apply in the partition of their namespace', asy
   t.ok(parts.tables.partition('stage')!.configEntry('exported-services', 'stage').value)
   t.equal(parts.tables.configEntry('exported-services', 'default').value, undefined)
 })
+
+t.test('the effect of a resource on partners is an event on that resource', async t => {
+  const { api, apply } = await startSharingScene(t)
+  const eventOf = (text: string) => [...api.objects.values()].find(each => String(each['message']).includes(text))
+  await apply('isthmus', 'shares/api', { with: ['web@west'] })
+  await apply('isthmus', 'serviceresolvers/api', { redirect: { service: 'api-v2' } })
+  await eventually(() => eventOf('Now refused: web@west has lost its share of api') !== undefined)
+  t.has(eventOf('Now allowed: web@west may call api (all)'), { type: 'Normal', involvedObject: { kind: 'Share', name: 'api' } }, 'a gain')
+  t.has(eventOf('Now refused'), { type: 'Warning', involvedObject: { kind: 'ServiceResolver', name: 'api' } }, 'a loss')
+})

@@ -27,10 +27,13 @@ export function postEvent(cluster: Cluster, { namespace, name, uid }: MeshPod, {
   })
 }
 
-export async function sendEvent<Event extends { involvedObject: { namespace: string }; message: string }>(
-  { client }: Cluster,
-  given: Event,
-): Promise<void> {
+interface KubernetesEvent extends Omit<PodEvent, 'id'> {
+  metadata: { name: string }
+  involvedObject: { apiVersion: string; kind: string; namespace: string; name: string; uid: string | undefined }
+  type: 'Normal' | 'Warning'
+}
+
+export async function sendEvent({ client }: Cluster, given: KubernetesEvent): Promise<void> {
   const now = new Date().toISOString()
   const event = {
     ...given,

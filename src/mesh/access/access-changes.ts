@@ -114,7 +114,8 @@ function* compare(before: Version, after: Version, { gained, lost, gaps }: Acces
   const [who, what] = [callerText(caller), serviceText(name)]
   const [former, terms] = [before, after].map(each => effectiveTerms(each.access, () => true))
   const change = (text: string) => ({ caller, name, text, isPartial: before.access.isOpen && after.access.isOpen })
-  if (!before.access.isOpen) return gained.push(change(`${who} may call ${what} (${terms})`))
+  const isByDefault = !caller.peer && after.access.own.reason === 'default'
+  if (!before.access.isOpen) return gained.push(change(`${who} may call ${what} ${isByDefault ? 'by the default policy' : `(${terms})`}`))
   if (!after.access.isOpen) return lost.push(change(`${who} has lost its share of ${what} (${former})`))
 
   let [allowed, refused] = ['', '']

@@ -3,7 +3,7 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Access, Caller } from '../authorization/effective-access.ts'
 import { quotaText } from '../config/quotas.ts'
 import { hasExpired } from '../sharing/share-state.ts'
-import { accessText, deniedIfExpired } from '../sharing/shares.ts'
+import { accessText } from '../sharing/shares.ts'
 import { termsLine } from '../sharing/terms-line.ts'
 import type { NameAccess } from './partner-access.ts'
 
@@ -24,8 +24,8 @@ export function revocationAdvice(caller: Caller, service: string): string {
 }
 
 /** Describes the requests that one rule lets through. */
-export function ruleText({ requests, reason, source }: Access): string {
-  if (reason === 'expired') return accessText(hasExpired(source!) ? source! : deniedIfExpired(source!, Number.MAX_VALUE))
+export function ruleText({ requests, source }: Access): string {
+  if (source && hasExpired(source)) return accessText(source)
   if (requests !== 'some') return requests === 'all' ? 'all' : 'denied'
   const { audit, jwt, permissions } = source!
   if (!audit) return `${accessText(source!)}${jwt ? ' (with JWT)' : ''}`

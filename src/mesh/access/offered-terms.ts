@@ -7,7 +7,7 @@ import type { IntentionSource, ServiceIntentions } from '../config/intention-ent
 import type { PeerLimit } from '../config/quotas.ts'
 import { nameKey } from '../names/service-name.ts'
 import type { DiscoveryChain } from '../routing/discovery-chain.ts'
-import { expiryOf, hasExpired } from '../sharing/share-state.ts'
+import { expiryOf, hasExpired, wasDenied } from '../sharing/share-state.ts'
 import { pathText } from '../sharing/shares.ts'
 import { Grant, termsLimits, type Terms } from '../sharing/terms.ts'
 import { allowingPermissions, PartnerAccess, type NameAccess } from './partner-access.ts'
@@ -32,9 +32,6 @@ export function termsFor(
       { nowMs: 0 },
     )
     const callers = access.ofOrigin({ peer }, name)
-    const closing = callers.flatMap(each =>
-      each.isOpen ? [] : each.routes.flatMap(route => route.rules.flatMap(rule => rule.source ?? [])),
-    )
     return callers.filter(isGranted).map((each): Grant => ({
       service: name,
       protocol: Grant.shape.protocol.parse(protocol),
@@ -43,7 +40,7 @@ export function termsFor(
       dependsOnRoute: !each.exact || undefined,
       limits: each.limits,
       expiresAt: utc(each.expiresAt),
-      exceptExpired: each.caller.name === '*' ? expiriesOf(closing) : undefined,
+      exceptExpired: each.caller.name === '*' ? callers.filter(hasEndedByExpiry).map(({ caller }) => caller.name) : undefined,
     }))
   })
   const expiries = expiriesOf(intentions.flatMap(each => sourcesFrom(each, { peer })))
@@ -56,6 +53,12 @@ export function termsFor(
 /** A caller that only a wildcard allows gets no grant of its own, because its name may come from a denial. */
 function isGranted({ caller, routes }: NameAccess): boolean {
   return routes.some(({ isOpen, rules }) => isOpen && rules.some(({ source }) => source?.name === caller.name))
+}
+
+/** True if the expiry of a share with this very caller refuses its calls. The peer has known that share, so its name reveals no denial. */
+function hasEndedByExpiry({ caller, isOpen, routes }: NameAccess): boolean {
+  const sources = isOpen ? [] : routes.flatMap(each => each.rules.flatMap(rule => rule.source ?? []))
+  return sources.some(each => each.name === caller.name && hasExpired(each) && !wasDenied(each))
 }
 
 /** Returns a rule that limits the requests on all open routes, as the caller sends them, if there is one. */

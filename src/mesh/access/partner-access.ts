@@ -125,12 +125,13 @@ export class PartnerAccess {
 
   /** Returns undefined for a route to another service that none of the shared requests can take. */
   #onRoute(route: PartnerRoute, caller: Caller, name: string): RouteAccess | undefined {
-    const { target, match } = route
+    const { target, match, isFailover, editsRequests, plan } = route
     const atName = isSameName(target, name) ? undefined : this.direct.acrossRoutes(caller, name)
     if (atName?.requests === 'some' && !allowingPermissions(atName).some(({ http = {} }) => mayMatchBoth(http, match))) return undefined
     const atTarget = target === '' || this.entries.isUnserved?.(target) ? undefined : this.direct.of(caller, target)
     const rules = [atName, atTarget].filter(each => each !== undefined)
-    return { ...route, atTarget, rules, isOpen: atTarget !== undefined && rules.every(each => each.requests !== 'none') }
+    const isOpen = atTarget !== undefined && rules.every(each => each.requests !== 'none')
+    return { target, match, isFailover, editsRequests, plan, atTarget, rules, isOpen }
   }
 }
 

@@ -12,7 +12,7 @@ export interface PartnerRoute {
   /** True if the target gets another path or other headers than the caller has sent. */
   editsRequests: boolean
   /** Undefined for a name without a chain. */
-  plan?: { routing: RoutingPlan; route: RoutePlan; split: SplitPlan | undefined }
+  plan?: { routing: RoutingPlan; route: RoutePlan; split: SplitPlan | undefined } | undefined
 }
 
 const flattened = new WeakMap<DiscoveryChain, PartnerRoute[]>()

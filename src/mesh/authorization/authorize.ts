@@ -243,9 +243,17 @@ function callerRule(rule: Rule, httpLike: boolean): CallerRule {
   }
 }
 
-function sideOf({ key, ...origin }: Origin, sources: readonly Source[], context: RuleContext): Side {
+function sideOf({ key, peer, trustDomain, partition }: Origin, sources: readonly Source[], context: RuleContext): Side {
   const sideWith = (decision: Decision) => {
-    const side: Side = { ...origin, defaultAllow: decision.allow, named: new Map(), known: new Map(), otherwise: plainRule(decision) }
+    const side: Side = {
+      peer,
+      trustDomain,
+      partition,
+      defaultAllow: decision.allow,
+      named: new Map(),
+      known: new Map(),
+      otherwise: plainRule(decision),
+    }
     compileSide(side, sources, context)
     return side
   }
@@ -280,7 +288,6 @@ function compileSide(side: Side, list: readonly Source[], context: RuleContext):
     }
     const { name, action, permissions } = source
     const group = side.named.get(nameKey(name)) ?? []
-    if (group.some(each => each.name === name)) continue
     const rule = { ...compileSource(source, side.otherwise.decision, context.httpLike), source, expiry: expiryOf(source) }
     side.named.set(nameKey(name), [...group, { name, precedence: precedence(source), action, permissions, rule }])
   }

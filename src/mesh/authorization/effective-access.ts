@@ -101,9 +101,9 @@ export class EffectiveAccess {
     })
   }
 
-  #withReason(rule: CallerRule): Access {
-    const { source, isAudited } = rule
-    if (source && (hasExpired(source) || expiryMsOf(source) <= this.#nowMs)) return { ...rule, requests: 'none', reason: 'expired' }
-    return { ...rule, reason: isAudited ? 'audit' : source ? 'intention' : 'default' }
+  #withReason({ source, requests, isAudited, authorize }: CallerRule): Access {
+    const isExpired = source !== undefined && (hasExpired(source) || expiryMsOf(source) <= this.#nowMs)
+    const reason = isExpired ? 'expired' : isAudited ? 'audit' : source ? 'intention' : 'default'
+    return { source, requests: isExpired ? 'none' : requests, isAudited, authorize, reason }
   }
 }

@@ -40,8 +40,8 @@ export const Grant = z.object({
   dependsOnRoute: z.boolean().optional(),
   limits: Quota.optional(),
   expiresAt: time.optional(),
-  /** For `*`: the expiry times of the shares whose callers this grant does not cover. Earlier releases do not send it. */
-  exceptExpired: z.array(time).optional(),
+  /** For `*`: the callers that it does not cover, because their own shares have expired. Earlier releases do not send it. */
+  exceptExpired: z.array(name).optional(),
 })
 export type Grant = z.infer<typeof Grant>
 
@@ -84,7 +84,7 @@ export function rememberTerms(before: KnownTerms | undefined, { expiries, ...nex
   })
   const ended = [...(before?.ended ?? []).filter(each => nowMs - Date.parse(each.at) < termsLimits.endedMs), ...lost].filter(each => {
     const forAll = granted.get(keyOf({ ...each, caller: '*' }))
-    return !granted.has(keyOf(each)) && (!forAll || (each.how === 'expired' && (forAll.exceptExpired?.includes(each.at) ?? true)))
+    return !granted.has(keyOf(each)) && (!forAll || (each.how === 'expired' && (forAll.exceptExpired?.includes(each.caller) ?? true)))
   })
   return { ...next, ended: ended.slice(-termsLimits.ended) }
 }

@@ -1,17 +1,16 @@
-/** Shows which proxies have not confirmed the last revocation, and which access it has left open. It stays until it is dismissed. */
+/** Shows the access report of the last change until it is dismissed. */
 import { lastAccess } from '../live/api.ts'
 import { useValue } from '../live/state.ts'
 import { Notice } from './status.tsx'
 
 export function AccessNotice() {
   const report = useValue(lastAccess)
-  if (!report || report.Unconfirmed.length + report.Open.length + (report.Refused?.length ?? 0) === 0) return null
-  const lines = [
-    ...report.Unconfirmed.map(({ Text, Advice }) => `Not confirmed: ${Text} ${Advice}`),
-    ...(report.Refused ?? []).map(({ Text, Advice }) => `Now refused: ${Text} ${Advice}`),
-    ...report.Open.map(({ Text, Advice }) => `Still open: ${Text} ${Advice}`),
-    ...(report.Omitted > 0 ? [`And ${report.Omitted} more.`] : []),
-  ]
+  if (!report) return null
+  const { Unconfirmed, Allowed = [], Refused = [], Open, Notes = [], Omitted } = report
+  const lists = { 'Not confirmed': Unconfirmed, 'Now allowed': Allowed, 'Now refused': Refused, 'Still open': Open, Warning: Notes }
+  const lines = Object.entries(lists).flatMap(([label, items]) => items.map(({ Text, Advice }) => `${label}: ${Text} ${Advice}`))
+  if (Omitted > 0) lines.push(`And ${Omitted} more.`)
+  if (lines.length === 0) return null
   return (
     <Notice tone={report.IsEnforced ? 'warn' : 'bad'}>
       <strong>The change is saved{report.IsEnforced ? '.' : ', but calls that it forbids may still pass.'}</strong>

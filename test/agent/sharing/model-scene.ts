@@ -16,7 +16,7 @@ import { east, own, World } from '../snapshots/world.ts'
 
 export const services = ['api', 'stock', 'spare']
 export const callers = ['web@east', 'other@east', 'billing@acme']
-const requests = ['GET /v1/x', 'DELETE /v1/x', 'GET /admin', 'DELETE /admin']
+export const requests = ['GET /v1/x', 'DELETE /v1/x', 'GET /admin', 'DELETE /admin']
 const guestId = 'cccccccc-0000-0000-0000-000000000003'
 const domains: Record<string, string> = { east, acme: guestTrustDomain(guestId) }
 

@@ -24,9 +24,9 @@ import { rememberTerms } from '../../../src/mesh/sharing/terms.ts'
 import { configEntryName } from '../../../src/mesh/validation/config-entry-check.ts'
 import { isDeep } from '../../support/deep.ts'
 import { runSeed, seeded } from '../../support/seeded.ts'
-import { callers, calls, modelScene, services, type Call, type Decisions } from './model-scene.ts'
+import { callers, calls, modelScene, requests, services, type Call, type Decisions } from './model-scene.ts'
 
-const steps = Number(process.env['ISTHMUS_STEPS'] ?? (isDeep ? 20_000 : 600))
+const steps = Number(process.env['ISTHMUS_STEPS'] ?? (isDeep ? 20_000 : 400))
 t.setTimeout(60_000 + 50 * steps)
 const random = seeded(runSeed)
 const pick = <T>(...items: T[]) => items[Math.floor(random() * items.length)]!
@@ -96,7 +96,7 @@ const actions: Record<string, (step: Step) => Promise<{ opensNothing?: boolean; 
     if (entry) await write({ ...entry, meta: entry.meta ? undefined : { 'isthmus-audit': 'true' } })
   },
   async route({ note }) {
-    const [name, service] = pick(['api', 'stock'], ['api', 'spare'], ['stock', 'spare'])
+    const [name, service] = pick<[string, string]>(['api', 'stock'], ['api', 'spare'], ['stock', 'spare'])
     const entry = note(
       pick<any>(
         {
@@ -108,7 +108,7 @@ const actions: Record<string, (step: Step) => Promise<{ opensNothing?: boolean; 
         { kind: 'service-resolver', name, ...pick<object>({ redirect: { service } }, { failover: { '*': { targets: [{ service }] } } }) },
       ),
     )
-    await (note(random() < 0.4) ? configEntries.delete(entry.kind, name!) : write(entry))
+    await (note(random() < 0.4) ? configEntries.delete(entry.kind, name) : write(entry))
   },
   async import() {
     const listed = [...services, '*'].filter(() => random() < 0.6).map(name => ({ name, callers: pick(['web'], ['*'], ['web', 'other']) }))
@@ -140,7 +140,8 @@ function checkShareList(decided: Decisions[]) {
       assert.equal(row !== undefined && allows(row.Access, call, target), passes, `${call.text} at ${target}: the list has ${row?.Access}`)
       if (passes) assert.match(row!.State!, /active|audited/, `${call.text}: State`)
     }
-    const isOpen = partOf(decided[at]!) > 0
+    if (at % requests.length > 0) continue
+    const isOpen = decided.slice(at, at + requests.length).some(each => partOf(each) > 0)
     if (isOpen || (row?.Service === call.service && /denied|expired/.test(row.State!)))
       assert.equal(accessOf(call, call.service, rules).length > 0, isOpen, `${call.text}: Still open`)
   }

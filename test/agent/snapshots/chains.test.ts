@@ -10,6 +10,7 @@ import { externalSni } from '../../../src/mesh/names/sni.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { entryOf } from '../../support/chain-entries.ts'
 import { east, own, valuesOf, World } from './world.ts'
+import { withSharedFailovers } from '../../../src/mesh/plan/shared-failovers.ts'
 
 let world: World
 t.beforeEach(async () => void (world = await World.open()))
@@ -160,7 +161,8 @@ t.test('where requests must be looked at, they end at the gateway and go on by t
   t.same(valuesOf(gateway, 'exported'), { [sni]: { sni, service: 'shop', peer: 'east', endpoints: 'shop', upstream: 'shop' } })
   const target = 'v2.api.default.default.dc1'
   const rest = 'shop.default.default.dc1'
-  t.same(valuesOf(gateway, 'chain')['shop']!.targets, { [target]: `shop/${target}`, [rest]: `shop/${rest}` })
+  const spare = 'other.default.default.dc1'
+  t.same(valuesOf(gateway, 'chain')['shop']!.targets, { [target]: `shop/${target}`, [spare]: `shop/${spare}`, [rest]: `shop/${rest}` })
   t.match(valuesOf(gateway, 'upstream'), {
     [`shop/${target}`]: { sni: `v2.api.default.dc1.internal.${own}`, endpoints: 'api#v2', listen: undefined },
   })
@@ -169,9 +171,12 @@ t.test('where requests must be looked at, they end at the gateway and go on by t
   if (plan?.kind !== 'gateway') return
   t.same(
     plan.chains.get('shop')!.routing.resolvers.map(({ targets }) => targets),
-    [[target], ['theirs.default.default.external.east'], [rest]],
+    [[target, spare], ['theirs.default.default.external.east'], [rest]],
   )
   t.equal(plan.wan.get(sni)?.upstream, 'shop')
+  const usable = (...exported: string[]) => Object.keys(withSharedFailovers(plan, exported).chains.get('shop')!.resource.targets)
+  t.notOk(usable('shop').includes(spare), 'a peer does not fail over to a service that is not exported to it')
+  t.ok(usable('shop', 'other').includes(spare), 'it does once that service is exported')
 })
 
 t.test('a health flip tells the chain again as the same object', async t => {

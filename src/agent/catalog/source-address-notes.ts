@@ -30,7 +30,7 @@ function loopbackSeen({ node, service }: CheckServiceNode, ofService: string | u
   const source = sidecarSourceAddress(service, ofService)
   if (source === hostSource) return undefined
   const pod = tables.pod(node.address).value
-  if (pod?.mode) return pod.isCaptured ? undefined : (source ?? podSourceAddress)
+  if (pod?.mode) return `${source ?? podSourceAddress}${pod.isCaptured ? ' if it listens only on loopback' : ''}`
   const app = service.proxy.localServiceAddress || ipv4Loopback
   return source ?? (app === '::1' ? app : isLoopbackHost(app) ? ipv4Loopback : undefined)
 }

@@ -83,7 +83,7 @@ export class ManagedService {
     )
   }
 
-  /** On a host of `isthmus up`, the sidecars' token has the identities of exactly the managed services. */
+  /** On a host of `isthmus up`, the sidecars' token has an identity for each managed service, and no wider rights. */
   async #setIdentity(isWanted: boolean): Promise<void> {
     const self = await this.#client.json<{ Meta?: Record<string, string> }>('GET', '/v1/agent/self')
     const accessor = self.Meta?.[sidecarsTokenMeta]
@@ -99,7 +99,10 @@ export class ManagedService {
       ...before.filter(each => each.ServiceName !== this.#name),
       ...(isWanted ? [{ ServiceName: this.#name }] : []),
     ]
-    if (ServiceIdentities.length !== before.length)
-      await doing("changing the sidecars' token", this.#client.call('PUT', path, { body: { ...token, ServiceIdentities } }))
+    if (ServiceIdentities.length === before.length) return
+    const reported = this.#client.accessHeaders.length
+    await doing("changing the sidecars' token", this.#client.call('PUT', path, { body: { ...token, ServiceIdentities } }))
+    // Undoing a registration ends no access, so the agent's report about this token would mislead.
+    this.#client.accessHeaders.length = reported
   }
 }

@@ -6,6 +6,7 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { join } from 'node:path'
 import t from 'tap'
+import { accessors } from '../../src/cli/commands/up/host.ts'
 import { connectError } from '../../src/cli/poll.ts'
 import { decodeInvitation, encodeInvitation } from '../../src/wire/invitation.ts'
 import { isthmus } from '../cli/harness.ts'
@@ -122,6 +123,12 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
       'all processes are new',
     )
     t.same(traffic.failures, [], 'no call has failed')
+  })
+
+  await t.test('up replaces a deleted token', async t => {
+    t.match(await vendor.run(`acl token delete --accessor-id ${accessors.sidecars}`), { code: 0 })
+    await vendor.up()
+    t.match((await vendor.run(`acl token read --accessor-id ${accessors.sidecars}`)).stdout, /\bapi\b/, 'with the identities of the apps')
   })
 
   await t.test('after a kill, the same command line starts the host again', async t => {

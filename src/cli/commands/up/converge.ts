@@ -5,7 +5,7 @@ import { dirname, join } from 'node:path'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { hostService } from '../../../mesh/catalog/single-host.ts'
+import { hostService, managedTag } from '../../../mesh/catalog/single-host.ts'
 import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
 import { accessors, roles, type Host, type Role, type Runner } from './host.ts'
@@ -53,7 +53,11 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
 async function provideToken(host: Host, role: keyof typeof accessors): Promise<void> {
   const client = host.client()
   const AccessorID = accessors[role]
-  const ServiceIdentities = [{ ServiceName: role === 'gateway' ? 'mesh-gateway' : hostService }]
+  const services = await client.json<Record<string, { Service: string; Kind?: string; Tags: string[] }>>('GET', '/v1/agent/services')
+  const managed = Object.values(services).flatMap(each => (!each.Kind && each.Tags.includes(managedTag) ? each.Service : []))
+  const ServiceIdentities = (role === 'gateway' ? ['mesh-gateway'] : [...new Set([hostService, ...managed])]).map(ServiceName => ({
+    ServiceName,
+  }))
   const body = { AccessorID, Description: `${role} of "isthmus up"`, ServiceIdentities }
   const found = await client.call('GET', apiPath`/v1/acl/token/${AccessorID}`, {}, [403, 404])
   const token =

@@ -27,13 +27,13 @@ export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags
   if (host.exists && name !== settings.name)
     throw new UserError(`This host is named ${settings.name}, and its certificates carry that name. To start anew: isthmus down --purge`)
   if (isIP(bind) === 0 || isAnyAddress(bind)) throw new UserError('--bind needs one fixed IP address of this host, such as 10.0.0.5.')
-  const held = roles.filter(role => runner.isRunning(role)).flatMap(role => host.listeners(role).map(each => each.port))
+  const held = new Set(roles.filter(role => runner.isRunning(role)).flatMap(role => host.listeners(role).map(each => each.port)))
   const wan = flags.public ? { ...flags.public, bind: await listenHost(flags.public, context) } : settings.public
   host.settings = { ...settings, name, bind, public: flags.public === false ? undefined : wan }
   const listeners = roles.flatMap(role => host.listeners(role))
   if (new Set(listeners.map(each => each.port)).size < listeners.length)
     throw new UserError(`isthmus needs port ${wan?.port} itself. Choose another one for --public, such as 8443.`)
-  for (const each of listeners) await checkListenable(held.includes(each.port) ? { ...each, port: 0 } : each, each.flag)
+  for (const each of listeners) await checkListenable(held.has(each.port) ? { ...each, port: 0 } : each, each.flag)
   const [before, now] = [settings.public, host.settings.public].map(each => each && hostPort(each.host, each.port))
   if (before && before !== now)
     context.stderr.write(

@@ -41,7 +41,7 @@ export function unitFile(host: Host, role: Role, node: string, program: string):
   const installed = /^.*?\/node_modules(?=\/)/.exec(program)?.[0] ?? resolve(program, '../../..')
   const visible = [node, installed, host.directory]
     .filter(isHidden)
-    .map(path => (path === node && /\/bin\/node$/.test(path) ? dirname(path) : path))
+    .map(path => (path === node && path.endsWith('/bin/node') ? dirname(path) : path))
   const isAgent = role === 'agent'
   // Both --public and --listen may name a port below 1024.
   const capability = isAgent ? '' : 'CAP_NET_BIND_SERVICE'

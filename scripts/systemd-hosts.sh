@@ -117,6 +117,7 @@ is_clean acme
 nft add rule ip router wall iifname acme tcp dport 8443 accept
 for line in "${commands[@]:5}"; do shown acme "umask 077; $line"; done
 calls
+shown vendor 'isthmus status'
 refused vendor 'runuser -u nobody -- isthmus share' 'as root'
 refused vendor 'runuser -u isthmus-gateway -- ls /var/lib/isthmus/agent' 'Permission denied'
 open_ports() { on "$1" 'ss -Hltun' | awk '$5 !~ /^(127\.|\[::1\])/ { print $5 }'; }

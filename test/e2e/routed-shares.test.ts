@@ -106,6 +106,11 @@ await t.test('partners fail over to a target that is shared with them, and back'
   await reach('api_v2')
   t.equal(await answers('/admin'), '403,403', 'the paths of api apply')
   t.strictSame([await verdict('/v1'), await verdict('/admin')], ['allow', 'deny'], 'why agrees')
+  t.has(
+    (await east.api('GET', `/v1/isthmus/why?source=web&destination=api@${westName}`)).json,
+    { Verdict: 'unknown' },
+    'the peer sees no outage',
+  )
   await maintain(false)
   await reach('api')
 })

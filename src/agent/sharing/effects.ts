@@ -26,6 +26,7 @@ import { isExportedToPartition, isExportedToPeer, namesByConsumer, namesExported
 import { configEntryName } from '../../mesh/validation/config-entry-check.ts'
 import { EntrySet } from '../../mesh/validation/entry-set.ts'
 import { AccessReport } from '../../wire/access-report.ts'
+import type { StoredPeering } from '../../mesh/peering/peering.ts'
 
 export interface Effects extends AccessChanges {
   /** New warnings about shares whose routes refuse calls, or escape their terms. */
@@ -56,7 +57,17 @@ export function accessDeciding(committed: readonly CommittedChange[]): Change[] 
   )
 }
 
-export function effectsOfChanges(changes: readonly Change[], source: SharingSource): Promise<Effects> {
+/** Returns the peerings that were created or deleted, each with the version that lacks it: 0 for the former, and 1 for the present. */
+export function changedPeerings(committed: readonly CommittedChange[]): Map<string, number> {
+  const changes = committed.filter(({ kind, before, after }) => kind === 'peering' && !before !== !after)
+  return new Map(changes.map(({ before, after }) => [((before ?? after) as StoredPeering).name, before ? 1 : 0]))
+}
+
+export function effectsOfChanges(
+  changes: readonly Change[],
+  source: SharingSource,
+  peerings = new Map<string, number>(),
+): Promise<Effects> {
   const { tables } = source
   // Both versions use the same reading of every other entry, so that a concurrent write is not reported as an effect of this one.
   const read = new Map(changes.map(({ kind, name, versions }) => [keyOf(kind, name), versions]))
@@ -80,13 +91,14 @@ export function effectsOfChanges(changes: readonly Change[], source: SharingSour
       : exports.flatMap(each => [...namesByConsumer(each).peers.keys()]),
   )
   function* scope(): Generator<[Origin, string[]]> {
-    for (const peer of new Set(peers)) {
+    for (const peer of new Set([...peers, ...peerings.keys()])) {
       const [old, next] = exports.map(each => namesExportedTo(each, peer)) as [ReadonlySet<string>, ReadonlySet<string>]
-      const exported = old === next && affected ? [] : [...old, ...next].filter(name => !affected || old.has(name) !== next.has(name))
+      const isWhole = !affected || peerings.has(peer)
+      const exported = old === next && !isWhole ? [] : [...old, ...next].filter(name => isWhole || old.has(name) !== next.has(name))
       yield [{ peer }, distinct(exported.includes('*') ? ['*', ...exported, ...allNames()] : [...exported, ...(affected ?? [])])]
     }
   }
-  return compare([before, after], scope(), source, { links })
+  return compare([before, after], scope(), source, { links, peerings })
 }
 
 /** Compares all access, including that of local callers and other partitions. */
@@ -110,12 +122,19 @@ export function effectsOfRestore(
   return compare(sets.map(each => each.get.bind(each)) as [Get, Get], scope(), source, { links, defaultActions })
 }
 
-/** `links` names the terminating gateways whose entries may have changed. */
+/** What differs between two versions besides their config entries. */
+interface Differences {
+  /** The terminating gateways whose links may have changed. */
+  links: readonly string[]
+  peerings?: ReadonlyMap<string, number>
+  defaultActions?: ('allow' | 'deny')[]
+}
+
 async function compare(
   versions: [Get, Get],
   scope: Iterable<[Origin, string[]]>,
   source: SharingSource,
-  { links, defaultActions = [] }: { links: readonly string[]; defaultActions?: ('allow' | 'deny')[] },
+  { links, peerings, defaultActions = [] }: Differences,
 ): Promise<Effects> {
   const { tables, datacenter } = source
   const gateways = links.length > 0 ? [...links, ...tables.configEntries('terminating-gateway').value.map(each => each.name)] : []
@@ -129,7 +148,7 @@ async function compare(
       tables.connectInstances(service).value.every(isTerminating)
     const entries = { ...routedEntries(get, { partition: tables.partitionName, datacenter }), isUnserved }
     const access = new PartnerAccess(entries, { defaultAction: defaultActions[side] ?? 'deny' })
-    return { get, access, isCallable: (name, origin) => isCallable(name, origin, get, tables) }
+    return { get, access, isCallable: (name, origin) => peerings?.get(origin.peer ?? '') !== side && isCallable(name, origin, get, tables) }
   }) as [AccessState, AccessState]
   const [former, present] = versions.map(get => sharingView(source, get)) as [SharingView, SharingView]
   const notes: string[] = []

@@ -14,7 +14,7 @@ import { importEntryOf } from '../../mesh/authorization/imports.ts'
 import { termsText } from '../../mesh/sharing/terms.ts'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../mesh/plan/plan.ts'
-import { consumersIn, partitionConsumersIn } from '../../mesh/routing/exported.ts'
+import { consumersIn, partitionConsumersIn, servedElsewhereMeta } from '../../mesh/routing/exported.ts'
 import { isEdgeKind } from '../../mesh/snapshot/edge-listener.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { type CheckServiceNode, leadsToService, NodeService, type Upstream } from '../../mesh/catalog/service.ts'
@@ -370,8 +370,10 @@ function peerFacts(name: string, { tables }: SnapshotContext, peerings: PeeringF
 
 function importedFacts(service: string, peer: string, { tables }: SnapshotContext, peerings: PeeringFacts): ImportedFacts | undefined {
   const instances = tables.instances(service, peer).value
-  if (instances.length === 0 && tables.connectInstances(service, peer).value.length === 0) return undefined
-  return { instances: instances.length, ...servingInstances(instances), freshness: peerings.freshness(peer, service) }
+  const proxies = tables.connectInstances(service, peer).value
+  if (instances.length === 0 && proxies.length === 0) return undefined
+  const isServedElsewhere = proxies.some(each => each.service.meta?.[servedElsewhereMeta])
+  return { instances: instances.length, ...servingInstances(instances), isServedElsewhere, freshness: peerings.freshness(peer, service) }
 }
 
 /** Describes the checks that determine an endpoint's health. */

@@ -19,6 +19,8 @@ export interface ServingInstances {
 export interface ImportedFacts extends ServingInstances {
   /** Number of the service's instances, without its proxies. */
   instances: number
+  /** True if these instances are down, and the peer routes the calls to another service. */
+  isServedElsewhere?: boolean
   freshness: Freshness
 }
 
@@ -104,15 +106,18 @@ function gatewayStep(
   healthy: number,
   imported: ImportedFacts | undefined,
 ): WhyStep {
-  const { instances = 0, healthy: alive = 0, freshness } = imported ?? {}
+  const { instances = 0, healthy: alive = 0, freshness, isServedElsewhere } = imported ?? {}
   const age = freshness === undefined ? '' : `; ${describeFreshness(freshness)}`
-  const behind = instances === 0 ? '' : `; ${alive} of ${instances} instances behind them healthy`
+  const behind =
+    instances === 0
+      ? ''
+      : `; ${alive} of ${instances} instances behind them healthy${isServedElsewhere ? ', so another service there takes the calls' : ''}`
   const text = `${endpoints.length} gateway${endpoints.length === 1 ? '' : 's'} towards ${peer}, ${healthy} healthy${behind}${age}`
   if (endpoints.length === 0) {
     const next = 'register a mesh gateway: in this cluster if the mesh gateway mode is local, otherwise in the cluster of the peer'
     return { step: 'gateway', state: 'failed', code: 'no-gateway', text, next }
   }
-  if (instances > 0 && alive === 0) {
+  if (instances > 0 && alive === 0 && !isServedElsewhere) {
     const next = `no instance of ${service} in ${peer} is healthy: its operator finds the failing checks with GET /v1/health/service/${service}`
     // Blame the instances, not the gateways: the peer reports its gateways as unhealthy for a service without a healthy instance.
     const cause = `0 of ${instances} instances in ${peer} healthy${age}`

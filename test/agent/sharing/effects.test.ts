@@ -3,7 +3,7 @@ import t, { type Test } from 'tap'
 import { ConfigEntries } from '../../../src/agent/catalog/config-entries.ts'
 import { calls, modelScene } from './model-scene.ts'
 import { changeView } from '../../../src/agent/catalog/change-view.ts'
-import { accessDeciding, effectLists, effectsOfChanges } from '../../../src/agent/sharing/effects.ts'
+import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../../src/agent/sharing/effects.ts'
 import { revoke, stillPassing } from '../../../src/agent/sharing/revocation.ts'
 import { inheritanceNotes, shareNotes } from '../../../src/agent/sharing/share-notes.ts'
 import { callerOf } from '../../../src/agent/sharing/share-request.ts'
@@ -110,6 +110,15 @@ t.test('protocols, guest settings and links of terminating gateways have effects
   t.match(await write('service-defaults', 'api', { protocol: 'tcp' }), 'billing@acme has lost its share of api', 'a guest needs HTTP')
   t.match(await write('mesh', 'mesh', {}), 'billing@acme has lost its share of stock', 'and a domain')
   t.equal(await write('terminating-gateway', 'exit', { services: [{ name: 'outside' }] }), 'Now allowed: web@east may call outside (all).')
+})
+
+t.test('a new peering gains the shares of its name, and a deleted one loses them', async t => {
+  const { share, source } = await open(t)
+  await share('api', 'web@east')
+  const effectsOf = (before?: object, after?: object) =>
+    effectsOfChanges([], source, changedPeerings([{ kind: 'peering', partition: undefined, before, after }]))
+  t.match(await effectsOf(undefined, { name: 'east' }), { gained: [{ name: 'api' }], lost: { length: 0 } }, 'created')
+  t.match(await effectsOf({ name: 'east' }, undefined), { lost: [{ name: 'api' }], gained: { length: 0 } }, 'deleted')
 })
 
 t.test('a report says when it is incomplete', async t => {

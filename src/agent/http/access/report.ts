@@ -36,7 +36,7 @@ import {
 import { originKey } from '../../../mesh/authorization/effective-access.ts'
 import { namesLeadingTo } from '../../catalog/chains.ts'
 import { sharingSource, sourceWithProxies, viewerOf, partsOf } from './sharing.ts'
-import { accessDeciding, effectLists, effectsOfChanges } from '../../sharing/effects.ts'
+import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../sharing/effects.ts'
 import { sharingView } from '../../sharing/sharing-view.ts'
 
 /** Maximum length of a report in a response body. */
@@ -64,9 +64,9 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const peers = of<StoredPeering>('peering').flatMap(({ before, after }) => (before && !after ? before.name : []))
   const tokens = of<AclToken>('token', 'login').flatMap(({ before, after }) => (before ? { before, after } : []))
   const joinTokens = of<JoinToken>('join-token').flatMap(({ before, after }) => (before && !after ? before : []))
-  const deciding = accessDeciding(changes)
+  const [deciding, peerings] = [accessDeciding(changes), changedPeerings(changes)]
   const changesPermissions = tokens.length > 0 || of('policy', 'role').some(each => each.before)
-  if (!known && !changesPermissions && [deciding, imports, peers, joinTokens].every(each => each.length === 0)) return undefined
+  if (!known && !changesPermissions && [deciding, imports, [...peerings], joinTokens].every(each => each.length === 0)) return undefined
 
   const { agent, unfiltered: tables } = call
   const by = viewerOf(call)
@@ -108,7 +108,7 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     call,
     leading.includes('*') ? undefined : leading.flatMap(name => namesLeadingTo(tables, name).value),
   )
-  const effects = effectLists(await effectsOfChanges(deciding, sharing))
+  const effects = effectLists(await effectsOfChanges(deciding, sharing, peerings))
   const [all, visible] = [managementAuthorizer, by].map(each => accessRules(tables, agent, each)) as [AccessRules, AccessRules]
   // Mesh gateways refuse a peer to which a service is not exported, whatever the service's sidecars do. An Envoy gateway is the exception,
   // because it keeps its open connections.

@@ -66,6 +66,8 @@ export interface ShareRow {
   Targets?: string[] | undefined
   /** True for an exported share whose routes let no call through. */
   IsBlocked?: boolean | undefined
+  /** True if a proxy lets calls through that `Access` excludes. The first note names it. */
+  IsUnenforced?: boolean | undefined
   /** Sentences about shared calls that are refused, and about terms that are not enforced. */
   Notes?: string[] | undefined
   Exported: boolean

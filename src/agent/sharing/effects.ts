@@ -176,7 +176,10 @@ export function effectLists({ gained, lost, gaps, notes }: Effects): Required<Pi
   return {
     Allowed: gained.map(each => item(each.text)),
     Refused: lost.map(each => item(each.text)),
-    Notes: [...(gaps.size > 0 ? [item(incomplete, 'To see the present access: isthmus share')] : []), ...notes.map(each => item(each))],
+    Notes: [
+      ...(gaps.size > 0 ? [item(incomplete, 'To see the present access: isthmus share')] : []),
+      ...notes.map(Text => ({ Text, Advice: '' })),
+    ],
   }
 }
 

@@ -69,8 +69,7 @@ export function stillPassing(request: Revocation, view: SharingView): OpenAccess
     )
     .flatMap(access => {
       const { name, caller, isOpen } = access
-      if (!isOpen || !view.isExported(name, caller.peer!))
-        return unenforcedNotes(access, view).map(note => ({ Text: `${note}.`, Advice: '' }))
+      if (!isOpen || !view.isExported(name, caller.peer!)) return unenforcedNotes(access, view).map(Text => ({ Text, Advice: '' }))
       const { target } = access.routes.find(each => each.isOpen)!
       return {
         Text: `${callerText(caller)} can still call ${serviceText(name)}.`,

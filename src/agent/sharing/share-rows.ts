@@ -8,7 +8,7 @@ import { Tables } from '../catalog/tables.ts'
 import type { SharingView } from './sharing-view.ts'
 import { isReadable, passingText } from '../../mesh/access/access-text.ts'
 import { type NameAccess, isNamed } from '../../mesh/access/partner-access.ts'
-import { routeNotes } from '../../mesh/access/route-notes.ts'
+import { routeNotes, unenforcedNotes } from '../../mesh/access/route-notes.ts'
 import { sourcesFrom } from '../../mesh/authorization/effective-access.ts'
 import { auditNote } from '../../mesh/authorization/intention-sources.ts'
 import { IntentionSource, ServiceIntentions } from '../../mesh/config/intention-entry.ts'
@@ -38,7 +38,7 @@ export function shareRows(view: SharingView, visible: Visible, peers?: readonly 
       Peer,
       Caller: '',
       State: 'export-only',
-      Access: 'no intention',
+      Access: view.mayRead(Service) ? 'no intention' : 'unknown to this token',
       Exported: Service === '*' ? namesExportedTo(exports, Peer).size > 0 : isExportedToPeer(exports, Service, Peer),
       ExpiresAt: '',
       Limits: '',
@@ -116,6 +116,7 @@ function effectiveColumns(access: NameAccess, view: SharingView): Partial<ShareR
     Access: passingText(access, view.mayRead),
     ExpiresAt: access.expiresAt ?? '',
     Limits: quotaText(access.limits),
+    ...(unenforcedNotes(access, view).length > 0 && { IsUnenforced: true }),
     ...(isBlocked && { IsBlocked: true }),
     ...(Targets.length > 0 && { Targets }),
     ...(Notes.length > 0 && { Notes }),

@@ -6,7 +6,7 @@ import { doing } from '../../api-client/errors.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { decodeInvitation, invitationsPath, type Invitation, type InviteResult } from '../../wire/invitation.ts'
-import { sharesPath, type ShareRow } from '../../wire/shares.ts'
+import { sharesPath, type ShareRow, shareStateOf } from '../../wire/shares.ts'
 import { agentCommand, durationText, readTextValue, say } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { isMissing, printNotes } from '../known-names.ts'
@@ -86,7 +86,7 @@ function shareStep(peer: string): string {
 async function hasAccess(client: AgentClient, peer: string): Promise<boolean> {
   const shares = await doing('listing shares', client.json<ShareRow[]>('GET', sharesPath))
   const isImported = (await readImports(client)).some(row => row.Peer === peer && row.Caller !== '')
-  return isImported || shares.some(row => row.Peer === peer && row.Access !== 'denied')
+  return isImported || shares.some(row => row.Peer === peer && shareStateOf(row) !== 'denied')
 }
 
 /** The API reports every failure to establish a peering with Consul's status 500, so only the text has the cause. */

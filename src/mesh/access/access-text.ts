@@ -40,10 +40,9 @@ export function passingText({ own, routes, isOpen, exact }: NameAccess, mayRead:
   if (exact) return ruleText(exact)
   const texts = routes
     .filter(each => each.isOpen)
-    .map(({ target, rules, atTarget, editsRequests }) => {
-      const restricting = rules.filter(each => each.requests === 'some')
+    .map(({ target, restricting, atTarget, editsRequests }) => {
       const limits = restricting.map(each => `${ruleText(each)}${each === atTarget && editsRequests ? ' after rewriting' : ''}`)
-      return `${[...new Set(limits)].join(' within ') || 'all'} if routed to ${target}`
+      return `${limits.join(' within ') || 'all'} if routed to ${target}`
     })
   return [...new Set(texts)].join('; ')
 }

@@ -19,6 +19,7 @@ import { compileChain } from '../routing/discovery-chain-compiler.ts'
 import type { DiscoveryChain } from '../routing/discovery-chain.ts'
 import type { EntrySet } from '../validation/entry-set.ts'
 import { mayMatchBoth, routesOf, type PartnerRoute } from './partner-routes.ts'
+import { coversShare } from './route-samples.ts'
 
 export interface RoutedEntries extends IntentionEntries {
   /** Returns undefined for a name whose calls go only to its own instances. */
@@ -33,6 +34,8 @@ export interface RouteAccess extends PartnerRoute {
   atTarget: Access | undefined
   /** The rules that a request on this route must pass: the called name's, if it applies, and the target's. */
   rules: Access[]
+  /** The rules that refuse some requests, without a target's rule that adds nothing to the called name's. */
+  restricting: Access[]
   isOpen: boolean
 }
 
@@ -131,7 +134,10 @@ export class PartnerAccess {
     const atTarget = target === '' || this.entries.isUnserved?.(target) ? undefined : this.direct.of(caller, target)
     const rules = [atName, atTarget].filter(each => each !== undefined)
     const isOpen = atTarget !== undefined && rules.every(each => each.requests !== 'none')
-    return { target, match, isFailover, editsRequests, plan, atTarget, rules, isOpen }
+    const restricting = rules.filter(each => each.requests === 'some')
+    const isRepeated = () => !editsRequests && isSameJson(requestRules(atName!), requestRules(atTarget!))
+    if (restricting.length === 2 && (isRepeated() || coversShare(route, atName!, atTarget!))) restricting.pop()
+    return { target, match, isFailover, editsRequests, plan, atTarget, rules, restricting, isOpen }
   }
 }
 
@@ -156,10 +162,7 @@ function endMsOf({ source }: Access): number {
 
 /** All routes must be open. */
 function exactRule(routes: readonly RouteAccess[]): Access | undefined {
-  if (routes.some(each => each.editsRequests && each.atTarget!.requests === 'some')) return undefined
-  const [first, ...others] = routes.flatMap(({ rules }) => {
-    const restricting = rules.filter(each => each.requests === 'some')
-    return restricting.length > 0 ? restricting : rules
-  })
+  if (routes.some(each => each.editsRequests && each.restricting.includes(each.atTarget!))) return undefined
+  const [first, ...others] = routes.flatMap(({ rules, restricting }) => (restricting.length > 0 ? restricting : rules))
   return others.every(each => isSameJson(requestRules(each), requestRules(first!))) ? first : undefined
 }

@@ -1,11 +1,15 @@
 /** Finds where the routes of a name keep a share from meaning what it says: calls that fail, and terms that are not enforced. */
 import { shellWord } from '../../lib/text/shell-word.ts'
-import { expiryMsOf, providersOf, type IntentionSource } from '../config/intention-entry.ts'
+import { expiryMsOf, providersOf } from '../config/intention-entry.ts'
 import { quotaText } from '../config/quotas.ts'
 import { isSameName } from '../names/service-name.ts'
-import { requestTermsOf } from '../sharing/shares.ts'
+import { requestTermsOf, remainingText } from '../sharing/shares.ts'
 import { callerText, type MayRead } from './access-text.ts'
 import type { NameAccess, RouteAccess } from './partner-access.ts'
+import type { PartnerRoute } from './partner-routes.ts'
+import { refusedSample } from './route-samples.ts'
+import type { Access } from '../authorization/effective-access.ts'
+import { rewritten } from '../routing/routing.ts'
 
 export interface NoteContext {
   mayRead: MayRead
@@ -15,14 +19,14 @@ export interface NoteContext {
 }
 
 export function routeNotes(access: NameAccess, context: NoteContext): string[] {
-  const notes = otherRoutes(access, context).flatMap(route => [...notesOfRoute(access, route, context)])
+  const notes = indirectRoutes(access, context).flatMap(route => [...notesOfRoute(access, route, context)])
   return [...new Set([...unenforcedNotes(access, context), ...notes])]
 }
 
 /** Returns a note for each proxy that lets calls through although the called name's intention refuses them, now or after its expiry. */
 export function unenforcedNotes(access: NameAccess, context: NoteContext): string[] {
   const { name, caller } = access
-  return otherRoutes(access, context).flatMap(({ target, atTarget, rules }) => {
+  return indirectRoutes(access, context).flatMap(({ target, atTarget, rules }) => {
     const isRestricted = rules.some(each => each !== atTarget && (each.requests !== 'all' || each.source!.expiresAt))
     const isAccepted = atTarget && atTarget.requests !== 'none' && isReachable(access, target, context)
     const proxy = isRestricted && isAccepted && context.incapableProxy?.(name, target, caller.peer!)
@@ -33,8 +37,9 @@ export function unenforcedNotes(access: NameAccess, context: NoteContext): strin
   })
 }
 
-function otherRoutes({ name, caller, routes, failovers }: NameAccess, { isExported }: NoteContext): RouteAccess[] {
-  const others = [...routes, ...failovers].filter(each => !isSameName(each.target, name))
+/** Returns the routes of an exported name that lead to another service, or edit the request. */
+function indirectRoutes({ name, caller, routes, failovers }: NameAccess, { isExported }: NoteContext): RouteAccess[] {
+  const others = [...routes, ...failovers].filter(each => each.editsRequests || !isSameName(each.target, name))
   return others.length > 0 && isExported(name, caller.peer!) ? others : []
 }
 
@@ -51,12 +56,16 @@ function* notesOfRoute(access: NameAccess, route: RouteAccess, context: NoteCont
   const [calls, to] = [`calls of ${callerText(caller)} to ${name}`, targetText(target, context)]
   if (target !== '' && !context.mayRead(target)) return
   if (!route.isOpen || !isReachable(access, target, context)) {
-    const command = `isthmus share ${shellWord(target)} --with ${shellWord(callerText(caller))}`
-    const flags = route.editsRequests || atTarget?.source ? undefined : sameTerms(source)
-    const advice = flags === undefined ? `share it, too, on the same terms` : `share it, too: ${command}${flags}`
+    const flags = atTarget?.source?.name === caller.name ? undefined : sameTerms(source, route)
+    const command = `isthmus share ${shellWord(target)}`
+    const advice =
+      flags === undefined ? `to see its shares: ${command}` : `share it, too: ${command} --with ${shellWord(callerText(caller))}${flags}`
     yield `${calls} ${isFailover ? `do not fail over to ${to}` : `are refused if they are routed to ${to}`}${atTarget ? `; ${advice}` : ''}`
     return
   }
+  const refused = route.restricting.includes(atTarget!) && refusedSample(route, own, atTarget!)
+  if (refused)
+    yield `${calls} such as ${refused} are refused by the terms of ${to}${route.editsRequests ? ', which apply to the request after the route has rewritten it' : ''}`
   const there = atTarget!.source!
   if (quotaText(source.limits) && quotaText(source.limits) !== quotaText(there.limits))
     yield `the quota for ${calls} is not enforced on those that go to ${to}; set it in the share of ${to}, too`
@@ -71,11 +80,27 @@ function targetText(target: string, { mayRead }: NoteContext): string {
   return target === '' ? 'another cluster' : mayRead(target) ? target : 'another service'
 }
 
-/** Returns the flags of `share` that give the same terms, or undefined if flags cannot express them. */
-function sameTerms(source: IntentionSource & { jwt?: unknown }): string | undefined {
-  const terms = source.jwt || source.expiresAt || quotaText(source.limits) ? undefined : requestTermsOf(source)
-  return (
-    terms &&
-    [...terms.paths.map(each => ` --path ${shellWord(each)}`), ...terms.methods.map(each => ` --method ${shellWord(each)}`)].join('')
-  )
+/** Returns the flags of `share` that give the same terms at the route's target, or undefined if flags cannot express them. */
+function sameTerms(source: NonNullable<Access['source']>, route: PartnerRoute): string | undefined {
+  const terms = source.jwt ? undefined : requestTermsOf(source)
+  if (terms === undefined) return undefined
+  const { requestsPerSecond, requestsMaxBurst, maxConcurrentRequests } = source.limits ?? {}
+  const flags = [
+    ...arrivingPaths(terms.paths, route).map(each => `--path ${shellWord(each)}`),
+    ...terms.methods.map(each => `--method ${shellWord(each)}`),
+    requestsPerSecond && `--rate ${quotaText({ requestsPerSecond })}`,
+    requestsMaxBurst && `--burst ${requestsMaxBurst}`,
+    maxConcurrentRequests && `--concurrency ${maxConcurrentRequests}`,
+    source.expiresAt && `--for ${remainingText(source, Date.now())}`,
+  ]
+  return flags.map(each => (each ? ` ${each}` : '')).join('')
+}
+
+/** Returns the shared paths as the route rewrites them. */
+function arrivingPaths(paths: readonly string[], { match, plan }: PartnerRoute): readonly string[] {
+  const [from, rewrite] = [match.pathPrefix || match.pathExact || '', plan?.route.rewrite]
+  if (rewrite === undefined) return paths
+  const below = paths.filter(path => path.startsWith(from))
+  const isWhole = below.length === 0 || paths.some(path => from.startsWith(path))
+  return isWhole ? [rewrite.to] : below.map(path => rewritten(rewrite, path, path))
 }

@@ -20,7 +20,7 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import { isObject } from '../../lib/shape.ts'
 import { partitionOf } from '../names/partition-name.ts'
 import { afterNormalization } from '../routing/forwarded.ts'
-import { CalledName } from '../authorization/called-name.ts'
+import type { WhyScene } from './why-scene.ts'
 
 /** The sidecar of the called service. */
 export interface CalledSidecar {
@@ -86,22 +86,28 @@ export function explainIntentions(
   }
 }
 
-/** Returns a failed step if a partner's call is routed to another service, and the intentions of the name that it called refuse it. */
+/** Returns a step if a partner's call is routed to another service, and the name that it called has an intention for it. */
 export function explainCalledName(
   { plan: { self, l7 } }: CalledSidecar,
   { source, destination: { service: name }, request }: { source: ServiceName; destination: ServiceName; request: RouteFacts },
-  entries: Entries & { calledName(name: string): CalledName },
+  entries: Pick<WhyScene, 'indexOf' | 'calledName' | 'incapableProxy'>,
 ): WhyStep | undefined {
   const rule = isSameName(name, self.service) ? undefined : entries.calledName(name).ruleOf(source.peer, source.service)
-  const decision = rule?.authorize(l7 ? request : undefined)
-  if (decision === undefined || decision.allow) return undefined
+  if (rule === undefined) return undefined
+  const decision = rule.authorize(l7 ? request : undefined)
+  const from = [{ entry: `service-intentions/${name}`, index: entries.indexOf('service-intentions', name) ?? 0 }]
+  if (decision.allow) return { step: 'intentions', state: 'ok', from, text: `${ruleOf(rule.source!)} lets it go on to ${self.service}` }
+  const [text, next] = [`${ruleOf(rule.source!)} does not allow it`, `to see the terms: isthmus share ${shellWord(name)}`]
+  const proxy = entries.incapableProxy?.(name, self.service, source.peer)
+  if (proxy)
+    return { step: 'intentions', state: 'warning', from, next, text: `${text}, but is not enforced at ${self.service}, because ${proxy}` }
   return {
     step: 'intentions',
     state: 'failed',
     code: decisionCode(decision)!,
-    text: `${ruleOf(rule!.source!)} does not allow it, and also applies to the calls that go to ${self.service}`,
-    from: [{ entry: `service-intentions/${name}`, index: entries.indexOf('service-intentions', name) ?? 0 }],
-    next: `to see the terms: isthmus share ${shellWord(name)}`,
+    from,
+    next,
+    text: `${text}, and also applies at ${self.service}`,
   }
 }
 

@@ -81,6 +81,8 @@ export interface WhyScene {
   expiredShare(service: string, caller: PeerCaller): { text: string; next: string } | undefined
   /** Returns the intentions of a name that also apply where a partner's call is routed to another service. */
   calledName(name: string): CalledName
+  /** Describes a running proxy that cannot apply these intentions to the peer's calls to `target`. */
+  incapableProxy?: ((name: string, target: string, peer: string) => string | undefined) | undefined
   chain(service: string): CompiledChain
   caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined
   peer(name: string): PeerFacts | undefined

@@ -445,7 +445,9 @@ class Explanation {
       return this.#passedThrough(undefined)
     }
     if (found.upstream === undefined) {
-      const endpoints = endpointViews(found.endpoints, each => this.#scene.health(found.failover ?? destination.service, '', each))
+      const reached = this.#passedThrough(found.service)[0]!
+      const name = found.failover ?? reached.name
+      const endpoints = endpointViews(found.endpoints, each => this.#scene.health(name, '', each))
       const healthy = endpoints.filter(each => each.healthy).length
       const text = `${proxyId} passes ${sni} through to ${endpoints.length} endpoint${endpoints.length === 1 ? '' : 's'}, ${healthy} healthy${found.failover ? `, failing over to ${found.failover}` : ''}`
       if (healthy > 0) this.#add({ step: 'gateway', state: 'ok', text, endpoints })
@@ -456,10 +458,9 @@ class Explanation {
           code: 'no-healthy-endpoint',
           text,
           endpoints,
-          next: `find the failing checks with GET /v1/health/service/${destination.service}`,
+          next: `find the failing checks with GET /v1/health/service/${name}`,
         })
-      if (found.failover) return [{ name: found.failover, plan: undefined, request: this.#question.request }]
-      return this.#passedThrough(found.service)
+      return [{ ...reached, name }]
     }
     this.#add({ step: 'gateway', state: 'ok', text: `${proxyId} terminates TLS for ${sni} and routes each request` })
     return this.#routedAtGateway(found.upstream, plan)
@@ -510,9 +511,12 @@ class Explanation {
     } else if (this.#question.source.peer === '') return
     this.steps.push(...links.filter(each => !isMissing(each)))
     const atName = called && explainCalledName(called, this.#question, this.#scene)
-    if (atName)
-      return this.#add(this.#withExpiry(target === undefined ? atName : { ...atName, target }, this.#question.destination.service))
+    if (atName) this.#add(this.#withExpiry(target === undefined ? atName : { ...atName, target }, this.#question.destination.service))
+    if (atName?.state === 'failed') return
     const step = peer === '' ? this.#intentionsStep(called, uri, request) : this.#decidedByPeer({ service, peer }, plan!, request)
+    // An unrestricted intention at the target would give the caller more than its share. The list of shares advises the same terms.
+    if (atName && step?.state === 'failed')
+      step.next = `follow the warning of: isthmus share ${shellWord(this.#question.destination.service)}`
     if (step !== undefined) this.#add(this.#withExpiry(target === undefined ? step : { ...step, target }, service))
   }
 

@@ -132,13 +132,17 @@ export function renewalAdvice(entry: ServiceIntentions, source: IntentionSource,
   const [resource] = isOfCommand(entry, item) ? [] : resourcesOfItem(entry, item)
   const field = resource?.startsWith('share/') ? 'another for, or a later until' : 'a later expiresAt'
   if (resource) return `to ${verb} it, set ${field}: kubectl edit ${kubectlName(resource)}`
-  const leftMinutes = Math.floor((Date.parse(expiryOf(source) ?? '') - nowMs) / 60_000)
-  const left = leftMinutes < 600 ? `${leftMinutes}m` : `${Math.floor(leftMinutes / 60)}h`
-  const ttl = hasExpiredEarly(source, nowMs) ? left : '30d'
+  const ttl = hasExpiredEarly(source, nowMs) ? remainingText(source, nowMs) : '30d'
   const command = `isthmus share ${shellWord(entry.name)} --with ${shellWord(`${source.name}@${source.peer}`)} --for ${ttl}`
   if (grantOf(source)) return `to ${verb} it on the same terms: ${command}`
   const reason = hasLostTerms(source) ? 'its paths and methods are no longer stored' : 'the caller was also denied'
   return `${reason}, so add --path, --method and --rate to this command, or it allows all requests: ${command} --replace`
+}
+
+/** Returns the time until the source's expiry, as a value for `--for`. */
+export function remainingText(source: IntentionSource, nowMs: number): string {
+  const leftMinutes = Math.max(1, Math.floor((Date.parse(expiryOf(source) ?? '') - nowMs) / 60_000))
+  return leftMinutes < 600 ? `${leftMinutes}m` : `${Math.floor(leftMinutes / 60)}h`
 }
 
 /** Replaces an expired source by a denial, which keeps the limits, the former terms and the shared members for a renewal. */

@@ -31,14 +31,14 @@ async function open(t: Test) {
     unshare: (service: string, caller: string, writer = configEntries) =>
       revoke(revocation(service, caller), { tables, configEntries: writer }, each => each),
     /** Resolves with the warnings. */
-    async share(service: string, caller: string, terms: ShareTerms = {}) {
+    share: async (service: string, caller: string, terms: ShareTerms = {}) => {
       const shared = { services: [service], callers: [callerOf(caller)], members: [] }
       const inherited = inheritanceNotes(shared, terms, changeView(tables))
       await configEntries.changeShares(each => share(each, shared.services, shared.callers, terms))
       return [...inherited, ...shareNotes(shared, sharingView(source), tables)].join('\n')
     },
     /** Replaces the whole entry, and resolves with the lines of the report. */
-    async write(kind: ConfigEntryKind, name: string, fields: object) {
+    write: async (kind: ConfigEntryKind, name: string, fields: object) => {
       const before = tables.configEntry(kind, name).value
       await configEntries.write(configEntryKinds[kind].parse({ kind, name, ...fields }), undefined, { isComplete: true })
       const changes = accessDeciding([{ kind, partition: undefined, before, after: tables.configEntry(kind, name).value }])
@@ -101,6 +101,17 @@ t.test('a route on a header is compared within the shared paths', async t => {
   t.equal(await write('service-router', 'api', toStock({ pathPrefix: '/admin' })), '', 'a route outside these paths has no effect')
   const report = await write('service-router', 'api', toStock({ header: [{ name: 'x-canary', exact: 'on' }] }))
   t.match(report, /Now refused: web@east .* such as GET \/v1 with x-canary: on/, 'the lost call')
+})
+
+t.test('a rewriting route advises the rewritten paths, and warns until its target has them', async t => {
+  const { share, write, row } = await open(t)
+  await share('api', 'web@east', { paths: ['/v1'], expiresAt: later })
+  const routes = [{ match: { http: { pathPrefix: '/v1/' } }, destination: { service: 'stock', prefixRewrite: '/v2/' } }]
+  t.match(await write('service-router', 'api', { routes }), /isthmus share stock --with web@east --path \/v2\/ --for \d+h$/, 'the advice')
+  await share('stock', 'web@east', { paths: ['/v1'] })
+  t.match(row('api', 'web')!.Notes, [/such as GET \/v1\/ are refused by the terms of stock/], 'the former paths do not help')
+  await share('stock', 'web@east', { paths: ['/v2/'] })
+  t.strictSame([row('api', 'web')!.Access, row('api', 'web')!.Notes], ['/v1, /v1/*', undefined], 'the advised ones do')
 })
 
 t.test('protocols, guest settings and links of terminating gateways have effects, too', async t => {

@@ -12,7 +12,7 @@ import { envoyRevocationNote } from '../../../mesh/config/envoy-limits.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
 import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
 import { partitionOf } from '../../../mesh/names/partition-name.ts'
-import { namesExportedTo, hasConsumer, passthroughTargets } from '../../../mesh/routing/exported.ts'
+import { namesExportedTo, hasConsumer, passthroughTargets, isExportedToPeer } from '../../../mesh/routing/exported.ts'
 import type { StoredPeering } from '../../../mesh/peering/peering.ts'
 import { shortened, type AccessReport } from '../../../wire/access-report.ts'
 import { currentActor, type CommittedChange } from '../../audit/actor.ts'
@@ -123,7 +123,12 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const affected = new Set([...origins.flatMap(each => each.peer || []), ...(known?.peers ?? [])].filter(each => !peers.includes(each)))
   const open = [
     ...consent.open(streams),
-    ...revoked.flatMap(({ service, source }) => accessOf(source, service, visible)),
+    ...revoked.flatMap(({ service, source }) =>
+      [
+        service,
+        ...(source.peer ? access.otherTargets(service).filter(each => isExportedToPeer(exported, each, source.peer!)) : []),
+      ].flatMap(each => accessOf(source, each, visible)),
+    ),
     ...unexported.flatMap(({ service, to }) => dormantAccess(to, service, visible)),
     ...[...affected].flatMap(peer => accessOfPeer(peer, concerned.services, visible)),
     ...peers.flatMap(peer => leftoversOf(peer, all)),

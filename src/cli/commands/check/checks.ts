@@ -255,7 +255,7 @@ async function checkShares(
   const healthy: ShareRow[] = []
   for (const row of rows) {
     if (row.Suspension) results.push(warning(row.Suspension.Text, row.Suspension.Advice))
-    results.push(...(row.Notes ?? []).map(note => warning(note, undefined)))
+    results.push(...(row.Notes ?? []).map((note, at) => (at === 0 && row.IsUnenforced ? failed : warning)(note, undefined)))
     // A guest reaches a service whose name does not fit into a host name through an alias, which has a row of its own.
     const isBehindAlias =
       guestHostProblem(row.Service, row.Peer) &&

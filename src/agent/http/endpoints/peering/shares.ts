@@ -64,7 +64,7 @@ async function put(call: Call): Promise<Reply> {
     services.flatMap(each => guestUrl(each, peer, call.unfiltered) ?? []),
   )
   const Access = await reportAccess(call)
-  if (Access?.Notes) Access.Notes = Access.Notes.filter(({ Text }) => !result.Warnings.includes(Text.slice(0, -1)))
+  if (Access?.Notes) Access.Notes = Access.Notes.filter(({ Text }) => !result.Warnings.includes(Text))
   return json({ ...result, ...(URLs.length > 0 && { URLs }), Access })
 }
 

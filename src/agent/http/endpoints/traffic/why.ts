@@ -27,6 +27,8 @@ import { MeshError } from '../../../../lib/errors.ts'
 import type { Tables } from '../../../catalog/tables.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { mayEnter } from '../../partition-choice.ts'
+import { sourceWithProxies } from '../../access/sharing.ts'
+import { sharingView } from '../../../sharing/sharing-view.ts'
 
 const limits = { headers: 64, pathLength: 8192 } as const
 
@@ -44,8 +46,9 @@ export async function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 
   const asked = query.get('url') === '' ? callQuestion(call, source) : urlQuestion(call, source)
   const question = agent.snapshots.asRegistered(isUnregisteredImporter(asked, call.unfiltered) ? { ...asked, isByName: true } : asked)
   const guestCertificateFailure = call.unfiltered.peering(source.peer).value?.guest && (await failingCertificate(call))
+  const { incapableProxy } = sharingView(await sourceWithProxies(call, source.peer ? [question.destination.service] : []))
   const enter = (partition: string) => (token === undefined ? undefined : tablesShown({ agent, token }, partition))
-  return explain(question, { ...agent.snapshots.why(question, agent.peerings, enter), guestCertificateFailure })
+  return explain(question, { ...agent.snapshots.why(question, agent.peerings, enter), guestCertificateFailure, incapableProxy })
 }
 
 /**

@@ -65,7 +65,13 @@ t.test('with an agent that has web and api, and the peering east', async t => {
     const written = 'Config entry written: exported-services/default'
     t.same(await exported('eats'), told(written, 'Note: there is no peering eats yet; did you mean east?'))
     t.match((await cli('why web@east api')).stdout, 'api is not exported to any peer; its export names eats, but there is no such peering')
-    t.same(await exported('east'), told(written, 'Note: exported-services/default was replaced as a whole, which removed: api to eats'))
+    t.same(
+      await exported('east'),
+      told(
+        written,
+        'Note: exported-services/default was replaced as a whole, which removed: api to eats\nNow allowed: web@east may call api (all).',
+      ),
+    )
   })
 
   await t.test('an intention that was meant for the caller of a peer', async t => {

@@ -349,8 +349,6 @@ class Compiler {
       endpoints: name => this.#endpoints(name),
     })
     this.#problems.push(...problems)
-    const resources = this.#resources
-    let listed: Map<string, Endpoint> | undefined
     return {
       kind: 'gateway',
       revision,
@@ -373,7 +371,7 @@ class Compiler {
           isHttpLike(resource.protocol) ? [[nameKey(name), name]] : [],
         ),
       ),
-      listed: endpoint => (listed ??= endpointsByAddress(resources)).get(addressOf(endpoint)),
+      listed: endpointFinder(this.#resources),
       problems: this.#problems,
       resources: this.#resources,
       memo: this.#memo,
@@ -486,6 +484,12 @@ class Compiler {
     upstreams.forEach(({ problem }, name) => problem && !isRefusal(problem) && this.#problems.push(`upstream ${name}: ${problem.text}`))
     return upstreams
   }
+}
+
+/** A closure made inside the compiler would keep the compiler, and through it every earlier plan, in memory. */
+function endpointFinder(resources: Resources): GatewayPlan['listed'] {
+  let listed: Map<string, Endpoint> | undefined
+  return endpoint => (listed ??= endpointsByAddress(resources)).get(addressOf(endpoint))
 }
 
 function endpointsByAddress(resources: Resources): Map<string, Endpoint> {

@@ -92,7 +92,7 @@ export function signInToken(from: TokenJson, ttl: string): object {
   const kept = Object.entries(from).filter(([key]) => /^(Policies|Roles|ServiceIdentities|NodeIdentities|TemplatedPolicies)$/.test(key))
   return {
     ...Object.fromEntries(kept),
-    Description: `${from.Description || from.AccessorID}`.replace(/( \(web UI\))?$/, ' (web UI)'),
+    Description: (from.Description || from.AccessorID).replace(/( \(web UI\))?$/, ' (web UI)'),
     ExpirationTTL: ttl,
   }
 }

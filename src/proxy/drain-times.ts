@@ -2,6 +2,8 @@
 
 export const drainTimes = {
   drainMs: 10_000,
+  /** The default for a container's main process, which the engine kills 10 s after the stop signal. */
+  inContainerMs: 8000,
   /**
    * A draining proxy accepts new connections for this fraction of the drain time, at most for `acceptMs`. It stops earlier once no
    * connection has been open for `quietMs`.

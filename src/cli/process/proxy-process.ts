@@ -58,13 +58,14 @@ const endingMs = 10_000
 
 /** Adds the flags that `isthmus sidecar` and `isthmus gateway` share. */
 export function withProxyFlags(command: Command): Command {
+  const drainMs = endsWithContainer() ? drainTimes.inContainerMs : drainTimes.drainMs
   return command
     .option('--admin <address>', 'loopback host:port for /ready, /metrics and /plan', parseLoopback)
     .option(
       '--cache-dir <dir>',
       'directory that caches the configuration, certificate and key (mode 0600), to start while the agent is down',
     )
-    .addOption(drainOption('--drain-time <duration>', 'time to drain requests and connections after SIGTERM', drainTimes.drainMs))
+    .addOption(drainOption('--drain-time <duration>', 'time to drain requests and connections after SIGTERM', drainMs))
     .addOption(
       drainOption('--restart-drain-time <duration>', 'time to drain the old process after a hot restart (SIGUSR2)', drainTimes.handOverMs),
     )

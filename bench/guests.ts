@@ -21,7 +21,12 @@ import { intervalText, pairedRatio, quantile } from './path/statistics.ts'
 import { HubCluster } from './peers/hub-cluster.ts'
 
 const { values } = parseArgs({
-  options: { guests: { type: 'string', default: '10,1000' }, rounds: { type: 'string', default: '21' }, open: { type: 'boolean' } },
+  options: {
+    guests: { type: 'string', default: '10,1000' },
+    rounds: { type: 'string', default: '21' },
+    open: { type: 'boolean' },
+    build: { type: 'string', multiple: true, default: [] },
+  },
 })
 const sizes = values.guests.split(',').map(Number)
 const domain = 'partners.bench.internal'
@@ -34,8 +39,8 @@ const leastMs = 0.01
 const app = createServer({ keepAliveTimeout: 0 }, (_request, response) => response.end()).listen(0, '127.0.0.1')
 await once(app.unref(), 'listening')
 
-async function start(guests: number) {
-  const hub = await HubCluster.start(dist, 0)
+async function start(build: string, guests: number) {
+  const hub = await HubCluster.start(build, 0)
   const { cluster } = hub
   const [port] = (await freePorts(1)) as [number]
   await cluster.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
@@ -94,16 +99,20 @@ async function round({ hub, pids, call, further, costs }: Awaited<ReturnType<typ
   await observe(() => hub.share('DELETE', 'api', further))
 }
 
+const builds = [dist, ...values.build]
 const hubs = []
-for (const guests of sizes) hubs.push(await start(guests))
+for (const build of builds) for (const guests of sizes) hubs.push(await start(build, guests))
 for (let number = 0; number < warmUpRounds + Number(values.rounds); number++)
   for (const at of hubs.keys()) await round(hubs[(at + number) % hubs.length]!, number >= warmUpRounds)
 
 const heads = [...sizes.map(guests => `${guests} guests, ms`), ...sizes.slice(1).map(guests => `${guests} of ${sizes[0]}`)]
-console.log(`\n| Node ${process.version} | process | ${heads.join(' | ')} |\n|---|---|${'---|'.repeat(heads.length)}`)
-for (const row of hubs[0]!.costs.keys()) {
-  const all = hubs.map(({ costs }) => costs.get(row)!)
-  const ratios = all.slice(1).map(each => intervalText(pairedRatio(each, all[0]!)))
-  console.log(`| ${row} | ${[...all.map(each => quantile(each, 0.5).toFixed(2)), ...ratios].join(' | ')} |`)
+for (const [at, build] of builds.entries()) {
+  const own = hubs.slice(at * sizes.length, (at + 1) * sizes.length)
+  console.log(`\n${build}\n\n| Node ${process.version} | process | ${heads.join(' | ')} |\n|---|---|${'---|'.repeat(heads.length)}`)
+  for (const row of own[0]!.costs.keys()) {
+    const all = own.map(({ costs }) => costs.get(row)!)
+    const ratios = all.slice(1).map(each => intervalText(pairedRatio(each, all[0]!)))
+    console.log(`| ${row} | ${[...all.map(each => quantile(each, 0.5).toFixed(2)), ...ratios].join(' | ')} |`)
+  }
 }
 await Promise.all(hubs.map(({ hub }) => hub.stop()))

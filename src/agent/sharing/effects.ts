@@ -17,12 +17,12 @@ import { type NameAccess, PartnerAccess, routedEntries } from '../../mesh/access
 import { routeNotes } from '../../mesh/access/route-notes.ts'
 import { type Origin, originKey } from '../../mesh/authorization/effective-access.ts'
 import { listsPeers } from '../../mesh/config/changed-peers.ts'
-import { type ConfigEntry, type ConfigEntryKind, configEntryKinds } from '../../mesh/config/config-entry.ts'
+import { type ConfigEntry, type ConfigEntryKind, configEntryKinds, ExportedServices } from '../../mesh/config/config-entry.ts'
 import { isHttpLike, protocolOf } from '../../mesh/config/protocol.ts'
 import { edgeEntryKinds } from '../../mesh/explain/what-if.ts'
 import { guestHostProblem } from '../../mesh/names/guest-names.ts'
 import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
-import { isExportedToPartition, isExportedToPeer, namesByConsumer, namesExportedTo } from '../../mesh/routing/exported.ts'
+import { isExportedToPartition, isExportedToPeer, namesExportedTo } from '../../mesh/routing/exported.ts'
 import { configEntryName } from '../../mesh/validation/config-entry-check.ts'
 import { EntrySet } from '../../mesh/validation/entry-set.ts'
 import { AccessReport } from '../../wire/access-report.ts'
@@ -84,14 +84,20 @@ export function effectsOfChanges(
   let known: string[] | undefined
   const allNames = () =>
     (known ??= [...named, ...namesIn(tables.configEntries().value), ...(links.length > 0 ? tables.services().value.keys() : [])])
-  const exports = [before, after].map(get => get('exported-services', tables.partitionName))
-  const peers = changes.flatMap(({ versions }) =>
-    versions.some(listsPeers)
-      ? withAffectedPeers(...versions).flatMap(each => originsIn(each).flatMap(({ peer }) => peer || []))
-      : exports.flatMap(each => [...namesByConsumer(each).peers.keys()]),
+  const [exportsKey, exportsOf] = [
+    keyOf('exported-services', tables.partitionName),
+    (get: Get) => get('exported-services', tables.partitionName),
+  ]
+  const concerned = changes.flatMap(({ versions }): (ConfigEntry | undefined)[] =>
+    versions.some(listsPeers) ? withAffectedPeers(...versions) : [before, after].map(exportsOf),
   )
+  const peers = new Set([...[...new Set(concerned)].flatMap(originsIn).flatMap(each => each.peer || []), ...peerings.keys()])
+  // Changed exports are reduced to these peers, because indexing both versions for all peers would cost more than the comparison.
+  if (exportsOf(before) !== exportsOf(after))
+    read.set(exportsKey, [withPeers(exportsOf(before), peers), withPeers(exportsOf(after), peers)])
+  const exports = [before, after].map(exportsOf)
   function* scope(): Generator<[Origin, string[]]> {
-    for (const peer of new Set([...peers, ...peerings.keys()])) {
+    for (const peer of peers) {
       const [old, next] = exports.map(each => namesExportedTo(each, peer)) as [ReadonlySet<string>, ReadonlySet<string>]
       const isWhole = !affected || peerings.has(peer)
       const exported = old === next && !isWhole ? [] : [...old, ...next].filter(name => isWhole || old.has(name) !== next.has(name))
@@ -181,6 +187,15 @@ export function effectLists({ gained, lost, gaps, notes }: Effects): Required<Pi
       ...notes.map(Text => ({ Text, Advice: '' })),
     ],
   }
+}
+
+function withPeers(entry: ExportedServices | undefined, peers: ReadonlySet<string>): ExportedServices | undefined {
+  return (
+    entry && {
+      ...entry,
+      services: entry.services.map(({ name, consumers }) => ({ name, consumers: consumers.filter(each => peers.has(each.peer!)) })),
+    }
+  )
 }
 
 function namesIn(entries: readonly ConfigEntry[]): string[] {

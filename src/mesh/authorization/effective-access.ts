@@ -39,17 +39,32 @@ export function originKey({ peer, partition }: Origin): string {
   return peer || (partition ? names.partitionSource(partition) : '')
 }
 
-const groups = new WeakMap<readonly IntentionSource[], Map<string, IntentionSource[]>>()
+const groups = new WeakMap<readonly IntentionSource[], { byOrigin: Map<string, IntentionSource[]>; isComplete: boolean }>()
+/** Most changes concern one peer among many, so a list is searched for the first origins, and indexed only for further ones. */
+const maxSearches = 4
 
 /** Returns the sources of an entry for one origin. The entry's list must not be modified afterwards. */
 export function sourcesFrom(entry: ServiceIntentions | undefined, origin: Origin): IntentionSource[] {
   if (entry === undefined) return []
-  let byOrigin = groups.get(entry.sources)
-  if (byOrigin === undefined) {
-    groups.set(entry.sources, (byOrigin = new Map()))
-    for (const source of entry.sources) if (!byOrigin.get(originKey(source))?.push(source)) byOrigin.set(originKey(source), [source])
+  const [{ sources }, key] = [entry, originKey(origin)]
+  if (!groups.has(sources)) groups.set(sources, { byOrigin: new Map(), isComplete: false })
+  const known = groups.get(sources)!
+  if (!known.isComplete && !known.byOrigin.has(key)) {
+    known.isComplete = known.byOrigin.size >= maxSearches
+    if (known.isComplete) known.byOrigin = groupByOrigin(sources)
+    else
+      known.byOrigin.set(
+        key,
+        sources.filter(each => (each.peer || originKey(each)) === key),
+      )
   }
-  return byOrigin.get(originKey(origin)) ?? []
+  return known.byOrigin.get(key) ?? []
+}
+
+function groupByOrigin(sources: readonly IntentionSource[]): Map<string, IntentionSource[]> {
+  const byOrigin = new Map<string, IntentionSource[]>()
+  for (const source of sources) if (!byOrigin.get(originKey(source))?.push(source)) byOrigin.set(originKey(source), [source])
+  return byOrigin
 }
 
 /** The entries must not change while an instance is in use. */

@@ -8,6 +8,6 @@ export function heldTarget(upstream: Upstream, builder: SnapshotBuilder, { table
   const { destinationName: service, destinationPeer: peer = '', config } = upstream
   if (config?.[holdPortKey] !== true) return undefined
   const share = builder.read(tables.peering(peer))?.terms?.grants.find(each => each.service === service)
-  const shareEnd = `${peer} ${share ? 'has no running gateway' : 'does not share it with this cluster'}; ask the operator of ${peer}`
+  const shareEnd = `${peer} ${share ? 'has no running gateway, or no instance of it' : 'does not share it with this cluster'}; ask the operator of ${peer}`
   return { service, peer, protocol: share?.protocol ?? 'tcp', sni: '', spiffeIds: [], endpoints: '', shareEnd }
 }

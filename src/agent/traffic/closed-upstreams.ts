@@ -8,6 +8,7 @@ import { hasEnded, type Peering } from '../../mesh/peering/peering.ts'
 import { endAdvice, endedShareOf, endText } from '../../mesh/sharing/terms.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { leadsToService, type CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { holdPortKey } from '../../mesh/catalog/single-host.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { gatewaysOf, isProxyDown } from './registered-proxies.ts'
 
@@ -21,13 +22,15 @@ export interface ClosedUpstream {
   reason: 'unknown-peer' | 'peering-down' | 'not-exported' | 'no-sidecar' | 'no-address' | 'unbound' | 'refused'
   /** Only for `refused`: no import allows the call, or the share has ended. Such an upstream keeps its port. */
   refusal?: Required<Explained>
+  /** True for an upstream of `import --listen`, which always keeps its port. */
+  holdsPort?: boolean
 }
 
 export function closedUpstreams(instance: CheckServiceNode, tables: Tables, peerings: readonly Peering[]): ClosedUpstream[] {
   if (isProxyDown(instance)) return []
   return (instance.service.proxy.upstreams ?? [])
     .filter(leadsToService)
-    .flatMap(({ destinationName: service, destinationPeer: peer }): ClosedUpstream[] => {
+    .flatMap(({ destinationName: service, destinationPeer: peer, config }): ClosedUpstream[] => {
       if (!peer) return []
       const caller = instance.service.proxy.destinationServiceName ?? ''
       const hasAddress = tables.connectInstances(service, peer).value.length > 0
@@ -35,7 +38,7 @@ export function closedUpstreams(instance: CheckServiceNode, tables: Tables, peer
       if (refusal) return [{ service, peer, reason: 'refused', refusal }]
       if (hasAddress) return []
       const peering = peerings.find(({ name }) => isSameName(name, peer))
-      return [{ service, peer, reason: reasonOf(service, peering, tables) }]
+      return [{ service, peer, reason: reasonOf(service, peering, tables), holdsPort: config?.[holdPortKey] === true }]
     })
 }
 

@@ -229,7 +229,7 @@ function* ofClosed({ traffic: { service: source }, closed }: ServiceRows): Gener
   for (const each of closed) {
     const destination = shown(each)
     const { cause, advice } = explainClosed(each)
-    const text = `${source} ${each.refusal ? 'may not call' : 'has no port for'} its upstream ${destination}: ${cause}.`
+    const text = `${source} ${each.refusal ? 'may not call' : each.holdsPort ? 'cannot call' : 'has no port for'} its upstream ${destination}: ${cause}.`
     yield {
       kind: 'upstream-closed',
       severity: 'critical',

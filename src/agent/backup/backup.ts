@@ -25,6 +25,7 @@ import { keys } from '../catalog/keys.ts'
 import { migrations } from '../catalog/open-store.ts'
 import { PendingRestore } from './pending-restore.ts'
 import { isCa, isPartition, planRestore, type RestorePlan } from './restore-plan.ts'
+import { addAddressGaps } from './address-gap.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
 import { clusterKeyIn, openState, sealedMark } from './sealed-state.ts'
 import { Tables } from '../catalog/tables.ts'
@@ -284,6 +285,7 @@ export class Backup {
     const { replaces, takes, isTakeover } = plan
     const wanted = new Map<string, Buffer>()
     await forEachInSlices(saved, ({ key, value }) => replaces(key) && takes(key) && wanted.set(key, value))
+    if (isTakeover) addAddressGaps(wanted)
     const [ofCa, ofPartitions, ofMode, others]: [Op[], Op[], Op[], Op[]] = [[], [], [], []]
     const opsFor = (key: string) => (isCa(key) ? ofCa : isPartition(key) ? ofPartitions : key === keys.aclMode() ? ofMode : others)
     await forEachInSlices(entries, ({ key }) => {

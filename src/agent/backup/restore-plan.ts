@@ -48,6 +48,7 @@ export const isPartition = (key: string) => key.startsWith(keys.partition(''))
 const isLocal = (key: string) => key.startsWith('local/')
 const isAcl = (key: string) => keyInPartition(key).startsWith('acl/')
 const isToken = (key: string) => keyInPartition(key).startsWith(keys.aclToken(''))
+const isReservation = (key: string) => keyInPartition(key).startsWith(keys.virtualAddress(''))
 const isPeeringSecret = (key: string) => keyInPartition(key).startsWith(keys.peeringSecrets(''))
 
 const maxNamedTokens = 20
@@ -83,12 +84,15 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
   const isOfNodes = takesCa ? () => false : joinedRecords([...saved, ...present.values()], await nodeRecords(whole))
   const isOfServers = recordsOfServers(present.values())
   const partitions = new Set(saved.map(({ key }) => key).filter(isPartition))
+  const savedAddresses = new Set(saved.map(({ key }) => key).filter(isReservation))
   const replaces = (key: string) => {
     const place = placeOf(key)
     // A partition that the archive lacks is deleted entirely. Each partition that it has gets its management policy.
     if (place && !partitions.has(keys.partition(place.partition))) return whole.present.has(key) && !key.startsWith(floorPrefix)
     if (place && place.key === keys.aclPolicy(managementPolicyId) && !present.has(key)) return true
     if (belongsToStore(key)) return false
+    // Clients may hold the virtual addresses that were assigned after the backup.
+    if (isReservation(key)) return savedAddresses.has(key)
     // Audit records are only added, and only by a caller who may also replace the CA.
     if (keyInPartition(key).startsWith(keys.audit(''))) return isTrusted && !whole.present.has(key)
     if (

@@ -3,6 +3,8 @@
  * writes nothing. Each method resolves when the write is durable and visible in this process's in-memory indexes of the store (the tables).
  */
 import { MeshError } from '../../lib/errors.ts'
+import { KeyedMutex } from '../../lib/keyed-mutex.ts'
+import type { UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import type { HealthCheck } from '../../mesh/catalog/check.ts'
 import type { Locality, Node } from '../../mesh/catalog/node.ts'
 import { checkNodeService, isAnyAddress } from '../../mesh/catalog/registration.ts'
@@ -70,6 +72,7 @@ export class Catalog {
   readonly #tables: Tables
   readonly #datacenter: string
   readonly #virtualIps: VirtualIps
+  readonly #reserving = new KeyedMutex()
   readonly #imports: Imports
   readonly #olderServers: ((format: number) => string[]) | undefined
 
@@ -86,6 +89,11 @@ export class Catalog {
     refuseMisreadService(request.service, this.#olderServers)
     const registration = checkRegistration(request, this.#datacenter)
     await commit(this.#store, this.#tables, () => this.#propose(registration, new Map()))
+  }
+
+  /** Stores the virtual address of a name without a sidecar in this partition. */
+  reserveAddress(name: UpstreamName, derived: string): Promise<void> {
+    return this.#reserving.run(derived, () => commit(this.#store, this.#tables, () => this.#virtualIps.reserve(name, derived)))
   }
 
   /** True if a registration would change nothing. */

@@ -86,6 +86,7 @@ const listed: ReadonlySet<string> = new Set([
   'peering',
   'trust-bundle',
   'virtual-ip',
+  'virtual-address',
   'pod',
   'service-route',
   'cluster-ip',

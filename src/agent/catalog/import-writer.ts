@@ -71,7 +71,9 @@ export class ImportWriter {
     const alone = jobs.length === 1
     try {
       const ops = jobs.flatMap(job => job.ops)
-      const { ok, revision } = await this.#store.txn({ ops, compare: jobs.flatMap(job => job.compare), early: true })
+      const compare = jobs.flatMap(job => job.compare)
+      // A write with conditions assigns a virtual address. No client may learn one that a crash would free for another name.
+      const { ok, revision } = await this.#store.txn({ ops, compare, early: compare.length === 0 })
       await this.#tables.reached(revision)
       if (ok || alone) for (const job of jobs) job.resolve(ok)
       return ok || alone

@@ -64,16 +64,14 @@ export class Imports {
     const gone = this.#tables.importedServices(peer).value.filter(record => !keep(record.service))
     await Promise.all(gone.map(({ service }) => this.#locks.run(lockKey(peer, service), () => this.#remove(peer, service))))
     await this.#collect(peer)
+    await this.#write(this.#virtualIps.surplus(peer))
   }
 
   async purge(peer: string): Promise<void> {
     checkPeer(peer)
     await this.#locks.idle(`${peer}/`)
     for (const turn of this.#written.keys()) if (turn.startsWith(`${peer}/`)) this.#written.delete(turn)
-    const addresses = this.#tables.virtualIps(peer).map(each => keys.virtualAddress(each.address))
-    const [services, data, virtualIps] = keys.importedPrefixes(peer).map((prefix): Op => ({ op: 'delete-prefix', prefix }))
-    // Delete the `virtual-ip` records last: after a crash, the next purge needs them to find the reserved addresses.
-    await this.#write([services!, data!, ...addresses.map((key): Op => ({ op: 'delete', key })), virtualIps!])
+    await this.#write(keys.importedPrefixes(peer).map(prefix => ({ op: 'delete-prefix', prefix })))
   }
 
   async collect(): Promise<void> {

@@ -31,6 +31,7 @@ import { lockDelays } from './lock-delays.ts'
 import { parseRecord, wasRemembered } from '../store/large-records.ts'
 import { delegatePeerTopics, peerTopic, touchPeerTopics } from './peer-topics.ts'
 import { RecordTable } from './record-table.ts'
+import { ReservationTable } from './reservation-table.ts'
 import type { CaRoot, Change, ImportedService, KvRecord, SessionLocks } from './records.ts'
 import { SessionTable } from './session-table.ts'
 import { TableFeed, type Fed, type Source } from './table-feed.ts'
@@ -69,6 +70,7 @@ export class Tables {
   readonly #queries: RecordTable<PreparedQuery>
   readonly #peerings: RecordTable<StoredPeering>
   readonly #trustBundles: RecordTable<TrustBundle>
+  readonly reservations: ReservationTable
   readonly #virtualIps: RecordTable<{ address: string }>
   readonly #clusterIps: RecordTable<ClusterIp>
   readonly #serviceRoutes: RecordTable<ServiceRoute>
@@ -94,6 +96,7 @@ export class Tables {
     { prefix: 'peering/', apply: change => this.#peerings.apply(change) },
     { prefix: 'trust-bundle/', apply: change => this.#trustBundles.apply(change) },
     { prefix: 'virtual-ip/', apply: change => this.#applyVirtualIp(change) },
+    { prefix: 'virtual-address/', apply: change => this.reservations.apply(change) },
     { prefix: 'cluster-ip/', apply: change => this.#clusterIps.apply(change) },
     { prefix: 'service-route/', apply: change => this.#serviceRoutes.apply(change) },
     { prefix: 'pod/', apply: change => this.#pods.apply(change) },
@@ -140,6 +143,7 @@ export class Tables {
     this.#peerings = new RecordTable(topics, 'peering')
     this.#trustBundles = new RecordTable(topics, 'trust-bundle')
     this.#virtualIps = new RecordTable(topics, 'virtual-ip')
+    this.reservations = new ReservationTable(topics)
     this.#clusterIps = new RecordTable(topics, 'cluster-ip')
     this.#serviceRoutes = new RecordTable(topics, 'service-route')
     this.#pods = new RecordTable(topics, 'pod')
@@ -558,6 +562,7 @@ export class Tables {
       this.#peerings,
       this.#trustBundles,
       this.#virtualIps,
+      this.reservations,
       this.#clusterIps,
       this.#serviceRoutes,
       this.#pods,

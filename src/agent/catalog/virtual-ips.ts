@@ -1,12 +1,15 @@
 /**
  * Virtual addresses from 240.0.0.1 upward, one for each (peer, service) with mesh endpoints. Each address has its own key, so that two
- * processes cannot assign it twice. Released addresses are reused last.
+ * processes cannot assign it twice. That key, the reservation, stays when the service goes, so a name that returns gets its address again,
+ * and no other name ever does.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
+import type { UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import type { Compare, Op } from '../store/store.ts'
-import { putRecord } from './commit.ts'
+import { putRecord, type Proposal } from './commit.ts'
 import { keys } from './keys.ts'
+import { addressOf, maxOffset, offsetOf } from './reservation-table.ts'
 import type { Tables } from './tables.ts'
 
 export const virtualAddressTag = 'consul-virtual'
@@ -17,12 +20,12 @@ export function withVirtualAddress(service: NodeService, address: string): NodeS
   return { ...service, taggedAddresses: { ...service.taggedAddresses, [virtualAddressTag]: tag } }
 }
 
-/** 240.0.0.0/4 without its first and last address. */
-const maxOffset = 2 ** 28 - 2
+/** Limits the records that a peer can leave behind by exporting ever new names. */
+const maxUnusedPerPeer = 10_000
 
 export class VirtualIps {
   readonly #tables: Tables
-  #last: number | undefined
+  #last = 0
 
   constructor(tables: Tables) {
     this.#tables = tables
@@ -32,43 +35,43 @@ export class VirtualIps {
   claim(peer: string, service: string): { address: string; compare: Compare[]; ops: Op[] } {
     const known = this.#tables.virtualIp(service, peer).value
     if (known !== undefined) return { address: known, compare: [], ops: [] }
-    const address = this.#next()
-    return {
-      address,
-      compare: [
-        { key: keys.virtualIp(peer, service), modRevision: 0 },
-        { key: keys.virtualAddress(address), modRevision: 0 },
-      ],
-      ops: [putRecord(keys.virtualIp(peer, service), { address }), putRecord(keys.virtualAddress(address), { peer, service })],
-    }
+    const reserved = this.#tables.reservations.of({ peer, service }).value
+    const address = reserved?.address ?? this.#next()
+    const records: [string, object][] = [[keys.virtualIp(peer, service), { address }]]
+    if (!reserved) records.push([keys.virtualAddress(address), { peer, service }])
+    return { address, compare: records.map(([key]) => ({ key, modRevision: 0 })), ops: records.map(each => putRecord(...each)) }
   }
 
-  /** The operations that release the address of a service. */
+  /** Reserves `derived` for a name that has no address yet, or the next address of the sequence if `derived` is taken. */
+  reserve(name: UpstreamName, derived: string): Proposal<void> {
+    const { reservations } = this.#tables
+    if (reservations.of(name).value) return { result: undefined }
+    const key = keys.virtualAddress(reservations.at(derived).value ? this.#next() : derived)
+    return { result: undefined, compare: [{ key, modRevision: 0 }], ops: [putRecord(key, { ...name, isDerived: true })] }
+  }
+
+  /** The operations that take the address of a service out of use. It stays reserved. */
   release(peer: string, service: string): Op[] {
-    const address = this.#tables.virtualIp(service, peer).value
-    if (address === undefined) return []
-    return [
-      { op: 'delete', key: keys.virtualIp(peer, service) },
-      { op: 'delete', key: keys.virtualAddress(address) },
-    ]
+    return this.#tables.virtualIp(service, peer).value === undefined ? [] : [{ op: 'delete', key: keys.virtualIp(peer, service) }]
+  }
+
+  /** The operations that delete a peer's oldest unused reservations. The highest stays, so the sequence does not return to them. */
+  surplus(peer: string, limit = maxUnusedPerPeer): Op[] {
+    return this.#tables.reservations
+      .all()
+      .filter(each => each.peer === peer && !this.#tables.virtualIpHolder(each.address))
+      .map(each => offsetOf(each.address))
+      .sort((a, b) => b - a)
+      .slice(limit)
+      .map(offset => ({ op: 'delete', key: keys.virtualAddress(addressOf(offset)) }))
   }
 
   #next(): string {
-    this.#last ??= this.#tables.virtualIps().reduce((highest, each) => Math.max(highest, offsetOf(each.address)), 0)
-    for (let tried = 0; tried < maxOffset; tried += 1) {
-      this.#last = (this.#last % maxOffset) + 1
-      const address = addressOf(this.#last)
+    this.#last = Math.max(this.#last, this.#tables.reservations.highestOffset)
+    while (this.#last < maxOffset) {
+      const address = addressOf(++this.#last)
       if (!this.#tables.virtualIpHolder(address)) return address
     }
-    throw new MeshError('unavailable', 'no virtual address is free in 240.0.0.0/4; remove services or peerings')
+    throw new MeshError('unavailable', 'all virtual addresses of this partition have been assigned; use another partition')
   }
-}
-
-function addressOf(offset: number): string {
-  const value = 0xf0000000 + offset
-  return [24, 16, 8, 0].map(shift => (value >>> shift) & 255).join('.')
-}
-
-function offsetOf(address: string): number {
-  return address.split('.').reduce((value, part) => value * 256 + Number(part), 0) - 0xf0000000
 }

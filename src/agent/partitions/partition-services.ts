@@ -1,6 +1,7 @@
 /** Creates the services that every admin partition has, the default one included: proxy snapshots, DNS names, leader duties and traffic reports. */
 import type { Clock } from '../../lib/clock.ts'
 import type { Closing } from '../../lib/closing.ts'
+import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { AccessControl } from '../acl/access-control.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
@@ -48,6 +49,10 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     datacenter,
     defaultAction: () => acl.defaultIntention(),
     reportsDefaultCalls: () => acl.isReporting(),
+    reserveAddress: (name, derived) =>
+      void writers.catalog
+        .reserveAddress(name, derived)
+        .catch((error: unknown) => logger.warn({ ...name, error: messageOf(error) }, 'failed to store the virtual address of a service')),
     isTemporary: dataPlace(config) === undefined,
     clock,
     logger,

@@ -1,7 +1,7 @@
 /**
  * Virtual addresses for services that have none in this partition's catalog: services behind a terminating gateway (252.0.0.0/8), and
- * services of other partitions (253.0.0.0/8). The addresses are hashes of the name, so all processes agree without any state. An address
- * that two names share belongs to neither.
+ * services of other partitions (253.0.0.0/8). An address is a hash of the name, so it can be used at once, even while the store is
+ * unavailable. It is reserved at its first use. A name whose hash is reserved for another name gets an address from the catalog's sequence.
  */
 import { hashText } from '../../mesh/balance/hash.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
@@ -15,29 +15,44 @@ function addressOf(name: UpstreamName): string {
 }
 
 export function derivedAddress(name: UpstreamName, builder: SnapshotBuilder, context: SnapshotContext): string | undefined {
+  if (name.peer !== '') return undefined
+  const { reservations } = context.tables
+  const reserved = builder.read(reservations.of(name))
+  if (reserved) return reserved.address
   const address = addressOf(name)
-  const owner = derivedOwner(address, builder, context)
-  return owner && nameKey(names.of(owner)) === nameKey(names.of(name)) ? address : undefined
+  const candidates = namesWithHash(address, builder, context)
+  if (!candidates.some(each => nameKey(names.of(each)) === nameKey(names.of(name)))) return undefined
+  context.reserveAddress?.(name, address)
+  return candidates.length === 1 && !builder.read(reservations.at(address)) ? address : undefined
 }
 
-export function derivedOwner(address: string, builder: SnapshotBuilder, { tables }: SnapshotContext): UpstreamName | undefined {
-  if (!/^25[23]\./.test(address)) return undefined
+export function derivedOwner(address: string, builder: SnapshotBuilder, context: SnapshotContext): UpstreamName | undefined {
+  const reserved = builder.read(context.tables.reservations.at(address))
+  if (reserved) return reserved.isDerived && isCallable(reserved, builder, context) ? reserved : undefined
+  const candidates = namesWithHash(address, builder, context)
+  return candidates.length === 1 ? candidates[0] : undefined
+}
+
+function isCallable({ service, partition }: UpstreamName, builder: SnapshotBuilder, { tables }: SnapshotContext): boolean {
+  if (partition !== undefined) return builder.read(tables.foreign(partition).exports(service))
+  return builder.read(tables.connectInstances(service)).length > 0
+}
+
+function namesWithHash(address: string, builder: SnapshotBuilder, context: SnapshotContext): UpstreamName[] {
+  if (!/^25[23]\./.test(address)) return []
+  const { tables } = context
   const scan = new SnapshotBuilder()
   const partitions = address.startsWith('252.') ? [undefined] : [defaultPartition, ...scan.read(tables.partitions()).map(each => each.name)]
   const owners = [...new Set(partitions)].flatMap(partition => {
-    const foreign = partition === undefined ? undefined : tables.foreign(partition)
-    const from = foreign ?? tables
+    const from = partition === undefined ? tables : tables.foreign(partition)
     const entries = (['service-defaults', 'service-resolver', 'service-router', 'service-splitter'] as const).flatMap(kind =>
       scan.read(from.configEntries(kind)),
     )
-    const isCallable = (service: string) =>
-      foreign ? scan.read(foreign.exports(service)) : scan.read(tables.connectInstances(service)).length > 0
     return [...new Set([...scan.read(from.services()).keys(), ...entries.map(each => each.name)].map(nameKey))]
       .map(service => ({ service, peer: '', partition }))
-      .filter(name => addressOf(name) === address && isCallable(name.service))
+      .filter(name => addressOf(name) === address && isCallable(name, scan, context))
   })
-  if (owners.length === 1) return owners[0]
   // The snapshot depends on the whole catalog scan only if the address has no single owner. It is then searched again after each change.
-  builder.read(scan.finish())
-  return undefined
+  if (owners.length !== 1) builder.read(scan.finish())
+  return owners
 }

@@ -9,7 +9,7 @@ import { BlockCache } from '../../lib/collections/block-cache.ts'
 import { withoutCommonEnds } from '../../lib/collections/json-versions.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
-import type { Intentions, Resource, ResourceKind, ResourceValue } from '../../mesh/snapshot/snapshot.ts'
+import type { Intentions, Resource, ResourceKind, ResourceValue, UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import type { NameChange } from '../../wire/name-subscriptions.ts'
 import { ReadSet } from '../catalog/read-set.ts'
 import type { Tables } from '../catalog/tables.ts'
@@ -42,6 +42,7 @@ export type SnapshotTables = Pick<
   | 'virtualIp'
   | 'virtualIpOwner'
   | 'virtualIpOwners'
+  | 'reservations'
   | 'clusterIps'
   | 'pod'
 >
@@ -61,6 +62,8 @@ export interface SnapshotContext {
   unfiltered?: SnapshotTables
   /** Whether the token of the proxy may act for a service. Absent if it may for all. */
   mayWrite?: (service: string) => Reading<boolean>
+  /** Stores a name's virtual address in the background. */
+  reserveAddress?: (name: UpstreamName, derived: string) => void
   /** The names that the sidecar has subscribed to. */
   names?: Iterable<string> | undefined
   /** True if the proxy runs on its agent's host. Such a proxy must not use a registration that is marked `runsElsewhere`. */

@@ -59,6 +59,8 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     importedServices: peer => tables.importedServices(peer),
     preparedQueries: () => tables.preparedQueries(),
     virtualIp: (service, peer?: string) => ifVisible(tables.virtualIp(service, peer), { service, peer: peer ?? '' }),
+    // Not filtered: derived-addresses.ts reveals only the names that the proxy can call.
+    reservations: tables.reservations,
     clusterIps: () => tables.clusterIps(),
     pod: address => tables.pod(address),
     virtualIpOwners: () => tables.virtualIpOwners(),

@@ -251,3 +251,19 @@ t.test('an archive of nothing but line ends costs no more than its bytes', async
   const bomb = gzipSync(Buffer.concat([tar.subarray(0, at + 512), lineEnds, padding]))
   await t.rejects(unpack(bomb), { code: 'invalid', message: /SHA256SUMS is longer/ })
 })
+
+t.test('a server that takes over skips the virtual addresses that were assigned after the backup', async t => {
+  const [lost, next] = [await agentParts(), await agentParts()]
+  t.teardown(() => Promise.all([lost.close(), next.close()]))
+  const assign = async ({ parts }: TestAgent, service: string) => {
+    await parts.catalog.register({ node: 'outside', address: '127.0.0.1', service: { service, port: 1, connect: { native: true } } })
+    return parts.tables.virtualIp(service).value
+  }
+  const saved = await assign(lost, 'web')
+  const archive = await save(lost.parts.backup)
+  const held = await assign(lost, 'api')
+  addToKeyFile(next.parts.backup.key.file, readKeyFile(lost.parts.backup.key.file)!)
+  await next.parts.backup.restore([archive], withKeyOf(next, archive))
+  t.equal(await assign(next, 'web'), saved, 'a name of the backup keeps its address')
+  t.not(await assign(next, 'sandbox'), held, 'a new name gets an address that no client holds')
+})

@@ -1,10 +1,12 @@
 /** Imported sets are visible completely or not at all, do not affect local data, and leave nothing behind. */
+import { buffer } from 'node:stream/consumers'
 import { isDeepStrictEqual } from 'node:util'
 import t from 'tap'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { catalogFloors } from '../../../src/agent/catalog/floors.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { VirtualIps } from '../../../src/agent/catalog/virtual-ips.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { CheckServiceNode, NodeService } from '../../../src/mesh/catalog/service.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
@@ -265,6 +267,35 @@ t.test('no spelling of a set loses its virtual address, or keeps one', async t =
   t.same(tables.virtualIps(), [], 'no virtual address stays allocated')
 })
 
+t.test('a name keeps its virtual address, and no other name gets it', async t => {
+  const made = await scene(t)
+  const imported = async (name: string) => {
+    await made.catalog.replaceImported('east', `${name}-sidecar-proxy`, [synthetic(name)], 1)
+    return made.tables.virtualIp(name, 'east').value
+  }
+  const archive = await buffer((await made.backup.save()).archive)
+  const losses = {
+    outage: () => made.catalog.replaceImported('east', 'outage-sidecar-proxy', [], 2),
+    purge: () => made.catalog.purgeImported('east'),
+    restore: () => made.backup.restore([archive]),
+  }
+  for (const [name, lose] of Object.entries(losses)) {
+    const held = await imported(name)
+    await lose()
+    await made.reopen()
+    t.not(await imported(`after-${name}`), held, `${name}: a new name gets another address`)
+    t.equal(await imported(name), held, `${name}: the name gets its address again`)
+  }
+})
+
+t.test("only a peer's oldest unused reservations are surplus", async t => {
+  const { catalog, tables } = await scene(t)
+  for (const name of ['used', 'old', 'new']) await catalog.replaceImported('east', `${name}-sidecar-proxy`, [synthetic(name)], 1)
+  const key = keys.virtualAddress(tables.virtualIp('old', 'east').value!)
+  await catalog.sweepImported('east', service => service === 'used-sidecar-proxy')
+  t.strictSame(new VirtualIps(tables).surplus('east', 1), [{ op: 'delete', key }])
+})
+
 t.test('a sweep deletes what is not kept', async t => {
   const { catalog, tables } = await scene(t)
   for (const name of ['web', 'db', 'api']) await catalog.replaceImported('east', name, [instance('a', name)], 1)
@@ -302,7 +333,7 @@ t.test('purging a peer leaves nothing of it and touches nothing else', async t =
     [tables.instances('web'), tables.virtualIp('web'), tables.connectInstances('web', 'east-2'), tables.virtualIp('web', 'east-2')],
     kept,
   )
-  t.equal((await all(made, 'virtual-address/')).length, 2)
+  t.equal((await all(made, 'virtual-address/')).length, 3, 'only its virtual address stays reserved')
 })
 
 t.test("a name that is not a peer's reaches nothing", async t => {

@@ -71,7 +71,7 @@ const apiPorts = [await listen(createHttpServer(app('one'))), await listen(creat
 const dbPort = await listen(database('first'))
 
 zone.records = [
-  { name: 'db.test', type: 'CNAME', data: 'first.test', ttl: 1 },
+  { name: 'db.test', type: 'CNAME', data: 'first.test', ttl: 3600 },
   { name: 'first.test', type: 'A', data: '127.0.0.1', ttl: 3600 },
   { name: 'secure.test', type: 'A', data: '127.0.0.1', ttl: 3600 },
 ]
@@ -207,7 +207,7 @@ t.test('a peer calls exported services through the mesh gateway, by their intent
   for (const kind of ['router', 'resolver']) await west.api('DELETE', `/v1/config/service-${kind}/api`)
 })
 
-t.test('new connections follow a CNAME by its TTL; open ones stay, and so do the addresses while DNS fails', async t => {
+t.test('new connections follow a CNAME despite its TTL; open ones stay, and so do working addresses while DNS fails', async t => {
   const open = connect(ports.db, '127.0.0.1')
   t.teardown(() => void open.destroy())
   const ask = async () => {
@@ -228,6 +228,20 @@ t.test('new connections follow a CNAME by its TTL; open ones stay, and so do the
   await until('the failure is logged', async () => log().includes('found no address of db.test (ESERVFAIL): keeping its last addresses'))
   t.equal(await exchange(ports.db, 'x'), 'second')
   zone.isFailing = false
+})
+
+t.test('an address that fails is dropped, unless DNS confirms it', async t => {
+  const [port] = await freePorts(1)
+  await register('db', 'db', 'first.test', port!)
+  const isLogged = (text: string) => until(text, async () => (await exchange(ports.db, 'x').catch(() => ''), log().includes(text)))
+  await isLogged(`cannot reach db at 127.0.0.1:${port}`)
+  zone.isFailing = true
+  await isLogged('found no address of first.test (ESERVFAIL): correct')
+  await listen(database('stranger'), '127.0.0.1', port)
+  t.equal(await exchange(ports.db, 'x').catch(() => ''), '', 'the next owner of the address gets no call')
+  zone.isFailing = false
+  await register('db', 'db', 'db.test', dbPort)
+  await until('db is back', async () => (await exchange(ports.db, 'x')) === 'second')
 })
 
 t.test('TLS to a service verifies its authority and name, and shows the client certificate', async t => {

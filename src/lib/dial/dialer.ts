@@ -34,6 +34,8 @@ export interface DialTarget {
   port: number
   /** The address is a peer's or an identity provider's, so the egress proxy applies. */
   leavesCluster?: boolean | undefined
+  /** Nothing verifies who responds, so the host's addresses are cached more briefly, and not beyond a failure. */
+  isUnauthenticated?: boolean | undefined
   socketOptions?: Pick<TcpNetConnectOpts, 'allowHalfOpen' | 'noDelay'>
   /** Gets the socket of each attempt before it is connected. */
   onSocket?: ((socket: Socket) => void) | undefined
@@ -164,13 +166,15 @@ export class Dialer {
 
   async #direct(target: DialTarget, signal: AbortSignal): Promise<Connected> {
     const host = target.host || 'localhost'
-    const known = await this.#resolver.resolve(host)
+    const known = await (target.isUnauthenticated ? this.#resolver.recheck(host) : this.#resolver.resolve(host))
     const moved: Attempt = async each => {
       const added = (await this.#resolver.recheck(host)).filter(address => !known.includes(address))
       if (added.length === 0) throw new Error(`${host} has no other address`)
       return race(this.#addressAttempts(added, target), dialLimits.attemptDelayMs, this.#clock, each)
     }
-    return race([...this.#addressAttempts(known, target), moved], dialLimits.attemptDelayMs, this.#clock, signal)
+    const connected = race([...this.#addressAttempts(known, target), moved], dialLimits.attemptDelayMs, this.#clock, signal)
+    if (target.isUnauthenticated) connected.catch(() => this.#resolver.forget(host))
+    return connected
   }
 
   #addressAttempts(addresses: readonly string[], target: DialTarget): Attempt[] {

@@ -1,7 +1,7 @@
 /**
  * Follows the addresses of one host name, of both IP families. It is looked up again when the shortest TTL of its records, CNAMEs included,
- * has passed. While no DNS server answers, the last addresses stay. Use it for load balancing over all addresses, and dialer.ts for a
- * single connection.
+ * has passed, or sooner: container engines reassign an address long before its TTL ends. While no DNS server answers, the last addresses
+ * stay, unless they fail. Use it for load balancing over all addresses, and dialer.ts for a single connection.
  */
 import { Resolver } from 'node:dns/promises'
 import { readFile } from 'node:fs/promises'
@@ -13,7 +13,7 @@ import { interleaveFamilies, isNegativeAnswer, resolverLimits, systemResolver } 
 const lookupLimits = {
   /** Bounds of the time between two lookups. */
   leastMs: resolverLimits.retryMs,
-  mostMs: 300_000,
+  mostMs: resolverLimits.ttlMs,
   /** Time until the next lookup after an answer without a TTL, and after a failure. */
   defaultMs: resolverLimits.ttlMs,
   queryMs: 1000,
@@ -43,9 +43,13 @@ export class HostAddresses {
   readonly #name: string
   readonly #options: HostOptions
   #resolver: Resolver | undefined
+  /** Undefined during a lookup. */
   #timer: NodeJS.Timeout | undefined
+  #lookedUpMs = 0
   /** Consecutive lookups without any address. */
   #misses = 0
+  /** Addresses that have failed since the last lookup. */
+  readonly #failed = new Set<string>()
   #closed = false
 
   constructor(name: string, options: HostOptions) {
@@ -60,12 +64,28 @@ export class HostAddresses {
     this.#resolver?.cancel()
   }
 
+  /** Looks the name up again soon. The address stays only if DNS confirms it, because another host may get it next. */
+  reportFailure(address: string): void {
+    if (this.#closed || !this.addresses?.includes(address)) return
+    if (this.#timer && this.#failed.size === 0) this.#refreshAfter(this.#lookedUpMs + lookupLimits.leastMs - performance.now())
+    this.#failed.add(address)
+  }
+
+  #refreshAfter(delayMs: number): void {
+    clearTimeout(this.#timer)
+    this.#timer = setTimeout(() => void this.#refresh(), Math.max(0, delayMs)).unref()
+  }
+
   async #refresh(): Promise<void> {
+    this.#timer = undefined
     const answers = await this.#lookUp()
     if (this.#closed) return
     const before = this.addresses
+    const kept = before?.filter(each => !this.#failed.has(each))
+    this.#failed.clear()
+    this.#lookedUpMs = performance.now()
     const [v4, v6] = answers.map(
-      ({ addresses }, i) => addresses?.toSorted() ?? before?.filter(each => isIP(each) === (i === 0 ? 4 : 6)) ?? [],
+      ({ addresses }, i) => addresses?.toSorted() ?? kept?.filter(each => isIP(each) === (i === 0 ? 4 : 6)) ?? [],
     )
     const found = reachable(interleaveFamilies([...v4!, ...v6!])).slice(0, resolverLimits.addresses)
     const isFound = answers.some(({ addresses }) => addresses !== undefined && addresses.length > 0)
@@ -76,7 +96,7 @@ export class HostAddresses {
     this.#misses = found.length > 0 ? 0 : this.#misses + 1
     const mostMs = found.length > 0 ? lookupLimits.mostMs : Math.min(this.#misses * lookupLimits.leastMs, lookupLimits.defaultMs)
     const ttlMs = Math.min(...answers.map(each => each.ttlMs), mostMs)
-    this.#timer = setTimeout(() => void this.#refresh(), Math.max(lookupLimits.leastMs, ttlMs)).unref()
+    this.#refreshAfter(Math.max(lookupLimits.leastMs, ttlMs))
     const wasUnanswered = this.isUnanswered
     this.isUnanswered &&= !isFound && answers.some(({ addresses }) => addresses === undefined)
     if (before?.join() === found.join() && wasUnanswered === this.isUnanswered) return

@@ -1,6 +1,6 @@
 /**
  * A cache in front of the system resolver (getaddrinfo), so the hosts file, search domains and split DNS apply. While the resolver is silent or
- * failing, the last addresses are served (RFC 8767). Only NXDOMAIN and NODATA remove them.
+ * failing, the last addresses are served (RFC 8767). Only NXDOMAIN, NODATA and `forget` remove them.
  */
 import dns from 'node:dns'
 import { isIP } from 'node:net'
@@ -58,6 +58,11 @@ export class CachingResolver {
   /** Like `resolve`, but refreshes the cache sooner. Call it when the name may have moved within its TTL. */
   recheck(host: string): Promise<readonly string[]> {
     return this.#resolve(host, resolverLimits.retryMs, resolverLimits.recheckMs)
+  }
+
+  /** Drops the cached addresses of a name, so that only a new answer of the resolver provides any. */
+  forget(host: string): void {
+    if (this.#entries.get(host)?.addresses.length) this.#entries.set(host, { addresses: [], updatedMs: -Infinity })
   }
 
   async #resolve(host: string, maxAgeMs: number, staleAfterMs: number): Promise<readonly string[]> {

@@ -138,7 +138,8 @@ export class Clusters {
     // Envoy resolves host names only in a cluster with inline endpoints, not in an EDS cluster.
     if (endpoints.some(({ address }) => !isIpAddress(address))) {
       const first = this.#self.envoy?.isLogicalDns ? endpoints.find(each => each.healthy) : undefined
-      const byName = { type: first ? 'LOGICAL_DNS' : 'STRICT_DNS', dns_lookup_family: 'V4_PREFERRED', respect_dns_ttl: true }
+      // Envoy's default refresh rate of 5 s applies, because container engines reassign an address long before its TTL ends.
+      const byName = { type: first ? 'LOGICAL_DNS' : 'STRICT_DNS', dns_lookup_family: 'V4_PREFERRED' }
       const load_assignment = assignment(name, first ? [first] : endpoints, ofEndpoints)
       this.#into.add('cluster', name, () => ({ ...common(), ...byName, load_assignment }), [...from, JSON.stringify(load_assignment)])
       return name

@@ -13,6 +13,8 @@ type App = NonNullable<Self['app']>
 
 const isRefused = (dialed: Dialed<Socket>) => !dialed.ok && dialed.cause === 'ECONNREFUSED'
 
+export const dialApp = (app: App, timeoutMs: number) => dialPlain({ ...app, isUnauthenticated: true }, timeoutMs)
+
 export class AppAddress {
   readonly #loopback = new Loopback()
   #self: Self | undefined
@@ -29,7 +31,7 @@ export class AppAddress {
     for (const port of new Set([self.app.port, ...paths.map(each => each.localPathPort)])) if (port) void this.#loopback.observe(port)
   }
 
-  dial(app: App, timeoutMs: number, dial: (app: App, timeoutMs: number) => Promise<Dialed<Socket>> = dialPlain): Promise<Dialed<Socket>> {
+  dial(app: App, timeoutMs: number, dial: (app: App, timeoutMs: number) => Promise<Dialed<Socket>> = dialApp): Promise<Dialed<Socket>> {
     const { fallback, port } = app
     const dialFromSource = (at: App) =>
       at.sourceAddress === hostSource ? dialFromHost(at, ends => dial({ ...at, ...ends }, timeoutMs)) : dial(at, timeoutMs)

@@ -6,8 +6,8 @@ import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
-import { dialPlain, type Dialed } from '../upstream/dial.ts'
-import { AppAddress } from './app-address.ts'
+import type { Dialed } from '../upstream/dial.ts'
+import { AppAddress, dialApp } from './app-address.ts'
 import { noteOnRefusal } from '../../lib/dial/listeners.ts'
 
 type Self = SidecarPlan['self']
@@ -34,12 +34,7 @@ export class AppDialer {
   readonly #cpuBudget: CpuBudget | undefined
   readonly #address: AppAddress
 
-  constructor(
-    failures: FailureLog,
-    dial: DialApp = (app, timeoutMs) => dialPlain(app, timeoutMs),
-    cpuBudget?: CpuBudget,
-    address = new AppAddress(),
-  ) {
+  constructor(failures: FailureLog, dial: DialApp = dialApp, cpuBudget?: CpuBudget, address = new AppAddress()) {
     this.#address = address
     this.#cpuBudget = cpuBudget
     this.#failures = failures

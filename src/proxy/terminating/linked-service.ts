@@ -58,7 +58,10 @@ export class LinkedService {
     this.#options = options
     this.#failures = new FailureLog(logger)
     this.#keys = new ProviderKeys({ logger, onChange: () => this.#bind({ hasOtherKeys: true }) })
-    this.#dialer = new ServiceDialer(text => this.#failures.report('warn', '', text))
+    this.#dialer = new ServiceDialer(
+      text => this.#failures.report('warn', '', text),
+      address => this.subsets.forEach(each => each.reportFailure(address)),
+    )
     const defaultCalls = new DefaultCalls({ agent, proxyId, service, logger, signal: this.#abort.signal })
     this.inbound = new Inbound({
       binding: () => this.#binding,

@@ -23,13 +23,16 @@ const rereadMs = 1000
 export class ServiceDialer implements OutsideDialer {
   key = ''
   readonly #onFailure: (text: string) => void
+  readonly #onUnreached: (address: string) => void
   #service = ''
   #alpn: string[] = []
   #tls: Tls | undefined
   #files: { text: string; context: SecureContext } | undefined
   #readAtMs = -Infinity
 
-  constructor(onFailure: (text: string) => void) {
+  /** `onUnreached` gets each address that fails, unless TLS verifies the name of the service. */
+  constructor(onFailure: (text: string) => void, onUnreached: (address: string) => void) {
+    this.#onUnreached = onUnreached
     this.#onFailure = onFailure
   }
 
@@ -50,6 +53,7 @@ export class ServiceDialer implements OutsideDialer {
     const dialed = await (this.#tls ? this.#dialTls(endpoint, this.#tls, timeoutMs) : dialPlain(endpoint, timeoutMs))
     if (dialed.ok) keepAlive(dialed.stream, true)
     else this.#onFailure(`cannot reach ${this.#service} at ${hostPort(endpoint.address, endpoint.port)}: ${dialed.cause ?? dialed.reset}`)
+    if (!dialed.ok && !this.#tls?.sni) this.#onUnreached(endpoint.address)
     return dialed
   }
 

@@ -104,6 +104,10 @@ export class ServiceSubset implements OutsideService {
     return dialed.ok ? dialed.stream : undefined
   }
 
+  reportFailure(address: string): void {
+    for (const host of this.#hosts.values()) host.reportFailure(address)
+  }
+
   close(hasSuccessor = false): void {
     for (const host of this.#hosts.values()) host.close()
     this.upstream.close({ hasSuccessor })

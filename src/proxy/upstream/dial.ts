@@ -46,6 +46,8 @@ export interface PlainTarget {
   sourceAddress?: string | undefined
   /** The address is a peer's, so the egress proxy applies. */
   leavesCluster?: boolean | undefined
+  /** See `DialTarget`. */
+  isUnauthenticated?: boolean
 }
 
 /** Opens a connection without TLS. `onSocket` gets the socket before it is connected. */
@@ -69,7 +71,7 @@ export function dialUnshared({ address, port, sourceAddress }: PlainTarget, time
 
 /** Opens a TCP connection through the shared dialer, which is needed for a host name and wherever the egress proxy applies. */
 export async function dialTcp(
-  { address: host, port, leavesCluster }: PlainTarget,
+  { address: host, port, leavesCluster, isUnauthenticated }: PlainTarget,
   timeoutMs: number,
   onSocket?: (socket: Socket) => void,
 ): Promise<Dialed<Socket>> {
@@ -79,7 +81,7 @@ export async function dialTcp(
   const onProxyProblem = (text: string) => (proxyProblem = text)
   try {
     const { socket, connectMs } = await dialer.connect(
-      { host, port, leavesCluster, socketOptions, onSocket, onProxyProblem },
+      { host, port, leavesCluster, isUnauthenticated, socketOptions, onSocket, onProxyProblem },
       deadline.signal,
     )
     return { ok: true, stream: socket, connectMs }

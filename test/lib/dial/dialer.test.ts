@@ -172,3 +172,20 @@ void t.test('errors of a required proxy', async t => {
     t.equal((await dial()).remotePort, proxy.port)
   }
 })
+
+void t.test('an unauthenticated host is resolved again after a second, and after a failure', { skip: withoutSecondAddress }, async t => {
+  const { port } = await listen(t, '127.0.0.1')
+  const moved = await listen(t, '127.0.0.2', port)
+  const addresses = ['127.0.0.1']
+  const { dial, pass } = scene(t, port, addresses)
+  const reached = async () => (await dial({ isUnauthenticated: true })).remoteAddress
+  await reached()
+  addresses[0] = '127.0.0.2'
+  await pass(resolverLimits.retryMs)
+  t.equal(await reached(), '127.0.0.2', 'the former address is left although it accepts connections')
+  moved.server.close()
+  await t.rejects(reached(), { code: 'ECONNREFUSED' })
+  addresses[0] = '127.0.0.1'
+  await listen(t, '127.0.0.2', port)
+  t.equal(await reached(), '127.0.0.1', 'the next owner of the failed address is not dialed')
+})

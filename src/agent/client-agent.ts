@@ -233,7 +233,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       // Stop reporting this node's services first, because a later report would register the node again.
       reporter?.close()
       void connection
-        .call(nodeApi.leave, Buffer.from(JSON.stringify({ mayReturn })), { timeoutMs: leaveTimeoutMs })
+        .call(nodeApi.leave, Buffer.from(JSON.stringify({ mayReturn, hasProxies: snapshots.hasProxies })), { timeoutMs: leaveTimeoutMs })
         .catch((error: unknown) => logger.warn({ error: messageOf(error) }, 'failed to notify the server that this node is leaving'))
         .finally(leave)
     },

@@ -191,10 +191,12 @@ function servePartition(
     },
     [nodeApi.epoch]: (_body, from) => Promise.resolve(asJson({ epoch: records.epochOf(from.id) })),
     [nodeApi.leave]: async (body, from) => {
-      if (parsed(LeaveRequest, body).mayReturn) {
-        liveness.stopped(from)
+      const { mayReturn, hasProxies } = parsed(LeaveRequest, body)
+      if (mayReturn) {
+        liveness.stopped(from, hasProxies)
         const within = formatDuration(livenessTimes.restartMs)
-        logger.info({ node: from.name, within }, 'the agent of a node was stopped; the node leaves unless it reconnects in time')
+        if (hasProxies) logger.info({ node: from.name }, 'the agent of a node was stopped; the node stays, because its proxies still run')
+        else logger.info({ node: from.name, within }, 'the agent of a node was stopped; the node leaves unless it reconnects in time')
       } else await liveness.left(from)
       return asJson({})
     },

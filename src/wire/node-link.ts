@@ -154,8 +154,9 @@ export type RenewRequest = z.infer<typeof RenewRequest>
 
 /**
  * `mayReturn` means that the agent was stopped, perhaps only for a restart. The node then leaves only if the agent does not reconnect soon.
+ * With `hasProxies` it stays even then, because its proxies still serve calls.
  */
-export const LeaveRequest = z.object({ mayReturn: z.boolean().default(false) })
+export const LeaveRequest = z.object({ mayReturn: z.boolean().default(false), hasProxies: z.boolean().default(false) })
 
 /** A node's full report of its services and checks. The server writes only what differs from the catalog. */
 export const NodeSet = z.object({

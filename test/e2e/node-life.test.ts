@@ -121,6 +121,24 @@ t.test('commands warn of the sidecars of a node that has left, until it is back'
   await becomes('alive, serfHealth passing, service:web passing')
 })
 
+t.test('a stopping agent tells the server whether its sidecars still run', async t => {
+  const [Port] = await freePorts(1)
+  await call(http, '/v1/agent/service/register', { method: 'PUT', body: { Name: 'db', Port: 5432, Connect: { SidecarService: { Port } } } })
+  const restart = async (outcome: string) => {
+    await node.stop('SIGTERM')
+    await until(outcome, async () => server.agent.log().includes(outcome))
+    node = startNode()
+    await isUp()
+  }
+  await restart('the node leaves unless it reconnects')
+  const sidecar = start(process.execPath, [cliPath, 'sidecar', '--for', 'db', '--http-addr', `127.0.0.1:${http}`])
+  t.teardown(() => sidecar.stop('SIGKILL'))
+  await until('the sidecar listens', async () => (await seen()).includes('service:db-sidecar-proxy:1 passing'))
+  await restart('the node stays, because its proxies still run')
+  await call(http, '/v1/agent/service/deregister/db', { method: 'PUT' })
+  await becomes('alive, serfHealth passing, service:web passing')
+})
+
 /** With it, a node is removed although it is connected. */
 const idOfNode = async () => {
   const members = (await server.api('GET', '/v1/agent/members')).json as { Name: string; Tags: Record<string, string> }[]

@@ -140,15 +140,16 @@ export class Liveness {
 
   /**
    * Handles the shutdown of a node's agent. The node leaves only if the agent is not back in time, because its apps may keep running during
-   * an upgrade.
+   * an upgrade. A node whose proxies still run stays, as after a crash, because callers would close their connections to it.
    */
-  stopped(node: Pick<JoinedNode, 'id'>): void {
+  stopped(node: Pick<JoinedNode, 'id'>, hasProxies = false): void {
     // Mark the node as failed, so that DNS and the health endpoints omit its services at once. Sidecars keep calling those that respond.
     this.#rules.left(node.id)
     void this.#try(node.id, () =>
       this.#options.records.setState(node.id, 'failed', { isDue: each => this.#view.serverOf(each) !== 'other' }),
     )
     this.#leaving.get(node.id)?.cancel()
+    if (hasProxies) return
     const leave = () => {
       if (!this.isConnected(node.id)) void this.#try(node.id, () => this.left(node))
     }

@@ -78,6 +78,19 @@ t.test('a node whose agent was stopped leaves after 15 seconds, unless it has be
   await becomes('left', [])
 })
 
+t.test('a node whose agent was stopped stays if its proxies run', async t => {
+  const { clock, liveness, records, tables, from, becomes } = await scene(t)
+  const connection = liveness.connected(from)
+  await records.apply(set(1), from)
+  liveness.stopped(from, true)
+  connection.close()
+  await becomes('failed', [lost])
+  await clock.advance(60_000)
+  // The writes of a node are ordered, so this one follows any that the timers have begun.
+  await records.setState(from.id, 'failed')
+  t.equal(tables.instances('web').value.length, 1, 'its services stay in the catalog')
+})
+
 t.test('a node that stays away is removed with its services; one that was registered through the catalog is not', async t => {
   const { clock, liveness, records, tables, catalog, members, from } = await scene(t)
   await catalog.register({ node: 'external', address: '10.0.0.9' })

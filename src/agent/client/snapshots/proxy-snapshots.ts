@@ -73,6 +73,8 @@ export class ProxySnapshots {
   readonly #nameChanges = new NameChanges()
   /** The streams of proxies that sent no token, each with the default token that applied when the stream was opened. */
   readonly #byDefault = new Map<ServerResponse, string>()
+  /** The open streams of the proxies that are registered with this agent. */
+  readonly #ownStreams = new Set<ServerResponse>()
   /** Pending `close` calls of removed feeds, which may still be writing to disk. */
   readonly #ended = new Set<Promise<void>>()
 
@@ -130,6 +132,11 @@ export class ProxySnapshots {
     for (const [response, token] of this.#byDefault) if (token !== present) response.end()
   }
 
+  /** True if a proxy that is registered with this agent is running. */
+  get hasProxies(): boolean {
+    return this.#ownStreams.size > 0
+  }
+
   async close(): Promise<void> {
     await Promise.all([...this.#ended, ...[...this.#feeds.values()].map(each => each.close())])
   }
@@ -181,6 +188,7 @@ export class ProxySnapshots {
       const text = `no proxy ${JSON.stringify(owner.proxyId)} is registered on this agent; register its service with a SidecarService first`
       return refuse(response, 404, text)
     }
+    if (isOwn && !response.closed) this.#ownStreams.add(response.once('close', () => this.#ownStreams.delete(response)))
     const feed = this.#feedOf(
       owner,
       featureHeaders.filter(name => name in response.req.headers),

@@ -18,6 +18,8 @@ const deliveriesInTurn = 64
 
 /** The proxy needs up to five turns of the event loop to write what it has read (proxy/io/frame-batcher.ts). */
 const turnsToSend = 8
+/** A write that waits for a stalled proxy checks it ever more rarely, down to this interval. */
+const maxPollMs = 100
 
 /** Maximum time for which an exiting app's `end()` waits for the remote end to close. A server may keep a half-closed connection open. */
 const lingerMs = 2000
@@ -108,12 +110,12 @@ export class MemoryEnd {
   }
 
   /** Calls `done` when the other end has read everything, is not paused, and has had enough event loop turns to forward it. */
-  afterPassedOn(done: () => void, turns = 0): void {
+  afterPassedOn(done: () => void, turns = 0, waitMs = 1): void {
     const { isClosed, receivedBytes, socket } = this.other
     if (this.isClosed || turns === turnsToSend) done()
     else if (isClosed || (receivedBytes === 0 && socket.readableLength === 0 && !socket.isPaused()))
       setImmediate(() => this.afterPassedOn(done, turns + 1))
-    else setTimeout(() => this.afterPassedOn(done), 1)
+    else setTimeout(() => this.afterPassedOn(done, 0, Math.min(waitMs * 1.1, maxPollMs)), waitMs)
   }
 
   /** Calls `done` when the other end has stopped sending too, or after `lingerMs`. */

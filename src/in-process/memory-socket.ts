@@ -20,6 +20,8 @@ interface MemorySocket extends Socket {
 const bytesOf = (chunk: Buffer | string, encoding: BufferEncoding) => (typeof chunk === 'string' ? Buffer.from(chunk, encoding) : chunk)
 
 const appEnds = new WeakSet<MemoryEnd>()
+/** The app's TCP connections on which it has passed a callback to `write` or `end`. It may exit in such a callback, without a drain. */
+const awaitingEnds = new WeakSet<MemoryEnd>()
 let isAppEnding = false
 
 /**
@@ -36,7 +38,7 @@ function belongsToExitingApp(end: MemoryEnd): boolean {
 
 function completion(end: MemoryEnd, done: Done): Done {
   if (end.socket.connecting) return error => (error ? done(error) : afterConnect(end, done))
-  if (!belongsToExitingApp(end)) return done
+  if (!belongsToExitingApp(end) && !awaitingEnds.has(end)) return done
   return error => (error ? done(error) : end.afterPassedOn(done))
 }
 
@@ -120,6 +122,13 @@ const asSocket = Object.create(Socket.prototype, descriptors) as object
  * socket lacks. It reads any other stream through the stream's methods.
  */
 const asStream = Object.create(Duplex.prototype, { ...Object.getOwnPropertyDescriptors(Socket.prototype), ...descriptors }) as object
+for (const method of ['write', 'end'] as const) {
+  const original = Reflect.get(asStream, method) as (...args: unknown[]) => unknown
+  Reflect.set(asStream, method, function (this: MemorySocket, ...args: unknown[]) {
+    if (this[slot] && args.some(each => typeof each === 'function')) awaitingEnds.add(this[slot])
+    return original.apply(this, args)
+  })
+}
 
 let connections = 0
 

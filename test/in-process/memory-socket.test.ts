@@ -238,3 +238,14 @@ t.test('an HTTP server counts a connection in memory, and closes after its reque
   t.match(seen, [/^data HTTP\/1.1 200 OK.*late$/s, 'end'])
   t.same(order, ['1 from 127.0.0.1 at true', 'answered', 'closed'])
 })
+
+for (const method of ['write', 'end'] as const)
+  t.test(`over TCP, the callback of ${method}() waits for the proxy, because the app may exit in it`, async t => {
+    const app = new Socket()
+    const proxy = connectFromApp(app, { port: 80, hostName: undefined, isAnyProtocol: true })
+    t.teardown(() => [app, proxy].forEach(each => each.destroy()))
+    await once(app, 'connect')
+    let forwarded = ''
+    proxy.on('data', (bytes: Buffer) => setImmediate(() => (forwarded += String(bytes))))
+    t.equal(await new Promise(resolve => app[method]('last', () => resolve(forwarded))), 'last')
+  })

@@ -83,7 +83,7 @@ export function joinSettings(file: FileConfig, unserved: UnservedConfig, warning
   const authorities = caFile || caPath
   const aclToken = file.acl.tokens.agent || file.acl.tokens.default
   return {
-    addresses: addressesOf(file, unserved),
+    addresses: addressesOf(named, file, unserved),
     ...(token && { token }),
     ...(encrypt && { encryptKey: Buffer.from(encrypt, 'base64') }),
     caFiles: authorities ? [resolve(authorities)] : [],
@@ -96,19 +96,21 @@ export function joinSettings(file: FileConfig, unserved: UnservedConfig, warning
 }
 
 /** Returns the servers of `retry_join` and `start_join`, without cloud auto-join entries (`provider=`). Throws for a malformed address. */
-function addressesOf({ startJoin, retryJoin, ports }: FileConfig, unserved: UnservedConfig): ServerAddress[] {
+function addressesOf(named: string[], { ports }: FileConfig, unserved: UnservedConfig): ServerAddress[] {
   const nodePort = ports.server !== undefined && ports.server > 0 ? ports.server : defaultNodePort
   const gossipPorts = [gossipPort, unserved.ports?.serfLan]
-  return [...startJoin, ...retryJoin].filter(each => providerOf(each) === undefined).map(text => addressOf(text, nodePort, gossipPorts))
+  return named.filter(each => providerOf(each) === undefined).map(text => addressOf(text, nodePort, gossipPorts))
 }
 
-/** Returns the join addresses in a server's configuration. A server does not depend on them, so it gets none if one is malformed. */
+/** Returns the join addresses in a server's configuration. A server does not depend on them, so a malformed one is skipped. */
 export function namedServers(file: FileConfig, unserved: UnservedConfig): ServerAddress[] {
-  try {
-    return addressesOf(file, unserved)
-  } catch {
-    return []
-  }
+  return [...file.startJoin, ...file.retryJoin].flatMap(text => {
+    try {
+      return addressesOf([text], file, unserved)
+    } catch {
+      return []
+    }
+  })
 }
 
 const withToken = 'make a join token on a server (isthmus join-token create) and start this agent with --join @FILE'

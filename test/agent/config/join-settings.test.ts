@@ -220,3 +220,8 @@ t.test('a server has a port for agents of other hosts', t => {
   t.equal(portOf({ server: -1 }), undefined)
   t.end()
 })
+
+t.test('a server skips only the join address that is malformed', async t => {
+  const { namedServers } = loadConfig({ dev: true, flags: { server: true, retry_join: ['not an address', '127.0.0.2:9000'] } })
+  t.strictSame(namedServers, [{ host: '127.0.0.2', port: 9000 }])
+})

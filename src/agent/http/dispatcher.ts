@@ -44,6 +44,15 @@ export interface DispatchConfig {
 
 const agentLocalRead: ReadOptions = { consistency: 'leader', cached: false, maxAgeMs: Number.POSITIVE_INFINITY }
 
+/** Treats invalid read options as a consistent read, for the steps that precede authorization. */
+function orConsistent(read: () => ReadOptions): ReadOptions {
+  try {
+    return read()
+  } catch {
+    return { ...agentLocalRead, maxAgeMs: 0 }
+  }
+}
+
 /** A request after its path was matched. */
 export interface Routed {
   path: string
@@ -93,7 +102,7 @@ export class Dispatcher {
     // Parsed lazily, so that only authorized callers see errors about the read options.
     const read = () =>
       (options ??= route.agentLocal ? agentLocalRead : readOptions(query, request.headers, this.#readDefaults(routed.path)))
-    if (this.#freshness) await this.#freshness.before(route, read())
+    if (this.#freshness) await this.#freshness.before(route, orConsistent(read))
     // Read the default token at each use: a blocked request is authorized again when the previous default token loses its permissions.
     const token = () => tokenOf(query, request.headersDistinct) || (isRelayed(routed.origin) ? '' : this.#agent.defaultToken())
     if (resolver.learn && (route.needs.kind !== 'nothing' || route.scope === 'token')) await new Caller(resolver, token, undefined).learn()
@@ -146,7 +155,7 @@ export class Dispatcher {
     response.once('close', stop)
     this.#running.add(ending)
     if (this.#isClosing) stop()
-    const watching = this.#freshness?.watch(route, read(), ending)
+    const watching = this.#freshness?.watch(route, orConsistent(read), ending)
     try {
       // Do not destroy the request if the handler stops reading early: the error response still has to be sent on this connection.
       if (route.body === 'upload') call.upload = request.iterator({ destroyOnReturn: false }) as AsyncIterable<Buffer>

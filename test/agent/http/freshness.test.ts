@@ -88,6 +88,9 @@ t.test('a new token is known to every server, and a deleted one to none', async 
   const rules = 'key_prefix "" { policy = "write" } agent_prefix "" { policy = "read" }'
   const policy = await call('PUT', `${one.url}/v1/acl/policy`, { Name: 'p', Rules: rules }, management)
   t.equal(policy.status, 200)
+  const invalid = `${two.url}/v1/acl/tokens?stale&consistent`
+  t.equal((await call('GET', invalid)).status, 403, 'authorization precedes the check of the read options')
+  t.equal((await call('GET', invalid, undefined, management)).status, 400, 'an authorized caller learns that they are invalid')
   const created: string[] = []
   for (const [method, path] of [
     ['GET', '/v1/agent/self'],

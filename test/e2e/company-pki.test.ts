@@ -68,7 +68,10 @@ t.test('etcd and a terminating gateway trust an intermediate', async t => {
     t.equal(await new Promise(resolve => client.waitForReady(Date.now() + 20_000, resolve)), undefined)
     client.close()
   }
-  const dialer = new ServiceDialer(() => {})
+  const dialer = new ServiceDialer(
+    () => {},
+    () => {},
+  )
   dialer.update({ tls: { caFile: other.certPath }, self: { service: 'billing', protocol: 'tcp' } } as LinkedService)
   for (const server of [known, unknown]) {
     const dialed = await dialer.dial({ address: '127.0.0.1', port: server.port } as Endpoint, 20_000)

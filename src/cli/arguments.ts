@@ -1,6 +1,7 @@
 /**
  * Converts flags in Consul's spelling (`-http-addr=x`, `-cas=true`, values that begin with a dash) for commander, by the rules of Go's flag package.
- * Unknown flags are kept, so that commander reports them. After the first argument, an unknown flag is an argument, as in Go.
+ * Unknown flags are kept, so that commander reports them. After the first argument, an unknown flag is an argument, as in Go, unless the
+ * command takes a list of names.
  */
 import type { Command, Option } from 'commander'
 
@@ -23,7 +24,12 @@ export function normaliseArguments(args: readonly string[], program: Command): s
       command = inner
       continue
     }
-    if (!flag || (!option && operands.length > 0)) {
+    // Mail programs turn two hyphens into a dash.
+    if (!flag && takesList(command) && /^[-\u2013\u2014]./.test(arg)) {
+      out.push(arg.replace(/^[\u2013\u2014]/, '-$&'))
+      continue
+    }
+    if (!flag || (!option && operands.length > 0 && !takesList(command))) {
       operands.push(arg)
       continue
     }
@@ -53,6 +59,12 @@ function findOption(command: Command, name: string): Option | undefined {
     if (found) return found
   }
   return undefined
+}
+
+/** Such a command would run with a mistyped flag as one more name. The exceptions take a program's flags, or the arrow of a call. */
+function takesList(command: Command): boolean {
+  const last = command.registeredArguments.at(-1)
+  return last?.variadic === true && !['child', 'program', 'envoy-flags', 'call'].includes(last.name())
 }
 
 function runsProgram(command: Command): boolean {

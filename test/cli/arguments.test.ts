@@ -4,6 +4,7 @@ import t from 'tap'
 import { normaliseArguments } from '../../src/cli/arguments.ts'
 import { commands } from '../../src/cli/commands.ts'
 import { processContext } from '../../src/cli/context.ts'
+import { isthmus } from './harness.ts'
 
 const program = new Command('isthmus')
 program.command('config').command('write').option('--cas').option('--modify-index <n>').option('--http-addr <address>')
@@ -72,6 +73,14 @@ void t.test("flags in Consul's spelling become commander's", async t => {
     [['-http-addr=a=b\nc'], ['--http-addr=a=b\nc']],
   ]
   for (const [given, expected] of cases) t.same(normaliseArguments(given, program), expected, given.join(' '))
+})
+
+void t.test('a mistyped flag is not taken for one more name', async t => {
+  for (const command of ['share api --with web@acme', 'unshare api', 'import api@acme', 'unimport api@acme', 'config write a.hcl'])
+    for (const flag of ['--dryrun', '-expires=1h', '--dry_run', '-n', '—dry-run', '--dryrun -- db']) {
+      const line = `${command} --http-addr 127.0.0.1:1 ${flag}`
+      t.match(await isthmus(line.split(' ')), { code: 1, stderr: /unknown option/ }, line)
+    }
 })
 
 void t.test('each command is found in the file that the table names', async t => {

@@ -42,6 +42,8 @@ export interface OpenedStream {
 const establishingMs = 60
 /** A stream that received nothing for this long may be replaced by a new one of the same dialer. Heartbeats come every 15 s. */
 const presumedDeadMs = 20_000
+/** How long a second dialer is reported after it was last noticed. */
+const duplicateMs = 60_000
 
 export class PeeringRuntime {
   readonly id: string
@@ -53,6 +55,8 @@ export class PeeringRuntime {
   #dialer: Dialer | undefined
   #establishedAtMs = -Infinity
   #peerTerm = 0
+  #refusedAtMs = Infinity
+  #duplicateAtMs = -Infinity
   #closed = false
 
   constructor(options: LiveOptions) {
@@ -92,16 +96,27 @@ export class PeeringRuntime {
 
   /**
    * Whether a live stream exists that a dialer of this leadership term must not replace. A later leader of the dialer's cluster may always
-   * replace it.
+   * replace it. A refusal is recorded for `hasDuplicate`.
    */
-  isBusyFor(term: number): boolean {
-    return this.#driver !== undefined && this.#driver.silentMs < presumedDeadMs && term <= this.#peerTerm
+  refusesStream(term: number): boolean {
+    if (this.#driver === undefined || this.#driver.silentMs >= presumedDeadMs || term > this.#peerTerm) return false
+    const nowMs = this.#options.clock.monotonicMs()
+    // A restarted dialer is refused too, but its former stream stays silent between the attempts.
+    if (nowMs - this.#driver.silentMs > this.#refusedAtMs) this.#duplicateAtMs = nowMs
+    this.#refusedAtMs = nowMs
+    return true
+  }
+
+  /** Whether a second dialer with the peer's secret keeps connecting, as the copy of a virtual machine does. */
+  get hasDuplicate(): boolean {
+    return this.#options.clock.monotonicMs() - this.#duplicateAtMs < duplicateMs
   }
 
   /** Starts a session on a stream and ends the previous one. */
   begin(identity: Identity, link: Link, { anew, term: peerTerm }: OpenedStream = { anew: false, term: 0 }): StreamHandler {
     this.#importer.mayChangeTrustDomain = anew
     this.#peerTerm = peerTerm
+    this.#refusedAtMs = Infinity
     this.#driver?.dispatch({ type: 'ended', error: { code: 2, message: 'replaced by a new stream of the same peer' } })
     const { term, tables, exporter, clock, logger } = this.#options
     const driver: SessionDriver = new SessionDriver({

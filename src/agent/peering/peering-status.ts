@@ -9,7 +9,7 @@ import { factsOf, importedFreshness, peeringFreshness, setFreshness, summarize, 
 import { streamStatusOf, type PeeringRuntime } from './peering-runtime.ts'
 import type { PeeringCondition } from './metrics.ts'
 import type { SessionStatus } from './session-state.ts'
-import { isDateError, tokenWarning, warningsOf } from './warnings.ts'
+import { duplicateWarning, isDateError, tokenWarning, warningsOf } from './warnings.ts'
 import { waysOf } from './ways.ts'
 
 export interface PeeringStatusOptions {
@@ -39,7 +39,10 @@ export class PeeringStatus {
     const seen = this.#seen(peering)
     // A peering that has ended is not expected to receive anything.
     const lost = needsToken(peering.id) ? [tokenWarning(peering)] : []
-    const warnings = hasEnded(peering) ? [] : [...lost, ...warningsOf(status, peering.name, tables, seen.streamStatus.freshness)]
+    const duplicate = live(peering.id)?.hasDuplicate ? [duplicateWarning(peering)] : []
+    const warnings = hasEnded(peering)
+      ? []
+      : [...lost, ...duplicate, ...warningsOf(status, peering.name, tables, seen.streamStatus.freshness)]
     const streamStatus = { ...seen.streamStatus, importedFreshness: this.#imported(peering, status) }
     return { ...reading, value: { ...seen, streamStatus, warnings } }
   }

@@ -113,7 +113,7 @@ export class Peerings {
       leaderSettled: () => this.#leaderWatch.settled(),
       addresses: () => serverAddresses(this.#options).value,
       ready: () => !this.#closed && options.ca.roots().value.roots.length > 0,
-      isBusy: (id, term) => this.#present?.get(id)?.isBusyFor(term) ?? false,
+      isBusy: (id, term) => this.#present?.get(id)?.refusesStream(term) ?? false,
       begin: (peering, link, opened) => this.#streams.accept(peering, link, opened),
     })
     this.#view = new PeeringStatus({

@@ -10,6 +10,7 @@ function adviceOn(error: string): string {
   if (/unknown PeerID|marked as deleted/.test(error))
     return '; it was deleted there: delete it here, or establish it again with a new token'
   if (/invalid peering stream secret|must be re-established/.test(error)) return '; establish it again with a new token'
+  if (error.includes('there is an active stream')) return '; if that lasts, a copy of this server is running: stop one of the two'
   return isDateError(error) ? '; check the clock of this server and of the peer' : ''
 }
 
@@ -25,6 +26,10 @@ export function tokenWarning({ name, peerId = '' }: Peering): string {
       ? `generate a token here (isthmus peering generate-token --name ${name}) and establish it on the peer`
       : `have the peer generate a token, and establish it here (isthmus peering establish --name ${name} --peering-token TOKEN)`
   return `the secrets of this peering are lost, so it needs a new token: ${step}`
+}
+
+export function duplicateWarning({ name }: Peering): string {
+  return `two servers connect with the secret of ${name}, as when a machine was cloned; both can make and receive calls. Ask its operator to stop the copy; if the copy is not theirs, run: isthmus peering offboard --name ${name}`
 }
 
 export function warningsOf(

@@ -99,6 +99,20 @@ void t.test('a second stream is refused and leaves the first as it is', async t 
   t.equal(cluster.state('fake-dialer'), 'FAILING')
 })
 
+void t.test('a copy of the dialer is reported, and a restarted dialer is not', async t => {
+  const { cluster, caller, streamSecret } = await scene(t)
+  const { id, secret } = await streamSecret()
+  const read = () => cluster.peerings.read('fake-dialer').value!
+  const first = caller.stream(open(id, secret))
+  await until(() => first.received.length > 0)
+  for (let i = 0; i < 3; i++) await caller.stream(open(id, secret)).ended
+  t.same(read().warnings, [], 'the first stream is silent')
+  first.call.write(heartbeat)
+  await until(() => Boolean(read().streamStatus.lastHeartbeat))
+  await caller.stream(open(id, secret)).ended
+  t.match(read().warnings, [/two servers connect .* offboard --name fake-dialer/])
+})
+
 void t.test('a stream that carries nothing is not active', async t => {
   const { cluster, caller, streamSecret } = await scene(t)
   const { id, secret } = await streamSecret()

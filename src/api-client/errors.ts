@@ -111,7 +111,7 @@ function tlsProblem(code: string, error: unknown, { shown, authority }: Dialled)
 
 function nextStep(code: string, shown: string): string {
   if (/^(?:ECONNREFUSED|ENOENT|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|ETIMEDOUT)$/.test(code)) {
-    return `${nothingAnswers} ${shown}. Start an agent (isthmus agent, or isthmus dev to try things out), or set its address with --http-addr or ISTHMUS_HTTP_ADDR.`
+    return `${nothingAnswers} ${shown}. Start an agent (isthmus up, isthmus agent, or isthmus dev to try things out), or set its address with --http-addr or ISTHMUS_HTTP_ADDR.`
   }
   if (/^(?:ECONNRESET|ECONNABORTED|EPIPE)$/.test(code)) {
     return `${shown} closed the connection before the response was complete. If its agent is restarting, try again in a moment; if this happens each time, check that --http-addr is the HTTP address of an agent, and check its log.`

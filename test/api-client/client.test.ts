@@ -77,7 +77,7 @@ void t.test('a refused connection is said as Consul says it, with what to do nex
     stdout: '',
     stderr:
       'Error retrieving members: Get "http://127.0.0.1:1/v1/agent/members?segment=_all": dial tcp 127.0.0.1:1: connect: connection refused\n' +
-      'Nothing answers at http://127.0.0.1:1. Start an agent (isthmus agent, or isthmus dev to try things out), or set its address with --http-addr or ISTHMUS_HTTP_ADDR.\n',
+      'Nothing answers at http://127.0.0.1:1. Start an agent (isthmus up, isthmus agent, or isthmus dev to try things out), or set its address with --http-addr or ISTHMUS_HTTP_ADDR.\n',
   })
 })
 

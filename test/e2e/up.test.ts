@@ -107,6 +107,13 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     await until('the call passes', async () => (await statusAt(port)) === 200)
   })
 
+  await t.test('side effects are reported', async t => {
+    t.match(await vendor.run(`share old ${app.replace('http', 'tcp')} --with web@acme`), { code: 0, stderr: /has changed.* now tcp at/ })
+    t.match((await acme.run(`import api@vendor --listen ${closedPort}`)).stdout, `- 127.0.0.1:${port} leads`, 'the closed port')
+    await acme.run(`import api@vendor --listen ${port}`)
+    await until('the call passes', async () => (await statusAt(port)) === 200)
+  })
+
   await t.test('a repeated up changes nothing, and after an upgrade it fails no call', async t => {
     const before = vendor.pids()
     t.match((await vendor.up()).log(), 'vendor is up already. Partners reach it')

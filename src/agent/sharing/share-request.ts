@@ -40,11 +40,13 @@ export function readShareRequest(request: ShareTerms & { services: string[]; cal
   return { services, callers, members }
 }
 
+const httpRemedy = 'start it with --protocol http (with --app, write http://)'
+
 /** Throws if the terms need HTTP and a service is tcp. `remedy` says how to change its protocol. */
 export function demandHttp(
   { services, paths = [], methods = [], hostHeader }: ShareTerms & { services: string[] },
   tables: Tables,
-  remedy = 'start it with --protocol http',
+  remedy = httpRemedy,
 ): void {
   const tcp = services.find(each => isTcp(each, tables))
   if (tcp === undefined) return
@@ -54,11 +56,7 @@ export function demandHttp(
 }
 
 /** Throws if one of the callers is a guest (a partner that calls with client certificates) and could not call one of the services. */
-export function demandReachableByGuests(
-  { services, callers, members }: Shared,
-  tables: Tables,
-  remedy = 'start it with --protocol http',
-): void {
+export function demandReachableByGuests({ services, callers, members }: Shared, tables: Tables, remedy = httpRemedy): void {
   for (const { peer } of callers.filter(each => tables.peering(each.peer).value?.guest))
     for (const service of services.filter(each => each !== '*')) {
       const isUnknown = isTcp(service, tables) && tables.connectInstances(service).value.length === 0

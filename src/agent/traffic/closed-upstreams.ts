@@ -2,13 +2,14 @@
  * Finds the upstreams that a sidecar cannot call: their peer has sent no address, no import allows them, or their share has ended. Without
  * an address the sidecar opens no port, so no proxy counts the app's failed calls.
  */
+import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Explained } from '../../mesh/records/failure-reasons.ts'
 import { importCommand, mayImport } from '../../mesh/authorization/imports.ts'
 import { hasEnded, type Peering } from '../../mesh/peering/peering.ts'
 import { endAdvice, endedShareOf, endText } from '../../mesh/sharing/terms.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { leadsToService, type CheckServiceNode } from '../../mesh/catalog/service.ts'
-import { holdPortKey } from '../../mesh/catalog/single-host.ts'
+import { holdPortKey, hostService } from '../../mesh/catalog/single-host.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { gatewaysOf, isProxyDown } from './registered-proxies.ts'
 
@@ -44,13 +45,20 @@ export function closedUpstreams(instance: CheckServiceNode, tables: Tables, peer
 
 function missingImport(caller: string, service: string, peer: string, tables: Tables): ClosedUpstream['refusal'] {
   if (mayImport(tables.configEntries('imported-services').value, caller, service, peer)) return undefined
-  return { cause: 'no import allows it', advice: `Remove the upstream, or allow it: ${importCommand(caller, { service, peer })}` }
+  return {
+    cause: 'no import allows it',
+    advice: `${removal(caller, service, peer)}, or allow it: ${importCommand(caller, { service, peer })}`,
+  }
 }
 
 function endedShare(caller: string, service: string, peer: string, tables: Tables): ClosedUpstream['refusal'] {
   const peering = tables.peering(peer).value
   const ended = peering && !hasEnded(peering) ? endedShareOf(peering.terms, service, caller) : undefined
-  return ended && { cause: endText(ended, peer), advice: `Remove the upstream, or ${endAdvice(ended, peer)}.` }
+  return ended && { cause: endText(ended, peer), advice: `${removal(caller, service, peer)}, or ${endAdvice(ended, peer)}.` }
+}
+
+function removal(caller: string, service: string, peer: string): string {
+  return caller === hostService ? `Close the port (isthmus unimport ${shellWord(`${service}@${peer}`)})` : 'Remove the upstream'
 }
 
 function reasonOf(service: string, peering: Peering | undefined, tables: Tables): ClosedUpstream['reason'] {

@@ -72,7 +72,8 @@ export async function withPort<T>(call: PortCall, service: string, peer: string,
       return false
     })
     const result = await allow()
-    if (flags.format !== 'json') say(context, portLine(upstream))
+    const closed = before.filter(each => isTarget(each) && portLine(each) !== portLine(upstream))
+    if (flags.format !== 'json') say(context, [...closed.map(each => `- ${portLine(each)}`), portLine(upstream)].join('\n'))
     if (!isLoopbackHost(at.host))
       printNotes(context, [
         `anyone who reaches ${hostPort(at.host, at.port)} can call ${service}@${peer} as this cluster, without credentials`,
@@ -104,6 +105,6 @@ async function isOpen({ LocalBindAddress: host = ipv4Loopback, LocalBindPort: po
   return (await connectError({ host, port })) === undefined
 }
 
-function portLine({ LocalBindAddress = ipv4Loopback, LocalBindPort, DestinationName, DestinationPeer }: UpstreamView): string {
+export function portLine({ LocalBindAddress = ipv4Loopback, LocalBindPort, DestinationName, DestinationPeer }: UpstreamView): string {
   return `${hostPort(LocalBindAddress, LocalBindPort)} leads to ${DestinationName}@${DestinationPeer}`
 }

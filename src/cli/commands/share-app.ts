@@ -15,6 +15,7 @@ import { printNotes } from '../known-names.ts'
 import { demandLocalAgent, ManagedService } from '../managed-service.ts'
 import { connectError } from '../poll.ts'
 import { networkAddress } from '../../lib/net/host-network.ts'
+import { portLine, readPorts } from './import-ports.ts'
 
 export interface App extends HostPort {
   protocol: string
@@ -54,6 +55,7 @@ export async function withApp<T>(
       'The app would take the partner for a local client: avoiding that needs Linux and an IPv4 network address. If the app requires credentials from local clients too, add: --source-address 127.0.0.1',
     )
   const before = await service.read()
+  const imported = isLoopbackHost(host) && (await readPorts(client)).find(each => each.LocalBindPort === app.port)
   const undo = [(): Promise<unknown> => service.write(before)]
   try {
     const setting = editEntry<{ Protocol: string }>(client, 'service-defaults', name, entry => {
@@ -68,6 +70,9 @@ export async function withApp<T>(
     await service.write({ LocalServiceAddress: host, LocalServicePort: app.port, Config: { [sourceAddressKey]: source } })
     await service.awaitSidecar()
     const result = await share()
+    if (before && (undo.length > 1 || before.LocalServiceAddress !== host || before.LocalServicePort !== app.port))
+      printNotes(context, [`the app of ${name} has changed for all its callers: it is now ${app.protocol} at ${hostPort(host, app.port)}`])
+    if (imported) printNotes(context, [`${portLine(imported)}, so this share lets the partner call that service in your name`])
     if (app.port === postgresPort && !isLoopbackHost(source ?? ''))
       printNotes(context, [
         `PostgreSQL sees the partner at this host's network address. Give the partner a role with a password, add this line to pg_hba.conf, and reload:\n  host DATABASE ROLE ${isLoopbackHost(host) ? 'samehost' : 'samenet'} scram-sha-256`,

@@ -2,6 +2,7 @@
 import type { Command } from 'commander'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { messageOf } from '../../../lib/errors.ts'
+import { visible } from '../../../lib/text/escaped-text.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { offboardPath } from '../../../wire/access-report.ts'
@@ -73,4 +74,7 @@ async function offboardAll(host: Host, runner: Runner, context: CliContext): Pro
     const advice = `It is not connected, so ask its operator to run: isthmus peering offboard --name ${host.settings.name}`
     say(context, `Offboarded ${Name}.${isReached(peering) ? '' : ` ${advice}`}`)
   }
+  const { Config } = await client.json<{ Config: { NodeName: string } }>('GET', '/v1/agent/self')
+  for (const { Node, Address } of await client.json<{ Node: string; Address: string }[]>('GET', '/v1/catalog/nodes'))
+    if (Node !== Config.NodeName) say(context, visible(`${Node} at ${Address} had joined. Stop isthmus there, and delete its data.`))
 }

@@ -65,7 +65,7 @@ export const observedRoutes: Route[] = [
     path: '/v1/internal/isthmus/observed/:proxy',
     needs: permission('service', 'write', serviceOfProxy),
     body: 'bytes',
-    what: 'a proxy reports its calls with peers; in a pod, also its callers, plaintext connections and a lost drain',
+    what: 'a proxy reports its calls with peers; in a pod, also its callers, plaintext and a lost drain',
     handler: report,
     takes: [proxyNode],
     agentLocal: true,

@@ -107,7 +107,9 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     await until('the call passes', async () => (await statusAt(port)) === 200)
   })
 
-  await t.test('side effects are reported', async t => {
+  await t.test('side effects and mistakes are reported', async t => {
+    await vendor.run('share apii --with acme')
+    t.same((await vendor.run('status')).stdout.match(/\w+ is shared, but/g), ['apii is shared, but'], 'a mistyped service')
     t.match(await vendor.run(`share old ${app.replace('http', 'tcp')} --with web@acme`), { code: 0, stderr: /has changed.* now tcp at/ })
     t.match((await acme.run(`import api@vendor --listen ${closedPort}`)).stdout, `- 127.0.0.1:${port} leads`, 'the closed port')
     await acme.run(`import api@vendor --listen ${port}`)

@@ -36,7 +36,7 @@ function loopbackSeen({ node, service }: CheckServiceNode, ofService: string | u
 }
 
 /** Such a name may have no app of its own. */
-function isRouted(service: string, tables: Tables): boolean {
+export function isRouted(service: string, tables: Tables): boolean {
   const hasRoutes = (['service-router', 'service-splitter'] as const).some(kind => tables.configEntry(kind, service).value)
   return hasRoutes || tables.configEntry('service-resolver', service).value?.redirect !== undefined
 }

@@ -2,11 +2,14 @@
 import { compareText } from '../../../../lib/collections/order.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import { encode } from '../../../../lib/shape.ts'
+import { shellWord } from '../../../../lib/text/shell-word.ts'
 import type { Permission } from '../../../../mesh/acl/permission.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import type { StoredPeering } from '../../../../mesh/peering/peering.ts'
 import { Problem } from '../../../../mesh/records/traffic-summary.ts'
+import type { ShareRow } from '../../../../wire/shares.ts'
 import { partnerStateOf, statusPath, type PartnerStatus, type Status, type StatusProblem } from '../../../../wire/status.ts'
+import { isRouted } from '../../../catalog/source-address-notes.ts'
 import { describeCertificate } from '../../../peering/guest-certificates.ts'
 import { listenOf } from '../../../snapshots/upstreams.ts'
 import { listShares, viewerOf } from '../../access/sharing.ts'
@@ -63,7 +66,7 @@ export async function readStatus(call: StatusCall): Promise<Status> {
       ),
       Expiries: await expiriesOf(unfiltered.peering(name).value, call),
       Problems: problems.filter(each => each.Peer === name),
-      Warnings: peering?.warnings ?? [],
+      Warnings: [...(peering?.warnings ?? []), ...missingServices(shares.get(name) ?? [], call)],
     }
   }
   return {
@@ -72,6 +75,17 @@ export async function readStatus(call: StatusCall): Promise<Status> {
     Partners: await Promise.all([...names].sort(compareText).map(partner)),
     Problems: problems.filter(each => !names.has(each.Peer)),
   }
+}
+
+function missingServices(rows: readonly ShareRow[], call: StatusCall): string[] {
+  const { unfiltered } = call
+  const shared = rows.filter(row => row.State === 'active' && row.Exported && row.Service !== '*' && !row.Targets).map(row => row.Service)
+  return [...new Set(shared)]
+    .filter(name => viewerOf(call).allows('service', 'read', name))
+    .filter(name => unfiltered.connectInstances(name).value.length === 0 && !isRouted(name, unfiltered))
+    .map(
+      name => `${name} is shared, but no such service has a sidecar, so calls fail; start it, or run: isthmus unshare ${shellWord(name)}`,
+    )
 }
 
 /** A row without a caller stands for all callers. */

@@ -11,6 +11,8 @@ export interface CliContext {
   stderr: { write(text: string): unknown }
   /** Standard output if it is a terminal, for commands that draw on it. Unlike `stdout`, this stream does not escape control characters. */
   terminal?: WriteStream | undefined
+  /** True if standard error is a terminal. */
+  isInteractive?: boolean
   /** Inherited file descriptors above 2, which commands such as `run` pass on to their program. */
   descriptors?: readonly number[]
   /** Aborted when the reader of standard output closes the pipe, so that streaming commands stop. */
@@ -31,7 +33,12 @@ export function processContext(): CliContext {
     process.once('exit', () => (process.exitCode ||= 1))
   })
   stderr.on('error', () => undefined)
-  const streams = { stdout: asText(stdout), stderr: asText(stderr), terminal: stdout.isTTY ? stdout : undefined }
+  const streams = {
+    stdout: asText(stdout),
+    stderr: asText(stderr),
+    terminal: stdout.isTTY ? stdout : undefined,
+    isInteractive: stderr.isTTY,
+  }
   return {
     env: process.env,
     // Use a getter, because Node creates stdin on first access and few commands read it.

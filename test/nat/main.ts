@@ -76,7 +76,7 @@ try {
     'a token of west',
     (await west.cli('peering', 'generate-token', '--name', 'nobody')).split('\n').find(line => line.startsWith('nobody:')),
   )
-  const token = /^ey\S+$/m.exec(await east.cli('peering', 'generate-token', '--name', 'west'))![0]
+  const token = (await east.cli('peering', 'generate-token', '--name', 'west')).trim()
   await west.cli('peering', 'establish', '--name', 'east', '--peering-token', token)
   await until('both know the way', async () => (await ways(east)) && ways(west))
   for (const site of [east, west]) {

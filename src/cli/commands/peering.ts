@@ -133,6 +133,8 @@ function registerGenerateToken(peering: Command, context: CliContext): void {
       const made = await doing(`generating peering token for ${name}`, client.call('POST', '/v1/peering/token', { body }))
       const answer = client.parse(made.body) as { PeeringToken: string }
       warnOf(made, name, context)
+      // Scripts read the token from both streams together, so only a terminal gets the report of what the peer may call.
+      if (!context.isInteractive) client.accessHeaders.length = 0
       say(context, format === 'json' ? JSON.stringify(answer) : answer.PeeringToken)
     },
   )

@@ -35,7 +35,7 @@ function loopbackSeen({ node, service }: CheckServiceNode, ofService: string | u
   return source ?? (app === '::1' ? app : isLoopbackHost(app) ? ipv4Loopback : undefined)
 }
 
-/** Such a name may have no app of its own. */
+/** True if the service has a router, a splitter or a redirect, and so may have no app of its own. */
 export function isRouted(service: string, tables: Tables): boolean {
   const hasRoutes = (['service-router', 'service-splitter'] as const).some(kind => tables.configEntry(kind, service).value)
   return hasRoutes || tables.configEntry('service-resolver', service).value?.redirect !== undefined

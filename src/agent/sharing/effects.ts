@@ -128,7 +128,7 @@ export function effectsOfRestore(
   return compare(sets.map(each => each.get.bind(each)) as [Get, Get], scope(), source, { links, defaultActions })
 }
 
-/** What differs between two versions besides their config entries. */
+/** The inputs of an access comparison, other than config entries, that differ before and after a change. */
 interface Differences {
   /** The terminating gateways whose links may have changed. */
   links: readonly string[]

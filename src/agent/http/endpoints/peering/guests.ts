@@ -1,4 +1,5 @@
 /** /v1/isthmus/guests: partners who call with client certificates. A guest is deleted like a peering, or offboarded with its shares. */
+import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import { wanAddress } from '../../../../mesh/catalog/service.ts'
@@ -37,10 +38,7 @@ const texts = { prefix: 'Request decode failed' }
 
 /** The shares that the caller may read, by peer. */
 function sharesByPeer(call: Call, peers?: string[]): Map<string, ShareRow[]> {
-  const byPeer = new Map<string, ShareRow[]>()
-  for (const row of shareRows(sharingView(sharingSource(call)), call.agent.tables, peers))
-    byPeer.set(row.Peer, [...(byPeer.get(row.Peer) ?? []), row])
-  return byPeer
+  return groupBy(shareRows(sharingView(sharingSource(call)), call.agent.tables, peers), row => row.Peer)
 }
 
 function viewOf({ name, guest, modifyIndex }: StoredPeering, shares: readonly ShareRow[] = [], call: Call): GuestView {

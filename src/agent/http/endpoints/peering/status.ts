@@ -1,4 +1,5 @@
 /** GET /v1/isthmus/status: groups the shares, imports, last calls and problems by partner. It decides nothing about access itself. */
+import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { compareText } from '../../../../lib/collections/order.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import { encode } from '../../../../lib/shape.ts'
@@ -30,15 +31,15 @@ export async function readStatus(call: StatusCall): Promise<Status> {
   const { agent, unfiltered } = call
   const [traffic, observed] = await Promise.all([readTraffic(call), agent.observations.list()])
   const problems = traffic.problems.map(each => encode(Problem, each) as StatusProblem)
-  const lastCalls = grouped(
+  const lastCalls = groupBy(
     observed
       .filter(({ service }) => viewerOf(call).allows('service', 'read', service))
       .flatMap(({ service, lastCalls: calls = [] }) => calls.map(each => Object.assign({ service }, each))),
     each => each.peeringId,
   )
-  const shares = grouped(await listShares(call), row => row.Peer)
-  const imports = grouped(importRows(unfiltered), row => row.Peer)
-  const upstreams = grouped(imports.size > 0 ? peerUpstreams(call) : [], each => each.destination)
+  const shares = groupBy(await listShares(call), row => row.Peer)
+  const imports = groupBy(importRows(unfiltered), row => row.Peer)
+  const upstreams = groupBy(imports.size > 0 ? peerUpstreams(call) : [], each => each.destination)
   const names = new Set([...unfiltered.peerings().value.map(each => each.name), ...shares.keys(), ...imports.keys()])
   names.delete('*')
 
@@ -117,12 +118,6 @@ async function expiriesOf(peering: StoredPeering | undefined, { agent }: StatusC
   const { cas, callers } = peering.guest
   const expiry = (What: string) => (pem: string) => ({ What, At: describeCertificate(pem).NotAfter })
   return [...cas.map(expiry('CA certificate')), ...callers.flatMap(each => each.certificates.map(expiry(`certificate of ${each.name}`)))]
-}
-
-function grouped<Item>(items: readonly Item[], keyOf: (item: Item) => string): Map<string, Item[]> {
-  const groups = new Map(items.map(each => [keyOf(each), [] as Item[]]))
-  for (const each of items) groups.get(keyOf(each))!.push(each)
-  return groups
 }
 
 export const partnerStatusRoute: Route = {

@@ -119,7 +119,7 @@ async function metrics(which) {
   const { serverMetrics } = await load('agent/http/endpoints/agent/server-metrics.js')
   const { joinMetrics } = await load('agent/members/admission.js')
   const { expiryGauge } = await load('agent/tls/certificate-expiry.js')
-  const { meshMetrics } = await load('agent/traffic/metrics.js')
+  const { meshMetrics } = await load('agent/diagnostics/metrics.js')
   const { storeMetrics } = await load('agent/store/metrics.js')
   const { apiMetrics } = await load('agent/http/metrics.js')
   const { measureLink } = await load('agent/client/link/metrics.js')
@@ -150,6 +150,19 @@ async function metrics(which) {
 /** The last column of a table with three, by the key in the first. */
 const descriptionsIn = text =>
   new Map([...text.matchAll(/^\| `([^`]+)` \|[^|]*\| (.*) \|$/gm)].map(([, key, what]) => [key, what.replaceAll('\\|', '|')]))
+
+/** Kinds with the same section and condition share a row. */
+async function problems(before) {
+  const { problemKinds, kindOf } = await load('mesh/records/problem-kinds.js')
+  const written = [...before.matchAll(/^\| (`[^|]+) \|[^|]*\| (.*) \|$/gm)]
+  const rows = new Map()
+  for (const kind of problemKinds) {
+    const cells = [kindOf({ kind }).section, written.find(([, kinds]) => kinds.includes(code(kind)))?.[2] ?? 'TO BE WRITTEN']
+    const known = rows.get(cells.join())
+    rows.set(cells.join(), [known ? `${known[0]}, ${code(kind)}` : code(kind), ...cells])
+  }
+  return table(['Kind', 'Section of `check`', 'Condition'], [...rows.values()])
+}
 
 /** Keys of a schema with their defaults. Keys in blocks are written with a dot. */
 async function servedKeys(before) {
@@ -252,6 +265,7 @@ const parts = {
   errors,
   commands,
   'codes of why': () => reasons(['Code', 'Meaning'], ({ why }) => why && [why]),
+  'kinds of problems': problems,
   'failure reasons': () => reasons(['Reason', 'Envoy flag', 'Meaning'], ({ call }) => call && [call.flag, call.cause]),
   'flags of every call': commandFlags,
   'metrics of an agent': () => metrics('agent'),

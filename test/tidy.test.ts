@@ -77,7 +77,7 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/observed',
-    src: [...everyMesh, 'src/wire', 'src/agent/store', 'src/agent/catalog', 'src/agent/traffic/problems.ts'],
+    src: [...everyMesh, 'src/wire', 'src/agent/store', 'src/agent/catalog', 'src/agent/diagnostics/problems.ts'],
     packages: ['zod'],
     why: 'the callers that sidecars have seen, in the store',
   },
@@ -136,8 +136,15 @@ const table: Row[] = [
   { at: 'src/agent/snapshots', src: [...everyMesh, 'src/wire', 'src/agent/catalog'], packages: ['node:*'], why: 'what a proxy is told' },
   {
     at: 'src/agent/traffic',
+    src: [...everyMesh, 'src/wire', 'src/agent/catalog', 'src/agent/servers', 'src/agent/agentless'],
+    packages: ['node:*', 'lru-cache'],
+    why: 'what proxies report, in memory: knows no store',
+  },
+  {
+    at: 'src/agent/diagnostics',
     src: [
       ...everyMesh,
+      'src/agent/traffic',
       'src/wire',
       'src/agent/catalog',
       'src/agent/servers',
@@ -147,7 +154,7 @@ const table: Row[] = [
       'src/agent/peering/guest-certificates.ts',
     ],
     packages: ['node:*', 'lru-cache'],
-    why: 'what proxies report, in memory: knows no store',
+    why: 'finds problems in the catalog and in the reports of proxies',
   },
   {
     at: 'src/agent/http',
@@ -164,6 +171,7 @@ const table: Row[] = [
       'src/agent/sharing',
       'src/agent/snapshots',
       'src/agent/traffic',
+      'src/agent/diagnostics',
       'src/agent/agentless',
       'src/agent/audit',
       'src/agent/backup',

@@ -37,7 +37,7 @@ import type { Servers } from './servers/servers.ts'
 import type { Snapshots } from './snapshots/snapshots.ts'
 import type { Store } from './store/store.ts'
 import { loadTlsFiles } from './tls/tls-files.ts'
-import type { Traffic } from './traffic/traffic.ts'
+import type { Traffic } from './diagnostics/traffic.ts'
 
 /** The parts of one partition. */
 export interface PartitionNodeOptions extends Pick<NameServiceOptions, 'query' | 'freshness'> {

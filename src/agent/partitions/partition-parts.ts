@@ -19,7 +19,7 @@ import type { Duty } from '../servers/duties.ts'
 import { PartitionStore } from '../store/partition-store.ts'
 import type { Store } from '../store/store.ts'
 import type { Term } from '../store/leader-election.ts'
-import type { Traffic, TrafficOptions } from '../traffic/traffic.ts'
+import type { Traffic, TrafficOptions } from '../diagnostics/traffic.ts'
 import { partitionServices } from './partition-services.ts'
 
 export interface WiredPartition {

@@ -16,8 +16,8 @@ import type { Peerings } from '../peering/peerings.ts'
 import type { Duty } from '../servers/duties.ts'
 import { Snapshots } from '../snapshots/snapshots.ts'
 import type { Store } from '../store/store.ts'
-import { leftNodes } from '../traffic/left-sidecars.ts'
-import { Traffic, type TrafficOptions } from '../traffic/traffic.ts'
+import { leftNodes } from '../diagnostics/left-sidecars.ts'
+import { Traffic, type TrafficOptions } from '../diagnostics/traffic.ts'
 import { ShareExpiry } from '../sharing/share-expiry.ts'
 
 interface PartitionServicesOptions {

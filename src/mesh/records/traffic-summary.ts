@@ -137,51 +137,6 @@ export type PeerCondition = z.infer<typeof PeerCondition>
 /** Thresholds for clock skew. A skew below `warning` may be only the delay of a report. Calls fail at a skew of 30 minutes or more. */
 export const skewLimitsMs = { warning: 10_000, critical: 600_000 } as const
 
-/** The kinds of problems in the order in which they are listed: causes before their symptoms. */
-export const problemKinds = [
-  'store-failing',
-  'restore-partial',
-  'token-refused',
-  'not-enforced',
-  'clock-skew',
-  'certificate-expired',
-  'gateway-down',
-  'guest-unserved',
-  'guest-certificate',
-  'peer-silent',
-  'agent-lost',
-  'proxy-down',
-  'app-down',
-  'plaintext-refused',
-  'port-closed',
-  'upstream-closed',
-  'intention-missing',
-  'app-slow',
-  'app-failing',
-  'host-rejected',
-  'upstream-failing',
-  'upstream-slow',
-  'upstream-refusing',
-  'calls-denied',
-  'upstream-failover',
-  'certificate-expiring',
-  'certificate-source',
-  'certificate-staged',
-  'certificate-shared',
-  'proxy-detached',
-  'server-down',
-  'store-member-down',
-  'server-silent',
-  'backup-partial',
-  'entry-dormant',
-  'member-mismatch',
-  'drain-lost',
-  'name-shared',
-  'plaintext-allowed',
-  'guest-refused',
-] as const
-export type ProblemKind = (typeof problemKinds)[number]
-
 export const Problem = z.object({
   /** One of `problemKinds`; later releases may add more. */
   kind: z.string(),

@@ -1,6 +1,6 @@
 // The traffic summary of one server, from reports that the test sends: sums, permissions, limits, and the text of `isthmus top`.
 import t, { type Test } from 'tap'
-import { clockProblems } from '../../../src/agent/traffic/clock-problems.ts'
+import { clockProblems } from '../../../src/agent/diagnostics/clock-problems.ts'
 import type { Authorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { keptReportLimits, ProxyReports } from '../../../src/agent/traffic/proxy-reports.ts'
 import { topLines } from '../../../src/cli/commands/top/top-lines.ts'

@@ -2,9 +2,7 @@
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import type { Problem } from '../../../mesh/records/traffic-summary.ts'
 import { groupsOf, listedOnce, resultOf, type Result } from './result.ts'
-
-const downKinds = new Set(['app-down', 'proxy-down', 'agent-lost', 'token-refused'])
-const callKinds = new Set(['upstream-failing', 'upstream-slow'])
+import { explains, kindOf, type Section } from '../../../mesh/records/problem-kinds.ts'
 
 export class Causes {
   readonly #left: Set<Problem>
@@ -18,15 +16,15 @@ export class Causes {
   }
 
   #isDown(service: string, problems: readonly Problem[]): boolean {
-    return problems.some(each => each.severity === 'critical' && downKinds.has(each.kind) && isSameName(each.service, service))
+    return problems.some(each => each.severity === 'critical' && explains(each, 'no-healthy-endpoint') && isSameName(each.service, service))
   }
 
   /**
-   * Removes the problems whose kind matches `kinds`, and returns their lines for the report. Problems with the same peer and cause share
-   * one line.
+   * Removes the problems of a section, and returns their lines for the report. The last section, `traffic`, gets all that are left. Problems
+   * with the same peer and cause share one line.
    */
-  take(kinds: RegExp, peer?: string): Result[] {
-    const taken = this.#remove(each => kinds.test(each.kind) && (peer ?? each.peer) === each.peer)
+  take(section: Section, matches: (problem: Problem) => boolean = () => true): Result[] {
+    const taken = this.#remove(each => (section === 'traffic' || kindOf(each).section === section) && matches(each))
     return groupsOf(taken, each => (each.cause ? `${each.peer} ${each.cause}` : each)).map(([first, ...others]) => {
       const result = resultOf(first)
       const calls = others.map(each => `${each.source || each.service} to ${each.destination || each.peer}`)
@@ -40,15 +38,14 @@ export class Causes {
   /** Removes the problems about calls to these services of a peer. Call this when a probe has found the cause, which is reported instead. */
   explain(peer: string, services: readonly string[]): void {
     const names = new Set(services.map(each => `${each}@${peer}`))
-    this.#remove(each => callKinds.has(each.kind) && each.peer === peer && (each.destination === '' || names.has(each.destination)))
+    this.#remove(each => kindOf(each).isSymptom === true && each.peer === peer && (each.destination === '' || names.has(each.destination)))
   }
 
   /** Removes and returns the problem that makes a service unreachable for peers. `code` is the failure code that `isthmus why` returned. */
   takeCause(service: string, code: string | undefined): Problem | undefined {
     const isCause = (each: Problem) =>
-      code === 'no-gateway'
-        ? each.kind === 'gateway-down' && each.peer === ''
-        : code === 'no-healthy-endpoint' && downKinds.has(each.kind) && isSameName(each.service, service)
+      explains(each, code) &&
+      (code === 'no-gateway' ? each.peer === '' : code === 'no-healthy-endpoint' && isSameName(each.service, service))
     const cause = [...this.#left].find(isCause)
     if (cause) this.#left.delete(cause)
     return cause

@@ -23,6 +23,7 @@ import { passingDespite, pathResults, type ServiceProbe } from './peer-paths.ts'
 import { failed, groupsOf, listedOnce, ok, warning, type Result } from './result.ts'
 import { someCaller } from '../../../mesh/names/service-name.ts'
 import { guestHostProblem } from '../../../mesh/names/guest-names.ts'
+import { explains, kindOf } from '../../../mesh/records/problem-kinds.ts'
 
 const dayMs = 86_400_000
 const warnsMs = { backup: 7 * dayMs, share: 3 * dayMs }
@@ -42,7 +43,6 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
   const nowMs = Date.parse(summary.time)
   const skew = Math.abs(Date.now() - nowMs)
   const causes = new Causes(summary.problems)
-  const problems = (kinds: RegExp, peer?: string) => causes.take(kinds, peer)
   const partly = client.wasFiltered
     ? [warning('the token may not read everything, so problems may be missing', 'use a token with builtin/global-read-only')]
     : []
@@ -52,30 +52,33 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
       ok(`${client.address} responds, in the cluster ${summary.datacenter}`),
       ...partly,
       ...(await checkOwnStore(client)),
-      ...problems(/^(?:store|server|agent)-/),
+      ...causes.take('agent'),
     ],
   ]
   yield [
     'certificates',
     [
       ...(await checkRoot(client, nowMs).catch(unchecked)),
-      ...orElse(problems(/^certificate-/), 'no certificate of a proxy is about to expire'),
+      ...orElse(causes.take('certificates'), 'no certificate of a proxy is about to expire'),
     ],
   ]
-  yield ['clocks', [checkClock(skew), ...problems(/^clock-/), ...(await checkEarlyTokens(client, sameAgent))]]
+  yield ['clocks', [checkClock(skew), ...causes.take('clocks'), ...(await checkEarlyTokens(client, sameAgent))]]
   if (summary.partition === undefined)
-    yield ['backups', [...(await checkBackup(client, nowMs).catch(unchecked)), ...problems(/^(?:backup|restore)-/)]]
+    yield ['backups', [...(await checkBackup(client, nowMs).catch(unchecked)), ...causes.take('backups')]]
   const allImports = await readImports(client)
   for (const each of summary.peers.filter(({ isGuest }) => !isGuest)) {
     const rows = allImports.filter(row => row.Peer === each.peer)
     const state = `the peering is ${each.state}${each.rttMs === undefined ? '' : `, with a round trip of ${shortTime(each.rttMs)}`}`
     const next = hasEnded(each) ? 'delete it, or establish it with a new token' : `isthmus peering read --name ${shellWord(each.peer)}`
     const imports = await checkImports(client, each.peer, rows, summary, causes).catch(unchecked)
-    const silent = problems(/^peer-/, each.peer)
+    const silent = causes.take('peer', ({ kind, peer }) => kind === 'peer-silent' && peer === each.peer)
     const isNeeded = hasEnded(each) && rows.some(({ Consent }) => Consent === 'listed' || Consent === 'wildcard')
     const inactive = isNeeded ? failed(`${state}, so the calls that its imports allow fail`, next) : warning(state, next)
     const own = each.state === 'ACTIVE' ? [ok(state)] : silent.length > 0 && !isNeeded ? [] : [inactive]
-    yield [`peer ${each.peer}`, [...own, ...silent, ...problems(/^gateway-/, each.peer), ...imports, ...checkTerms(rows, nowMs)]]
+    yield [
+      `peer ${each.peer}`,
+      [...own, ...silent, ...causes.take('peer', ({ peer }) => peer === each.peer), ...imports, ...checkTerms(rows, nowMs)],
+    ]
   }
   const unknown = new Set(allImports.flatMap(({ Peer, Consent }) => (Consent === 'listed' && Peer !== '*' ? Peer : [])))
   for (const peer of unknown)
@@ -90,9 +93,12 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
         ],
       ]
   yield ['guests', checkGuests(summary, causes)]
-  yield ['shares', [...(await checkShares(client, sameAgent, nowMs, causes, summary).catch(unchecked)), ...problems(/^member-/)]]
-  yield ['pods', problems(/^(?:plaintext|port|drain|name)-/)]
-  yield ['proxies and traffic', orElse(problems(/./), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`)]
+  yield ['shares', [...(await checkShares(client, sameAgent, nowMs, causes, summary).catch(unchecked)), ...causes.take('shares')]]
+  yield ['pods', causes.take('pods')]
+  yield [
+    'proxies and traffic',
+    orElse(causes.take('traffic'), `no ${summary.problems.length > 0 ? 'other ' : ''}problem in the last seconds`),
+  ]
 }
 
 /**
@@ -103,8 +109,8 @@ function checkGuests({ peers }: TrafficSummary, causes: Causes): Result[] {
   const names = peers.flatMap(each => (each.isGuest ? each.peer : []))
   return [
     ...(names.length > 0 ? [ok(`registered: ${listedOnce(names)}`)] : []),
-    ...causes.take(/^guest-refused$/).map(({ Text, Next }) => ok(`${Text}\n${Next}`)),
-    ...causes.take(/^guest-/),
+    ...causes.take('guests', each => each.kind === 'guest-refused').map(({ Text, Next }) => ok(`${Text}\n${Next}`)),
+    ...causes.take('guests'),
   ]
 }
 
@@ -282,17 +288,10 @@ async function checkShares(
   return groupsOf(results, each => each.Text).map(([each]) => Object.assign(each, { Next: each.Next && withFlags(each.Next, sameAgent) }))
 }
 
-/** For each code of `why`, the kinds of problems in the summary that can have the same cause. */
-const guestProblemKinds: Record<string, string[]> = {
-  'guest-refused': ['guest-unserved'],
-  'gateway-route-missing': ['guest-unserved', 'guest-certificate'],
-  'certificate-expired': ['certificate-expired'],
-}
-
 /** True if the summary has already reported why this guest cannot call. */
 function isGuestProblem(peer: string, { code }: WhyReport, { peers, problems }: TrafficSummary): boolean {
-  const kinds = (code && guestProblemKinds[code]) ?? []
-  const isCause = (each: TrafficSummary['problems'][number]) => kinds.includes(each.kind) && [peer, ''].includes(each.peer)
+  const isCause = (each: TrafficSummary['problems'][number]) =>
+    ['guests', 'certificates'].includes(kindOf(each).section) && explains(each, code) && [peer, ''].includes(each.peer)
   return peers.some(each => each.isGuest && each.peer === peer) && problems.some(isCause)
 }
 

@@ -2,7 +2,7 @@
 import t from 'tap'
 import { commit, putRecord } from '../../../src/agent/catalog/commit.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { dormantProblems } from '../../../src/agent/traffic/dormant-entries.ts'
+import { dormantProblems } from '../../../src/agent/diagnostics/dormant-entries.ts'
 import { managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { Mesh, ProxyDefaults } from '../../../src/mesh/config/config-entry.ts'
 import { ProxyConfig } from '../../../src/mesh/catalog/service.ts'

@@ -1,6 +1,6 @@
 // The problems of guests that need another time, or a gateway of another kind.
 import t from 'tap'
-import { guestProblems } from '../../../src/agent/traffic/guest-problems.ts'
+import { guestProblems } from '../../../src/agent/diagnostics/guest-problems.ts'
 import type { TrafficScene } from '../../../src/agent/traffic/traffic-rows.ts'
 import { managementAuthorizer, type Authorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { proxyKey } from '../../../src/wire/traffic-report.ts'

@@ -10,9 +10,9 @@ import type { CaCondition } from '../ca/condition.ts'
 import { describeCertificate } from '../peering/guest-certificates.ts'
 import { guestsOf } from '../catalog/guest-list.ts'
 import { caProblems } from './ca-problems.ts'
-import { closedUpstreams } from './closed-upstreams.ts'
-import type { NodeClocks } from './node-clocks.ts'
-import { exportsSidecars, gatewaysOf, isProxyDown, peersCalledBy, registeredProxies } from './registered-proxies.ts'
+import { closedUpstreams } from '../traffic/closed-upstreams.ts'
+import type { NodeClocks } from '../traffic/node-clocks.ts'
+import { exportsSidecars, gatewaysOf, isProxyDown, peersCalledBy, registeredProxies } from '../traffic/registered-proxies.ts'
 
 export interface MeshPart {
   tables: Tables

@@ -1,6 +1,6 @@
 // From the plan of a proxy and the rows of a summary to the sentences of problems and logs. No sockets.
 import t from 'tap'
-import { problemsOf } from '../../../src/agent/traffic/problems.ts'
+import { problemsOf } from '../../../src/agent/diagnostics/problems.ts'
 import { RateSum } from '../../../src/agent/traffic/rate-sum.ts'
 import { TargetSum } from '../../../src/agent/traffic/target-sum.ts'
 import type { ServiceRows } from '../../../src/agent/traffic/traffic-rows.ts'

@@ -5,22 +5,15 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import { detailMarks, faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { failureReasons, type Explained } from '../../mesh/records/failure-reasons.ts'
 import { shown } from '../../mesh/names/service-name.ts'
-import {
-  problemKinds,
-  shortTime,
-  type PeerCondition,
-  type Problem,
-  type ProblemKind,
-  type ProxyCondition,
-  type Rates,
-} from '../../mesh/records/traffic-summary.ts'
+import { shortTime, type PeerCondition, type Problem, type ProxyCondition, type Rates } from '../../mesh/records/traffic-summary.ts'
 import { slowMs, type Target } from '../../wire/traffic-report.ts'
 import { proxyNodeLimits } from '../agentless/proxy-nodes.ts'
 import { ofUnreadyPods } from './unready-pods.ts'
-import { usageRates } from './caller-rows.ts'
-import { explainClosed } from './failure-causes.ts'
-import { rounded, type Failures } from './rate-sum.ts'
-import type { ServiceRows, TrafficRows } from './traffic-rows.ts'
+import { usageRates } from '../traffic/caller-rows.ts'
+import { explainClosed } from '../traffic/failure-causes.ts'
+import { rounded, type Failures } from '../traffic/rate-sum.ts'
+import type { ServiceRows, TrafficRows } from '../traffic/traffic-rows.ts'
+import { problemKinds, type ProblemKind } from '../../mesh/records/problem-kinds.ts'
 
 export const problemLimits = {
   /** The threshold for the 90th percentile of request duration. */

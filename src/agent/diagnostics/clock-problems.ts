@@ -3,8 +3,8 @@ import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { PeerClock } from '../../mesh/peering/peering.ts'
 import { shortTime, skewLimitsMs } from '../../mesh/records/traffic-summary.ts'
 import type { Found } from './problems.ts'
-import { proxyNames } from './registered-proxies.ts'
-import type { TrafficScene } from './traffic-rows.ts'
+import { proxyNames } from '../traffic/registered-proxies.ts'
+import type { TrafficScene } from '../traffic/traffic-rows.ts'
 
 /** A proxy is named only if its clock differs from its node's, as when it runs on another host than the agent that it is registered with. */
 export function* clockProblems(

@@ -15,7 +15,7 @@ import type { Tables } from '../catalog/tables.ts'
 import { describeCertificate } from '../peering/guest-certificates.ts'
 import { guestsOf, guestsTrustingRoots, namedGuests, type GuestPeering } from '../catalog/guest-list.ts'
 import { nodesOf, type Found } from './problems.ts'
-import type { TrafficScene } from './traffic-rows.ts'
+import type { TrafficScene } from '../traffic/traffic-rows.ts'
 import { guestNamesOf } from '../catalog/guest-urls.ts'
 import { isExportedToPeer } from '../../mesh/routing/exported.ts'
 

@@ -8,20 +8,14 @@ import type { Duplex } from 'node:stream'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
 import { MeshError, messageOf, type ErrorCode } from '../lib/errors.ts'
-import { appSettingsHeader, exposesChecksHeader, hostSourceHeader, proxyNode, calledNamesHeader } from '../wire/internal-api.ts'
+import { proxyNode } from '../wire/internal-api.ts'
 import { requestAgent } from './request.ts'
+import { capabilityHeaders, ownCapabilities } from '../wire/proxy-capabilities.ts'
 
 const answerLimits = { maxBytes: 1024 * 1024, timeoutMs: 10_000 } as const
 
 /** Error codes for the HTTP statuses that a caller may want to distinguish. */
 const codes: Partial<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'permission-denied', 404: 'not-found', 409: 'conflict' }
-
-const featureHeaders = {
-  [exposesChecksHeader]: '1',
-  [appSettingsHeader]: '1',
-  [calledNamesHeader]: '1',
-  ...(process.platform === 'linux' && { [hostSourceHeader]: '1' }),
-}
 
 export class InternalClient {
   readonly #address: AgentAddress
@@ -64,7 +58,7 @@ export class InternalClient {
     onFailure: (message: string, isDown: boolean) => void,
     headers: Record<string, string> = {},
   ): ClientRequest {
-    const request = this.#request('GET', path, { ...headers, ...featureHeaders })
+    const request = this.#request('GET', path, { ...headers, ...capabilityHeaders(ownCapabilities) })
     request.on('response', onAnswer)
     request.on('error', (error: NodeJS.ErrnoException) =>
       onFailure(messageOf(error), error.code === 'ECONNREFUSED' || error.code === 'ENOENT'),

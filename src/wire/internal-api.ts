@@ -9,18 +9,6 @@ import { peerWays } from '../mesh/peering/peer-way.ts'
 /** Query parameter with the node of the proxy. */
 export const proxyNode = 'proxy-node'
 
-/** Header in the snapshot request of a proxy that serves `self.exposedChecks`. Checks bypass the sidecars of earlier releases. */
-export const exposesChecksHeader = 'x-isthmus-exposes-checks'
-
-/** Header in the snapshot request of a proxy that applies `self.importedHosts`, `self.hostHeader` and `self.app.sourceAddress`. */
-export const appSettingsHeader = 'x-isthmus-app-settings'
-
-/** Header in the snapshot request of a proxy that applies the source address `host`. */
-export const hostSourceHeader = 'x-isthmus-host-source'
-
-/** Header in the snapshot request of a proxy that applies the intentions of called names across routes. */
-export const calledNamesHeader = 'x-isthmus-called-names'
-
 /**
  * Header in a snapshot request, with the revision of the snapshot in use. A server that is behind that revision must catch up first, or it
  * would undo restrictions.
@@ -29,10 +17,7 @@ export const heldRevisionHeader = 'x-isthmus-held-revision'
 
 /** Header in the snapshot request of a proxy that answers `asks.confirm`. Its value identifies the proxy's process. */
 export const confirmsHeader = 'x-isthmus-confirms'
-/**
- * A client agent that relays a snapshot request sends this value in `confirmsHeader`, instead of a process ID. It sends the same value in
- * its other feature headers.
- */
+/** A client agent that relays a snapshot request sends this value in `confirmsHeader`, instead of a process ID. */
 export const relayedProcess = '1'
 
 /** Header that a client agent sets in the snapshot request of a proxy that runs on another host. */

@@ -52,8 +52,8 @@ export const ProxyStream = RefusedProxy.extend({
   process: z.string(),
   nodeId: z.string(),
   isEnvoy: z.boolean(),
-  /** True if the proxy, its agent and its server all support shares across routes. */
-  appliesCalledNames: z.boolean().optional(),
+  /** See wire/proxy-capabilities.ts. Servers of earlier releases send none. */
+  capabilities: z.array(z.string()).optional(),
   /** Set only for `ofImports`: the targets in the proxy's snapshot that no import allows. */
   refusedImports: z.array(z.object({ service: z.string(), peer: z.string() })).optional(),
   /** `unable` means that the proxy or its client agent runs a release that sends no confirmations. */

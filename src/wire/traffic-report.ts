@@ -180,13 +180,12 @@ export const HeardProxies = z.object({
   reports: z.array(z.object({ proxy: z.string(), ageMs: z.number(), report: TrafficReport })),
   /** The proxies that have a snapshot stream from this server. */
   following: z.array(z.string()),
-  /** The connected proxies that run a release without `RequestNormalization`, or whose client agent does. */
+  /** The same proxies, grouped by the capabilities of their streams. Read this with `streamCapabilities`. */
+  capabilities: z.array(z.object({ names: z.array(z.string()), proxies: z.array(z.string()) })).optional(),
+  /** Servers of earlier releases send and read these three lists instead of `capabilities`. */
   outdated: z.array(z.string()).optional(),
   envoys: z.array(z.string()).optional(),
-  /** The connected proxies that do not send `appSettingsHeader`. */
   lackingAppSettings: z.array(z.string()).optional(),
-  /** The connected proxies that do not send `hostSourceHeader`. */
-  lackingHostSource: z.array(z.string()).optional(),
   /** For each proxy, the expiry time of the last certificate that this server signed for it, in ms since the epoch. */
   signed: z.array(z.tuple([z.string(), z.number()])),
   /** The proxies whose ACL token this server refuses. */

@@ -4,9 +4,10 @@ import { createInterface } from 'node:readline'
 import { buffer } from 'node:stream/consumers'
 import t from 'tap'
 import { readArchive } from '../../src/agent/backup/archive-with-key.ts'
-import { appSettingsHeader, exposesChecksHeader, hostSourceHeader, internalApi } from '../../src/wire/internal-api.ts'
+import { internalApi } from '../../src/wire/internal-api.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
 import { dataFormat } from '../../src/lib/version.ts'
+import { appSettingsHeader, capabilitiesHeader, exposesChecksHeader } from '../../src/wire/proxy-capabilities.ts'
 
 t.setTimeout(120_000)
 const root = '11111111-2222-4333-8444-555555555555'
@@ -89,7 +90,11 @@ t.test('a proxy that cannot apply the source address host gets no way to its app
       if (line.includes('"kind":"self"')) return (JSON.parse(line) as { value: object }).value
     return undefined
   }
-  t.match(await selfFor({ [hostSourceHeader]: '1' }), { app: { port: 9, sourceAddress: 'host' } }, 'a current proxy gets the setting')
+  t.match(
+    await selfFor({ [capabilitiesHeader]: 'host-source,of-a-later-release' }),
+    { app: { port: 9, sourceAddress: 'host' } },
+    'a current proxy gets the setting',
+  )
   t.match(await selfFor({}), { app: { port: 0 }, refusesCallers: true }, 'an earlier one refuses callers')
   const isReported = async () => (await server.cli('top', '--once')).stdout.includes('broker-sidecar-proxy refuses all callers')
   t.ok(await until('it is reported', isReported), 'top reports it')

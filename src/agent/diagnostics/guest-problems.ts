@@ -18,6 +18,7 @@ import { nodesOf, type Found } from './problems.ts'
 import type { TrafficScene } from '../traffic/traffic-rows.ts'
 import { guestNamesOf } from '../catalog/guest-urls.ts'
 import { isExportedToPeer } from '../../mesh/routing/exported.ts'
+import { streamCapabilities } from '../../wire/proxy-capabilities.ts'
 
 const warnsMs = 30 * 86_400_000
 const maxRefusals = 64
@@ -112,13 +113,15 @@ interface Gateway {
 }
 
 function gatewaysOf({ tables, heard }: TrafficScene): Gateway[] {
+  const capabilities = streamCapabilities(heard)
   return tables.gateways().value.map(({ node: { node }, service: { id, service } }) => {
     const key = proxyKey(node, id)
     // A process that has switched servers has a report on both. Sort the newest last, so that it wins.
     const all = heard.flatMap(each => each.reports.filter(({ proxy }) => proxy === key)).sort((a, b) => b.ageMs - a.ageMs)
     const reports = [...new Map(all.map(({ report }) => [report.process, report.guests])).values()]
-    const isEnvoy = heard.some(each => each.envoys?.includes(key))
-    const isEarlier = !isEnvoy && (reports.includes(undefined) || heard.some(each => each.outdated?.includes(key)))
+    const streams = capabilities.get(key) ?? []
+    const isEnvoy = streams.some(each => each.has('envoy'))
+    const isEarlier = !isEnvoy && (reports.includes(undefined) || streams.some(each => !each.has('quotas')))
     return { key, node, service, isEnvoy, isEarlier, reports: reports.filter(each => each !== undefined) }
   })
 }

@@ -36,6 +36,7 @@ import type { CaCondition } from '../ca/condition.ts'
 import { caProblems, sharedAnchorProblems } from './ca-problems.ts'
 import { dormantProblems } from './dormant-entries.ts'
 import { unenforcedProblems } from './unenforced-problems.ts'
+import { capabilityProblems } from './capability-problems.ts'
 
 export interface TrafficOptions {
   tables: Tables
@@ -242,7 +243,8 @@ function viewOf({ scene, servers, left, peerClocks, backup, ca, namesServer, ofP
     ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
     ...guestProblems(scene, by, namesServer),
     ...leftSidecarProblems(left, by),
-    ...unenforcedProblems(scene.tables, by, scene.heard),
+    ...capabilityProblems(scene, by),
+    ...unenforcedProblems(scene.tables, by),
     ...ofPlatform.filter(({ service }) =>
       service ? by.allows('service', 'read', service) && by.allows('intention', 'read', service) : by.allows('mesh', 'read'),
     ),

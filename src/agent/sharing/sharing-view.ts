@@ -32,7 +32,7 @@ export function sharingView(
   const partition = tables.partitionName
   const access = new PartnerAccess(routedEntries(get, { partition, datacenter }))
   const exports = get('exported-services', partition)
-  const incapable = proxies.filter(each => !each.appliesCalledNames)
+  const incapable = proxies.filter(each => !each.capabilities?.includes('called-names'))
   const incapableProxy = (name: string, target: string, peer: string) => {
     const isGuest = tables.peering(peer).value?.guest !== undefined
     const terminates = (gateway: CheckServiceNode) => isGuest || terminatesTls(access.entries.chain!(name)!, gateway.service.proxy.config)

@@ -7,6 +7,7 @@ import { LRUCache } from 'lru-cache'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { snapshotHeartbeatMs } from '../../wire/internal-api.ts'
 import type { HeardProxies, TrafficAsk, TrafficReport } from '../../wire/traffic-report.ts'
+import { ownCapabilities, type Capabilities, type Capability } from '../../wire/proxy-capabilities.ts'
 
 export const keptReportLimits = {
   watchMs: 30_000,
@@ -38,12 +39,8 @@ export class ProxyReports {
   })
   readonly #bytesByService = new Map<string, number>()
   readonly #signed = new LRUCache<string, number>({ maxSize: keptReportLimits.certificates, sizeCalculation: () => 1 })
-  /** The number of open snapshot streams of each proxy. */
-  readonly #streams = new Map<string, number>()
-  /** The streams of proxies that lack features: earlier releases and Envoys. */
-  readonly #limited = new Set<{ proxy: string; isOutdated: boolean }>()
-  readonly #lackingAppSettings = new Set<{ proxy: string }>()
-  readonly #lackingHostSource = new Set<{ proxy: string }>()
+  /** The capabilities of each open snapshot stream, by proxy. */
+  readonly #streams = new Map<string, Capabilities[]>()
   #watch: { sinceMs: number; ask: TrafficAsk; end: Timer } | undefined
 
   constructor(clock: Clock) {
@@ -56,36 +53,27 @@ export class ProxyReports {
   }
 
   get hasEnvoys(): boolean {
-    return [...this.#limited].some(each => !each.isOutdated)
+    return [...this.#streams.keys()].some(proxy => this.isEnvoy(proxy))
   }
 
   /** This is false for a proxy that has no snapshot stream from this server, even if it is an Envoy. */
   isEnvoy(proxy: string): boolean {
-    return [...this.#limited].some(each => each.proxy === proxy && !each.isOutdated)
+    return this.streamsOf(proxy).some(each => each.has('envoy'))
   }
 
-  /** True if the proxy has a snapshot stream from this server, and cannot apply the source address `host`. */
-  lacksHostSource(proxy: string): boolean {
-    return this.isEnvoy(proxy) || [...this.#lackingHostSource].some(each => each.proxy === proxy)
+  streamsOf(proxy: string): Capabilities[] {
+    return this.#streams.get(proxy) ?? []
   }
 
   /** Registers a snapshot stream of the proxy until `close` is called. */
-  follow(
-    proxy: string,
-    { isOutdated = false, isEnvoy = false, lacksAppSettings = false, lacksHostSource = false } = {},
-  ): { close(): void } {
-    const stream = { proxy, isOutdated }
-    if (isOutdated || isEnvoy) this.#limited.add(stream)
-    if (lacksAppSettings) this.#lackingAppSettings.add(stream)
-    if (lacksHostSource) this.#lackingHostSource.add(stream)
-    this.#streams.set(proxy, (this.#streams.get(proxy) ?? 0) + 1)
+  follow(proxy: string, capabilities = ownCapabilities): { close(): void } {
+    const streams = this.streamsOf(proxy)
+    streams.push(capabilities)
+    this.#streams.set(proxy, streams)
     return {
       close: () => {
-        this.#limited.delete(stream)
-        this.#lackingAppSettings.delete(stream)
-        this.#lackingHostSource.delete(stream)
-        const left = this.#streams.get(proxy)! - 1
-        if (left > 0) return void this.#streams.set(proxy, left)
+        streams.splice(streams.indexOf(capabilities), 1)
+        if (streams.length > 0) return
         this.#streams.delete(proxy)
         this.#kept.delete(proxy)
       },
@@ -134,17 +122,24 @@ export class ProxyReports {
     // that much longer.
     const beginMs = everyMs > 1000 ? everyMs + snapshotHeartbeatMs : snapshotHeartbeatMs
     const complete = this.#streams.size === 0 || nowMs - sinceMs >= beginMs
-    const limited = (isOutdated: boolean) => [...this.#limited].flatMap(each => (each.isOutdated === isOutdated ? each.proxy : []))
-    const [outdated, envoys] = [limited(true), limited(false)]
+    const groups = new Map<string, { names: Capability[]; proxies: string[] }>()
+    for (const [proxy, streams] of this.#streams)
+      for (const [...names] of streams) {
+        if (!groups.has(names.join())) groups.set(names.join(), { names, proxies: [] })
+        groups.get(names.join())!.proxies.push(proxy)
+      }
+    const capabilities = [...groups.values()]
+    const proxiesBy = (name: Capability, has: boolean) =>
+      capabilities.flatMap(each => (each.names.includes(name) === has ? each.proxies : []))
     return {
       complete,
       reports,
       following: [...this.#streams.keys()],
       signed: [...this.#signed],
-      ...(outdated.length > 0 && { outdated }),
-      ...(envoys.length > 0 && { envoys }),
-      ...(this.#lackingAppSettings.size > 0 && { lackingAppSettings: [...this.#lackingAppSettings].map(each => each.proxy) }),
-      ...(this.#lackingHostSource.size > 0 && { lackingHostSource: [...this.#lackingHostSource].map(each => each.proxy) }),
+      capabilities,
+      outdated: proxiesBy('quotas', false),
+      envoys: proxiesBy('envoy', true),
+      lackingAppSettings: proxiesBy('app-settings', false),
     }
   }
 

@@ -31,7 +31,7 @@ function problems({
     caRoots: () => ({ value: { roots } }),
     gateways: () => ({ value: Array.from({ length: gateways }, () => ({ node: { node: 'edge' }, service: { id: 'gateway' } })) }),
   }
-  const scene = { tables, nowMs, heard: [{ reports: [], ...heard }] } as unknown as TrafficScene
+  const scene = { tables, nowMs, heard: [{ following: [], reports: [], ...heard }] } as unknown as TrafficScene
   return Array.from(
     guestProblems(scene, by, () => namesServer),
     each => `${each.severity} ${each.text} ${each.advice}`,
@@ -54,7 +54,7 @@ t.test('a former root is named in its last 30 days', async t => {
 
 t.test('gateways that cannot serve guests are named', async t => {
   t.match(problems({ gateways: 0 }), /^critical .* no mesh gateway is registered/)
-  t.match(problems({ heard: { envoys: [gateway] } }), /^critical .* on edge is an Envoy/)
+  t.match(problems({ heard: { following: [gateway], envoys: [gateway] } }), /^critical .* on edge is an Envoy/)
   t.match(problems({ heard: { reports: [{ proxy: gateway, report: {} }] } }), /^critical .* runs an earlier release/)
   t.match(problems({ namesServer: true }), /^critical .* would match a server/)
 })

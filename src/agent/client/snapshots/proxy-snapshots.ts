@@ -15,15 +15,11 @@ import { defaultPartition, otherPartition } from '../../../mesh/names/partition-
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import {
   confirmsHeader,
-  appSettingsHeader,
-  hostSourceHeader,
-  exposesChecksHeader,
   heldRevisionHeader,
   internalApi,
   proxyNode,
   registrationTokenHeader,
   remoteProxyHeader,
-  calledNamesHeader,
 } from '../../../wire/internal-api.ts'
 import { namesHeader, namesHeaders, namesRefusal, parseNames } from '../../../wire/name-subscriptions.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
@@ -35,9 +31,7 @@ import type { ServerLink } from '../link/server-link.ts'
 import { SnapshotFeed, type Corrections } from './snapshot-feed.ts'
 import type { SnapshotText } from './snapshot-lines.ts'
 import type { ClusterClock } from '../../../lib/time/cluster-clock.ts'
-
-/** In the order of their releases, so a proxy sends the first few. */
-const featureHeaders = [exposesChecksHeader, confirmsHeader, appSettingsHeader, calledNamesHeader, hostSourceHeader]
+import { capabilitiesOf, capabilityHeaders, type Capabilities } from '../../../wire/proxy-capabilities.ts'
 
 export interface ProxySnapshotsOptions {
   link: ServerLink
@@ -149,9 +143,8 @@ export class ProxySnapshots {
     const [prefix, ask, process] = /^\/v1\/internal\/isthmus\/confirm\/([^/]+)\/([^/]+)\//.exec(request.url ?? '') ?? []
     const owner = prefix && this.#ownerOf(request, 'PUT', prefix)
     if (!owner) return false
-    return featureHeaders
-      .map((_, i) => featureHeaders.slice(0, i + 1))
-      .some(features => this.#feeds.get(feedKey(isRemote ? { ...owner, isRemote } : owner, features))?.awaitsOthers(ask!, process!))
+    const own = ownerKey(isRemote ? { ...owner, isRemote } : owner)
+    return [...this.#feeds].some(([key, feed]) => key.startsWith(own) && feed.awaitsOthers(ask!, process!))
   }
 
   /** Identifies the proxy behind a request. Returns undefined for other requests: a proxy sends its token only in `X-Consul-Token`. */
@@ -189,11 +182,8 @@ export class ProxySnapshots {
       return refuse(response, 404, text)
     }
     if (isOwn && !response.closed) this.#ownStreams.add(response.once('close', () => this.#ownStreams.delete(response)))
-    const feed = this.#feedOf(
-      owner,
-      featureHeaders.filter(name => name in response.req.headers),
-      isRegisteredHere,
-    )
+    const capabilities = capabilitiesOf(name => response.req.headers[name]?.toString())
+    const feed = this.#feedOf(owner, capabilities, isRegisteredHere)
     const names = parseNames(response.req.headers[namesHeader]?.toString())
     let release = feed.hold(names)
     response.once('close', () => release())
@@ -214,7 +204,7 @@ export class ProxySnapshots {
     const expose = isOwn ? localAgent.followExposure(owner.proxyId) : undefined
     const write = (text: string) => {
       const hasChecks = feed.snapshot?.resources.get(`self/${owner.proxyId}`)?.text.includes('"exposedChecks":{') === true
-      expose?.(hasChecks && exposesChecksHeader in response.req.headers)
+      expose?.(hasChecks && capabilities.has('exposed-checks'))
       if (response.writableLength > maxUnsentBytes) response.destroy()
       else response.write(text)
     }
@@ -243,11 +233,11 @@ export class ProxySnapshots {
   }
 
   /**
-   * Returns the feed (the shared stream from a server) for a proxy process. `features` are the headers by which the process announces its
-   * capabilities. Processes of an earlier release get a separate feed, so that the server learns that they exist.
+   * Returns the feed (the shared stream from a server) for a proxy process. Processes with other capabilities get a separate feed,
+   * so that the server learns that they exist.
    */
-  #feedOf(owner: SnapshotOwner, features: readonly string[], isRegisteredHere: () => boolean): SnapshotFeed {
-    const key = feedKey(owner, features)
+  #feedOf(owner: SnapshotOwner, capabilities: Capabilities, isRegisteredHere: () => boolean): SnapshotFeed {
+    const key = ownerKey(owner) + [...capabilities].join()
     const known = this.#feeds.get(key)
     if (known) return known
     const { request, localAgent } = this.#options
@@ -262,7 +252,7 @@ export class ProxySnapshots {
           ...namesHeaders(names),
           ...token,
           ...(owner.isRemote && { [remoteProxyHeader]: '1' }),
-          ...Object.fromEntries(features.map(name => [name, '1'])),
+          ...capabilityHeaders(capabilities),
           ...(held && { [heldSnapshotHeader]: held.digest, [heldRevisionHeader]: String(held.revision) }),
         })
         const watch = localAgent.tokens?.onReplaced(owner.proxyId, owner.token, () =>
@@ -308,10 +298,6 @@ export class ProxySnapshots {
     const needed: Permission = { resource: 'service', access: 'write', name: serviceIn(snapshot) }
     return isGranted(resolved.authorizer, needed) ? undefined : refusalOf(resolved.accessorId, needed)
   }
-}
-
-function feedKey(owner: SnapshotOwner, features: readonly string[]): string {
-  return `${ownerKey(owner)}${features.join()}`
 }
 
 function serviceIn({ resources }: SnapshotText): string {

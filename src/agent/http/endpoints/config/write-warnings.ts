@@ -15,6 +15,7 @@ import { protocolNotes } from './protocol-notes.ts'
 import { hostSource, sourceAddressMeta } from '../../../../mesh/catalog/source-address.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
 import type { ProxyReports } from '../../../traffic/proxy-reports.ts'
+import { lacksHostSource } from '../../../../wire/proxy-capabilities.ts'
 
 interface Source {
   tables: Tables
@@ -22,7 +23,7 @@ interface Source {
   visible: Pick<Tables, 'configEntry' | 'configEntries' | 'connectInstances'>
   datacenter: string
   trustDomain: string
-  reports?: Pick<ProxyReports, 'lacksHostSource'>
+  reports?: Pick<ProxyReports, 'streamsOf'>
 }
 
 interface Write {
@@ -88,7 +89,7 @@ function relatedNotes(entry: ConfigEntry, { tables, visible }: Source): string[]
 function hostSourceNotes(entry: ConfigEntry, { visible, reports }: Source): string[] {
   if (entry.kind !== 'service-defaults' || entry.meta?.[sourceAddressMeta] !== hostSource) return []
   const sidecars = visible.connectInstances(entry.name).value
-  return sidecars.some(({ node, service }) => reports?.lacksHostSource(proxyKey(node.node, service.id)))
+  return sidecars.some(({ node, service }) => reports?.streamsOf(proxyKey(node.node, service.id)).some(lacksHostSource))
     ? [`a sidecar of ${entry.name} cannot apply the source address "host", and so refuses all callers; for the remedy, run: isthmus check`]
     : []
 }

@@ -12,7 +12,6 @@ import { systemClock } from '../../../../lib/clock.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import type { HealthCheck } from '../../../../mesh/catalog/check.ts'
-import { names as resourceNames } from '../../../../mesh/snapshot/resource-names.ts'
 import { podCheck } from '../../../../mesh/catalog/kubernetes.ts'
 import { clientOnlyService } from '../../../../mesh/catalog/client-only.ts'
 import type { Asks, SnapshotLine } from '../../../../mesh/snapshot/snapshot.ts'
@@ -21,9 +20,6 @@ import { parseSpiffeId, serviceId } from '../../../../mesh/names/spiffe.ts'
 import {
   confirmsHeader,
   DefaultCall,
-  appSettingsHeader,
-  hostSourceHeader,
-  exposesChecksHeader,
   FoundWay,
   heldRevisionHeader,
   proxyNode,
@@ -31,7 +27,6 @@ import {
   remoteProxyHeader,
   SignRequest,
   SignResponse,
-  calledNamesHeader,
 } from '../../../../wire/internal-api.ts'
 import { NameChange, nameLimits, namesHeader, namesRefusal, parseNames } from '../../../../wire/name-subscriptions.ts'
 import { NamesChanged, serverApi } from '../../../../wire/server-link.ts'
@@ -63,6 +58,7 @@ import { partitionOf } from '../../../../mesh/names/partition-name.ts'
 import { isGranted, type Permission } from '../../../../mesh/acl/permission.ts'
 import { deltasHeader, DeltaWriter } from '../../../../wire/snapshot-deltas.ts'
 import { snapshotText } from '../../../../wire/snapshot-text.ts'
+import { capabilitiesOf } from '../../../../wire/proxy-capabilities.ts'
 
 export const directOnly = 'Permission denied: a proxy must connect to its agent directly, not through another proxy'
 
@@ -157,6 +153,7 @@ async function snapshot(call: Call): Promise<Reply> {
       let judged = view()
       const expose = isOwn ? localAgent.followExposure(proxyId) : undefined
       const deltas = call.header(deltasHeader) === undefined ? undefined : new DeltaWriter()
+      const capabilities = capabilitiesOf(name => call.header(name))
       let hasChecks = false
       let confirming: ReturnType<Confirmations['follow']> | undefined
       // Reauthorize before sending: the change that revokes the token may wake the snapshot stream first. The proxy would then keep the
@@ -166,10 +163,10 @@ async function snapshot(call: Call): Promise<Reply> {
         judged = view()
         writeLines(response, deltas ? lines.map(line => deltas.shorten(line)) : lines, asksOf(call, confirming?.ask()))
         for (const line of lines) if (line.kind === 'self') hasChecks = line.value?.exposedChecks !== undefined
-        expose?.(hasChecks && call.header(exposesChecksHeader) !== undefined)
+        expose?.(hasChecks && capabilities.has('exposed-checks'))
       }
       const names = parseNames(call.header(namesHeader))
-      const [held, lacksHostSource] = [call.header(heldSnapshotHeader), call.header(hostSourceHeader) === undefined]
+      const [held, lacksHostSource] = [call.header(heldSnapshotHeader), !capabilities.has('host-source')]
       const stream = snapshots.stream(proxyId, send, { view, node, held, names, isLocalProxy, lacksHostSource })
       // The proxy was deregistered since the check above. It reconnects and then gets the error.
       if (!stream) return void response.end()
@@ -178,9 +175,7 @@ async function snapshot(call: Call): Promise<Reply> {
       // does not show that the node is alive.
       const streaming = isOwn || clientOnlyService(proxyId) ? undefined : proxyNodes.streaming(node)
       traffic.refusals.forget(proxyKey(node, proxyId))
-      const [isOutdated, isEnvoy] = [call.header(exposesChecksHeader) === undefined, names.includes(resourceNames.allCallable)]
-      const lacksAppSettings = call.header(appSettingsHeader) === undefined
-      const following = traffic.reports.follow(proxyKey(node, proxyId), { isOutdated, isEnvoy, lacksAppSettings, lacksHostSource })
+      const following = traffic.reports.follow(proxyKey(node, proxyId), capabilities)
       // This is undefined for a client-only sidecar, which has no registration and enforces only `imported-services` entries.
       const registered = call.unfiltered.serviceOf(node, proxyId)
       const process = call.header(confirmsHeader)?.slice(0, 64)
@@ -188,8 +183,8 @@ async function snapshot(call: Call): Promise<Reply> {
         accessorId: call.caller.accessorId,
         process: process ?? '',
         nodeId: call.unfiltered.node(node).value?.id ?? '',
-        isEnvoy,
-        appliesCalledNames: !isEnvoy && call.header(calledNamesHeader) !== undefined,
+        isEnvoy: capabilities.has('envoy'),
+        capabilities: [...capabilities],
       }
       const flush = process === undefined ? undefined : () => stream.flush()
       const service = clientOnlyService(proxyId)

@@ -9,6 +9,8 @@
  * are hashed together). A digest identifies the request that it answers, and confirms the state after that request was sent, so network
  * delay cannot make data look fresher.
  *
+ * With its mark, each side also states its cluster's generation and the other's, so that a server which was replaced gets no stream.
+ *
  * Apart from the Open, no extra field is sent to a peer that has not sent the mark. All input is untrusted.
  */
 import { BinaryReader, BinaryWriter, WireType } from '@bufbuild/protobuf/wire'
@@ -24,6 +26,8 @@ const requestField = 1002
 const answerField = 1003
 const clockField = 1004
 const termsField = 1005
+const generationField = 1006
+const seenField = 1007
 const tagOf = (field: number, type: number) => (field << 3) | type
 const markTag = tagOf(markField, WireType.Varint)
 const termTag = tagOf(termField, WireType.Varint)
@@ -34,6 +38,8 @@ const resendTag = tagOf(resendField, WireType.LengthDelimited)
 const requestTag = tagOf(requestField, WireType.Varint)
 const answerTag = tagOf(answerField, WireType.Varint)
 const clockTag = tagOf(clockField, WireType.Varint)
+const generationTag = tagOf(generationField, WireType.Varint)
+const seenTag = tagOf(seenField, WireType.Varint)
 
 /** Version of the digest's format and coverage. */
 const version = 2
@@ -57,6 +63,28 @@ export function markOpen(open: ReplicationMessage_Open, term = 0): ReplicationMe
 export function termOf(open: ReplicationMessage_Open): number {
   const raw = open._unknownFields?.[termTag]?.at(-1)
   return raw ? Number(new BinaryReader(raw).uint64()) : 0
+}
+
+export interface Generations {
+  /** The generation of the sender's cluster. Undefined for Consul and for earlier releases. */
+  own: number | undefined
+  /** The highest generation that the sender has seen of the receiver's cluster. */
+  seen: number
+}
+
+/** Adds the generations to an Open or a marked Heartbeat. */
+export function withGenerations(message: ReplicationMessage, { own = 0, seen }: Generations): ReplicationMessage {
+  const { $case, value } = message.Payload!
+  const fields = { [generationTag]: [new BinaryWriter().uint64(own).finish()], [seenTag]: [new BinaryWriter().uint64(seen).finish()] }
+  return { Payload: { $case, value: { ...value, _unknownFields: { ...value._unknownFields, ...fields } } } } as ReplicationMessage
+}
+
+export function generationsOf({ _unknownFields: fields }: Pick<ReplicationMessage_Open, '_unknownFields'>): Generations {
+  const [own, seen = 0] = [generationTag, seenTag].map(tag => {
+    const raw = fields?.[tag]?.at(-1)
+    return raw && Math.min(Number(new BinaryReader(raw).uint64()), Number.MAX_SAFE_INTEGER)
+  })
+  return { own, seen }
 }
 
 export function isMarked(open: ReplicationMessage_Open): boolean {

@@ -111,3 +111,6 @@ export const SignResponse = z.object({
   validBeforeMs: z.number(),
 })
 export type SignResponse = z.infer<typeof SignResponse>
+
+/** The highest generation that a proxy has seen, as `TRUST_DOMAIN GENERATION`. From it, a server learns that it was replaced. */
+export const heldGenerationHeader = 'x-isthmus-held-generation'

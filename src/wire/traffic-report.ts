@@ -190,6 +190,8 @@ export const HeardProxies = z.object({
   signed: z.array(z.tuple([z.string(), z.number()])),
   /** The proxies whose ACL token this server refuses. */
   refused: z.array(RefusedProxy).optional(),
+  /** True if a proxy has seen a later generation of the cluster than this server's. */
+  isReplaced: z.boolean().optional(),
   /** The reason why this server's store refuses writes. */
   writeFailure: z.string().optional(),
   /** This server's wall clock; set only in the partition `default`. */

@@ -1,4 +1,5 @@
 // The agent at the address of running proxies becomes another cluster: by a start with an empty data directory, by a restore, or by --dev.
+import { rmSync } from 'node:fs'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
@@ -17,8 +18,11 @@ async function scene(t: Test) {
   const lines: string[] = []
   const logger = createLogger({ level: 'warn', stream: { write: line => void lines.push(line) } })
   const count = (text: string) => lines.filter(each => each.includes(text)).length
+  const proxies: { close(): Promise<void> }[] = []
+  const stopProxies = () => Promise.all(proxies.splice(0).map(each => each.close()))
   let agent: Agent | undefined
   t.teardown(async () => {
+    await stopProxies()
     await agent?.close()
     app.closeAllConnections()
     app.close()
@@ -28,6 +32,8 @@ async function scene(t: Test) {
     dir,
     cli,
     count,
+    lines,
+    check: () => against(url)(['check']),
     status: async () => (await call(apiPort, '/')).status,
     /** Replaces the agent, and registers web and api with it. Without a name of its data, it stores nothing. */
     start: async (data?: string) => {
@@ -38,10 +44,11 @@ async function scene(t: Test) {
       await registerPair((path, body) => call(http, path, { method: 'PUT', body }), apiPort, (app.address() as AddressInfo).port)
       return agent
     },
-    startProxies: async () => {
+    startProxies: async (cacheDir?: string) => {
+      await stopProxies()
       for (const name of ['api', 'web']) {
-        const sidecar = await startSidecar({ proxyId: `${name}-sidecar-proxy`, agent: { url }, logger })
-        t.teardown(() => sidecar.close())
+        const sidecar = await startSidecar({ proxyId: `${name}-sidecar-proxy`, agent: { url }, cacheDir, logger })
+        proxies.push(sidecar)
         await sidecar.serving()
       }
     },
@@ -81,4 +88,40 @@ t.test('proxies leave a cluster that stored nothing, and follow a restore, with 
   await cli('snapshot', 'restore', join(dir, 'backup.tgz'))
   await until('they follow the restore', async () => count('this proxy now belongs to another cluster') === 4 && (await status()) === 403)
   t.equal(count('the agent now belongs to another cluster'), 0)
+})
+
+t.test('restarted proxies refuse a new cluster until the file that their error names is deleted', async t => {
+  const { dir, cli, count, lines, status, start, startProxies } = await scene(t)
+  await start('first')
+  await cli('intention', 'create', '-deny', 'web', 'api')
+  await startProxies(join(dir, 'cache'))
+  await until('the call is denied', async () => (await status()) === 403)
+  await start('second')
+  await until('the running proxies refuse it', async () => count('the agent now belongs to another cluster') === 2)
+  await startProxies(join(dir, 'cache'))
+  await until('the restarted proxies refuse it', async () => count('the agent now belongs to another cluster') === 4)
+  t.equal(await status(), 403, 'the denial stays in force')
+  for (const [, file] of lines.join().matchAll(/delete (\S+) and restart it/g)) rmSync(file!, { force: true })
+  await startProxies(join(dir, 'cache'))
+  await until('they have joined the new cluster', async () => (await status()) === 200)
+})
+
+t.test('proxies refuse a replaced server, also after a restart, and follow another restore', async t => {
+  const { dir, cli, check, count, status, start, startProxies } = await scene(t)
+  await start('old')
+  await cli('snapshot', 'save', join(dir, 'backup.tgz'))
+  await start('new')
+  await cli('snapshot', 'restore', join(dir, 'backup.tgz'))
+  await cli('intention', 'create', '-deny', 'web', 'api')
+  await startProxies(join(dir, 'cache'))
+  await until('the call is denied', async () => (await status()) === 403)
+  await start('old')
+  await until('the running proxies refuse it', async () => count('the server was replaced by another one') === 2)
+  await startProxies(join(dir, 'cache'))
+  await until('the restarted proxies refuse it', async () => count('the server was replaced by another one') === 4)
+  t.equal(await status(), 403, 'the denial stays in force')
+  t.match(await check(), { code: 1, stdout: /this server was replaced/ }, 'check fails at the replaced server')
+  await start('third')
+  await cli('snapshot', 'restore', join(dir, 'backup.tgz'))
+  await until('they follow the latest restore', async () => (await status()) === 200)
 })

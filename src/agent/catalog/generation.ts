@@ -1,7 +1,7 @@
 /**
- * The generation of a cluster's servers. A server that takes over a cluster from a backup begins a new generation, so that client agents
- * can tell it from the server that it replaced, which may still run. The generation is stored as a number in JSON; 0 until the first
- * takeover.
+ * The generation of a cluster's servers. A server that takes over a cluster from a backup begins a new generation, so that client agents,
+ * proxies and peers can tell it from the server that it replaced, which may still run. The generation is stored as a number in JSON; 0
+ * until the first takeover.
  */
 import type { Store } from '../store/store.ts'
 import { keys } from './keys.ts'

@@ -83,6 +83,7 @@ export class Tables {
   /** The service that owns each virtual address. */
   readonly #addresses = new Map<string, { peer: string; service: string; address: string }>()
   readonly #caRoots: RecordTable<CaRoot>
+  #generation = 0
   readonly #lockDelays = new Set<string>()
   readonly #sessionLocks = new Map<string, SessionLocks>()
   /** Handlers by key prefix, in the order in which the changes of one revision are applied. Keys with other prefixes are ignored. */
@@ -105,6 +106,7 @@ export class Tables {
     { prefix: 'suspension/', apply: change => this.#suspensions.apply(change) },
     { prefix: 'share-period/', apply: change => this.#sharePeriods.apply(change) },
     { prefix: 'ca/root/', apply: change => this.#caRoots.apply(change) },
+    { prefix: keys.generation(), apply: change => this.#applyGeneration(change), isWhole: true },
     { prefix: 'session/', apply: change => this.#sessions.apply(change) },
     {
       prefix: keys.sessionLocks(''),
@@ -531,6 +533,11 @@ export class Tables {
     return { value: { roots: value.sort((a, b) => a.createIndex - b.createIndex) }, index, topics }
   }
 
+  /** The cluster's generation (generation.ts). A change wakes the readers of `caRoots`. */
+  get generation(): number {
+    return this.#feed.ofDefault.#generation
+  }
+
   /** Closes the tables of all partitions. */
   close(): void {
     this.#feed.close()
@@ -576,6 +583,7 @@ export class Tables {
     ]) {
       table.clear()
     }
+    this.#generation = 0
     this.#addresses.clear()
     this.#lockDelays.clear()
     this.#sessionLocks.clear()
@@ -606,6 +614,11 @@ export class Tables {
       }
     }
     this.#catalog.seal()
+  }
+
+  #applyGeneration({ value }: Change): void {
+    this.#generation = Number.isSafeInteger(value) ? Number(value) : 0
+    this.#topics.touch('ca-roots')
   }
 
   #applyFloor(name: string, { value, modifyIndex }: Change): void {

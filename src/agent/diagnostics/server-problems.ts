@@ -6,6 +6,7 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { StoreMember } from '../servers/servers.ts'
 import type { Found } from './problems.ts'
+import { replacedAdvice } from '../../wire/replaced-server.ts'
 
 /** The health of the servers, as `operator autopilot state` shows it. */
 export interface ServersHealth {
@@ -21,6 +22,13 @@ export interface ServerFacts {
   /** The nodes of live servers that did not respond to the request for their traffic reports. */
   silent: readonly string[]
   writeFailures: readonly { node: string; message: string }[]
+}
+
+export const replacedProblem: Found = {
+  kind: 'server-replaced',
+  severity: 'critical',
+  text: 'A proxy reports that this server was replaced by one restored from its backup. Such proxies apply no change that is made here.',
+  advice: `${replacedAdvice}.`,
 }
 
 const seeState = 'See isthmus operator autopilot state.'

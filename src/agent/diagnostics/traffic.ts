@@ -28,7 +28,7 @@ import { expiresSoon, problemsOf, type ClusterFacts, type Found } from './proble
 import { ProxyReports } from '../traffic/proxy-reports.ts'
 import { RefusedProxies } from '../traffic/refused-proxies.ts'
 import { exportsSidecars } from '../traffic/registered-proxies.ts'
-import { serverProblems, serverProblemsForTeams, type ServerFacts, type ServersHealth } from './server-problems.ts'
+import { replacedProblem, serverProblems, serverProblemsForTeams, type ServerFacts, type ServersHealth } from './server-problems.ts'
 import { trafficRows, type TrafficRows, type TrafficScene } from '../traffic/traffic-rows.ts'
 import { Taps } from '../traffic/taps.ts'
 import type { WriteFailures } from '../traffic/write-failures.ts'
@@ -122,6 +122,7 @@ export class Traffic {
     return {
       ...this.reports.read(),
       refused: this.refusals.list(),
+      ...(this.refusals.isReplaced && { isReplaced: true }),
       writeFailure: servers.storeProblem ?? writes.message,
       nodeClocks: this.clocks.list(),
       ...(this.#partition === undefined && { clock: { node: servers.own.node, nowMs: clock.nowMs() } }),
@@ -234,6 +235,7 @@ function viewOf({ scene, servers, left, peerClocks, backup, ca, namesServer, ofP
   const isOperator = scene.tables.partitionName === defaultPartition && by.allows('operator', 'read')
   const problems = problemsOf(rows, clusterFacts(scene, by), [
     ...ofServers,
+    ...(scene.heard.some(each => each.isReplaced) ? [replacedProblem] : []),
     ...clockProblems(scene, by),
     ...peerClockProblems(peerClocks, by),
     ...dormantProblems(scene.tables, by),

@@ -45,6 +45,7 @@ export function partitionServices(config: AgentConfig, options: PartitionService
   const snapshots = new Snapshots({
     tables,
     ca,
+    cluster: tables,
     node,
     datacenter,
     defaultAction: () => acl.defaultIntention(),

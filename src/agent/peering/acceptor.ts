@@ -6,7 +6,7 @@ import { Metadata, status, type ServerDuplexStream, type ServerUnaryCall, type s
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { messageOf } from '../../lib/errors.ts'
-import { hasEnded, type Peering } from '../../mesh/peering/peering.ts'
+import { hasEnded, type Peering, type StoredPeering } from '../../mesh/peering/peering.ts'
 import {
   type ExchangeSecretRequest,
   type ExchangeSecretResponse,
@@ -14,7 +14,7 @@ import {
   type ReplicationMessage_Open,
 } from '../../wire/gen/peerstream.ts'
 import { PeeringServerAddresses } from '../../wire/gen/peering.ts'
-import { isMarked, termOf, wantsTerms } from '../../wire/freshness.ts'
+import { generationsOf, isMarked, termOf, wantsTerms } from '../../wire/freshness.ts'
 import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert } from '../../wire/peer-stream.ts'
 import type { SessionMonitor } from '../lib/session-monitor.ts'
 import { actingAs, refineActor } from '../audit/actor.ts'
@@ -25,6 +25,7 @@ import type { PeeringRecords } from './records.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { authorize, exchange, newSecret } from './secrets.ts'
 import type { Status } from './session-state.ts'
+import { replacedAdvice } from '../../wire/replaced-server.ts'
 
 export type StreamCall = ServerDuplexStream<ReplicationMessage, ReplicationMessage>
 
@@ -62,7 +63,7 @@ interface ServiceRefusal {
 
 /** With `terminated`, the dialer first gets a Terminated message, because its peering was deleted. */
 type Refusal = Status & { terminated?: boolean }
-type Judgement = { peering: Peering; anew: boolean; open: ReplicationMessage_Open } | Refusal
+type Judgement = { peering: StoredPeering; anew: boolean; open: ReplicationMessage_Open } | Refusal
 
 /** The Open message must arrive within this time. Consul would hold the call open for ever. */
 const openTimeoutMs = 30_000
@@ -80,6 +81,8 @@ export class Acceptor implements PeerStreamHandlers {
   readonly #options: AcceptorOptions
   /** For each peering, the revision of its secrets at the last refusal, so that a dialer that retries is logged only once. */
   readonly #refusedAt = new Map<string, number>()
+  /** The peers for which a replaced server was logged. */
+  readonly #replacedLogged = new Set<string>()
 
   constructor(options: AcceptorOptions) {
     this.#options = options
@@ -144,6 +147,8 @@ export class Acceptor implements PeerStreamHandlers {
       if (payload?.$case !== 'open' || !isUuid(payload.value.PeerID)) return
       const { secrets } = await records.secrets(payload.value.PeerID)
       if (secrets?.role !== 'acceptor' || !authorize(secrets, payload.value.StreamSecretID)) return
+      // The addresses of a replaced cluster would displace those of its successor.
+      if (generationsOf(payload.value).seen > this.#options.tables.generation) return
       const value = PeeringServerAddresses.encode({ Addresses: addresses() }).finish()
       const times = isMarked(payload.value) ? 1 : timesToldConsul
       for (let nonce = 1; nonce <= times; nonce += 1) {
@@ -194,8 +199,10 @@ export class Acceptor implements PeerStreamHandlers {
     const { peering, anew, open } = judgement
     const term = termOf(open)
     // Refuse a second stream, unless its dialer has just redeemed the newest peering token. That dialer replaces the previous peer, whose
-    // stream is closed.
-    if (!anew && isBusy(peering.id, term)) {
+    // stream is closed. So does a server that was restored from the previous one's backup.
+    const { own: generation = 0 } = generationsOf(open)
+    if (generation > (peering.peerGeneration ?? 0)) await this.#options.records.noteGeneration(peering, generation)
+    else if (!anew && isBusy(peering.id, term)) {
       const text = `failed to register stream: there is an active stream for the given PeerID "${peering.id}"`
       stream.close({ code: grpcCodes.unknown, message: text })
       return
@@ -237,13 +244,25 @@ export class Acceptor implements PeerStreamHandlers {
       this.#refusedAt.set(peering.name, modRevision)
       return { code: grpcCodes.permissionDenied, message: 'invalid peering stream secret' }
     }
-    if (!authorized.promoted) return { peering, anew: false, open }
+    if (!authorized.promoted) return this.#replaced(peering, open) ?? { peering, anew: false, open }
     // Only the first Open after a token was redeemed stores the peer's location; later ones do not change it.
-    const next = { ...peering, remote: remoteOf(open) }
+    const next = { ...peering, remote: remoteOf(open), peerGeneration: undefined }
     const stored = await this.#options.records.swapSecrets(id, authorized.secrets, modRevision, { from: peering, to: next })
     return stored
       ? { peering: next, anew: true, open }
       : { code: grpcCodes.unavailable, message: 'the secrets of this peering are being changed; try again' }
+  }
+
+  /** Refuses the stream if the server at either end was replaced, because its exports and terms may have been revoked since. */
+  #replaced({ name, peerGeneration = 0 }: StoredPeering, open: ReplicationMessage_Open): Refusal | undefined {
+    const { tables, logger } = this.#options
+    const { own = Infinity, seen } = generationsOf(open)
+    const side = seen > tables.generation ? 'accepting' : own < peerGeneration ? 'dialling' : undefined
+    if (side === undefined) return undefined
+    const message = `the ${side} server was replaced by another one, which was restored from its backup. ${replacedAdvice}`
+    if (!this.#replacedLogged.has(name)) logger.warn({ peer: name }, `refused a peering stream: ${message}`)
+    this.#replacedLogged.add(name)
+    return { code: grpcCodes.permissionDenied, message }
   }
 }
 

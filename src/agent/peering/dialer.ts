@@ -29,7 +29,7 @@ export interface DialerOptions {
   /** Called when a stream is up; returns the handler of its messages. */
   begin: (link: Link) => StreamHandler
   /** Called when the first message of a stream arrives. */
-  onAnswer?: (target: Target) => void
+  onAnswer?: (target: Target, first: ReplicationMessage) => void
 }
 
 /**
@@ -171,7 +171,7 @@ export class Dialer {
         const isTurnedAway = !answered && isAddresses(message)
         if (!answered && !isTurnedAway) {
           this.#outage.over(target.address)
-          onAnswer?.(target)
+          onAnswer?.(target, message)
           // Only a Consul peer needs the stream to be reopened (`doubledMs`). An isthmus peer starts with a heartbeat that announces digest
           // support.
           if (readHeartbeat(message)?.marked) this.#isDoubled = false

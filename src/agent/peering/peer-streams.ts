@@ -20,6 +20,8 @@ import type { DialerSecrets } from './secrets.ts'
 import type { Identity } from './session-state.ts'
 import type { PeerTransport, Target } from './transport.ts'
 import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
+import { generationsOf } from '../../wire/freshness.ts'
+import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
 
 export interface PeerStreamsOptions extends PeeringServersOptions {
   term: Term
@@ -80,9 +82,12 @@ export class PeerStreams {
     const { secrets } = await this.records.secrets(peering.id)
     if (secrets?.role !== 'dialer' || secrets.stream === undefined || this.#isOver) return
     const targets = () => this.#targets(peering, secrets)
-    const onAnswer = (target: Target) => {
-      this.#answered(peering, target).catch((error: unknown) => {
-        this.#options.logger.warn({ peer: peering.name, error: messageOf(error) }, 'removing former addresses of the peer failed')
+    const onAnswer = (target: Target, first: ReplicationMessage) => {
+      this.#answered(peering, target, first).catch((error: unknown) => {
+        this.#options.logger.warn(
+          { peer: peering.name, error: messageOf(error) },
+          'storing the generation or the addresses of the peer failed',
+        )
       })
     }
     this.#runtimeOf(peering).dial(this.#identity(peering, secrets.stream), targets, justEstablished, onAnswer)
@@ -126,8 +131,11 @@ export class PeerStreams {
     return runtime
   }
 
-  /** Forgets the peer's former addresses once a currently listed one has responded. */
-  async #answered({ id, name }: Peering, { address, former }: Target): Promise<void> {
+  /** Stores the peer's generation, and forgets its former addresses once a currently listed one has responded. */
+  async #answered(peering: Peering, { address, former }: Target, { Payload: first }: ReplicationMessage): Promise<void> {
+    const { id, name } = peering
+    const generation = first?.$case === 'heartbeat' && generationsOf(first.value).own
+    if (generation) await this.records.noteGeneration(peering, generation)
     const { tables, logger } = this.#options
     const current: StoredPeering | undefined = tables.peeringById(id)
     if (!current?.formerServerAddresses) return

@@ -8,7 +8,7 @@ import { freshnessLimits } from '../../mesh/peering/freshness.ts'
 import { hasEnded, type Peering, type PeeringState, type StreamStatus } from '../../mesh/peering/peering.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Term } from '../store/leader-election.ts'
-import { Dialer } from './dialer.ts'
+import { Dialer, type DialerOptions } from './dialer.ts'
 import { SessionDriver, type Link, type StreamHandler } from './driver.ts'
 import type { Exporter } from './exporter.ts'
 import type { Importer } from './importer.ts'
@@ -67,7 +67,7 @@ export class PeeringRuntime {
   }
 
   /** Dials until stopped. */
-  dial(identity: Identity, targets: () => Target[], justEstablished: boolean, onAnswer: (target: Target) => void): void {
+  dial(identity: Identity, targets: () => Target[], justEstablished: boolean, onAnswer: NonNullable<DialerOptions['onAnswer']>): void {
     const { transport, clock, random, logger, name, term } = this.#options
     if (justEstablished) this.#establishedAtMs = clock.monotonicMs()
     const begin = (link: Link) => this.begin(identity, link)
@@ -120,7 +120,7 @@ export class PeeringRuntime {
     this.#driver?.dispatch({ type: 'ended', error: { code: 2, message: 'replaced by a new stream of the same peer' } })
     const { term, tables, exporter, clock, logger } = this.#options
     const driver: SessionDriver = new SessionDriver({
-      identity,
+      identity: { ...identity, generations: { own: tables.generation, seen: tables.peering(this.name).value?.peerGeneration ?? 0 } },
       link,
       term,
       tables,

@@ -351,7 +351,12 @@ export class Peerings {
     if (existing && !isSameCluster) await this.#forgetImports(name)
     const current = this.#options.tables.peering(name).value
     checkWritable(current)
-    const { formerServerAddresses: _former, offer, ...kept }: StoredPeering = current ?? newPeering(name, fields.meta)
+    const {
+      formerServerAddresses: _former,
+      peerGeneration: _seen,
+      offer,
+      ...kept
+    }: StoredPeering = current ?? newPeering(name, fields.meta)
     const established: StoredPeering = { ...kept, ...(isSameCluster && offer && { offer }), ...fields, id, state: 'ESTABLISHING' }
     await this.#write(name, established, { ...secrets, stream: streamSecret })
     this.#needToken.delete(id)

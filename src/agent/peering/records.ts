@@ -43,6 +43,13 @@ export class PeeringRecords {
     await this.#tables.reached(revision)
   }
 
+  /** Stores the peer's generation if it is the highest so far. */
+  async noteGeneration({ id, name }: StoredPeering, peerGeneration: number): Promise<void> {
+    await this.update(name, current =>
+      current?.id === id && peerGeneration > (current.peerGeneration ?? 0) ? { ...current, peerGeneration } : undefined,
+    )
+  }
+
   async secrets(peeringId: string): Promise<{ secrets: PeeringSecrets | undefined; modRevision: number }> {
     const entry = await this.#store.get(keys.peeringSecrets(peeringId))
     if (!entry) return { secrets: undefined, modRevision: 0 }

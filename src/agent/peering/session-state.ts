@@ -7,6 +7,7 @@ import { newDigestCheck, type DigestCheck } from './digest-check.ts'
 import { newImportQueue, type Change, type ImportQueue } from './import-queue.ts'
 import { newOutbox, type ExportedResources, type Outbox, type Oversized } from './outbox.ts'
 import { newDigestReply, nextReadMs, type DigestReply } from './digest-reply.ts'
+import type { Generations } from '../../wire/freshness.ts'
 
 export type Role = 'acceptor' | 'dialer'
 
@@ -27,6 +28,7 @@ export interface Identity {
   remote: { partition: string; datacenter: string; locality?: { region?: string; zone?: string } }
   /** This server's leadership term, which dialers send in Open. */
   term?: number
+  generations?: Generations
 }
 
 /** Monotonic time for ages, wall-clock time for dates. */

@@ -4,7 +4,15 @@
  * place: use only the returned one afterwards.
  */
 import type { ReplicationMessage, ReplicationMessage_Request, ReplicationMessage_Response } from '../../wire/gen/peerstream.ts'
-import { digestHeartbeat, markedHeartbeat, markOpen, digestRequestHeartbeat, readHeartbeat, resendHeartbeat } from '../../wire/freshness.ts'
+import {
+  digestHeartbeat,
+  markedHeartbeat,
+  markOpen,
+  digestRequestHeartbeat,
+  readHeartbeat,
+  resendHeartbeat,
+  withGenerations,
+} from '../../wire/freshness.ts'
 import { grpcCodes, heartbeat, resourceIds, subscription, terminated, typeUrls } from '../../wire/peer-stream.ts'
 import { audited, begin, compare, idle, nextDigestRequest, overFull, settled, taken } from './digest-check.ts'
 import { clip, enqueue, excess, finish, importQueueSize, isFull, judge, rejection, startNext } from './import-queue.ts'
@@ -95,7 +103,9 @@ function wake(state: SessionState, now: Now): void {
 
 function open(state: SessionState, marked: boolean, effects: Effect[], now: Now): void {
   if (state.phase !== 'new') return
-  const { role, peerId, streamSecret, remote, term } = state.identity
+  const { role, peerId, streamSecret, remote, term, generations } = state.identity
+  const greet = (message: ReplicationMessage) =>
+    effects.push({ type: 'send', message: generations ? withGenerations(message, generations) : message })
   state.phase = 'open'
   state.status.connected = true
   state.nextHeartbeatMs = now.monoMs + heartbeatMs
@@ -109,9 +119,9 @@ function open(state: SessionState, marked: boolean, effects: Effect[], now: Now)
       Locality: locality?.region ? { Region: locality.region, Zone: locality.zone ?? '' } : undefined,
     }
     const value = markOpen({ PeerID: peerId, StreamSecretID: streamSecret, Remote }, term)
-    effects.push({ type: 'send', message: { Payload: { $case: 'open', value } } })
+    greet({ Payload: { $case: 'open', value } })
   } else if (marked) {
-    effects.push({ type: 'send', message: markedHeartbeat })
+    greet(markedHeartbeat)
     begin(state.status.digestCheck, now)
   }
   // Keep this order, and subscribe to both services and list: Consul closes the stream when a list is acknowledged without a subscription.

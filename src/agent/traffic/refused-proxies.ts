@@ -21,6 +21,7 @@ export class RefusedProxies {
     maxSize: refusalLimits.proxies,
     sizeCalculation: () => 1,
   })
+  #replacedUntilMs = -Infinity
 
   constructor(clock: Clock) {
     this.#clock = clock
@@ -42,6 +43,15 @@ export class RefusedProxies {
   forget(key: string): void {
     for (const [askedAs, { proxy }] of Array.from(this.#refused))
       if (proxyKey(proxy.node, proxy.proxyId) === key) this.#refused.delete(askedAs)
+  }
+
+  /** Records that a proxy refuses this server, because it has seen a later generation of the cluster. */
+  noteReplaced(): void {
+    this.#replacedUntilMs = this.#clock.monotonicMs() + refusalLimits.keptMs
+  }
+
+  get isReplaced(): boolean {
+    return this.#clock.monotonicMs() < this.#replacedUntilMs
   }
 
   list(): RefusedProxy[] {

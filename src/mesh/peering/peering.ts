@@ -82,6 +82,8 @@ export type StoredPeering = Peering & {
    * peer.
    */
   guest?: (Guest & { isConverting?: boolean }) | undefined
+  /** The highest generation that the peer has stated since its token was redeemed. A server with a lower one was replaced. */
+  peerGeneration?: number | undefined
   /** Dialers only. If not empty, these addresses are dialled instead of `peerServerAddresses`. */
   manualServerAddresses?: string[]
   /** Dialers only: addresses that the peer no longer lists, kept until a listed one has answered. */

@@ -12,6 +12,7 @@ interface Row {
 }
 
 const rows = {
+  'server-replaced': { section: 'agent' },
   'store-failing': { section: 'agent' },
   'restore-partial': { section: 'backups' },
   'token-refused': { section: 'traffic', explains: ['no-healthy-endpoint'] },

@@ -183,6 +183,8 @@ export const Roots = z.object({
   peer: z.string(),
   exportedPartition: z.string().default(''),
   pems: z.array(z.string()),
+  /** Local roots only: rises when a server takes over the cluster from a backup. Earlier releases do not send it. */
+  generation: z.number().optional(),
 })
 export type Roots = z.infer<typeof Roots>
 

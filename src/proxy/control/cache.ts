@@ -4,7 +4,7 @@
  */
 import { createHash, createPrivateKey } from 'node:crypto'
 import { chmodSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
-import { join } from 'node:path'
+import { join, resolve } from 'node:path'
 import * as z from 'zod'
 import { verifiedText, withChecksum } from '../../lib/text/checked-json.ts'
 import { SavedClock } from '../../lib/time/cluster-clock.ts'
@@ -68,6 +68,10 @@ export class ProxyCache {
     this.#logger = logger
     // File names use a hash, because a proxy id may contain characters that a file name cannot.
     this.#stem = createHash('sha256').update(proxyId).digest('hex').slice(0, 32)
+  }
+
+  get snapshotFile(): string {
+    return resolve(this.#path('snapshot'))
   }
 
   saveResources(resources: ReadonlyMap<string, Resource>, revision: number): void {

@@ -9,12 +9,11 @@ import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import type { PeerWay } from '../../mesh/peering/peer-way.ts'
-import { changedResources, compile, resourceKey, type Plan } from '../../mesh/plan/plan.ts'
-import { names, type Asks, type NameResource, type Resource, type Roots, type Self } from '../../mesh/snapshot/snapshot.ts'
+import { changedResources, compile, type Plan } from '../../mesh/plan/plan.ts'
+import { names, type Asks, type NameResource, type Resource, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { internalApi } from '../../wire/internal-api.ts'
 import type { AgentAddress } from '../../lib/net/agent-address.ts'
 import { partitionOf } from '../../mesh/names/partition-name.ts'
-import { realmOf } from '../../mesh/names/spiffe.ts'
 import { InternalClient } from '../../api-client/internal-client.ts'
 import { Subscriptions } from './subscriptions.ts'
 import { DefaultCalls } from './default-calls.ts'
@@ -27,6 +26,7 @@ import { hasOlderRules } from './older-rules.ts'
 import { SnapshotClient, type Failure } from './snapshot-client.ts'
 import { TrafficReporter } from './traffic-reporter.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
+import { ClusterGuard, localRootsIn, selfIn } from './cluster-guard.ts'
 
 const maxKeysInLog = 16
 /** Timeout of `announceReady`. It is longer than an agent needs to run the health checks of a proxy. */
@@ -61,6 +61,7 @@ export class Control {
   readonly #agent: InternalClient
   readonly #client: SnapshotClient
   readonly #leaf: Leaf
+  readonly #guard: ClusterGuard
   readonly #cache: ProxyCache | undefined
   /** The default cache for the certificate. Undefined if `cacheDir` is set, also to an empty string, which forbids storing anything. */
   readonly #ownCache: OwnCache | undefined
@@ -75,8 +76,6 @@ export class Control {
   #savedAtMs: number | undefined
   /** Why the last snapshot was rejected. */
   #rejection: Failure | undefined
-  /** The last trust domain that was logged as refused. */
-  #refusedDomain: string | undefined
 
   constructor(options: ControlOptions) {
     const { proxyId, logger, metrics } = options
@@ -85,6 +84,7 @@ export class Control {
     this.#defaultCalls = new DefaultCalls({ agent, proxyId, logger, signal: this.#abort.signal })
     const { cacheDir } = options
     this.#cache = cacheDir ? new ProxyCache(cacheDir, proxyId, logger) : undefined
+    this.#guard = new ClusterGuard(logger, this.#cache?.snapshotFile)
     this.#ownCache =
       cacheDir === undefined
         ? new OwnCache({ proxyId, agent: () => [agent.at, options.agent.partition ?? []].flat().join(' '), logger })
@@ -100,9 +100,10 @@ export class Control {
       isAnswered: name => this.names?.has(name) || names.isReserved(name),
       namesWaitMs: () => this.subscriptions.waitMs(),
       revision: () => this.#plan?.revision,
+      headers: () => this.#guard.headers,
       isApplied: () => this.#rejection === undefined,
       refuses: (resources, sync) =>
-        this.#otherCluster(resources) ??
+        this.#guard.refusal(resources, this.#savedAtMs !== undefined) ??
         (this.#plan && hasOlderRules(resources, sync, this.#received, this.#plan.revision)
           ? 'the agent reaches no server, and has older rules than this proxy'
           : undefined),
@@ -258,39 +259,6 @@ export class Control {
     this.#leaf.close()
   }
 
-  /**
-   * Returns a problem if the agent has come back with another trust domain or partition. An agent that was started with the wrong data has
-   * none of this proxy's intentions. The change is accepted in three cases:
-   * - a backup was restored, which changes the trust domain on an open connection;
-   * - the current plan was loaded from disk, because the proxy was restarted;
-   * - the previous cluster did not persist its data, so each start of its agent creates a new trust domain.
-   */
-  #otherCluster(resources: ReadonlyMap<string, Resource>): string | undefined {
-    const own = this.#plan?.self
-    const self = selfIn(resources)
-    const offered = self && realmOfSelf(self)
-    if (own === undefined || own.isTemporary || this.#savedAtMs !== undefined || offered === undefined || offered === realmOfSelf(own)) {
-      this.#refusedDomain = undefined
-      return undefined
-    }
-    const isNew = offered !== this.#refusedDomain
-    this.#refusedDomain = offered
-    if (self!.trustDomain === own.trustDomain) {
-      const facts = { partition: partitionOf(own.partition), ofAgent: partitionOf(self!.partition) }
-      const text =
-        'the agent now has this proxy in another admin partition; keeping the last plan and its intentions. Check the partition of the agent and of the token; to move this proxy, restart it'
-      if (isNew) this.#options.logger.error(facts, text)
-      return `the agent has this proxy in another partition, ${facts.ofAgent}`
-    }
-    if (isNew) {
-      this.#options.logger.error(
-        { trustDomain: own.trustDomain, ofAgent: offered },
-        'the agent now belongs to another cluster; keeping the last plan and its intentions. Start the agent with its former data_dir or restore its backup; to move this proxy to the other cluster, restart it',
-      )
-    }
-    return `the agent belongs to another cluster, with the trust domain ${offered}`
-  }
-
   #apply(received: ReadonlyMap<string, Resource>, revision: number, fromAgent: boolean): void {
     const changed = this.#plan && changedResources(this.#received, received)
     if (changed?.length === 0) {
@@ -348,7 +316,8 @@ export class Control {
     const problems = plan.problems.join('; ')
     if (problems !== this.#problems && problems !== '') logger.warn({ problems: plan.problems }, 'ignored invalid parts of the snapshot')
     this.#problems = problems
-    const local = resources.get(resourceKey({ kind: 'roots', name: names.localRoots }))?.value as Roots | undefined
+    const local = localRootsIn(resources)
+    this.#guard.follow(plan.self, local)
     // A gateway that only forwards TLS needs no certificate.
     if (plan.kind === 'sidecar' || plan.upstreams.size + plan.reverse.size > 0 || plan.self.guests)
       this.#leaf.setIdentity(plan.self.spiffeId, local?.pems ?? [], plan.self.dnsNames)
@@ -400,14 +369,6 @@ export class Control {
     const identity = this.#leaf.identity
     return identity?.uri === plan.self.spiffeId ? identity : undefined
   }
-}
-
-function selfIn(resources: ReadonlyMap<string, Resource>): Self | undefined {
-  return [...resources.values()].find(({ kind }) => kind === 'self')?.value as Self | undefined
-}
-
-function realmOfSelf({ trustDomain, partition }: Self): string {
-  return realmOf(trustDomain, partitionOf(partition))
 }
 
 function adapted(received: ReadonlyMap<string, Resource>, adapt: (self: Self) => Self): ReadonlyMap<string, Resource> {

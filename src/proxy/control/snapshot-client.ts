@@ -54,6 +54,8 @@ export interface SnapshotClientOptions {
    * never confirms.
    */
   isApplied?: () => boolean
+  /** Further headers of each request. */
+  headers?: () => Record<string, string>
   backoff?: Backoff
 }
 
@@ -169,6 +171,7 @@ export class SnapshotClient {
       },
       (problem, isDown) => end(problem, undefined, isDown),
       {
+        ...this.#options.headers?.(),
         ...namesHeaders(names),
         [deltasHeader]: '1',
         [heldRevisionHeader]: String(revision?.() ?? 0),

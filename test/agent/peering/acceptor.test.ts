@@ -5,9 +5,10 @@ import type { ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
 import { heartbeat, subscription, terminated, typeUrls } from '../../../src/wire/peer-stream.ts'
 import { markOpen } from '../../../src/wire/freshness.ts'
 import { Caller } from '../grpc/client.ts'
-import { Cluster, until } from './cluster.ts'
+import { Cluster, peer, until } from './cluster.ts'
 import { holdTimers } from '../../support/timers.ts'
 import { within } from '../../support/until.ts'
+import { keys } from '../../../src/agent/catalog/keys.ts'
 
 const open = (PeerID: string, StreamSecretID: string): ReplicationMessage => ({
   Payload: { $case: 'open', value: { PeerID, StreamSecretID, Remote: { Partition: '', Datacenter: 'fakedc', Locality: undefined } } },
@@ -191,3 +192,24 @@ void t.test('a dialer is not dialled, and nobody learns more than that', async t
   })
   t.same(await caller.exchange({ PeerID: id, EstablishmentSecret: 'x' }), { code: 7, details: 'invalid peering establishment secret' })
 })
+
+for (const side of ['accepting', 'dialling'])
+  void t.test(`a replaced ${side} server gets no stream until a new token is redeemed`, async t => {
+    const [acceptor, dialer] = [await Cluster.start('dc1'), await Cluster.start('dc2')]
+    t.teardown(() => Promise.all([dialer.close(), acceptor.close()]))
+    const [moved, other] = side === 'accepting' ? [acceptor, dialer] : [dialer, acceptor]
+    const restartAs = async (generation: number) => {
+      await moved.store.txn({ ops: [{ op: 'put', key: keys.generation(), value: Buffer.from(String(generation)) }] })
+      await moved.stop()
+      await moved.start()
+    }
+    const seen = () => other.tables.peering(moved.datacenter).value?.peerGeneration
+    await peer(acceptor, dialer)
+    await restartAs(2 ** 41)
+    await until(() => seen() === 2 ** 41)
+    await restartAs(0)
+    await until(() => String(dialer.peerings.read('dc1').value?.warnings).includes(`the ${side} server was replaced`))
+    t.not(other.state(moved.datacenter), 'ACTIVE', 'the peering is down')
+    await peer(acceptor, dialer)
+    t.equal(seen(), undefined, 'a new token forgets the generation')
+  })

@@ -21,6 +21,7 @@ import {
   confirmsHeader,
   DefaultCall,
   FoundWay,
+  heldGenerationHeader,
   heldRevisionHeader,
   proxyNode,
   registrationTokenHeader,
@@ -138,6 +139,8 @@ async function snapshot(call: Call): Promise<Reply> {
   const { proxyId, node, isOwn } = proxyOf(call)
   const { snapshots, localAgent, proxyNodes, traffic } = call.agent
   if (!snapshots.knows(proxyId, node)) throw unknownProxy(call)
+  const [trustDomain, generation] = call.header(heldGenerationHeader)?.split(' ') ?? []
+  if (trustDomain === call.agent.ca.trustDomain && Number(generation) > call.unfiltered.generation) traffic.refusals.noteReplaced()
   const isLocalProxy = isOnHostOfAgent(call)
   if (isLocalProxy && call.unfiltered.serviceOf(node, proxyId)?.runsElsewhere)
     throw new MeshError(

@@ -1,0 +1,81 @@
+/**
+ * Keeps a proxy in the cluster whose rules it has, also after a restart from its cache. An agent that was started with the wrong data has
+ * none of the proxy's intentions, and a server that was replaced by a restore lacks the revocations made since.
+ *
+ * Only the first snapshot of a connection is checked, so a proxy follows a restore that changes the trust domain while it is connected.
+ */
+import type { Logger } from '../../lib/log.ts'
+import { partitionOf } from '../../mesh/names/partition-name.ts'
+import { resourceKey } from '../../mesh/plan/plan.ts'
+import { names, type Resource, type Roots, type Self } from '../../mesh/snapshot/snapshot.ts'
+import { heldGenerationHeader } from '../../wire/internal-api.ts'
+import { replacedAdvice } from '../../wire/replaced-server.ts'
+
+type Resources = ReadonlyMap<string, Resource>
+
+export class ClusterGuard {
+  readonly #logger: Logger
+  readonly #cacheFile: string | undefined
+  #own: Self | undefined
+  #generation = 0
+  /** The problem of the last snapshot, so that each is logged once. */
+  #problem: string | undefined
+
+  /** `cacheFile` holds the plan with which the proxy would restart. */
+  constructor(logger: Logger, cacheFile: string | undefined) {
+    this.#logger = logger
+    this.#cacheFile = cacheFile
+  }
+
+  /** Headers for the snapshot request. */
+  get headers(): Record<string, string> {
+    return this.#generation > 0 ? { [heldGenerationHeader]: `${this.#own!.trustDomain} ${this.#generation}` } : {}
+  }
+
+  /** Call this with each plan that comes into force. */
+  follow(self: Self, roots: Roots | undefined): void {
+    this.#generation = roots?.generation ?? (self.trustDomain === this.#own?.trustDomain ? this.#generation : 0)
+    this.#own = self
+  }
+
+  /** Returns why the snapshot must not be used, if so. A proxy that was just restarted may move to another partition of its cluster. */
+  refusal(resources: Resources, isRestarted: boolean): string | undefined {
+    const [problem, advice] = this.#conflict(resources, isRestarted) ?? []
+    if (problem !== undefined && problem !== this.#problem)
+      this.#logger.error({ trustDomain: this.#own!.trustDomain, generation: this.#generation, problem }, advice)
+    return (this.#problem = problem)
+  }
+
+  #conflict(resources: Resources, isRestarted: boolean): [problem: string, advice: string] | undefined {
+    const [own, offered] = [this.#own, selfIn(resources)]
+    // A cluster that does not persist its data has a new trust domain after each start of its agent.
+    if (own === undefined || own.isTemporary || offered === undefined) return undefined
+    const kept = 'keeping the last plan and its intentions'
+    if (offered.trustDomain !== own.trustDomain) {
+      const step = own.pod ? 'delete its pod' : this.#cacheFile ? `delete ${this.#cacheFile} and restart it` : 'restart it'
+      return [
+        `the agent belongs to another cluster, with the trust domain ${offered.trustDomain}`,
+        `the agent now belongs to another cluster; ${kept}. Start the agent with its former data_dir or restore its backup; to move this proxy to the other cluster, ${step}`,
+      ]
+    }
+    // During a rolling upgrade, the servers of an earlier release send no generation.
+    if ((localRootsIn(resources)?.generation ?? Infinity) < this.#generation)
+      return [
+        'the server was replaced',
+        `the server was replaced by another one, which was restored from its backup; ${kept}. ${replacedAdvice}`,
+      ]
+    if (isRestarted || partitionOf(offered.partition) === partitionOf(own.partition)) return undefined
+    return [
+      `the agent has this proxy in another partition, ${partitionOf(offered.partition)}`,
+      `the agent now has this proxy in another admin partition; ${kept}. Check the partition of the agent and of the token; to move this proxy, restart it`,
+    ]
+  }
+}
+
+export function selfIn(resources: Resources): Self | undefined {
+  return [...resources.values()].find(({ kind }) => kind === 'self')?.value as Self | undefined
+}
+
+export function localRootsIn(resources: Resources): Roots | undefined {
+  return resources.get(resourceKey({ kind: 'roots', name: names.localRoots }))?.value as Roots | undefined
+}

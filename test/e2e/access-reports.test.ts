@@ -1,4 +1,5 @@
 // A command that ends or restores access says which proxies enforce it and what stays open. Each advised command is run, and real calls follow.
+import { generateKeyPairSync } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
@@ -55,6 +56,27 @@ t.test('no call passes once a request has reported its change as enforced', asyn
   await until('the peering is gone', async () => (await west.api('GET', `/v1/peering/${eastName}`, undefined, true)).status === 404)
   await until('east has heard of it', async () => /TERMINATED/.test((await scene.east.api('GET', '/v1/peering/west')).text))
   await peer(scene)
+})
+
+t.test('the proxies also confirm settings and routes that can restrict calls', async t => {
+  const confirmations = async (method: string, path: string, entry?: object) =>
+    readAccessHeader(String((await west.api(method, `/v1/config${path}`, entry)).headers['x-isthmus-access']))?.Confirmed
+  await share()
+  const mesh = (await west.api('GET', '/v1/config/mesh/mesh', undefined, true)).json as object
+  const TLS = { Incoming: { TLSMinVersion: 'TLSv1_3' } }
+  t.equal(await confirmations('PUT', '', { ...mesh, Kind: 'mesh', TLS }), 3, 'TLS settings: all proxies')
+  await west.api('PUT', '/v1/config', { ...mesh, Kind: 'mesh' })
+  t.equal(await confirmations('PUT', '', { Kind: 'service-resolver', Name: 'api' }), 1, "an exported service's routes: the gateway")
+  await west.api('DELETE', '/v1/config/service-resolver/api')
+  t.equal(await confirmations('PUT', '', { Kind: 'service-resolver', Name: 'local' }), undefined, 'other routes: none')
+
+  const jwk = generateKeyPairSync('ec', { namedCurve: 'P-256' }).publicKey.export({ format: 'jwk' })
+  const provider = { Kind: 'jwt-provider', Name: 'idp', JSONWebKeySet: { Local: { JWKS: btoa(JSON.stringify({ keys: [jwk] })) } } }
+  await west.api('PUT', '/v1/config', provider)
+  const Sources = [{ Name: 'job', Action: 'allow' }]
+  await west.api('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'api', Sources, JWT: { Providers: [{ Name: 'idp' }] } })
+  t.equal(await confirmations('PUT', '', { ...provider, Issuer: 'other' }), 1, 'a JWT provider: the sidecars that use it')
+  await west.api('DELETE', '/v1/config/service-intentions/api')
 })
 
 t.test('unshare lists the access that remains, with the command that ends it', async t => {

@@ -20,6 +20,8 @@ export interface Actor {
   isServiceOwner?: boolean
   /** If set, the audited changes that are committed for this actor are added to it. */
   changes?: CommittedChange[]
+  /** Set if a Kubernetes resource will undo this actor's change. It names the resource, and the command that edits it. */
+  undoneBy?: string
 }
 
 /** A record before and after a change, including its secrets. A side is undefined if the record does not exist or counts as deleted. */

@@ -1,18 +1,18 @@
 /** Reports the effect of a custom resource's write on partners, as a Kubernetes event on that resource and in the server's log. */
-import { randomUUID } from 'node:crypto'
+import type { ResourceScope } from './enforcement.ts'
 import type { Scope } from './work-queue.ts'
 import type { CommittedChange } from '../../agent/audit/actor.ts'
 import { accessDeciding, effectLists, effectsOfChanges } from '../../agent/sharing/effects.ts'
-import { sendEvent } from './events.ts'
-import { apiGroup, apiVersion } from '../conventions.ts'
+import { sendResourceEvent } from './events.ts'
 import { asResource, notesSource } from '../resources/status.ts'
 import { messageOf } from '../../lib/errors.ts'
+import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import type { ResourceKind } from '../resources/kinds.ts'
 import { accessLines, shortened } from '../../wire/access-report.ts'
 
 /** Runs a write of config entries for the resource `source` (`NAMESPACE/NAME`). The report follows in the background. */
 export async function writeEntries<T>(
-  scope: Scope,
+  scope: ResourceScope,
   kind: ResourceKind,
   source: string,
   operation: string,
@@ -22,6 +22,7 @@ export async function writeEntries<T>(
   try {
     return await asResource(source, operation, write, changes)
   } finally {
+    scope.enforcement.written(kind, source, changes)
     report(scope, kind, source, changes).catch((error: unknown) =>
       scope.cluster.logger.warn({ resource: source, error: messageOf(error) }, 'cannot report the effect of a resource on partners'),
     )
@@ -30,6 +31,11 @@ export async function writeEntries<T>(
 
 async function report(scope: Scope, kind: ResourceKind, source: string, changes: readonly CommittedChange[]): Promise<void> {
   const lists = effectLists(await effectsOfChanges(accessDeciding(changes), notesSource(scope)))
+  for (const { before } of changes.filter(each => each.kind === 'imported-services' && !each.after))
+    lists.Notes.push({
+      Text: `every service may call the peer ${(before as ImportedServices).name} again.`,
+      Advice: 'To refuse all calls instead, apply an ImportedServices resource without services.',
+    })
   const whole = { IsEnforced: true, Confirmed: 0, Unconfirmed: [], Open: [], Omitted: 0, ...lists }
   if (accessLines(whole).length === 0) return
   const { cluster } = scope
@@ -37,11 +43,7 @@ async function report(scope: Scope, kind: ResourceKind, source: string, changes:
     { kind: kind.kind, resource: source, effects: accessLines(shortened(whole, 16_000)) },
     'the access of partners has changed',
   )
-  const [namespace, name] = source.split('/') as [string, string]
-  const uid = cluster.resources.get(kind)!.items.get(source)?.metadata.uid
-  await sendEvent(cluster, {
-    metadata: { name: `isthmus-access.${randomUUID()}` },
-    involvedObject: { apiVersion: `${apiGroup}/${apiVersion}`, kind: kind.kind, namespace, name, uid },
+  await sendResourceEvent(cluster, kind, source, {
     type: lists.Refused.length + lists.Notes.length > 0 ? 'Warning' : 'Normal',
     reason: 'PartnerAccessChanged',
     message: accessLines(shortened(whole, 900)).join(' '),

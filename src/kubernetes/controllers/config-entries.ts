@@ -3,9 +3,9 @@
  * last valid entry stays. An entry is deleted only when complete lists from the API server show that its resource is gone. `isthmus share`
  * and `isthmus import` also write some kinds of entry. In those, a resource owns only its own items, not the whole entry (entry-parts.ts).
  */
-import { currentActor } from '../../agent/audit/actor.ts'
+import { currentActor, refineActor } from '../../agent/audit/actor.ts'
 import { warningsForWrite } from '../../agent/http/endpoints/config/write-warnings.ts'
-import { MeshError } from '../../lib/errors.ts'
+import { MeshError, messageOf } from '../../lib/errors.ts'
 import { configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'
 import { Mesh, type ConfigEntry, type ConfigEntryKind } from '../../mesh/config/config-entry.ts'
 import { hasItems, isItemKind, itemsOf, type ItemEntry, type ItemKind } from '../../mesh/sharing/entry-items.ts'
@@ -17,6 +17,7 @@ import { entryKinds, sharingKinds, type ResourceKind } from '../resources/kinds.
 import { entryNameNotes } from '../resources/name-notes.ts'
 import { entryName, entryOf } from '../resources/specs.ts'
 import { isOperators, notesSource, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
+import { Enforcement, type ResourceScope } from './enforcement.ts'
 import { EntryParts, refuseUndone, resourceMeta, withExpiry, type Plan } from './entry-parts.ts'
 import { applySharing } from './sharing.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
@@ -35,10 +36,11 @@ type Holders = Map<string, string>
 export function followConfigEntries(scope: Scope): void {
   const { resources, configMaps, namespaces } = scope.cluster
   const mirrors = kinds.map(kind => resources.get(kind)!)
-  const queue = new WorkQueue(scope, {
+  const enforcement = new Enforcement(scope, () => queue.add())
+  const queue: WorkQueue = new WorkQueue(scope, {
     name: 'config entries',
     needs: [...mirrors, configMaps, namespaces],
-    reconcile: () => reconcile(scope),
+    reconcile: () => reconcile({ ...scope, enforcement }),
   })
   // Every write of a config entry starts another pass, so an entry that depends on another is retried once that one exists.
   queue.follow(configMaps).follow(namespaces).followTopics('config', 'suspension', 'peering')
@@ -46,16 +48,25 @@ export function followConfigEntries(scope: Scope): void {
   // Refuse changes through the HTTP API to entries that resources define, because the controller would undo them at once, even a
   // revocation. Allow such changes while Kubernetes is unavailable, because the HTTP API is then the only way to revoke access.
   scope.parts.configEntries.beforeChange = (current, next, overridden) => {
-    if (currentActor()?.from === undefined || !mirrors.every(each => each.isCurrent)) return
-    if (hasItems(current)) return refuseUndone(current, next as ItemEntry | undefined, overridden)
-    const [namespace, name] = current.meta?.[sourceMeta]?.split('/') ?? []
-    const plural = entryKinds.find(each => each.entry === current.kind)?.plural
-    if (name && plural)
-      throw new MeshError('conflict', `Kubernetes manages this ${current.kind} entry; run: kubectl edit ${plural} ${name} -n ${namespace}`)
+    if (currentActor()?.from === undefined) return
+    try {
+      refuseManaged(current, next, overridden)
+    } catch (error) {
+      if (mirrors.every(each => each.isCurrent)) throw error
+      refineActor({ undoneBy: messageOf(error) })
+    }
   }
 }
 
-async function reconcile(scope: Scope): Promise<void> {
+function refuseManaged(current: ConfigEntry, next: ConfigEntry | undefined, overridden: readonly string[]): void {
+  if (hasItems(current)) return refuseUndone(current, next as ItemEntry | undefined, overridden)
+  const [namespace, name] = current.meta?.[sourceMeta]?.split('/') ?? []
+  const plural = entryKinds.find(each => each.entry === current.kind)?.plural
+  if (name && plural)
+    throw new MeshError('conflict', `Kubernetes manages this ${current.kind} entry; run: kubectl edit ${plural} ${name} -n ${namespace}`)
+}
+
+async function reconcile(scope: ResourceScope): Promise<void> {
   const entryParts = new EntryParts(scope, kinds)
   const retried: unknown[] = []
   for (const kind of kinds) {
@@ -77,7 +88,7 @@ async function reconcile(scope: Scope): Promise<void> {
 }
 
 /** Deletes the entries whose resource is gone. Returns the errors. */
-async function collect(scope: Scope, kind: ConfigEntryKind, holders: Holders, failed: ReadonlySet<string>): Promise<unknown[]> {
+async function collect(scope: ResourceScope, kind: ConfigEntryKind, holders: Holders, failed: ReadonlySet<string>): Promise<unknown[]> {
   const { tables, configEntries } = scope.parts
   const errors: unknown[] = []
   for (const entry of tables.configEntries(kind).value) {
@@ -97,7 +108,7 @@ async function collect(scope: Scope, kind: ConfigEntryKind, holders: Holders, fa
 }
 
 async function apply(
-  scope: Scope,
+  scope: ResourceScope,
   entryParts: EntryParts,
   resourceKind: ResourceKind,
   resource: CustomResource,
@@ -169,7 +180,7 @@ function planOf(scope: Scope, kind: ItemKind, name: string, defined: ConfigEntry
   }
 }
 
-async function writeWhole(scope: Scope, kind: ResourceKind, entry: ConfigEntry, source: string): Promise<void> {
+async function writeWhole(scope: ResourceScope, kind: ResourceKind, entry: ConfigEntry, source: string): Promise<void> {
   const { tables, configEntries } = scope.parts
   const stored = tables.configEntry(entry.kind, configEntryName(entry)).value
   const write = () => configEntries.write(entry, stored?.modifyIndex ?? 0, { isComplete: true })

@@ -19,7 +19,7 @@ import { type ResourceKind, entryKinds, sharingKinds } from '../resources/kinds.
 import { mergePart, type Part, type Writer } from '../resources/merge.ts'
 import { isOperators, resourcesOf } from '../resources/status.ts'
 import { PeerRules } from './peer-rules.ts'
-import type { Scope } from './work-queue.ts'
+import type { ResourceScope } from './enforcement.ts'
 import { expiryOf, hasExpired } from '../../mesh/sharing/share-state.ts'
 import { writeEntries } from './access-events.ts'
 
@@ -40,13 +40,13 @@ const idOf = (kind: ResourceKind, resource: CustomResource) => `${kind.kind.toLo
 
 /** Create a new instance for each reconciliation pass, because the constructor reads the resources and their claims once. */
 export class EntryParts {
-  readonly #scope: Scope
+  readonly #scope: ResourceScope
   /** The rank of each existing resource, by its id. In a conflict, the resource with the lowest rank wins. */
   readonly #ranks: Map<string, number>
   /** The entries in which each resource has items. */
   readonly #places = new Map<string, Place[]>()
 
-  constructor(scope: Scope, kinds: readonly ResourceKind[]) {
+  constructor(scope: ResourceScope, kinds: readonly ResourceKind[]) {
     this.#scope = scope
     const all = kinds.flatMap(kind =>
       resourcesOf(scope, kind).map(each => ({ id: idOf(kind, each), tier: isOperators(scope, each) ? '0' : '1' })),

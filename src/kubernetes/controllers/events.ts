@@ -2,12 +2,14 @@
  * Posts Kubernetes events on pods, including warnings about their mesh names. The webhook's own warnings reach only the controller that
  * creates the pod, so a user would not see them.
  */
-import { hash } from 'node:crypto'
+import { hash, randomUUID } from 'node:crypto'
 import { sharedNames } from '../adoption/shared-names.ts'
 import { hasStatus } from '../api/client.ts'
 import { corePath } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'
+import { apiGroup, apiVersion } from '../conventions.ts'
 import type { MeshPod } from '../mesh-pod.ts'
+import type { ResourceKind } from '../resources/kinds.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
 interface PodEvent {
@@ -33,7 +35,20 @@ interface KubernetesEvent extends Omit<PodEvent, 'id'> {
   type: 'Normal' | 'Warning'
 }
 
-export async function sendEvent({ client }: Cluster, given: KubernetesEvent): Promise<void> {
+/** `source` is `NAMESPACE/NAME`. The resource may have been deleted. */
+export function sendResourceEvent(
+  cluster: Cluster,
+  kind: ResourceKind,
+  source: string,
+  event: Pick<KubernetesEvent, 'type' | 'reason' | 'message'>,
+): Promise<void> {
+  const [namespace, name] = source.split('/') as [string, string]
+  const uid = cluster.resources.get(kind)!.items.get(source)?.metadata.uid
+  const involvedObject = { apiVersion: `${apiGroup}/${apiVersion}`, kind: kind.kind, namespace, name, uid }
+  return sendEvent(cluster, { metadata: { name: `isthmus-access.${randomUUID()}` }, involvedObject, ...event })
+}
+
+async function sendEvent({ client }: Cluster, given: KubernetesEvent): Promise<void> {
   const now = new Date().toISOString()
   const event = {
     ...given,

@@ -3,6 +3,7 @@
  * acceptor writes its peering token to a Secret, and a dialer reads the token from one. Each token is generated and redeemed once.
  */
 import { hash } from 'node:crypto'
+import type { CommittedChange } from '../../agent/audit/actor.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { corePath, type ConfigMap, type CustomResource } from '../api/objects.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
@@ -10,6 +11,7 @@ import { guestOf } from '../resources/guest-spec.ts'
 import { peeringKinds as kinds } from '../resources/kinds.ts'
 import { parseSpec, PeeringSpec } from '../resources/specs.ts'
 import { asResource, isOperators, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
+import { Enforcement, type ResourceScope } from './enforcement.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
 /** This annotation on a Secret holds the name and id of the peering that the Secret's token is for. */
@@ -26,11 +28,30 @@ const invalid = (text: string) => new MeshError('invalid', text)
 
 export function followPeerings(scope: Scope): void {
   const mirrors = kinds.map(kind => scope.cluster.resources.get(kind)!)
-  const queue = new WorkQueue(scope, { name: 'peerings', needs: mirrors, reconcile: () => reconcile(scope) })
+  const enforcement = new Enforcement(scope, () => queue.add())
+  const queue: WorkQueue = new WorkQueue(scope, { name: 'peerings', needs: mirrors, reconcile: () => reconcile({ ...scope, enforcement }) })
   for (const mirror of mirrors) queue.follow(mirror, specChange)
+  // Other changes of peerings start no pass, because a pass that fails may itself write one.
+  const { tables } = scope.parts
+  let terminated = 0
+  const onChange = () => {
+    const former = terminated
+    terminated = tables.peerings().value.filter(each => each.state === 'TERMINATED').length
+    if (terminated > former) queue.add()
+  }
+  scope.closing.keep(tables.subscribe(() => ['peering'], onChange))
 }
 
-async function reconcile(scope: Scope): Promise<void> {
+/** Runs a write that may end access, for the resource `source` (`KIND/NAME`), and has the gateways confirm it. */
+async function writeConfirmed(scope: ResourceScope, source: string, operation: string, write: () => Promise<unknown>): Promise<void> {
+  const changes: CommittedChange[] = []
+  await asResource(source, operation, write, changes)
+  const [kindName, name] = source.split('/')
+  const kind = kinds.find(each => each.kind === kindName)
+  if (kind) scope.enforcement.written(kind, `${scope.cluster.settings.namespace}/${name}`, changes)
+}
+
+async function reconcile(scope: ResourceScope): Promise<void> {
   const { tables, peerings } = scope.parts
   const all = kinds.flatMap(kind => resourcesOf(scope, kind).map(resource => ({ kind, resource })))
   const wanted = new Set(
@@ -40,7 +61,7 @@ async function reconcile(scope: Scope): Promise<void> {
     const source = meta?.[sourceMeta]
     // Do not delete a guest that has been converted to a peer: it no longer belongs to its Guest resource.
     if (source === undefined || wanted.has(source) || state === 'DELETING' || (source === `Guest/${name}` && !guest)) continue
-    await asResource(source, 'peering delete', () => peerings.delete(name))
+    await writeConfirmed(scope, source, 'peering delete', () => peerings.delete(name))
   }
   // Apply the resources concurrently, because dialing an unreachable peer takes a long time to fail.
   const errors = await Promise.all(all.map(({ kind, resource }) => report(scope, kind, resource, apply(scope, kind.kind, resource))))
@@ -48,7 +69,7 @@ async function reconcile(scope: Scope): Promise<void> {
   if (retried.length > 0) throw retried[0]
 }
 
-async function apply(scope: Scope, kind: string, resource: CustomResource): Promise<string[]> {
+async function apply(scope: ResourceScope, kind: string, resource: CustomResource): Promise<string[]> {
   if (!isOperators(scope, resource)) throw operatorsOnly(scope, kind === 'Guest' ? 'a guest' : 'a peering')
   const { name: peer, namespace = '' } = resource.metadata
   const meta = { [sourceMeta]: `${kind}/${peer}` }
@@ -65,13 +86,14 @@ async function apply(scope: Scope, kind: string, resource: CustomResource): Prom
   return []
 }
 
-async function applyGuest({ parts }: Scope, resource: CustomResource, meta: Record<string, string>): Promise<string[]> {
+async function applyGuest(scope: ResourceScope, resource: CustomResource, meta: Record<string, string>): Promise<string[]> {
+  const { parts } = scope
   const { name } = resource.metadata
   const current = parts.tables.peering(name).value
   if (current && !current.guest) return [`${name} has become a peer; delete this resource, which leaves the peering in place`]
   const older = parts.configEntries.unawareServers
   if (older.length > 0) throw invalid(`the servers ${older.join(', ')} do not know guests; update them first`)
-  await asResource(meta[sourceMeta]!, 'guest write', () =>
+  await writeConfirmed(scope, meta[sourceMeta]!, 'guest write', () =>
     parts.peerings.putGuest(name, guestOf(resource), current?.modifyIndex ?? 0, meta),
   )
   return parts.tables.configEntry('mesh', 'mesh').value?.guests?.domain

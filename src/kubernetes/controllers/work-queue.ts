@@ -12,7 +12,7 @@ import type { Cluster } from '../cluster.ts'
 /** The dependencies of the controllers of one admin partition. */
 export interface Scope {
   cluster: Cluster
-  parts: Pick<ServerParts, 'tables' | 'catalog' | 'configEntries' | 'lostProxies' | 'observations' | 'peerings' | 'acl' | 'snapshots'>
+  parts: ServerParts
   closing: Closing
 }
 

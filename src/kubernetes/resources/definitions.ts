@@ -33,6 +33,7 @@ function definitionOf({ kind, plural, entry }: ResourceKind): object {
     subresources: { status: {} },
     additionalPrinterColumns: [
       { name: 'Synced', type: 'string', jsonPath: `${synced}.status` },
+      { name: 'Enforced', type: 'string', jsonPath: '.status.conditions[?(@.type=="Enforced")].status' },
       { name: 'Message', type: 'string', jsonPath: `${synced}.message` },
       { name: 'Age', type: 'date', jsonPath: '.metadata.creationTimestamp' },
     ],

@@ -1,10 +1,12 @@
-/** Selects the resources of a partition, and reports the outcome of each in its Synced condition. */
+/** Selects the resources of a partition, and reports the outcome of each in its conditions. */
 import { actingAs, type CommittedChange } from '../../agent/audit/actor.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import { compareText } from '../../lib/collections/order.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import { hasStatus } from '../api/client.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
+import type { Outcome, ResourceScope } from '../controllers/enforcement.ts'
 import type { Scope } from '../controllers/work-queue.ts'
 import { apiGroup } from '../conventions.ts'
 import { partitionOfNamespace, type Settings } from '../settings.ts'
@@ -55,21 +57,38 @@ export function notesSource({ cluster: { agent }, parts: { tables } }: Scope) {
  * Writes the outcome of `applied`, which resolves with notes for the user, to the resource's status. Returns the errors of `applied` and of
  * the status write.
  */
-export async function report(scope: Scope, kind: ResourceKind, resource: CustomResource, applied: Promise<string[]>): Promise<unknown[]> {
+export async function report(
+  scope: ResourceScope,
+  kind: ResourceKind,
+  resource: CustomResource,
+  applied: Promise<string[]>,
+): Promise<unknown[]> {
   const errors: unknown[] = []
   const notes = await applied.catch((error: unknown) => {
     errors.push(error)
     return [messageOf(error)]
   })
-  const [status, reason] = errors.length === 0 ? ['True', 'Applied'] : ['False', 'NotApplied']
   const message = notes.join('; ').replaceAll(/\s+/g, ' ').trim().slice(0, 4096)
+  const synced: Outcome =
+    errors.length === 0 ? { status: 'True', reason: 'Applied', message } : { status: 'False', reason: 'NotApplied', message }
+  const outcomes = [{ type: 'Synced', ...synced }]
+  // An acceptor or a dialer has no rules for proxies to enforce.
+  if (!kind.kind.startsWith('Peering'))
+    outcomes.push({ type: 'Enforced', ...(errors.length === 0 ? scope.enforcement.outcomeOf(kind, resource) : { ...synced, message: '' }) })
   const { generation: observedGeneration, uid } = resource.metadata
-  const before = resource.status?.conditions?.[0]
-  if (before?.status === status && before.message === message && before.observedGeneration === observedGeneration) return errors
-  const lastTransitionTime = before?.status === status ? before.lastTransitionTime : new Date().toISOString().replace(/\.\d+/, '')
-  const conditions = [{ type: 'Synced', status, reason, message, observedGeneration, lastTransitionTime }]
-  await scope.cluster.client
-    .send('PATCH', `${resourcePath(kind, resource)}/status`, { metadata: { uid }, status: { conditions } })
-    .catch((error: unknown) => hasStatus(error, 404) || errors.push(error))
+  const before = resource.status?.conditions ?? []
+  const conditions = outcomes.map((each, at) => {
+    const lastTransitionTime =
+      before[at]?.status === each.status ? before[at].lastTransitionTime : new Date().toISOString().replace(/\.\d+/, '')
+    return Object.assign(each, { observedGeneration, lastTransitionTime })
+  })
+  if (isSameJson(before, conditions)) return errors
+  try {
+    await scope.cluster.client.send('PATCH', `${resourcePath(kind, resource)}/status`, { metadata: { uid }, status: { conditions } })
+    // The next pass may begin before the informer has seen this write.
+    Object.assign(resource, { status: { conditions } })
+  } catch (error) {
+    if (!hasStatus(error, 404)) errors.push(error)
+  }
   return errors
 }

@@ -10,13 +10,13 @@ import { ProxyStreams, serverApi, type ConcernedProxies, type ProxyStream } from
 import { proxyKey, type RefusedProxy } from '../../../wire/traffic-report.ts'
 import { isTerminating } from '../../catalog/linked-services.ts'
 import { isNodeLost, isProxyNode, livenessId } from '../../catalog/liveness-check.ts'
+import type { Concerned } from '../../sharing/enforcing-proxies.ts'
 import { confirmationLimits, isConcerned } from '../../traffic/confirmations.ts'
 import { isProxy, proxyNames, registeredProxies } from '../../traffic/registered-proxies.ts'
 import type { AgentParts } from '../parts.ts'
 import type { OpenAccess } from '../../../mesh/access/open-access.ts'
 
 export type EnforcingParts = Pick<AgentParts, 'tables' | 'traffic' | 'others' | 'servers'>
-export type Concerned = Omit<ConcernedProxies, 'revision'>
 
 export interface Unconfirmed extends OpenAccess {
   /** The kind of proxy that lacks the change. `maybe` means that the proxy is down, or runs a release that sends no confirmations. */

@@ -12,14 +12,14 @@ import { envoyRevocationNote } from '../../../mesh/config/envoy-limits.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
 import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
 import { partitionOf } from '../../../mesh/names/partition-name.ts'
-import { namesExportedTo, hasConsumer, passthroughTargets, isExportedToPeer } from '../../../mesh/routing/exported.ts'
+import { namesExportedTo, isExportedToPeer } from '../../../mesh/routing/exported.ts'
 import type { StoredPeering } from '../../../mesh/peering/peering.ts'
 import { shortened, type AccessReport } from '../../../wire/access-report.ts'
 import { currentActor, type CommittedChange } from '../../audit/actor.ts'
 import type { JoinToken } from '../../members/join-tokens.ts'
 import type { Call } from '../route.ts'
 import { joinTokenAccess, tokenAccess, unreachedAgents } from './credentials.ts'
-import { confirmChange, type Concerned, type Unconfirmed } from './enforcement.ts'
+import { confirmChange, type Unconfirmed } from './enforcement.ts'
 import { ImportChange } from './imports.ts'
 import { accessRules, exportsOf } from './rules.ts'
 import {
@@ -37,6 +37,7 @@ import { originKey } from '../../../mesh/authorization/effective-access.ts'
 import { namesLeadingTo } from '../../catalog/chains.ts'
 import { sharingSource, sourceWithProxies, viewerOf, partsOf } from './sharing.ts'
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../sharing/effects.ts'
+import { hasProxies, proxiesOfName, proxiesOfSettings, unionOf, type Concerned } from '../../sharing/enforcing-proxies.ts'
 import { sharingView } from '../../sharing/sharing-view.ts'
 
 /** Maximum length of a report in a response body. */
@@ -55,6 +56,7 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     currentActor()
       ?.changes?.splice(0)
       .filter(each => partitionOf(each.partition) === call.partition) ?? []
+  if (!known && changes.length === 0) return undefined
   const of = <T>(...kinds: string[]) => changes.filter(each => kinds.includes(each.kind)) as (CommittedChange & { before?: T; after?: T })[]
   const ofChangedPeers = <T>(kind: string) =>
     of<T>(kind).map(each => withChangedPeers<T | undefined, T | undefined>(each.before, each.after))
@@ -66,7 +68,10 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const joinTokens = of<JoinToken>('join-token').flatMap(({ before, after }) => (before && !after ? before : []))
   const [deciding, peerings] = [accessDeciding(changes), changedPeerings(changes)]
   const changesPermissions = tokens.length > 0 || of('policy', 'role').some(each => each.before)
-  if (!known && !changesPermissions && [deciding, imports, [...peerings], joinTokens].every(each => each.length === 0)) return undefined
+  const view = sharingView(sharingSource(call))
+  const settings = changes.map(each => proxiesOfSettings(each, view)).filter(hasProxies)
+  if (!known && !changesPermissions && [deciding, settings, imports, [...peerings], joinTokens].every(each => each.length === 0))
+    return undefined
 
   const { agent, unfiltered: tables } = call
   const by = viewerOf(call)
@@ -81,28 +86,21 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const revoked = revokedRules(before, after)
 
   const consent = new ImportChange(imports, tables.configEntries('imported-services').value)
-  // The intentions of a routed name are also applied by gateways, and by the sidecars that its connections are passed through to.
-  const { access } = sharingView(sharingSource(call))
   const called = [...intentions.map(([old, next]) => (old ?? next)!.name), ...(known?.concerned?.services ?? [])]
   const exported = tables.configEntry('exported-services', call.partition).value
-  const routed = called.filter(name => access.otherTargets(name).length > 0 && hasConsumer(exported, name, () => true))
-  const services = [
-    ...consent.callers,
-    ...called,
-    ...routed.flatMap(name => passthroughTargets(access.entries.chain!(name)!).map(each => each.service)),
-    ...unexported.map(each => each.service),
-    ...ofDeleted,
-  ]
-  const meshGateways = exports.length + peers.length + routed.length > 0 || changed.some(each => !isLocal(each.source))
-  const concerned = {
-    services,
-    meshGateways: meshGateways || known?.concerned?.meshGateways === true,
-    ofImports: imports.length > 0,
-  }
-  const { confirmed, unconfirmed, envoys, streams } =
-    concerned.services.length > 0 || concerned.meshGateways
-      ? await confirmChange(partsOf(call), concerned, by, call.signal)
-      : { confirmed: 0, unconfirmed: [], envoys: [], streams: [] }
+  const concerned = unionOf([
+    {
+      services: [...consent.callers, ...unexported.map(each => each.service), ...ofDeleted],
+      meshGateways:
+        exports.length + peers.length > 0 || changed.some(each => !isLocal(each.source)) || known?.concerned?.meshGateways === true,
+      ofImports: imports.length > 0,
+    },
+    ...called.map(name => proxiesOfName(name, view)),
+    ...settings,
+  ])
+  const { confirmed, unconfirmed, envoys, streams } = hasProxies(concerned)
+    ? await confirmChange(partsOf(call), concerned, by, call.signal)
+    : { confirmed: 0, unconfirmed: [], envoys: [], streams: [] }
   const leading = deciding.flatMap(({ kind, name }) => (kind === 'exported-services' ? reexported.map(each => each.service) : name))
   const sharing = await sourceWithProxies(
     call,
@@ -121,12 +119,14 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const mayRevoke = revoked.length + changedRules(after, before).length + unexported.length + peers.length > 0
   const origins = [...revoked.map(each => each.source), ...unexported.map(each => each.to)]
   const affected = new Set([...origins.flatMap(each => each.peer || []), ...(known?.peers ?? [])].filter(each => !peers.includes(each)))
+  const undoneBy = currentActor()?.undoneBy
   const open = [
+    ...(undoneBy ? [{ Text: 'this change lasts only until the Kubernetes API is available again.', Advice: undoneBy }] : []),
     ...consent.open(streams),
     ...revoked.flatMap(({ service, source }) =>
       [
         service,
-        ...(source.peer ? access.otherTargets(service).filter(each => isExportedToPeer(exported, each, source.peer!)) : []),
+        ...(source.peer ? view.access.otherTargets(service).filter(each => isExportedToPeer(exported, each, source.peer!)) : []),
       ].flatMap(each => accessOf(source, each, visible)),
     ),
     ...unexported.flatMap(({ service, to }) => dormantAccess(to, service, visible)),

@@ -1,0 +1,48 @@
+// A resource says whether the proxies have confirmed it.
+import t from 'tap'
+import type { CustomResource } from '../../src/kubernetes/api/objects.ts'
+import { eventually } from '../support/until.ts'
+import { customPath } from './scene.ts'
+import { startSharingScene } from './sharing-scene.ts'
+
+const intentions = (name: string, action: string) => ({ destination: { name }, sources: [{ name: 'web', action }] })
+
+t.test('a resource is not Enforced while a sidecar of its service is cut off', async t => {
+  const { api, addPod, apply, remove } = await startSharingScene(t)
+  const enforced = (name: string) =>
+    (api.objects.get(customPath('shop', `serviceintentions/${name}`)) as CustomResource).status!.conditions![1]!
+  const warnings = () => [...api.objects.values()].filter(each => each['reason'] === 'NotConfirmed')
+  const pod = addPod('shop', 'api')
+  await pod.register()
+
+  t.match(await apply('shop', 'serviceintentions/api', intentions('api', 'allow')), /^True/, 'the write is not delayed')
+  await eventually(() => enforced('api').status === 'False')
+  t.match(enforced('api'), { type: 'Enforced', message: `the sidecar of api on ${pod.node} has no connection` }, 'the proxy is named')
+  await apply('shop', 'serviceintentions/db', intentions('db', 'deny'))
+  await t.resolves(
+    eventually(() => enforced('db').status === 'True'),
+    'another service is not affected',
+  )
+
+  await remove('shop', 'serviceintentions/api')
+  await t.resolves(
+    eventually(() => warnings().length === 2),
+    'an event reports the unconfirmed deletion',
+  )
+
+  await apply('shop', 'serviceintentions/api', intentions('api', 'deny'))
+  await eventually(() => enforced('api').status === 'False')
+  pod.remove()
+  await t.resolves(
+    eventually(() => enforced('api').status === 'True'),
+    'the denial is enforced once the pod is gone',
+  )
+})
+
+t.test('deleting ImportedServices warns that it allows every caller', async t => {
+  const { api, apply, remove } = await startSharingScene(t)
+  t.match(await apply('isthmus', 'importedservices/west', { services: [] }), /^True/)
+  await remove('isthmus', 'importedservices/west')
+  const isWarned = () => [...api.objects.values()].some(each => /every service may call the peer west/.test(String(each['message'])))
+  await t.resolves(eventually(isWarned))
+})

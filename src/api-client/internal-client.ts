@@ -17,21 +17,34 @@ const answerLimits = { maxBytes: 1024 * 1024, timeoutMs: 10_000 } as const
 /** Error codes for the HTTP statuses that a caller may want to distinguish. */
 const codes: Partial<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'permission-denied', 404: 'not-found', 409: 'conflict' }
 
+interface Connecting {
+  /** Set for a client that makes frequent calls. */
+  keepAlive?: boolean
+  /** Closes a keep-alive connection that has been unused for this time. */
+  idleMs?: number
+  /** Opens the connections of a client inside the agent. */
+  connect?: () => Duplex
+}
+
 export class InternalClient {
   readonly #address: AgentAddress
   /** Connection pools for both schemes, because the address may change to one with TLS (api-client/client.ts). */
   readonly #connections: { http: HttpConnections; https: HttpConnections } | undefined
   readonly #connect: (() => Duplex) | undefined
 
-  /** Set `keepAlive` for a client that makes frequent calls. A client inside the agent passes `connect` to open its connections. */
-  constructor(address: AgentAddress, { keepAlive = false, connect }: { keepAlive?: boolean; connect?: () => Duplex } = {}) {
+  constructor(address: AgentAddress, { keepAlive = false, idleMs, connect }: Connecting = {}) {
     this.#connect = connect
     this.#address = address
     if (!/^(?:https?|unix):\/\//.test(address.url)) {
       throw new MeshError('bad-request', `the agent address "${address.url}" has no http://, https:// or unix:// in front: add it`)
     }
-    const options = { keepAlive, maxSockets: 1 }
+    const options = { keepAlive, maxSockets: 1, timeout: idleMs }
     if (keepAlive) this.#connections = { http: httpAgent(false, options), https: httpAgent(true, options) }
+  }
+
+  /** Returns a client of the same agent that reuses its connection for calls in quick succession. The caller must close it. */
+  forBursts(): InternalClient {
+    return new InternalClient(this.#address, this.#connect ? { connect: this.#connect } : { keepAlive: true, idleMs: 5000 })
   }
 
   /** Closes the keep-alive connections. */

@@ -119,6 +119,11 @@ export class ConnectionCounter {
     this.#limit = limit
   }
 
+  /** True if the client has more than half of the connections that it may open. */
+  isCrowded(origin: Origin): boolean {
+    return origin.kind !== 'unix' && (this.#open.get(origin.address) ?? 0) > this.#limit / 2
+  }
+
   /** Returns false if the client has too many connections. */
   admit(socket: Socket, origin: Origin): boolean {
     if (origin.kind === 'unix') return true

@@ -43,7 +43,12 @@ export class HttpListeners {
     this.#agent = options.agent
     this.#limits = options.limits
     this.#logger = options.logger
-    this.#serve = serve
+    this.#serve = (request, response) => {
+      // The idle connections of many proxies at one address must not use up its limit.
+      const origin = request.url?.startsWith('/v1/internal/isthmus/confirm/') && this.originOf(request.socket)
+      if (origin && this.#counter.isCrowded(origin)) response.shouldKeepAlive = false
+      serve(request, response)
+    }
     this.#counter = new ConnectionCounter(this.#limits.connectionsPerClient, () => proxyConnections(this.#agent.localAgent))
     this.#accepting = createServer(this.#httpOptions(), serve)
     this.#accepting.maxHeadersCount = 0

@@ -99,6 +99,8 @@ export class SnapshotClient {
    */
   #ask: string | undefined
   #answering: string | undefined
+  /** Scripts and controllers make changes in series, and a new connection for each confirmation would cost the server a TLS handshake. */
+  #confirming: InternalClient | undefined
   #request: ClientRequest | undefined
   /**
    * The stream that `resubscribe` is replacing. It stays open until the new one has begun, because an agent assumes that a proxy has
@@ -149,6 +151,7 @@ export class SnapshotClient {
       if (this.#request !== request) return
       this.#request = this.#namesKey = undefined
       request.destroy()
+      this.#confirming?.close()
       this.isReceiving = false
       this.permanentError = code && { error: new MeshError(code, problem), beganMs }
       this.#lost(problem, isDown)
@@ -237,7 +240,8 @@ export class SnapshotClient {
     this.#ask = undefined
     this.#answering = ask
     const end = () => (this.#answering = undefined)
-    agent.put(internalApi.confirm(ask, this.#process, proxyId), {}, this.#abort.signal).then(end, end)
+    this.#confirming ??= agent.forBursts()
+    this.#confirming.put(internalApi.confirm(ask, this.#process, proxyId), {}, this.#abort.signal).then(end, end)
   }
 
   /** Makes the next attempt now instead of after the backoff. */
@@ -250,6 +254,7 @@ export class SnapshotClient {
   close(): void {
     this.#closed = true
     this.#abort.abort()
+    this.#confirming?.close()
     this.#wait.end()
     clearTimeout(this.#retry)
     clearTimeout(this.#silence)

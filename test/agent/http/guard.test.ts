@@ -1,7 +1,8 @@
 /** Requests that the HTTP server must refuse, each named after the attack. */
 import { execFileSync } from 'node:child_process'
 import { existsSync, writeFileSync } from 'node:fs'
-import { createServer, request as httpRequest } from 'node:http'
+import { once } from 'node:events'
+import { Agent, createServer, request as httpRequest } from 'node:http'
 import { connect, createServer as createListener, type AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -186,6 +187,24 @@ t.test('one client address gets so many connections and no more, and gets them b
   )
   await Promise.all(idle.map(closed))
   await until('whoever comes after them is served', async () => (await ask(url, 'GET', '/v1/agent/version')).status === 200)
+
+  const agentOfProxy = new Agent({ keepAlive: true })
+  t.teardown(() => agentOfProxy.destroy())
+  const confirm = async () => {
+    const [response] = await once(
+      httpRequest(`${url}/v1/internal/isthmus/confirm/a/b/c`, { method: 'PUT', agent: agentOfProxy }).end(),
+      'response',
+    )
+    await once(response.resume(), 'end')
+    return response.headers.connection
+  }
+  await until('a proxy may keep the connection of its confirmation', async () => (await confirm()) === 'keep-alive')
+  const other = await opened(limited.port)
+  await t.resolves(
+    until('it is closed', async () => (await confirm()) === 'close'),
+    'but not while its address is near the limit',
+  )
+  await closed(other)
 })
 
 t.test('headers have a limit, in size and in number', async t => {

@@ -143,6 +143,8 @@ for (const isEnvoy of [false, true]) {
         'also for HTTP and 127.0.0.6',
       )
       t.notMatch((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, 'sees the partner', 'no warning with host')
+      await register({ Config: { isthmus_source_address: 'host' }, LocalServicePort: 5672 })
+      t.match((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, 'log in as guest', 'except on the port of AMQP')
       t.match(
         (await register({})).headers['x-isthmus-note'],
         'removes Proxy.Config.isthmus_source_address',

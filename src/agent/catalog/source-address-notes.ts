@@ -8,6 +8,10 @@ import type { Tables } from './tables.ts'
 
 const sidecarAdvice = `On Linux, start its sidecar with --source-address host (Proxy.Config.${sourceAddressKey})`
 const podAdvice = 'Give its pods the annotation isthmus.mesh/source-address: host'
+/** RabbitMQ recognizes a local client by the address that it listens on, which no source address changes. */
+const amqpPorts = new Set<number | undefined>([5671, 5672])
+const amqpNote =
+  'a RabbitMQ that listens only on 127.0.0.1 lets the partner log in as guest. Make it listen on all addresses, or delete that user'
 
 export function sourceAddressNotes(service: string, tables: Tables): string[] {
   const note = (seen: string, advice: string) => [
@@ -22,7 +26,7 @@ export function sourceAddressNotes(service: string, tables: Tables): string[] {
     const seen = loopbackSeen(sidecar, ofService, tables)
     if (seen) return note(seen, tables.pod(sidecar.node.address).value ? podAdvice : sidecarAdvice)
   }
-  return []
+  return instances.some(each => amqpPorts.has(each.service.proxy.localServicePort)) ? [amqpNote] : []
 }
 
 /** The loopback address from which the sidecar connects to its app; undefined if it connects from a network address. */

@@ -5,7 +5,7 @@ import { splitHostPort } from '../lib/net/address.ts'
 import { visible } from '../lib/text/escaped-text.ts'
 import { shellWord } from '../lib/text/shell-word.ts'
 import { certificateBlocks } from '../lib/tls/pem.ts'
-import { precedenceOf } from '../mesh/config/intention.ts'
+import { compileOrigin } from '../mesh/authorization/authorize.ts'
 import { guestNamePattern } from '../mesh/names/guest-names.ts'
 import { isSameName } from '../mesh/names/service-name.ts'
 import { termsLine } from '../mesh/sharing/terms-line.ts'
@@ -63,11 +63,18 @@ function certificateStep(name: string, caller: string, guest: GuestView | undefi
 
 /** Returns the share that is in force for each of the guest's callers. */
 function sharesOf(service: string, { Name, Callers }: GuestView, all: readonly ShareRow[]): ShareRow[] {
-  const rows = all
-    .filter(each => each.Peer === Name && (each.Service === '*' || isSameName(each.Service, service)))
-    .sort((a, b) => precedenceOf(b.Caller, b.Service) - precedenceOf(a.Caller, a.Service))
+  const rows = all.filter(each => each.Peer === Name && (each.Service === '*' || isSameName(each.Service, service)))
+  const sources = rows.map(({ Caller, Service }) => ({
+    name: Caller,
+    destination: Service,
+    peer: Name,
+    type: 'consul',
+    precedence: 0,
+    action: 'allow' as const,
+  }))
+  const ruleOf = compileOrigin(sources, Name, { defaultAction: 'deny', httpLike: true })
   return Callers.flatMap(({ Name: Caller }) => {
-    const row = rows.find(each => each.Caller === Caller || each.Caller === '*')
+    const row = rows.find((_, at) => sources[at] === ruleOf(Caller).source)
     const isInForce = row && shareStateOf(row) === 'active' && !row.IsBlocked
     return isInForce ? { ...row, Caller } : []
   })

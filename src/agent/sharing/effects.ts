@@ -158,10 +158,11 @@ async function compare(
   }) as [AccessState, AccessState]
   const [former, present] = versions.map(get => sharingView(source, get)) as [SharingView, SharingView]
   const notes: string[] = []
-  const addNotes = (before: NameAccess, after: NameAccess) =>
-    after.caller.peer &&
-    present.mayRead(after.name) &&
-    notes.push(...routeNotes(after, present).filter(each => !routeNotes(before, former).includes(each)))
+  const addNotes = (before: NameAccess, after: NameAccess) => {
+    const all = after.caller.peer && present.mayRead(after.name) ? routeNotes(after, present) : []
+    const known = all.length > 0 ? routeNotes(before, former) : []
+    notes.push(...all.filter(each => !known.includes(each)))
+  }
   return { ...(await runInSlices(accessChanges(states, scope, present.mayRead, addNotes))), notes }
 }
 

@@ -2,6 +2,7 @@
  * Answers from config entries which requests the sidecars of a service accept from a caller. It asks the proxy's own compiled rules, so
  * code that needs to know who may call must use it, instead of searching the intentions. Rules are compiled lazily for each origin.
  */
+import { groupBy } from '../../lib/collections/group-by.ts'
 import type { Observed } from '../catalog/kubernetes.ts'
 import { expiryMsOf, type IntentionSource, type ServiceIntentions } from '../config/intention-entry.ts'
 import { isHttpLike } from '../config/protocol.ts'
@@ -51,7 +52,7 @@ export function sourcesFrom(entry: ServiceIntentions | undefined, origin: Origin
   const known = groups.get(sources)!
   if (!known.isComplete && !known.byOrigin.has(key)) {
     known.isComplete = known.byOrigin.size >= maxSearches
-    if (known.isComplete) known.byOrigin = groupByOrigin(sources)
+    if (known.isComplete) known.byOrigin = groupBy(sources, originKey)
     else
       known.byOrigin.set(
         key,
@@ -59,12 +60,6 @@ export function sourcesFrom(entry: ServiceIntentions | undefined, origin: Origin
       )
   }
   return known.byOrigin.get(key) ?? []
-}
-
-function groupByOrigin(sources: readonly IntentionSource[]): Map<string, IntentionSource[]> {
-  const byOrigin = new Map<string, IntentionSource[]>()
-  for (const source of sources) if (!byOrigin.get(originKey(source))?.push(source)) byOrigin.set(originKey(source), [source])
-  return byOrigin
 }
 
 /** The entries must not change while an instance is in use. */

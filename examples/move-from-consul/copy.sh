@@ -10,6 +10,13 @@ new() { curl -sS --fail-with-body -H "X-Consul-Token: $NEW_TOKEN" "$NEW/v1/$1" "
 write() { answer=$(new "$3" -X "$2" --data-binary @- <<< "$4" 2> /dev/null) || { echo "failed: $1: ${answer:-no answer}" >&2; failed=1; }; }
 get() { jq -r "$1 // empty" <<< "$2"; }
 
+# A token with fewer permissions gets shorter lists, and no error. Without ACLs, this request fails.
+if self=$(old 'acl/token/self' 2> /dev/null); then
+  roles=$(get '.Roles[]?.ID' "$self" | while read -r id; do old "acl/role/$id" || true; done)
+  jq -es 'any(.[].Policies[]?; .ID == "00000000-0000-0000-0000-000000000001")' <<< "$self $roles" > /dev/null ||
+    { echo 'OLD_TOKEN lacks the policy global-management, so the copy would be incomplete: use a management token' >&2; exit 1; }
+fi
+
 consul kv export -http-addr="$OLD" -token="$OLD_TOKEN" | isthmus kv import -
 for kind in proxy-defaults mesh jwt-provider service-defaults service-resolver service-splitter service-router service-intentions exported-services \
   inline-certificate api-gateway http-route tcp-route ingress-gateway terminating-gateway; do
@@ -42,6 +49,8 @@ old acl/tokens | jq -c ".[] | $plain" | while read -r token; do
   elif [ "${known:-$id}" = "$id" ]; then write "token $id" PUT "acl/token${known:+/$known}" "$token"
   fi    # else both have made a token of the same initial_management
 done
+{ old acl/tokens; echo "$here"; } | jq -rs '(.[0] | INDEX(.SecretID)) as $there | .[1][] | select($there[.SecretID] | not) |
+  "only here: token \(.Description | @json). If it was revoked there, run: isthmus acl token delete --accessor-id \(.AccessorID)"'
 # end of acl
 
 here=$(new query)

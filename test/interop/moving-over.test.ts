@@ -16,14 +16,15 @@ interface Side {
 t.setTimeout(300_000)
 
 const script = readFileSync('examples/move-from-consul/copy.sh', 'utf8')
-const skip = !consulBin ? 'CONSUL_BIN is not set' : spawnSync('jq', ['--version']).error ? 'jq is not installed' : false
+const lacksJq = spawnSync('jq', ['--version']).error ? 'jq is not installed' : false
+const skip = consulBin ? lacksJq : 'CONSUL_BIN is not set'
 
-function copy(from: Side, to: Side): Promise<{ code: unknown; stderr: string }> {
-  const programs = `consul() { "${consulBin}" "$@"; }\nisthmus() { "${process.execPath}" "${cliPath}" "$@"; }\n`
+function copy(from: Side, to: Side, consul = consulBin): Promise<{ code: unknown; stdout: string; stderr: string }> {
+  const programs = `consul() { "${consul}" "$@"; }\nisthmus() { "${process.execPath}" "${cliPath}" "$@"; }\n`
   const [OLD, NEW] = [from, to].map(({ port }) => `http://127.0.0.1:${port}`)
   const env = { ...process.env, OLD, NEW, OLD_TOKEN: from.token, NEW_TOKEN: to.token }
   return new Promise(resolve =>
-    execFile('bash', ['-c', programs + script], { env }, (error, _, stderr) => resolve({ code: error?.code ?? 0, stderr })),
+    execFile('bash', ['-c', programs + script], { env }, (error, stdout, stderr) => resolve({ code: error?.code ?? 0, stdout, stderr })),
   )
 }
 
@@ -63,6 +64,24 @@ async function logIn(side: Side): Promise<string> {
   return (await ask<{ AccessorID: string }>({ ...side, token: '' }, 'POST', 'acl/login', { AuthMethod: 'ci', BearerToken })).AccessorID
 }
 
+t.test('the copy refuses a limited token, and lists revoked tokens', { skip: lacksJq }, async t => {
+  const start = async (): Promise<Side> => {
+    const token = randomUUID()
+    const agent = await agentWithHttp({ grpc: false, acl: { tokens: { initialManagement: token } } })
+    t.teardown(() => agent.close())
+    return { port: agent.server.port, token }
+  }
+  const [old, here] = [await start(), await start()]
+  const limited = await ask<{ SecretID: string; AccessorID: string }>(old, 'PUT', 'acl/token', {})
+  const refusal = await copy({ ...old, token: limited.SecretID }, here, 'isthmus')
+  t.match(refusal, { code: 1, stderr: 'lacks the policy global-management' }, 'a limited token is refused')
+  const revoked = await ask<{ AccessorID: string }>(here, 'PUT', 'acl/token', {})
+  await ask(here, 'PUT', 'acl/token', { SecretID: limited.SecretID, AccessorID: limited.AccessorID })
+  const { stdout } = await copy(old, here, 'isthmus')
+  t.match(stdout, `isthmus acl token delete --accessor-id ${revoked.AccessorID}`, 'a token that the old cluster lacks is listed')
+  t.notMatch(stdout, limited.AccessorID, 'a token of both is not')
+})
+
 t.test('the data of a Consul move here, follow its changes and move back', { skip }, async t => {
   const startConsul = async (): Promise<Side> => {
     const token = randomUUID()
@@ -91,14 +110,14 @@ t.test('the data of a Consul move here, follow its changes and move back', { ski
   await put('catalog/register', { Node: 'rds', Address: 'db.example.test', Service: { Service: 'pg', Port: 5432 }, Checks })
 
   const leftOut = { code: 0, stderr: `left out: token ${login} of a login with ci\n` }
-  t.same(await copy(old, here), leftOut)
+  t.has(await copy(old, here), leftOut)
   t.same(await contents(here, secret), await contents(old, secret))
 
   await put('kv/a', 'two')
   await put(`acl/policy/${policy.ID}`, { Name: 'app', Rules: 'key "a" { policy = "write" }' })
   await put(`acl/token/${token.AccessorID}`, { Description: 'changed', Roles: [{ Name: 'dev' }] })
   await put(`query/${query.ID}`, { ...named, DNS: { TTL: '3s' } })
-  t.same(await copy(old, here), leftOut, 'a second run')
+  t.has(await copy(old, here), leftOut, 'a second run')
   const changed = await contents(old, secret)
   t.same(await contents(here, secret), changed)
 

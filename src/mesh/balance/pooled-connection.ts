@@ -34,6 +34,8 @@ export interface ConnectionGroup {
   readonly serverIdleMs: number
   /** True if one of the connections is silent (a ping is overdue) or congested. The other connections are then pinged, too. */
   readonly isSuspect: boolean
+  /** The shortest round-trip time of the connections that respond; Infinity if none was measured. */
+  readonly rttMs: number
   nowMs(): number
   /** True if enough connections remain when one more is ejected. `instances` is the number of instances behind the gateway. */
   mayEject(instances: number): boolean
@@ -102,6 +104,10 @@ export abstract class PooledConnection<Lease = unknown> {
   drainingSinceMs = 0
   /** Consecutive requests that ended with a server error. */
   failures = 0
+  /** If the connection goes silent, its server may confirm over another one which requests have not arrived (proxy/io/fence.ts). */
+  isFenceable = false
+  /** In-flight requests whose body is no longer buffered. A fence could fail them, whereas they may outlast the outage. */
+  unrepeatable = 0
   protected readonly facts: ConnectionFacts
   private maxRequests: number
   private avoidUntilMs = 0
@@ -145,6 +151,10 @@ export abstract class PooledConnection<Lease = unknown> {
   /** Streams that are open and carry no request. */
   get idleStreams(): number {
     return 0
+  }
+
+  get hasMovableCalls(): boolean {
+    return this.requests > 0 && this.unrepeatable === 0
   }
 
   /** True while a ping is overdue. */

@@ -87,6 +87,7 @@ export class RequestAttempts implements Affinity {
   private load: Load | undefined
   /** The attempt has a connection and has not ended. */
   private isConnected = false
+  private isUnrepeatable = false
   private begunMs = 0
   /** Deadline of the request; 0 means none. */
   private endsMs = 0
@@ -140,6 +141,19 @@ export class RequestAttempts implements Affinity {
   /** True if the attempt's connection has stalled, and a new attempt could reach another endpoint. */
   get isStranded(): boolean {
     return this.isConnected && this.connection?.link?.isStalled === true && this.routing?.hasReachableTarget === true
+  }
+
+  /**
+   * Call this when the body exceeds the replay buffer. Returns true if it must be buffered anyway, because the connection is quiet and may be
+   * dead. Flow control bounds the buffer, since a quiet connection grants no window. After false, the caller must discard the buffer.
+   */
+  keepsLargeBody(): boolean {
+    const { connection } = this
+    if (!this.isConnected || connection?.isFenceable !== true || this.isUnrepeatable) return false
+    if (connection.silentForMs > 0) return true
+    this.isUnrepeatable = true
+    connection.unrepeatable += 1
+    return false
   }
 
   /** Statuses (4xx, 5xx) that are retried. */
@@ -305,7 +319,8 @@ export class RequestAttempts implements Affinity {
       this.load = undefined
     }
     if (erred && this.isConnected) upstream.erred(this.endpoint!, this.connection)
-    this.isConnected = false
+    if (this.isUnrepeatable) this.connection!.unrepeatable -= 1
+    this.isConnected = this.isUnrepeatable = false
   }
 
   /** Makes late results of this attempt invalid, and cancels its wait for a connection. */

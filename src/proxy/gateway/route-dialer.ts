@@ -77,9 +77,7 @@ export class RouteDialer {
     }
   }
 
-  /**
-   * Dials an endpoint that is not in `tried`. For an imported service, the nearest remote gateways are preferred and their dials are raced.
-   */
+  /** Races dials to the endpoints that are not in `tried`. For an imported service, the nearest remote gateways are preferred. */
   #dialAny(route: GatewayRoute, client: Client, tried: Set<string>): Promise<Connected | undefined> {
     const { connectMs } = this.#limits
     const attempts = tried.size + this.#limits.attempts
@@ -95,7 +93,7 @@ export class RouteDialer {
       },
       // The connection may last for minutes, so a gateway with an unknown round-trip time gets only a minimal head start.
       headStartMs: endpoint =>
-        distances && (distances.rttOf(endpoint) === undefined ? distanceLimits.marginMs : headStartMs(distances.rttOf(endpoint), 1)),
+        distances && distances.rttOf(endpoint) === undefined ? distanceLimits.marginMs : headStartMs(distances?.rttOf(endpoint), 1),
       overtaken: endpoint => distances?.overtaken(endpoint),
       surplus: ({ stream }) => stream.destroy(),
     })

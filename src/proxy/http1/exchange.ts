@@ -319,7 +319,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   private keepForReplay(buffer: Buffer, from: number, to: number): void {
     const { replay, upstream, request } = this
     if (upstream!.appUnreached === undefined) replay.forget()
-    else replay.append(buffer, from, to, request.contentLength)
+    else replay.append(buffer, from, to, request.contentLength, this.opened!.attempts)
   }
 
   private forwardRequest(buffer: Buffer, start: number, end: number): number {
@@ -432,6 +432,8 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
 
   /** The upstream connection ended before the response. */
   private connectionLost(): void {
+    const wasRefused = this.upstream?.stream.wasRefused === true && !this.relay.hasData
+    if (wasRefused && this.opened!.attempts.retryAfter('draining', true, this.replay.isWhole)) return this.retry(false)
     // Retry even if the stream was new and not reused, because a gateway on the path may just have failed.
     if (!this.relay.hasData && this.mayRetry('broken')) this.retry()
     else this.fail(503, this.opened?.unansweredBody ?? resetText('connection termination'), 'upstream', 'upstream-reset')

@@ -1,7 +1,8 @@
 /**
  * Buffers the body of a request until its response begins, so that the request can be repeated at another endpoint if no app was reached.
- * Holds either everything that was sent or nothing, and at most `replayBytes`.
+ * Holds either everything that was sent or nothing, and at most `replayBytes` unless `keepsLargeBody` asks for more.
  */
+import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { Http1Limits } from './limits.ts'
 import { GrowingBuffer } from './growing-buffer.ts'
@@ -29,10 +30,10 @@ export class ReplayBuffer {
   }
 
   /** Buffers a copy of the bytes [from, to), so they may be in the shared read buffer. `length` is the Content-Length, or -1. */
-  append(buffer: Buffer, from: number, to: number, length: number): void {
+  append(buffer: Buffer, from: number, to: number, length: number, attempts?: RequestAttempts): void {
     if (!this.isWhole || to === from) return
     this.bytes += to - from
-    if (Math.max(this.bytes, length) > this.limits.replayBytes) this.forget()
+    if (Math.max(this.bytes, length) > this.limits.replayBytes && attempts?.keepsLargeBody() !== true) this.forget()
     else if (this.first === undefined) this.first = Buffer.from(buffer.subarray(from, to))
     else this.rest.append(buffer, from, to)
   }

@@ -65,6 +65,15 @@ export class Channel extends PooledConnection<Channel> implements Carrier {
     return this.session.request(fields.outgoing(), fields.sensitive, end, owner)
   }
 
+  get carriesFences(): boolean {
+    return this.own
+  }
+
+  fenced(lastAcceptedId: number): void {
+    this.drain()
+    this.session.refuseStreamsAfter(lastAcceptedId)
+  }
+
   /** Releases a reserved stream. */
   release(): void {
     this.end()

@@ -8,6 +8,7 @@ import { TLSSocket } from 'node:tls'
 import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import type { HttpConnection } from '../http1/connection.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
+import { allowFencing } from '../io/fence.ts'
 import { windowBudget } from '../link/stream-window.ts'
 import { bad, refusalOf, tlsHandshakeRecord } from '../http1/refusals.ts'
 import { localReply as http1LocalReply } from '../http1/writer.ts'
@@ -146,6 +147,7 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
   private start(): Http2Session {
     this.session = new Http2Session(this.socket, 'server', this.limits, this, this.timers.clock)
     if (this.socket instanceof TLSSocket) this.session.measureLink()
+    if (this.socket instanceof TLSSocket && this.socket.alpnProtocol === isthmusHttp2) allowFencing(this.session, this.socket)
     return this.session
   }
 

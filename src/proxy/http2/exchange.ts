@@ -189,7 +189,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
       return
     }
     this.outcome.requestBytes += bytes.length
-    if (this.canReplay && this.outcome.requestBytes > this.limits.replayBytes && this.attempt !== undefined) this.discardBuffer()
+    if (this.canReplay && this.attempt !== undefined) this.limitBuffer()
     if (this.canReplay || this.attempt === undefined) this.bufferedBody.push(bytes)
     this.attempt?.send(bytes, end)
     if (end) this.requestEnd()
@@ -338,7 +338,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
 
   private sendBufferedBody(attempt: Attempt): void {
     for (const piece of this.bufferedBody.pieces()) attempt.send(piece, false)
-    if (this.outcome.requestBytes > this.limits.replayBytes) this.discardBuffer()
+    this.limitBuffer()
     if (!this.requestEnded) return
     if (this.requestTrailers !== undefined) attempt.stream!.sendTrailers(this.requestTrailers, this.requestSensitive)
     else attempt.stream!.end()
@@ -516,6 +516,10 @@ export class Exchange implements StreamOwner, AttemptOwner {
     const { attempt } = this
     this.attempt = undefined
     attempt?.cancel(code)
+  }
+
+  private limitBuffer(): void {
+    if (this.outcome.requestBytes > this.limits.replayBytes && !this.request.attempts.keepsLargeBody()) this.discardBuffer()
   }
 
   /** Discards the buffered body. The request can no longer be repeated. */

@@ -35,6 +35,7 @@ export function asHttp1(channel: Channel): UpstreamStream {
 }
 
 class Http1Stream extends Duplex {
+  wasRefused = false
   private readonly channel: Channel
   /** Receives the events of the HTTP/2 stream. */
   private readonly owner: StreamOwner
@@ -61,7 +62,7 @@ class Http1Stream extends Duplex {
       headers: (head, end) => this.headersIn(head, end),
       data: (bytes, end) => this.dataIn(bytes, end),
       sent: length => this.sent(length),
-      closed: () => this.ended(),
+      closed: code => this.ended(code),
     }
   }
 
@@ -119,7 +120,8 @@ class Http1Stream extends Duplex {
     onSent()
   }
 
-  private ended(): void {
+  private ended(code: number): void {
+    this.wasRefused = code === errorCode.refusedStream && this.channel.isClosing
     this.channel.release()
     if (!this.isComplete) this.destroy()
   }

@@ -11,6 +11,8 @@ export interface ByteStream {
   readonly coalesces?: boolean
   /** The other side has reset the stream, possibly after ending it. A socket reports that as an error of the next write instead. */
   readonly wasReset?: boolean
+  /** The stream was closed, and the server has confirmed that it did not process the current request. */
+  readonly wasRefused?: boolean
   /** The other side has closed both directions. Only a connection in memory can tell this from a half-close. */
   readonly isPeerClosed?: boolean
   /** `close` was emitted. */

@@ -5,11 +5,12 @@ export const headerBytes = 12
 
 /**
  * Frame types. The header field `length` is the payload size of a data frame, the increment of a window frame, an opaque value of a ping,
- * and the code of a go-away. `fence` is an extension for sessions that carry TCP connections (fence.ts).
+ * and the code of a go-away. `fence` is an extension (io/fence.ts).
  */
 export const frame = { data: 0, window: 1, ping: 2, goAway: 3, fence: 4 } as const
 
-export const flag = { syn: 1, ack: 2, fin: 4, rst: 8 } as const
+/** `request` is an extension, which earlier releases ignore. It marks the first frame of each HTTP request, because streams are reused. */
+export const flag = { syn: 1, ack: 2, fin: 4, rst: 8, request: 16 } as const
 
 /** Codes of a go-away. */
 export const goAway = { normal: 0, protocolError: 1, internalError: 2 } as const

@@ -1,7 +1,7 @@
 /** Serves a multiplexed connection of a client: each of its streams as a connection of its own. */
 import type { TLSSocket } from 'node:tls'
 import type { ServedConnection } from '../io/served-connection.ts'
-import { allowFencing, answerFence } from './fence.ts'
+import { allowFencing } from '../io/fence.ts'
 import { MuxSession } from './session.ts'
 import type { MuxStream } from './stream.ts'
 
@@ -30,10 +30,8 @@ export function serveMux(socket: TLSSocket, handler: MuxHandler): ServedConnecti
     outageToleranceMs: handler.outageToleranceMs,
   })
   session.link.ping()
-  if (handler.carriesTcp) {
-    allowFencing(session, socket)
-    session.onFence = (...key) => answerFence(session, key)
-  }
+  allowFencing(session, socket)
+  if (!handler.carriesTcp) session.offerFencing()
   return {
     reauthorize: () => {
       for (const served of streams.values()) served.reauthorize()

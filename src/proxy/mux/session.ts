@@ -35,11 +35,11 @@ export type MuxFault = 'protocol' | 'window exceeded' | 'flood' | 'silent' | ''
 
 const maxStreamId = 0xffff_fffd
 /**
- * Opaque values of pings. `timed` measures the round-trip time, and `goAway` follows a go-away. Two kinds of pong are sent without a ping,
+ * Opaque values of pings. `timed` measures the round-trip time, and `goAway` follows a go-away. Three kinds of pong are sent without a ping,
  * so other yamux implementations ignore them. A `progress` pong acknowledges data. A pong with a stream id gives back unused window of that
- * stream, and its value is the number of bytes.
+ * stream, and its value is the number of bytes. A `fencing` pong announces that the server counts requests, and accepts fence frames.
  */
-const pingValue = { timed: 0, goAway: 1, progress: 3 } as const
+const pingValue = { timed: 0, goAway: 1, progress: 3, fencing: 4 } as const
 /** Window updates below this size count as idle frames. */
 const smallWindow = 4096
 
@@ -50,17 +50,14 @@ export class MuxSession implements Watched {
   fault: MuxFault = ''
   /** Either side has sent a go-away. */
   leaving = false
-  /**
-   * Handles a fence frame, by which a client moves its new streams off a silent session (fence.ts). If this is unset, a fence frame
-   * violates the protocol.
-   */
+  /** Handles a fence frame (io/fence.ts). If this is unset, a fence frame violates the protocol. */
   onFence: ((first: number, second: number) => void) | undefined
-  /**
-   * Server only: the highest id of an accepted stream. Once the client has given up this session as silent (`isFenced`, see fence.ts),
-   * further streams are ignored.
-   */
-  lastAcceptedId = 0
-  isFenced = false
+  /** A fence reply is the number of a request, not the id of a stream. */
+  fencesRequests = false
+  /** Requests that the client has begun, or that the server has received before a fence. */
+  private requests = 0
+  private lastAcceptedId = 0
+  private isFenced = false
   /** Both sides know of the go-away: no further streams are opened. */
   private goAwayConfirmed = false
   /** Our half of the connection is closed: nothing more is sent. */
@@ -166,6 +163,24 @@ export class MuxSession implements Watched {
     return !this.closed && !this.leaving && this.nextId <= maxStreamId && this.streams.size < this.limits.maxStreams
   }
 
+  offerFencing(): void {
+    this.fencesRequests = true
+    this.control(frame.ping, flag.ack, 0, pingValue.fencing)
+  }
+
+  fence(): number {
+    this.isFenced = true
+    return this.fencesRequests ? this.requests : this.lastAcceptedId
+  }
+
+  /** Closes the streams whose current request came after the first `count`. */
+  refuseRequestsAfter(count: number): void {
+    for (const stream of this.streams.values()) {
+      stream.wasRefused = stream.requestNumber > count
+      if (stream.wasRefused) stream.destroy()
+    }
+  }
+
   sendFence(first: number, second: number): void {
     this.control(frame.fence, 0, first, second)
   }
@@ -257,6 +272,7 @@ export class MuxSession implements Watched {
   private flagsOf(stream: MuxStream): number {
     const flags = stream.firstFlags
     stream.firstFlags = 0
+    if ((flags & flag.request) !== 0) stream.requestNumber = ++this.requests
     return flags
   }
 
@@ -334,6 +350,7 @@ export class MuxSession implements Watched {
     else if (streamId !== 0) {
       if (this.streams.get(streamId)?.window.giveBack(value) === false) this.fail('window exceeded')
     } else if (value === pingValue.timed) this.link.pong()
+    else if (value === pingValue.fencing) this.fencesRequests ||= this.options.role === 'client'
     else if (value === pingValue.goAway && this.leaving) {
       this.goAwayConfirmed = true
       this.endIfUnused()
@@ -378,6 +395,13 @@ export class MuxSession implements Watched {
    */
   private streamOf(flags: number, streamId: number): MuxStream | undefined {
     const known = this.streams.get(streamId)
+    if ((flags & flag.request) !== 0) {
+      if (this.isFenced) {
+        known?.discard()
+        return undefined
+      }
+      this.requests += 1
+    }
     if ((flags & flag.rst) === 0) known?.accepted()
     if ((flags & flag.syn) === 0) return known
     const theirs = this.options.role === 'server' && streamId % 2 === 1

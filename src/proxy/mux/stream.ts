@@ -25,6 +25,9 @@ export class MuxStream extends EventEmitter implements ByteStream {
   /** The stream carries a TCP connection, so the bytes that arrived before a reset are still delivered. */
   lingers = false
   wasReset = false
+  wasRefused = false
+  /** Position of the stream's current HTTP request among those of its session. */
+  requestNumber = 0
   destroyed = false
   closed = false
   readableEnded = false
@@ -43,6 +46,8 @@ export class MuxStream extends EventEmitter implements ByteStream {
    * arrives in that time.
    */
   private replay: ByteQueue | undefined
+  /** Data and the end of the stream are not sent until the other side has accepted it. */
+  private isHeld = false
   private onAccepted: (() => void) | undefined
   /** A reset is delivered only after the next `resume`, because the stream has no consumer yet. */
   private holdsReset = false
@@ -146,6 +151,17 @@ export class MuxStream extends EventEmitter implements ByteStream {
     this.replay = new ByteQueue()
   }
 
+  /** Sends no data until the other side has accepted this movable stream. Call it only while `isUnsent`. */
+  hold(): void {
+    this.isHeld = true
+    this.sendWindow = 0
+  }
+
+  /** True if the stream can move to any server, because nothing but its opening was sent. */
+  get isUnsent(): boolean {
+    return this.isMovable && (this.isHeld || (this.bytesWritten === 0 && !this.finSent))
+  }
+
   /** Calls `listener` when the other side has accepted this paused stream. A stream that is refused closes without the call. */
   onceAccepted(listener: () => void): void {
     this.onAccepted = listener
@@ -154,6 +170,10 @@ export class MuxStream extends EventEmitter implements ByteStream {
   /** Called for each frame of the other side, except a reset. */
   accepted(): void {
     this.replay = undefined
+    if (this.isHeld) {
+      this.isHeld = false
+      this.extendSendWindow(initialWindow)
+    }
     if (this.onAccepted === undefined) return
     this.holdsReset = true
     this.onAccepted()
@@ -166,6 +186,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
 
   /** Moves the stream to another session, and resends everything that was written. */
   moveTo(session: MuxSession, id: number): void {
+    this.session.reset(this)
     this.session.forget(this)
     this.session = session
     this.id = id
@@ -176,7 +197,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
     this.unsent.clear()
     for (const piece of this.replay!.pieces()) this.unsent.push(piece)
     session.announce(this)
-    this.extendSendWindow(initialWindow)
+    if (!this.isHeld) this.extendSendWindow(initialWindow)
   }
 
   receive(chunk: Buffer, from: number, to: number): void {
@@ -287,7 +308,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
   }
 
   private sendFin(): void {
-    if (this.finSent || this.unsent.length > 0) return
+    if (this.finSent || this.isHeld || this.unsent.length > 0) return
     this.finSent = true
     this.session.sendFin(this)
     if (this.onFin !== undefined) process.nextTick(this.onFin)

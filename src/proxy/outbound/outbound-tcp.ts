@@ -9,6 +9,7 @@ import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import type { ConnectFailure, Refused } from '../http1/request-handler.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
+import { MuxStream } from '../mux/stream.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import { refusalOf, noUpstream } from './outbound-request.ts'
@@ -45,10 +46,12 @@ export function serveOutboundTcp(
     // Record the endpoint only at the close, because a stream may move to another endpoint.
     socket.prependOnceListener('close', () => (record.endpoint = dialled.endpoint))
     if (socket.destroyed) return void stream.destroy()
-    countIfUnanswered(socket, stream, unanswered)
+    // A session that has gone silent is a network failure, and must not be reported as a denial.
+    const isLost = () => stream instanceof MuxStream && stream.session.link.isSilent
+    countIfUnanswered(socket, stream, () => isLost() || unanswered())
     if (answered) stream.once('data', answered)
     stream.once('close', () => {
-      if (!stream.readableEnded && socket.readable && socket.bytesWritten > 0) record.cause = upstreamReset
+      if (!stream.readableEnded && socket.readable && (socket.bytesWritten > 0 || isLost())) record.cause = upstreamReset
     })
     const tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
     upstream.watchTunnel(dialled, verdict => {

@@ -94,7 +94,6 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return this.dials.length > 0 || (!this.hasMinConnections && this.nowMs() >= this.#retryAtMs)
   }
 
-  /** The shortest round-trip time of the connections that respond; Infinity if none was measured. */
   get rttMs(): number {
     return Math.min(...this.#multiplexed.map(({ link }) => (link!.isSilent ? 0 : link!.rttMs) || Infinity))
   }

@@ -46,6 +46,8 @@ export interface PoolDialer<Lease, Stream> {
   lost?(endpoint: Endpoint): void
   /** Called with true when every connection to the address has an overdue ping, and with false when that is no longer so. */
   silent?(address: string, isSilent: boolean): void
+  /** Called periodically. Returns true while calls on a silent connection wait for another path to their server. */
+  fenceSilent?(): boolean
   /** Called when a server has closed a multiplexed connection, or announced that it will. */
   drainedByServer?(): void
   /** False if the control plane no longer lists the endpoint as healthy. A stalled connection to it is then not waited for. */
@@ -429,11 +431,14 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       }
       isUnused &&= address.isUnused
     }
+    const needsPath = this.#dialer.fenceSilent?.() === true
     for (const [address, endpoint] of warm) {
       const { rttMs } = address
       if (rttMs < Infinity) gateways!.measured(endpoint, rttMs)
       // An ejected endpoint is not dialed here, because the probes already do that.
-      if (this.#dialer.needsNewConnection?.(endpoint) !== true && address.takeRewarm(nowMs)) this.#dial(endpoint, true)
+      if (this.#dialer.needsNewConnection?.(endpoint) === true) continue
+      // A standby gateway has a single connection, and needs its minimum number to reach every instance.
+      if (address.takeRewarm(nowMs) || (needsPath && rttMs < Infinity && address.growAt === 0)) this.#dial(endpoint, true)
     }
     if (isUnused) this.#timers.delete(this)
   }

@@ -7,6 +7,7 @@ import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/poole
 import type { UpstreamStream } from '../http1/request-handler.ts'
 import type { TimerWheel } from '../io/timer-wheel.ts'
 import type { LinkMonitor } from '../link/link-monitor.ts'
+import { flag } from '../mux/frames.ts'
 import { defaultMuxLimits } from '../mux/limits.ts'
 import { MuxSession } from '../mux/session.ts'
 import type { MuxStream } from '../mux/stream.ts'
@@ -15,7 +16,7 @@ import type { MuxStream } from '../mux/stream.ts'
 export abstract class PooledSession<Lease> extends PooledConnection<Lease> {
   readonly isMultiplexed = true
   override readonly link: LinkMonitor
-  protected readonly session: MuxSession
+  readonly session: MuxSession
 
   constructor(socket: Socket, facts: ConnectionFacts, timers: TimerWheel) {
     super(facts, defaultMuxLimits.maxStreams)
@@ -72,6 +73,7 @@ export class MuxConnection extends PooledSession<UpstreamStream> {
       pooled = stream === undefined ? this.idle.pop() : new PooledStream(this, stream)
       if (pooled === undefined) return undefined
     }
+    if (this.isFenceable) pooled.stream.firstFlags |= flag.request
     pooled.isBusy = true
     pooled.isLastResort = this.isAvoided
     this.begin()
@@ -83,6 +85,16 @@ export class MuxConnection extends PooledSession<UpstreamStream> {
     const { idle } = this
     for (const stream of idle) if (stream.idleSinceMs === 0) stream.idleSinceMs = nowMs
     while (idle.length > 0 && nowMs - idle[0]!.idleSinceMs > this.facts.limits.idleMs) idle.shift()!.stream.destroy()
+  }
+
+  get carriesFences(): boolean {
+    return this.session.fencesRequests
+  }
+
+  fenced(lastAccepted: number): void {
+    // Draining comes first, because it also numbers the requests that have a stream but have sent nothing yet.
+    this.drain()
+    this.session.refuseRequestsAfter(lastAccepted)
   }
 
   /** Records that the server could not reach its app. Returns false if the server had already reported that within `avoidMs`. */

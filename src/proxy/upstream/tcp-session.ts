@@ -1,16 +1,31 @@
 /**
  * A multiplexed session whose streams each carry one TCP connection, so that a new connection needs no handshake. The server may have vanished
- * since the last stream. Through a gateway, a stream sends at once, and moves to another session if the server confirms that it never got the
- * stream (mux/fence.ts). Without a gateway a round trip is cheap, so a stream sends nothing before it is accepted (`acceptanceOf`).
+ * since the last stream. Where a round trip is cheap, a stream therefore sends nothing before it is accepted, and can go to any other instance.
+ * Over a healthy WAN link it sends at once, and moves only if its server confirms that it never got the stream (io/fence.ts).
  */
-import type { TLSSocket } from 'node:tls'
+import type { Socket } from 'node:net'
 import { timerDelay } from '../../lib/duration.ts'
 import type { ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { TimerWheel } from '../io/timer-wheel.ts'
-import { sessionKeyOf, type SessionKey } from '../mux/fence.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { PooledSession } from './mux-connection.ts'
+import type { SiblingConnections } from './sibling-connections.ts'
+
+/** These limits apply through gateways, if the service has several instances. */
+export const acceptanceLimits = {
+  /** Up to this round-trip time, each new stream waits for its acceptance. */
+  nearMs: 5,
+  /** On longer links, a new stream waits only if an earlier one has had no reply for this many round trips. */
+  lateRtts: 2,
+  /** A quiet session is pinged after this time, so that few streams are sent to a host that has vanished. */
+  pingAfterMs: 1000,
+}
+
+interface OtherPaths {
+  siblings: SiblingConnections
+  hasOtherInstances(): boolean
+}
 
 export interface TcpLease {
   readonly ok: true
@@ -21,27 +36,18 @@ export interface TcpLease {
 }
 
 export class TcpSession extends PooledSession<TcpLease> {
-  private readonly sessionKey: SessionKey
-  private readonly siblings: Set<TcpSession>
-  private readonly movesStreams: boolean
+  readonly carriesFences = true
+  private readonly paths: OtherPaths | undefined
   private readonly leases = new Set<TcpLease>()
-  /**
-   * The other sessions over which the server was asked to fence this one: to accept no more streams on it, and to report the last stream
-   * that it accepted.
-   */
-  private readonly asked = new WeakSet<TcpSession>()
+  private hadOtherInstances = false
   private openedStreamAtMs = -Infinity
+  /** When the first stream was opened since `link.received` reached this value. */
+  private unanswered = { received: -1, sinceMs: 0 }
 
-  /** `siblings` is shared by all sessions of an upstream behind gateways. */
-  constructor(socket: TLSSocket, facts: ConnectionFacts, timers: TimerWheel, siblings: Set<TcpSession> | undefined) {
+  /** `paths` is set for an upstream behind gateways. */
+  constructor(socket: Socket, facts: ConnectionFacts, timers: TimerWheel, paths: OtherPaths | undefined) {
     super(socket, facts, timers)
-    this.sessionKey = sessionKeyOf(socket)
-    this.movesStreams = siblings !== undefined
-    this.siblings = (siblings ?? new Set()).add(this)
-    socket.once('close', () => this.siblings.delete(this))
-    this.session.onFence = (key, lastAcceptedId) => {
-      for (const each of this.siblings) if (each.sessionKey[0] === key) each.fenced(lastAcceptedId, this)
-    }
+    this.paths = paths
   }
 
   /** True if a stream was opened recently. Established TCP connections do not count: they may be idle for days, and cannot be moved anyway. */
@@ -54,15 +60,16 @@ export class TcpSession extends PooledSession<TcpLease> {
     return this.link.isCongested
   }
 
-  private get isUsable(): boolean {
-    return this.state === 'READY' && !this.isSilent
+  override get hasMovableCalls(): boolean {
+    return [...this.leases].some(({ stream }) => stream.isMovable)
   }
 
   open(): TcpLease | undefined {
     const stream = this.session.open()
     if (stream === undefined) return undefined
     stream.lingers = true
-    if (this.movesStreams) stream.keepUntilAccepted()
+    if (this.paths) stream.keepUntilAccepted()
+    if (this.paths?.hasOtherInstances() && this.awaitsAcceptance()) stream.hold()
     // Announce the stream without waiting for data, because the server may be the first to send.
     this.session.announce(stream)
     const lease: TcpLease = { ok: true, stream, endpoint: this.endpoint, connection: this }
@@ -73,28 +80,42 @@ export class TcpSession extends PooledSession<TcpLease> {
 
   override check(nowMs: number): void {
     super.check(nowMs)
-    if (!this.isSilent || ![...this.leases].some(({ stream }) => stream.isMovable)) return
-    // This session is silent, so ask its server which streams it has accepted (mux/fence.ts). Ask over every other usable session, because
-    // it is not known which of them lead to the same instance.
-    for (const other of this.siblings) {
-      if (!other.isUsable || this.asked.has(other)) continue
-      this.asked.add(other)
-      other.session.sendFence(...this.sessionKey)
+    const hasOthers = this.paths?.hasOtherInstances() === true
+    if (hasOthers && this.state !== 'DRAINING' && this.silentForMs >= acceptanceLimits.pingAfterMs) this.link.ping()
+    // The catalog may drop the vanished instance before its streams have found another session.
+    this.hadOtherInstances ||= hasOthers
+    if (!this.isSilent || !this.hadOtherInstances) return
+    for (const lease of this.leases) {
+      if (!lease.stream.isUnsent) continue
+      lease.stream.hold()
+      this.move(lease)
     }
   }
 
-  private fenced(lastAcceptedId: number, via: TcpSession): void {
+  fenced(lastAcceptedId: number, via: TcpSession): void {
     this.drain()
     for (const lease of this.leases) {
       const { stream } = lease
-      if (stream.id <= lastAcceptedId || !stream.isMovable) continue
-      const target = [via, ...this.siblings].find(each => each.isUsable && each.session.adopt(stream))
-      if (target === undefined) stream.destroy()
-      else {
-        this.remove(lease)
-        target.add(lease)
-      }
+      if (stream.id > lastAcceptedId && stream.isMovable && !this.move(lease, via)) stream.destroy()
     }
+  }
+
+  private awaitsAcceptance(): boolean {
+    const { received, rttMs, lagMs } = this.link
+    if (received !== this.unanswered.received) this.unanswered = { received, sinceMs: this.nowMs() }
+    if (this.facts.group.rttMs <= acceptanceLimits.nearMs) return true
+    return rttMs > 0 && this.nowMs() - this.unanswered.sinceMs > acceptanceLimits.lateRtts * lagMs
+  }
+
+  /** Moves a stream to `preferred`, or else to the session that was heard last. Returns false if no session accepts it. */
+  private move(lease: TcpLease, preferred?: TcpSession): boolean {
+    const order = (each: TcpSession) => (each === preferred ? -1 : each.silentForMs)
+    const usable = (this.paths!.siblings.usable as TcpSession[]).toSorted((a, b) => order(a) - order(b) || a.requests - b.requests)
+    const target = usable.find(each => each.session.adopt(lease.stream))
+    if (target === undefined) return false
+    this.remove(lease)
+    target.add(lease)
+    return true
   }
 
   private add(lease: TcpLease): void {

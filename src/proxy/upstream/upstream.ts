@@ -4,7 +4,6 @@
  * longer trusted.
  */
 import type { Socket } from 'node:net'
-import type { TLSSocket } from 'node:tls'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/config/protocol.ts'
 import { hasNewRestart } from '../../mesh/catalog/gateway-restarts.ts'
@@ -29,6 +28,7 @@ import { UpstreamLimits } from './upstream-limits.ts'
 import { sharedTimers, TimerWheel } from '../io/timer-wheel.ts'
 import { gatewayPoolLimits, tcpPoolLimits } from './pool-limits.ts'
 import { acceptanceOf, TcpSession, type TcpLease } from './tcp-session.ts'
+import { SiblingConnections, type Sibling } from './sibling-connections.ts'
 import type { Cause } from '../telemetry/request-record.ts'
 import { RoundRobin } from '../../mesh/balance/round-robin.ts'
 
@@ -62,6 +62,7 @@ export class Upstream {
   readonly #http1: ConnectionPool<UpstreamStream, Socket> | undefined
   readonly #http2: ConnectionPool<Channel, Socket> | undefined
   readonly #tcp: ConnectionPool<TcpLease, Socket> | undefined
+  readonly #siblings = new SiblingConnections()
   readonly #probes: Probes
   readonly #gauges: ProxyMetrics['gauges']
   /** Open TCP tunnels. They are tracked here because the pool does not know the tunnels that have a connection of their own. */
@@ -94,15 +95,16 @@ export class Upstream {
     const outageToleranceMs = () => parts.outageToleranceMs?.() ?? (this.#isLocalTcp ? linkLimits.localTcpToleranceMs : undefined)
     const poolOf = <Lease extends object>(connection: PoolDialer<Lease, Socket>['connection'], own = limits) =>
       new ConnectionPool({ ...this.#poolDialer(), outageToleranceMs, staysWarm, connection }, own, timers)
+    const sibling = <C extends Sibling>(made: C, socket: Socket) => (this.#dialer.gateways ? this.#siblings.add(made, socket) : made)
     if (isHttp2(plan.resource.protocol)) {
-      this.#http2 = poolOf((socket, facts) => new Channel(socket, facts, upstreamChannelLimits, http2Limits))
+      this.#http2 = poolOf((socket, facts) => sibling(new Channel(socket, facts, upstreamChannelLimits, http2Limits), socket))
     } else if (plan.resource.protocol === 'http') {
       this.#http1 = poolOf((socket, facts) =>
-        alpnOf(socket) === muxProtocol ? new MuxConnection(socket, facts, timers) : new Http1Connection(socket, facts),
+        alpnOf(socket) === muxProtocol ? sibling(new MuxConnection(socket, facts, timers), socket) : new Http1Connection(socket, facts),
       )
     } else {
-      const siblings = new Set<TcpSession>()
-      this.#tcp = poolOf((socket, facts) => new TcpSession(socket as TLSSocket, facts, timers, this.#dialer.gateways && siblings), {
+      const paths = { siblings: this.#siblings, hasOtherInstances: () => (this.#plan.instances ?? 1) > 1 }
+      this.#tcp = poolOf((socket, facts) => sibling(new TcpSession(socket, facts, timers, this.#dialer.gateways && paths), socket), {
         ...limits,
         ...tcpPoolLimits,
       })
@@ -305,6 +307,7 @@ export class Upstream {
       // Ejects the endpoint before its requests are retried, so that they go elsewhere.
       lost: endpoint => this.#failed(endpoint, true, 'an open connection went silent'),
       silent: (address, isSilent) => outlier.silent(address, isSilent),
+      fenceSilent: () => this.#siblings.fenceSilent(),
       replaceBeforeMs: () => this.#redeal.beforeMs,
       drainedByServer: () => this.#redeal.lost(),
       // TCP endpoints in this cluster always count as healthy here: a host that is cut off fails its health checks, but its database

@@ -18,6 +18,7 @@ import {
 } from '../../support/proxy-scene.ts'
 import { ownNow } from '../../support/own-time.ts'
 import { startRelay, type Relay } from '../../support/relay.ts'
+import { SiblingConnections } from '../../../src/proxy/upstream/sibling-connections.ts'
 import { UpstreamDialer } from '../../../src/proxy/upstream/upstream-dialer.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
 import { setLimits } from '../../support/limits.ts'
@@ -56,6 +57,8 @@ async function start(t: Test, count: number, limits: Partial<typeof linkLimits> 
 }
 
 t.test('new requests leave a silent gateway before its connections are given up', async t => {
+  // Without fencing, the requests that are sent to the silent gateway stay unanswered.
+  t.capture(SiblingConnections.prototype, 'fenceSilent', () => false)
   // So long that only doubt can lead requests elsewhere.
   const { ways, post, sessions } = await start(t, 2, { stalledAfterMs: 600_000 })
   ways[0]!.silence()

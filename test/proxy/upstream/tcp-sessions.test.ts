@@ -19,6 +19,7 @@ import {
   upstreamOf,
 } from '../../support/proxy-scene.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { acceptanceLimits } from '../../../src/proxy/upstream/tcp-session.ts'
 import { setLimits } from '../../support/limits.ts'
 import { startRelay } from '../../support/relay.ts'
 
@@ -133,6 +134,25 @@ t.test('a connection that has reached the app is not repeated when only its resp
   t.equal((await converse(port, 'once', false)).error, 'ECONNRESET', 'the connection is reset')
   t.equal(app.connections, 1, 'the app sees it only once')
 })
+
+for (const [link, nearMs] of Object.entries({ short: Infinity, long: 0 })) {
+  t.test(`over a ${link} link, a connection that has sent nothing leaves a silent instance`, async t => {
+    setLimits(t, acceptanceLimits, { nearMs, lateRtts: Infinity })
+    const { scene, echo, hold, warmUp } = await start(t)
+    const way = await startRelay(t, scene.gateway.port('wan')!)
+    scene.east.tell('web-sidecar-proxy', [['endpoints', 'db-endpoints', { endpoints: [endpointAt(way.port)], instances: 2 }]])
+    await hasEndpoint(scene.web, way.port)
+    await warmUp()
+    await until(() => scene.dbApp.sockets.size === 0)
+    let received = ''
+    scene.dbApp.server.on('connection', socket => socket.on('data', bytes => (received += String(bytes))))
+    // The server accepts the streams, so a fence cannot move them.
+    way.loseAnswers()
+    if (link === 'short') t.equal(await echo(), `${greeting}hi`, 'another session serves the connection')
+    else await hold()
+    t.equal(received, link === 'short' ? 'hi' : '', 'the app gets no byte twice')
+  })
+}
 
 t.test('when all sessions are congested, another one is opened and gets the new connections', async t => {
   // Behind a transfer, pongs are late but the session is not silent.

@@ -3,6 +3,8 @@ import { once } from 'node:events'
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import { createServer as createHttp2Server } from 'node:http2'
 import type { AddressInfo, Server, Socket } from 'node:net'
+import { text } from 'node:stream/consumers'
+import { setTimeout as delay } from 'node:timers/promises'
 import t, { type Test } from 'tap'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { defaultBalance } from '../../../src/mesh/routing/balance-settings.ts'
@@ -35,8 +37,12 @@ async function start(t: Test, protocol: string, delaysMs: number[], more: Partia
   const scene = await startScene()
   t.teardown(() => scene.close())
   const held: ServerResponse[] = []
+  const echoed: string[] = []
   const serve = (request: IncomingMessage, response: ServerResponse) => {
-    if (request.resume().url !== '/held') response.end('x'.repeat(Number(request.url!.slice(1))))
+    if (request.url!.startsWith('/echo')) {
+      echoed.push(request.url!)
+      void text(request).then(body => response.end(body))
+    } else if (request.resume().url !== '/held') response.end('x'.repeat(Number(request.url!.slice(1))))
     else if (held.push(response) > 1) response.end('repeated')
   }
   const app: Server = protocol === 'http2' ? createHttp2Server({ maxSessionMemory: 100 }, serve as never) : createServer(serve)
@@ -74,7 +80,30 @@ async function start(t: Test, protocol: string, delaysMs: number[], more: Partia
     return Math.floor((sum(ways.at(-1)!.answered) - before) / 12_000)
   }
   const stalled = () => until(async () => (await metricOf(scene.web, 'isthmus_proxy_ejected_endpoints\\{upstream="api[^}]*\\}')) > 0)
-  return { scene, ways, held, send, viaLast, stalled, tellWays }
+  return { scene, ways, held, send, viaLast, stalled, tellWays, echoed, port }
+}
+
+for (const protocol of ['http', 'http2']) {
+  t.test(`${protocol}: POSTs that were sent to a silent gateway take another, and reach the app once`, async t => {
+    const { ways, held, send, viaLast, tellWays, echoed, port } = await start(t, protocol, [0, 100])
+    await until(async () => (await viaLast(8)) === 0 && sum(ways[1]!.answered) > 0)
+    const arrived = send('/held', 'POST')
+    await until(() => held.length === 1)
+    const restore = ways[0]!.blackOut()
+    const small = Array.from({ length: 12 }, (_, i) => send(`/echo${i}`, 'POST'))
+    // A large body is buffered only on a connection that was quiet for a whole check.
+    for (let i = 0; i < 2; i += 1) await delay(270)
+    const body = 'large'.repeat(200_000)
+    t.ok((await call(port, '/echo', { method: 'POST', body })).body === body, 'a large body is resent completely')
+    t.strictSame(new Set(await Promise.all(small)), new Set(['']), 'all are answered during the outage')
+    const closed = new Promise(resolve => ways[0]!.server.close(resolve))
+    restore()
+    held[0]!.end('late')
+    t.equal(await arrived, 'late', 'a POST that had arrived is not repeated, and outlasts the outage')
+    tellWays([])
+    await closed
+    t.equal(echoed.length, 13, 'the delayed copies do not reach the app')
+  })
 }
 
 for (const protocol of ['http', 'http2', 'tcp']) {

@@ -14,6 +14,8 @@ export const frame = {
   goaway: 7,
   windowUpdate: 8,
   continuation: 9,
+  /** An extension between isthmus proxies (io/fence.ts). Earlier releases ignore it, like any unknown type. */
+  fence: 0xf4,
 } as const
 
 /** Flags. `ack` applies to SETTINGS and PING, and has the same value as `endStream`. */

@@ -57,6 +57,7 @@ export class Http2Session implements FrameSink {
   isClosed = false
   /** The preface of the other side is complete. */
   started = false
+  onFence: ((first: number, second: number) => void) | undefined
   readonly sending: SendScheduler
   readonly receiving: ReceiveWindow
   readonly link: LinkMonitor
@@ -161,6 +162,20 @@ export class Http2Session implements FrameSink {
     this.writer.end()
     this.connectionEnded()
     setTimeout(() => socket.destroy(), this.limits.lingerMs).unref()
+  }
+
+  fence(): number {
+    this.close()
+    return this.lastAcceptedId
+  }
+
+  sendFence(first: number, second: number): void {
+    this.control(frame.fence, 0, 0, first, second)
+  }
+
+  /** Client only: closes the streams after `lastId`, which the server has not processed. */
+  refuseStreamsAfter(lastId: number): void {
+    for (const stream of this.streams.values()) if (stream.id > lastId) stream.close(errorCode.refusedStream, 'peer')
   }
 
   /** Starts measuring the link with PINGs, and tuning the windows to it. Call it right after the constructor. */
@@ -270,6 +285,9 @@ export class Http2Session implements FrameSink {
         return void this.allowIdleFrame()
       case frame.pushPromise:
         return this.destroy(errorCode.protocolError)
+      case frame.fence:
+        if (this.allowIdleFrame() && length === 8) this.onFence?.(readUint32(bytes, start), readUint32(bytes, start + 4))
+        return
       default:
         return void this.allowIdleFrame()
     }
@@ -416,9 +434,7 @@ export class Http2Session implements FrameSink {
       this.startClosing()
       this.owner.leaving?.()
     }
-    // The server has not processed streams after `last`.
-    if (this.role === 'client')
-      for (const stream of this.streams.values()) if (stream.id > last) stream.close(errorCode.refusedStream, 'peer')
+    if (this.role === 'client') this.refuseStreamsAfter(last)
     this.endIfUnused()
   }
 

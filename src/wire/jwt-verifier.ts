@@ -45,8 +45,8 @@ export interface Key {
 /** The keys that a proxy has from the `keySource` of a provider; none before the first successful read. */
 export interface LoadedKeys {
   keys: readonly Key[]
-  /** Called for each token that is valid except that none of `keys` has signed it. */
-  onUnknownKey: () => void
+  /** Called for each token that is valid except that none of `keys` has signed it. Returns a promise while the keys are fetched. */
+  onUnknownKey: () => Promise<void> | undefined
 }
 
 export interface ExplainedTokens extends TokenExplainer {
@@ -68,11 +68,12 @@ export class JwtVerifier {
   /** Reads the tokens of a request. `now` returns the current providers, so that tokens of a removed provider or key become invalid. */
   read(request: TokenFacts, now: () => JwtVerifier | undefined): Carried {
     const found = new Map<string, Valid>()
+    const carried = new Carried(found, now)
     for (const [name, provider] of this.#providers) {
-      const valid = provider.read(request)
+      const valid = provider.read(request, carried)
       if (valid !== undefined) found.set(name, valid)
     }
-    return new Carried(found, now)
+    return carried
   }
 
   /** Reads the tokens of a request like `read`, and also gives the reason for each rejection, for diagnostics. */
@@ -102,6 +103,8 @@ export class JwtVerifier {
 /** The tokens of a request that were valid when it arrived, each until it expires. */
 export class Carried implements TokenReader {
   readonly found: ReadonlyMap<string, Valid>
+  /** Set if a token has an unknown key, and the keys of its provider are being fetched. */
+  keyFetch: Promise<void> | undefined
   readonly #now: () => JwtVerifier | undefined
 
   constructor(found: ReadonlyMap<string, Valid>, now: () => JwtVerifier | undefined) {
@@ -173,14 +176,14 @@ class Provider {
     )
   }
 
-  read(request: TokenFacts): Valid | undefined {
+  read(request: TokenFacts, carried: Carried): Valid | undefined {
     if (this.#keys.length === 0 && this.loaded === undefined) return undefined
     for (const text of this.#textsOf(request)) {
       const token = this.#check(text)
       if (token === false || this.#claimsProblem(token) !== undefined) continue
       const { header, claims, signer } = token
       if (signer !== undefined) return { header, claims, signer, text, endsMs: endOf(claims, this.#resource) }
-      this.loaded?.onUnknownKey()
+      carried.keyFetch = this.loaded?.onUnknownKey() ?? carried.keyFetch
     }
     return undefined
   }

@@ -14,6 +14,8 @@ export const refreshTimes = {
   fileMs: 1000,
   /** Minimum time between two fetches caused by tokens with an unknown key. */
   unknownKeyMs: 10_000,
+  /** Longest time that requests wait for such a fetch. */
+  holdMs: 2000,
   /** Backoff after a failure, once the retries of RetryPolicy are used up. */
   failed: { firstMs: 1000, maxMs: 30_000, jitter: 0.25 },
   /** Minimum time between two log lines about failures. */
@@ -57,6 +59,7 @@ export class KeyRefresher {
   #isRequested = false
   /** Earliest time of the next attempt that a token may cause. */
   #requestAllowedMs = -Infinity
+  #hold: Promise<void> | undefined
   /** Callers of `refreshed` that wait for the next attempt. */
   readonly #waiting: (() => void)[] = []
 
@@ -84,6 +87,22 @@ export class KeyRefresher {
     if (this.#closed.signal.aborted) return
     this.requestRefresh()
     await new Promise<void>(resolve => this.#waiting.push(resolve))
+  }
+
+  /** Requests an attempt. Unless the rate limit delays it, returns a promise that resolves when it has ended, or after `holdMs`. */
+  holdForRefresh(): Promise<void> | undefined {
+    const { clock } = this.#options
+    if (this.#hold) return this.#hold
+    if (this.#isRequested || clock.monotonicMs() < this.#requestAllowedMs || this.#closed.signal.aborted) {
+      this.requestRefresh()
+      return undefined
+    }
+    this.#hold = new Promise<void>(resolve => {
+      const timer = clock.after(refreshTimes.holdMs, resolve)
+      this.#waiting.push(() => timer.cancel(), resolve)
+      this.requestRefresh()
+    }).then(() => (this.#hold = undefined))
+    return this.#hold
   }
 
   close(): void {

@@ -183,3 +183,16 @@ t.test('a write that takes a token away says so, and one that would lose it by m
   t.match(await notes(renamed), /http-route\/admin had a listener of edge, and now none fits/)
   t.match((await api('PUT', '/v1/config', { ...admin, Rules: [under('/', { JWT: { Providers: [] } })] })).text, /JWT has no Providers/)
 })
+
+t.test('the first requests with a new key wait for its fetch', async t => {
+  const { port, write, session } = await startSimple(t)
+  const server = await startKeyServer(t, keySet(key))
+  await write({ ...provider(server.uri), JSONWebKeySet: { Remote: { URI: server.uri } } })
+  await write({ Kind: 'http-route', Name: 'all', Parents, Rules: [under('/', needs())] })
+  await until('the rule and its keys are there', async () => (await ask1(port, 'a', '/')).status === 401 && server.requests.length > 0)
+  const next = signingKey('two')
+  server.answer = keySet(next)
+  const headers = { authorization: next.bearer() }
+  for (const response of await Promise.all([ask1(port, 'a', '/', headers), ask2(session, { ':path': '/', ...headers })]))
+    t.match(response, { status: 200, seen: { headers: { 'x-forwarded-for': /^127\.0\.0\.1$/ } } })
+})

@@ -152,7 +152,7 @@ export class EdgeCall implements OutboundOptions, Admission {
     if (tokens === undefined) return withoutToken[401]
     const carried = tokens.read(head, () => port.tokens())
     const status = tokenRefusal(needed, carried)
-    if (status !== undefined) return withoutToken[status]
+    if (status !== undefined) return { ...withoutToken[status], reopenAfter: carried.keyFetch }
     tokens.pass(carried, head)
     this.#proof = { needed, carried }
     return undefined

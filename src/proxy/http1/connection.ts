@@ -75,7 +75,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
   private heldData: Buffer | undefined
   private clientPaused = false
   private consuming = false
-  /** The next request waits for the promise that the handler's `prepare` returned. */
+  /** The next request waits for a promise of the handler. */
   private preparing = false
   private tunnel: UpgradeTunnel | undefined
   /** When the current phase times out; 0 means never. */
@@ -276,7 +276,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     return end
   }
 
-  private holdUntil(prepared: Promise<unknown>): void {
+  holdUntil(prepared: Promise<unknown>): void {
     this.phase = idle
     this.preparing = true
     void prepared.then(() => {

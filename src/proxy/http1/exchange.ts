@@ -38,6 +38,8 @@ export interface ExchangeOwner {
   /** Stops and resumes reading from the client, because of backpressure from the upstream. */
   pauseClient(): void
   resumeClient(): void
+  /** Parses the current request again once the promise has resolved. */
+  holdUntil(prepared: Promise<unknown>): void
   /** Passes the request data that the connection has buffered to the exchange. */
   sendHeldData(): void
   /** The response was written. `keepAlive`: the connection may be used for another request. */
@@ -115,7 +117,12 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     outcome.retried = false
     this.closesConnection = !request.keepAlive
     const opened = this.authorize()
-    if (!opened.ok) return this.refuse(opened, buffer, at, end)
+    if (!opened.ok) {
+      if (opened.reopenAfter === undefined) return this.refuse(opened, buffer, at, end)
+      this.active = false
+      this.owner.holdUntil(opened.reopenAfter)
+      return base
+    }
     this.opened = opened
     this.allowedUntilMs = this.handler.allowedUntilMs?.() ?? Infinity
     if (this.requestBody.done) this.requestComplete(this.startedAt)

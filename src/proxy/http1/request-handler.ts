@@ -73,6 +73,11 @@ export interface Refused {
   reason: FailureReason | 'ok' | typeof noWebSocketsText
   /** Further response fields: names and values in turn. */
   headers?: string[]
+  /**
+   * Set if the refusal may be due to an update that is about to arrive. The codec then sends no response and does not call `finished`. It
+   * opens the request again, as it was received, when this promise resolves. The handler must bound the total wait.
+   */
+  reopenAfter?: Promise<unknown> | undefined
 }
 
 /** A failed connection attempt. Without `status` and `body`, the client gets Envoy's 503 with `reset` as the reason. */

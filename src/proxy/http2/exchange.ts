@@ -36,7 +36,7 @@ export interface ExchangeOwner {
 
 const timeoutText = 'upstream request timeout'
 
-/** Placeholder for a request whose handler threw in `open`. It is answered 500. */
+/** Placeholder for a request that is not open yet. If its handler threw in `open`, it is answered 500. */
 const internalErrorRequest: HandledRequest = {
   refused: internalErrorRefusal,
   attempts: new RequestAttempts(),
@@ -50,7 +50,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
   private readonly handler: Http2RequestHandler
   private readonly limits: Http2Limits
   private readonly client: Http2Stream
-  private readonly fields: RequestFields
+  private fields: RequestFields
   private readonly hasBody: boolean
   private readonly startedAt: number
   private readonly outcome: Outcome = {
@@ -125,12 +125,17 @@ export class Exchange implements StreamOwner, AttemptOwner {
       this.handler.internalError(error)
     }
     const { refused } = this.request
+    if (refused?.reopenAfter) {
+      this.request = internalErrorRequest
+      this.fields = this.fields.unedited(this.limits)
+      return void refused.reopenAfter.then(() => this.isFinished || this.begin())
+    }
     this.allowedUntilMs = this.request.allowedUntilMs?.() ?? Infinity
     if (refused) {
       this.sendLocalReply(refused.status, refused.body, 'internal', refused.reason, refused.headers)
       return
     }
-    if (!this.hasBody) this.requestComplete()
+    if (this.requestEnded) this.requestComplete()
     this.connect(false)
   }
 

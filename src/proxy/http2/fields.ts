@@ -56,6 +56,7 @@ export class RequestFields {
   length = -1
   /** Names of fields that must never be put into an HPACK table (RFC 7541 7.1.3), also on the next hop. */
   sensitive: ReadonlySet<string> | undefined
+  private received: string[] | undefined
   private hasAuthority = false
   /** A regular field was read. */
   private hasRegularFields = false
@@ -68,6 +69,7 @@ export class RequestFields {
       this.method = valueOf(fields, ':method') ?? ''
       return head.tooLarge === 1 ? bad.headLong : bad.headCount
     }
+    this.received = fields
     this.sensitive = head.sensitive
     let hostField: string | undefined
     let refused = 0
@@ -95,6 +97,13 @@ export class RequestFields {
     }
     if (end && this.length > 0) return bad.malformed
     return this.finishRequest(hostField, limits) || refused
+  }
+
+  /** Returns a copy of a valid request as it was received, without any edits. */
+  unedited(limits: Http2Limits): RequestFields {
+    const copy = new RequestFields()
+    copy.read({ fields: this.received!, sensitive: this.sensitive, tooLarge: 0 }, false, limits)
+    return copy
   }
 
   /** Drops all fields with this name (lower case), also if written with `_` for `-`, which some applications treat as the same. */

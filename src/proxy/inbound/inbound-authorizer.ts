@@ -5,6 +5,7 @@
  * that. The app also receives the headers by which apps correlate their logs.
  */
 import { randomUUID } from 'node:crypto'
+import { setTimeout as delay } from 'node:timers/promises'
 import { forwardedUri, isOwnGateway, toldOf, type Decision, type Principal } from '../../mesh/authorization/authorize.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { denyHeader } from '../telemetry/caller.ts'
@@ -48,6 +49,8 @@ export interface RequestAuthorization {
 }
 
 export const malformedPath: Refused = { ok: false, status: 400, body: 'malformed request path', reason: 'malformed-path' }
+/** A gateway may apply a new route before its target knows the calling peer. Such requests wait for `limitMs`, at most once in `everyMs`. */
+export const planWait = { limitMs: 1000, pollMs: 50, everyMs: 10_000 }
 const refusals = new WeakMap<Decision, Refused>()
 
 function refusalOf(decision: Decision): Refused {
@@ -100,6 +103,7 @@ export class InboundAuthorizer {
   #elementBy = ''
   /** The last XFCC from a gateway, and the value that the app gets for it. Joining the two again would copy kilobytes for each request. */
   #forwarded: { xfcc: string; toApp: string } | undefined
+  #awaitsPlanSinceMs = -Infinity
 
   constructor(options: InboundAuthorizerOptions) {
     this.#options = options
@@ -117,6 +121,8 @@ export class InboundAuthorizer {
     request.head = head
     request.tokens = tokens?.read(head, () => binding().tokens)
     const decision = this.#decide(principal, request, 'forNewRequests')
+    const reopenAfter = decision.allow ? undefined : this.#pendingUpdate(decision, request)
+    if (reopenAfter !== undefined) return { ...denied, reopenAfter }
     request.decision = countDecision(decision, request.xfcc)
     if (abnormal !== undefined) {
       const { status, text, target } = abnormal
@@ -163,6 +169,13 @@ export class InboundAuthorizer {
     if (decision.allow) return undefined
     request.decision = countDecision(decision, request.xfcc)
     return guestDenial(decision, request.xfcc, authorizer) ?? refusalOf(decision)
+  }
+
+  #pendingUpdate({ reason }: Decision, { xfcc, tokens }: RequestAuthorization): Promise<void> | undefined {
+    if (reason !== 'identity' || xfcc === undefined) return tokens?.keyFetch
+    const nowMs = performance.now()
+    if (nowMs - this.#awaitsPlanSinceMs > planWait.everyMs) this.#awaitsPlanSinceMs = nowMs
+    return nowMs - this.#awaitsPlanSinceMs < planWait.limitMs ? delay(planWait.pollMs) : undefined
   }
 
   #decide(principal: Principal | undefined, request: RequestAuthorization, stage: 'forNewRequests' | 'forOpenRequests'): Decision {

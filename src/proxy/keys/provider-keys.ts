@@ -119,6 +119,6 @@ export class ProviderKeys {
   }
 
   #setKeys(provider: string, keys: readonly Key[]): void {
-    this.#loaded.set(provider, { keys, onUnknownKey: () => this.#followed.get(provider)?.refresher?.requestRefresh() })
+    this.#loaded.set(provider, { keys, onUnknownKey: () => this.#followed.get(provider)?.refresher?.holdForRefresh() })
   }
 }

@@ -5,6 +5,8 @@ import t from 'tap'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { isthmusHttp2 } from '../../../src/proxy/http2/alpn.ts'
 import type { Minted } from '../../support/mint.ts'
+import { planWait } from '../../../src/proxy/inbound/inbound-authorizer.ts'
+import { setLimits } from '../../support/limits.ts'
 import { apiId, source, until, webId, westDomain, westGatewayId } from '../../support/proxy-scene.ts'
 import { ask, startApp, startHttp2Scene } from './scene.ts'
 
@@ -90,6 +92,19 @@ t.test('the door', async t => {
     t.ok(xfcc.endsWith(`URI=${westGatewayId}`))
     t.match(seen.at(-1), { 'x-request-id': /^[0-9a-f-]{36}$/, 'x-forwarded-proto': 'http' })
     t.equal((await once(await open(gateway, ['h2']))).status, 403, 'it has no rights of its own')
+  })
+
+  await t.test('a forwarded request waits for the plan that names its peer', async t => {
+    const session = await open(gateway, ['h2'])
+    const forwarded = { 'x-forwarded-client-cert': `By=${westGatewayId};Hash=00;Subject="";URI=${webId}` }
+    scene.tellSelf({ inboundPeers: [] })
+    await until(async () => (await once(await open(gateway, ['h2']), forwarded)).status === 403)
+    setLimits(t, planWait, { limitMs: Infinity })
+    const held = ask(session, { ':path': '/', ':method': 'POST', ...forwarded })
+    t.equal((await ask(session, { ':path': '/' })).status, 403, 'a later request is denied meanwhile')
+    scene.tellSelf({ inboundPeers: ['partner-east'] })
+    t.equal((await held).status, 200, 'the held request is served')
+    session.destroy()
   })
 
   await t.test('nobody else may', async t => {

@@ -4,6 +4,8 @@ import type { ServerResponse } from 'node:http'
 import { connect } from 'node:net'
 import t from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
+import { refreshTimes } from '../../../src/wire/key-refresher.ts'
+import { setLimits } from '../../support/limits.ts'
 import { keySet, providerWith, signingKey, startKeyServer, type SigningKey } from '../../support/key-server.ts'
 import { call, sidecarSelf, source, startScene, until, westResources } from '../../support/proxy-scene.ts'
 import { startSidecar } from '../../support/sidecars.ts'
@@ -14,6 +16,8 @@ const [one, two, three] = [signingKey('one'), signingKey('two'), signingKey('thr
 const sources = [{ ...source('web', 'allow', 'partner-east'), jwt: { providers: [{ name: 'login' }] } }]
 
 t.test('a rotation lets the new key in, and ends the tunnels of the removed key only', async t => {
+  // The first token may arrive before the first keys, and use up the rate limit.
+  setLimits(t, refreshTimes as { unknownKeyMs: number }, { unknownKeyMs: 0 })
   const server = await startKeyServer(t, keySet(one, two))
   const port = scene.web.port('api?peer=west')!
   const status = async (key: SigningKey) => (await call(port, '/', { headers: { authorization: key.bearer() } })).status
@@ -32,7 +36,8 @@ t.test('a rotation lets the new key in, and ends the tunnels of the removed key 
   }
   const [ofOne, ofTwo] = await Promise.all([tunnel(one), tunnel(two)])
   server.answer = keySet(two, three)
-  await until(async () => (await status(three)) === 200)
+  t.same(await Promise.all([status(three), status(three)]), [200, 200], 'the first requests with the new key wait for the fetch')
+  Object.assign(refreshTimes, { unknownKeyMs: 10_000 })
   t.same(await status(one), 403, 'the removed key is denied')
   t.same(await status(two), 200, 'the remaining key is still allowed')
   await until(() => ofOne.destroyed)

@@ -1,6 +1,7 @@
 // During a control-plane outage, an Envoy whose app fails its check refuses new connections, and callers use another instance.
 import { once } from 'node:events'
 import { createServer, type ServerResponse } from 'node:http'
+import { createServer as createHttp2Server } from 'node:http2'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
@@ -65,4 +66,26 @@ for (const Protocol of ['tcp', 'http'])
     t.same((await inFlight).sort(), ['done', 'healthy'])
     isSick = false
     for (const port of ports) t.ok(await reaches(port, 'healthy,sick'))
+  })
+
+for (const Protocol of ['http', 'http2'])
+  t.test(`${Protocol}: an Envoy's POSTs pass over instances whose app has stopped, and arrive once`, { skip }, async t => {
+    const host = await startHost(t, 'dc1')
+    const { cluster } = host
+    const register = (service: object) => cluster.api('PUT', '/v1/agent/service/register', service)
+    await cluster.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'api', Protocol })
+    let arrivals = 0
+    const app = Protocol === 'http' ? createServer() : createHttp2Server()
+    // The app's own 503 must not be retried.
+    app.on('request', (_: unknown, response: ServerResponse) => response.writeHead(503).end(`app ${++arrivals}`))
+    await once(app.listen(0, '127.0.0.1').unref(), 'listening')
+    const [port, own, envoy] = (await freePorts(3)) as [number, number, number]
+    for (const [ID, Port] of Object.entries({ running: (app.address() as AddressInfo).port, own, envoy }))
+      await register({ Name: 'api', ID, Port, Connect: { SidecarService: { Check: { TTL: '1h', Status: 'passing' } } } })
+    const Config = { passive_health_check: { max_failures: 1000 } }
+    const Proxy = { Upstreams: [{ DestinationName: 'api', LocalBindPort: port, Config }] }
+    await register({ Name: 'web', Port: 9, Connect: { SidecarService: { Proxy } } })
+    const envoys = ['running', 'envoy', 'web'].map(id => startEnvoy(t, host, `${id}-sidecar-proxy`))
+    await Promise.all([...envoys, cluster.proxy('own', 'sidecar', '--for', 'own')])
+    for (let i = 1; i <= 9; i++) t.equal((await call(port, '/', { method: 'POST', body: {} })).text, `app ${i}`)
   })

@@ -73,7 +73,7 @@ const defaults: [RegExp, string][] = [
   [/^listener.*\.tls_maximum_protocol_version$/, 'TLSv1_3'],
 ]
 
-const filterName = ({ name }: any) => name.replace(/^envoy\.filters\./, '')
+const filterName = ({ name }: any) => name?.replace(/^envoy\.filters\./, '')
 /** Lists whose elements are told apart by a key. The order of filters is a member of its own. */
 const keys: Record<string, (element: any) => string> = {
   // Virtual addresses depend on the order of registrations, so those chains go by their upstream.

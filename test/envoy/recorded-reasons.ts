@@ -69,8 +69,14 @@ export const reasons: Record<string, Row[]> = {
   ],
   'A failed connect is retried, because an instance whose app is down may refuse connections.': [
     [/\.max_connect_attempts$/, lacking, '5'],
-    [/\.retry_policy\.(?:retry_on|num_retries|retry_back_off\.base_interval)$/, lacking, /^(?:connect-failure|2|0\.001s)$/],
-    [/\.retry_policy\.retry_on$/, 'retriable-status-codes', 'retriable-status-codes,connect-failure'],
+    [
+      /\.retry_policy\.(?:retry_on|num_retries|retry_back_off\.base_interval)$/,
+      lacking,
+      /^(?:connect-failure,refused-stream,retriable-headers|2|0\.001s)$/,
+    ],
+    [/\.retry_policy\.retry_on$/, any, /connect-failure.*,refused-stream,retriable-headers$/],
+    [/\.retry_policy\.retriable_headers|\.local_reply_config/, lacking, any],
+    [/\.virtual_hosts\[[^\]]*\]\.(?:request_headers_to_add|response_headers_to_remove)/, lacking, any],
     [/\.retry_policy\.(?:retry_host_predicate|host_selection_retry_max_attempts)/, lacking, any],
   ],
   'The default timeout limits only the wait for a response to begin.': [

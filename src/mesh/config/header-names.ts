@@ -21,3 +21,6 @@ const untouchable = new Set([
 export function isEditable(name: string): boolean {
   return headerToken.test(name) && !untouchable.has(name.replaceAll('_', '-'))
 }
+
+/** See proxy/http1/app-unreached.ts. */
+export const unreachedHeader = 'x-isthmus-app-unreached'

@@ -18,6 +18,7 @@ import { rbacRules, type Judged } from './rbac.ts'
 import { anyPath, closingLogins, routeTable, withTimeout } from './routes.ts'
 import { addCallerRoots, serverTls } from './tls.ts'
 import { notingTokens, tokenProviders } from './tokens.ts'
+import { reportingUnreached } from './unreached-app.ts'
 
 /** The destination of allowed calls. */
 export interface Onward {
@@ -113,7 +114,12 @@ export class Callers {
       ...this.#forHost(),
     ]
     return [
-      httpManager(this.#plan.self, stats, routes, filters, { ...this.#naming(), ...normalizationOf(this.#plan.self), ...this.#tracing }),
+      httpManager(this.#plan.self, stats, routes, filters, {
+        ...this.#naming(),
+        ...normalizationOf(this.#plan.self),
+        ...this.#tracing,
+        ...reportingUnreached,
+      }),
     ]
   }
 

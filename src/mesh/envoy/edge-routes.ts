@@ -15,6 +15,7 @@ import { hasTokens } from './request-rules.ts'
 import { anyPath, Called, closingLogins, headerEdits, matchOf } from './routes.ts'
 import { demandingTokens, tokenDemand, type Providers } from './tokens.ts'
 import { hostSetBy } from '../match/header-edit.ts'
+import { askingForUnreached } from './unreached-app.ts'
 
 const separator = String.raw`(?:[/\\]|%2f|%5c)`
 const dots = String.raw`(?:\.|%2e){1,2}(?:${separator}|;|$).*`
@@ -51,7 +52,7 @@ export class EdgeTable {
     const served = redirectPort !== undefined ? [] : hosts
     const virtual_hosts: Json[] = served.flatMap(host => {
       const domains = domainsOf(host.name, namesPort ? port : undefined).filter(each => !taken.has(each) && taken.add(each))
-      return domains.length === 0 ? [] : [{ name: host.name, domains, routes: this.#routesOf(host) }]
+      return domains.length === 0 ? [] : [{ name: host.name, domains, routes: this.#routesOf(host), ...askingForUnreached }]
     })
     const redirect = {
       https_redirect: true,

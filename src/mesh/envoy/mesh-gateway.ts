@@ -10,6 +10,7 @@ import { extension, quoted, regex, type Json } from './forms.ts'
 import { Called, routeTable } from './routes.ts'
 import { serverTls, verifiedBy } from './tls.ts'
 import { filtersForHosts, setsHost } from './host-script.ts'
+import { askingForUnreached } from './unreached-app.ts'
 
 const exported = 'exported~'
 
@@ -30,7 +31,7 @@ export function addMeshGateway(into: Configuration, plan: GatewayPlan): void {
     if (realm === undefined) continue
     const called = new Called(upstream, plan, clusters)
     const routes = called.routes()
-    into.put('routes', routeTable(upstream, routes))
+    into.put('routes', routeTable(upstream, routes, askingForUnreached))
     chains.set(sni, () => endingTls(plan, route, called.protocol, realm, setsHost(routes)))
     from.push(sni, upstream, called.protocol, realm, setsHost(routes))
   }

@@ -11,6 +11,7 @@ import { balanced, listenerAt } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'
 import { Called, routeTable } from './routes.ts'
 import { filtersForHosts, setsHost } from './host-script.ts'
+import { askingForUnreached } from './unreached-app.ts'
 
 export function addOutbound(into: Configuration, plan: SidecarPlan): void {
   const { self } = plan
@@ -22,7 +23,7 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
     const called = new Called(name, plan, clusters)
     const cluster = isHttpLike(called.protocol) ? undefined : called.cluster()
     const routes = cluster === undefined ? called.routes() : undefined
-    if (routes) into.put('routes', routeTable(name, routes))
+    if (routes) into.put('routes', routeTable(name, routes, askingForUnreached))
     const { stats } = namesOf(name, self)
     const hasHosts = setsHost(routes ?? [])
     const filters = () => [

@@ -17,6 +17,7 @@ import type { Clusters } from './clusters.ts'
 import { regex, seconds, type Json } from './forms.ts'
 import { withHost } from './host-script.ts'
 import { headerMatcher, methodMatcher } from './matchers.ts'
+import { retryingUnreached } from './unreached-app.ts'
 
 interface Targets {
   chains: ReadonlyMap<string, ChainPlan>
@@ -150,7 +151,7 @@ export class Called {
     return {
       ...(clusters ? { weighted_clusters: { clusters } } : { cluster: all[0]!.cluster }),
       prefix_rewrite: prefixRewrite || undefined,
-      ...withTimeout(timeoutMs, { ...retriesOf(destination), ...atAnotherEndpoint }),
+      ...withTimeout(timeoutMs, { ...retriesOf(destination), ...retryingUnreached, ...atAnotherEndpoint }),
       idle_timeout: seconds(plannedTimeout(idleTimeoutMs)),
       hash_policy: all.find(each => each.hashPolicies.length > 0)?.hashPolicies.map(hashPolicyOf),
     }
@@ -188,9 +189,12 @@ function queryMatcher({ name, present, exact = '', regex: pattern }: QueryMatch)
   return present ? { name, present_match: true } : { name, string_match: pattern ? regex(pattern) : { exact } }
 }
 
-/** Retry policy of a route without its own. After a connect failure no byte of the request was sent, so a retry is safe for every method. */
+/** After these failures no app has processed the request, so a retry is safe for every method. */
+const safeConditions = ['connect-failure', 'refused-stream', 'retriable-headers']
+
+/** Retry policy of a route without its own. */
 const connectRetries = {
-  retry_on: 'connect-failure',
+  retry_on: safeConditions.join(),
   num_retries: 2,
   retry_back_off: { base_interval: '0.001s' },
 }
@@ -228,7 +232,7 @@ function retriesOf({ numRetries = 0, retryOn = [], retryOnConnectFailure, retryO
   ]
   if (numRetries === 0 && conditions.length === 0) return connectRetries
   return {
-    retry_on: [...new Set([...conditions, 'connect-failure'])].join(),
+    retry_on: [...new Set([...conditions, ...safeConditions])].join(),
     num_retries: Math.min(numRetries || 1, routeLimits.mostRetries),
     retriable_status_codes: retryOnStatusCodes,
   }

@@ -447,7 +447,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
 
   /** Answers a request that got no upstream connection. If the client is an isthmus proxy, the response reports that no app was reached. */
   private connectFailed({ status = 503, reset, body = resetText(reset) }: ConnectFailure): void {
-    const told = this.handler.reportUnreached === true && isAppUnreached(status, reset)
+    const told = (this.handler.reportUnreached === true || this.request.reportUnreached === true) && isAppUnreached(status, reset)
     if (told && this.mayHaveRun) this.breakOff()
     else this.fail(status, body, 'upstream', reset, errorCode.cancel, told ? unreachedFields : undefined)
   }

@@ -50,6 +50,8 @@ export class RequestFields {
   authority = ''
   /** A gRPC request. Errors are sent as gRPC status. */
   grpc = false
+  /** The request had the header `x-isthmus-app-unreached`, which is not forwarded. */
+  unreached = false
   /** The fields to forward, without pseudo-header fields: names and values in turn. */
   readonly headers: string[] = []
   /** Content-Length, or -1. */
@@ -90,6 +92,7 @@ export class RequestFields {
         if (hostField !== undefined) refused ||= bad.hosts
         hostField = value
       } else if (kind === expectation && value.toLowerCase() !== '100-continue') refused ||= bad.expect
+      else if (name === unreachedHeader) this.unreached = true
       else {
         if (kind === length && (this.length >= 0 || (this.length = lengthOf(value)) < 0)) return bad.malformed
         addField(this.headers, name, value, kind)

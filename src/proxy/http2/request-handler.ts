@@ -31,6 +31,8 @@ export interface Http2RequestHandler {
 }
 
 export interface HandledRequest {
+  /** Enables the handler's `reportUnreached` for this request alone. */
+  readonly reportUnreached?: boolean
   /** The refusal, if the request is not forwarded. */
   readonly refused: Refused | undefined
   /**

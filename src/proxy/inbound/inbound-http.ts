@@ -21,11 +21,12 @@ export class InboundHttp1 extends InboundRequest<AppPool> implements RequestHand
       connect: outside ? fresh => outside.upstream.connect(fresh, attempts) : fresh => pool.acquire(attempts, fresh),
       resume: stream => (outside ? outside.upstream.resume(stream, attempts) : pool.resume(stream.connection, attempts)),
       attempts,
-      reportUnreached: options.isIsthmusClient,
+      reportUnreached: false,
     }
   }
 
   open(head: RequestHead, startedMs: number): Opened | Refused {
+    this.#opened.reportUnreached = this.options.isIsthmusClient || head.unreached
     return this.admit(head, startedMs) ?? this.#opened
   }
 
@@ -50,9 +51,11 @@ export function inboundHttp2(options: InboundRequestOptions<AppHttp2Pool> & { fl
 
 class InboundStream extends InboundRequest<AppHttp2Pool> implements HandledRequest {
   readonly refused: Refused | undefined
+  readonly reportUnreached: boolean
 
   constructor(fields: RequestFields, startedMs: number, options: InboundRequestOptions<AppHttp2Pool>) {
     super(options)
+    this.reportUnreached = fields.unreached
     this.refused = this.admit(fields, startedMs)
   }
 

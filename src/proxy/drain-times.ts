@@ -11,6 +11,8 @@ export const drainTimes = {
   acceptFraction: 1 / 3,
   acceptMs: 5000,
   quietMs: 250,
+  /** The sidecar of a sole instance accepts for up to this fraction, while older connections delay its exit anyway. */
+  soleAcceptFraction: 0.95,
   /**
    * Time limit for the old process in a hot restart. A gateway cannot ask the clients of forwarded connections to reconnect, so the limit
    * exceeds the lifetime of pooled connections, and they close by themselves.

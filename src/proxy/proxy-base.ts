@@ -251,6 +251,8 @@ export abstract class ProxyBase implements RunningProxy {
     this.#draining = true
     const accepting = Math.min(limitMs * drainTimes.acceptFraction, drainTimes.acceptMs)
     await this.connections.whenIdle({ limitMs: accepting, quietMs: drainTimes.quietMs, doors })
+    const soleEndsMs = beganMs + limitMs * drainTimes.soleAcceptFraction
+    await this.connections.whileCurrentAreOpen(() => this.self?.isSoleInstance === true && performance.now() < soleEndsMs, doors)
     stop()
     await this.connections.whenIdle({ limitMs: beganMs + limitMs - performance.now(), doors })
     if (limitMs > 0 && !this.closed) this.#warnOfCutCallers()

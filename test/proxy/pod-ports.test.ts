@@ -3,6 +3,8 @@ import { once } from 'node:events'
 import { connect as connectTcp, createServer, type AddressInfo } from 'node:net'
 import { connect } from 'node:tls'
 import t, { type Test } from 'tap'
+import { drainTimes } from '../../src/proxy/drain-times.ts'
+import { setLimits } from '../support/limits.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { podSni } from '../../src/mesh/catalog/kubernetes.ts'
 import { names, type Self } from '../../src/mesh/snapshot/snapshot.ts'
@@ -126,6 +128,18 @@ t.test("the drain does not wait for a connection to the pod's address, and leave
   await until(() => isDrained)
   socket.write('still there')
   t.equal(String((await once(socket, 'data'))[0]), 'still there')
+})
+
+t.test('a sole instance accepts callers while an open connection delays its exit', async t => {
+  setLimits(t, drainTimes as { acceptMs: number }, { acceptMs: 0 })
+  const { sidecar, port, ask } = await startPod(t, [scene.dbApp.port], { isSoleInstance: true })
+  const { certPem: cert, keyPem: key } = await scene.mint.leaf(scene.westRoot, { san: `URI:${localId}` })
+  const socket = connect({ port, host: '127.0.0.1', servername: at(scene.dbApp.port), cert, key, rejectUnauthorized: false })
+  await once(socket, 'data')
+  const drained = sidecar.endInbound(600_000)
+  t.equal(await ask(apiInternalSni), 'HTTP/1.1 200 OK')
+  socket.destroy()
+  await drained
 })
 
 t.test('connections are spread over the backends, or stay with one by session affinity', async t => {

@@ -147,6 +147,7 @@ function sidecarSelf(
     ...(gatewayRestarts.length > 0 && { gatewayRestarts }),
     ...(consumerExports && { consumerExports }),
     draining: isDraining(instance, service, builder, tables),
+    ...(isSoleInstance(instance, builder.read(tables.instances(service))) && { isSoleInstance: true }),
     maxInboundConnections: setting('max_inbound_connections', defaults?.maxInboundConnections) ?? 0,
     ...(defaults?.rateLimits && { rateLimits: defaults.rateLimits }),
     ...(peerLimits.length > 0 && { peerLimits }),
@@ -206,6 +207,11 @@ export function isDraining(
   const here = builder.read(tables.instances(service)).filter(each => each.node.node === proxy.node.node)
   const app = id ? here.find(each => each.service.id === id) : here[0]
   return isDown(servingStatus(app ?? proxy))
+}
+
+function isSoleInstance({ node, service }: CheckServiceNode, apps: readonly CheckServiceNode[]): boolean {
+  const isOwn = (app: CheckServiceNode) => app.node.node === node.node && app.service.id === service.proxy.destinationServiceId
+  return apps.every(app => isOwn(app) || isDown(servingStatus(app))) && apps.some(isOwn)
 }
 
 function intentionsOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): Intentions {

@@ -119,6 +119,8 @@ export const Self = z.object({
   refusesCallers: z.boolean().optional(),
   /** The instance is critical, in maintenance or deregistered: ask callers to reconnect elsewhere. */
   draining: z.boolean().default(false),
+  /** The service has no other healthy instance, so the callers of a stopping sidecar have nowhere else to go. */
+  isSoleInstance: z.boolean().optional(),
   /** The registration was removed while the proxy followed the agent. Such a proxy drains. */
   deregistered: z.boolean().optional(),
   /** Set in the mode `transparent`. `isPermissive`: callers may also reach the app's port without mTLS; in the mode `observe`, all its ports. */

@@ -14,7 +14,7 @@ const pollMs = 25
 
 interface DoorState {
   /** The groups that have connections. */
-  readonly groups: Set<Pick<ConnectionSet, 'drain'>>
+  readonly groups: Set<Pick<ConnectionSet, 'drain' | typeof Symbol.iterator>>
   size: number
   isDraining: boolean
 }
@@ -118,6 +118,12 @@ export class ConnectionRegistry {
       door.isDraining = true
       for (const group of door.groups) group.drain()
     }
+  }
+
+  /** Resolves when the connections that are open now have closed, or when `isWanted` returns false. */
+  async whileCurrentAreOpen(isWanted: () => boolean, doors: readonly Door[] = allDoors): Promise<void> {
+    const current = doors.flatMap(door => [...this.#doors[door].groups]).flatMap(group => Array.from(group))
+    while (isWanted() && current.some(([socket]) => !socket.destroyed)) await new Promise(resolve => setTimeout(resolve, pollMs))
   }
 
   /** Resolves when no connection of these doors has been open for `quietMs`, or after `limitMs`. */

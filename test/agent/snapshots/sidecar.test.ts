@@ -53,6 +53,7 @@ t.test('a sidecar is told who it is', async t => {
     defaultAction: 'deny',
     inboundPeers: [],
     draining: false,
+    isSoleInstance: true,
     maxInboundConnections: 7,
     localConnectTimeoutMs: 5000,
     localRequestTimeoutMs: 15_000,

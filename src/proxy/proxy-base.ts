@@ -16,6 +16,7 @@ import { Control, type ControlOptions } from './control/control.ts'
 import type { Failure } from './control/snapshot-client.ts'
 import { ConnectionRegistry, type Door } from './io/connection-set.ts'
 import { QuotaCounters } from './quotas/quota-counters.ts'
+import { quotaHandover } from './quotas/quota-handover.ts'
 import { connectionLimit, withInboundLimit } from './connection-limit.ts'
 import { ListeningSockets, type SocketSource } from './sockets/listening-sockets.ts'
 import { ProxyMetrics } from './telemetry/metrics.ts'
@@ -141,6 +142,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.sockets = new ListeningSockets(options.sockets, shared && connectionLimit(shared.maxConnections, this.metrics, this.logger))
     this.sockets.onFailureCleared = () => this.checkReady()
     this.quotaCounters = new QuotaCounters(options.sockets?.siblings)
+    if (options.sockets) quotaHandover.add(options.proxyId, this.quotaCounters)
     this.#source = options.sockets
     this.#outlets = new MetricsOutlets({ read: () => this.status.metrics(), sockets: this.sockets, logger: this.logger })
     this.#admin = options.admin
@@ -291,6 +293,7 @@ export abstract class ProxyBase implements RunningProxy {
   async close(): Promise<void> {
     this.closed = true
     this.control.close()
+    quotaHandover.delete(this.quotaCounters)
     this.sockets.stop()
     this.closeServers()
     this.#readiness.fail(new MeshError('unavailable', 'the proxy was closed'))

@@ -2,9 +2,12 @@
  * Stops the old processes that are still draining after hot restarts. Each old process gives its successor a pipe on which it listens for a
  * stop request. Every further hot restart hands the pipe on with the listening sockets, until the old process exits. A signal would not
  * work: process IDs are reused, and a second signal after systemd's would cut the drain short.
+ * In the other direction, the pipe carries the quota counters of the old process, as lines of JSON.
  */
 import { randomUUID } from 'node:crypto'
 import { Socket } from 'node:net'
+import { createInterface } from 'node:readline'
+import type { UsageReport } from '../../proxy/sockets/siblings.ts'
 
 const prefix = 'predecessor '
 
@@ -13,6 +16,7 @@ export function stopPipeName(): string {
 }
 
 export class Predecessors {
+  onUsage: ((report: UsageReport) => void) | undefined
   readonly #pipes: { name: string; fd: number; socket: Socket }[] = []
 
   /** Takes over the predecessors' pipes, and removes them from `inherited`. */
@@ -21,14 +25,28 @@ export class Predecessors {
       if (!name.startsWith(prefix)) continue
       inherited.delete(name)
       const socket = new Socket({ fd }).on('error', () => {})
-      // Keep reading, so that the socket closes when the predecessor exits.
-      socket.resume().unref()
+      createInterface({ input: socket.unref() })
+        .on('line', line => this.#read(line))
+        .on('error', () => {})
       this.#pipes.push({ name, fd, socket })
     }
   }
 
   descriptors(): [name: string, fd: number][] {
     return this.#pipes.filter(({ socket }) => !socket.destroyed).map(({ name, fd }) => [name, fd])
+  }
+
+  /** Leaves the pipes to the successor, because a line reaches only one reader. */
+  release(): void {
+    for (const { socket } of this.#pipes) socket.destroy()
+  }
+
+  #read(line: string): void {
+    try {
+      this.onUsage?.(JSON.parse(line) as UsageReport)
+    } catch {
+      // During a further hot restart, another process may have read a part of the line. The next report replaces it.
+    }
   }
 
   stop(): void {

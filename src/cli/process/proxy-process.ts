@@ -13,6 +13,7 @@ import { createLogger, type Logger } from '../../lib/log.ts'
 import { leaveStreamsNonBlocking } from '../../lib/output/standard-streams.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { drainTimes } from '../../proxy/drain-times.ts'
+import { quotaHandover } from '../../proxy/quotas/quota-handover.ts'
 import { InheritedSockets, takeInherited } from '../../proxy/sockets/inherited.ts'
 import type { SocketSource } from '../../proxy/sockets/listening-sockets.ts'
 import type { ProcessProxy } from '../../proxy/proxy-base.ts'
@@ -93,6 +94,8 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
   if (isSuccessor) reportStarted()
   const inherited = takeInherited(process.env, process.pid, isSuccessor)
   const predecessors = new Predecessors(inherited)
+  let quotas: Pick<typeof quotaHandover, 'reportTo' | 'receive'> = quotaHandover
+  predecessors.onUsage = report => quotas.receive(report)
   const pidFile = new PidFile(flags.pidFile)
   const manager = new ServiceManager(process.env, { logger, isSuccessor })
   const start = async () => {
@@ -117,6 +120,7 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
       flags.workers > 1
         ? await Supervisor.start({ count: flags.workers, inherited, sockets, admin: flags.admin, report, refusesCallers, logger })
         : await job.start(sockets, flags.admin, logger, refusesCallers)
+    if (proxy instanceof Supervisor) quotas = proxy.quotas
     let ending = false
     // A successor owns the registration only once it serves. If it is stopped earlier, it must not deregister its predecessor's service.
     let ownsRegistration = !isSuccessor
@@ -176,13 +180,16 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
         await manager.reloading()
         const descriptors = new Map([...proxy.descriptors(), ...predecessors.descriptors()])
         successor = startSuccessor(descriptors, logger, { isManaged: manager.isNotified, onStop })
+        quotas.reportTo(successor.sendUsage)
         replaced = await successor.ready
         if (!replaced) {
+          quotas.reportTo(undefined)
           proxy.setRestarting?.(false)
           await manager.ready(`${job.name} is ready; the hot restart failed`)
           return undefined
         }
         await registration?.handedOver?.()
+        predecessors.release()
         manager.leave()
         return async () => {
           await proxy.handOver(flags.restartDrainTime)

@@ -9,6 +9,7 @@ import type { Socket } from 'node:net'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { environmentFor } from '../../proxy/sockets/inherited.ts'
+import type { UsageReport } from '../../proxy/sockets/siblings.ts'
 import { stopPipeName } from './predecessors.ts'
 
 export type Role = 'first' | 'successor' | 'worker' | 'orphan'
@@ -58,6 +59,8 @@ export interface Successor {
   ready: Promise<boolean>
   /** Kills the successor unless it is ready. */
   cancel(): void
+  /** Sends quota counters, unless the successor is behind with reading them. */
+  sendUsage?: (report: UsageReport) => void
 }
 
 /** Init programs of containers, which exit when the program that they started exits. */
@@ -133,7 +136,10 @@ export function startSuccessor(
     if (isManaged) child.on('disconnect', () => settle('it exited; see its log'))
     else child.on('exit', (code, signal) => settle(`it ended with ${signal ?? `exit code ${code}`}`))
   })
-  return { ready, cancel: () => settle('it was cancelled') }
+  const sendUsage = (report: UsageReport) => {
+    if (stopPipe?.writable && !stopPipe.writableNeedDrain) stopPipe.write(`${JSON.stringify(report)}\n`)
+  }
+  return { ready, cancel: () => settle('it was cancelled'), sendUsage }
 }
 
 /** Sends the process id of a successor to the process that started it. */

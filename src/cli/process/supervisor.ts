@@ -17,6 +17,7 @@ import { adminSocket, ListeningSockets, scopedName, type OpenSocket, type Socket
 import { MetricsOutlets, metricsSocket } from '../../proxy/telemetry/metrics-outlets.ts'
 import type { OutletSettings } from '../../proxy/sockets/listening-sockets.ts'
 import type { RunningProxy } from '../../proxy/proxy-base.ts'
+import type { UsageReport } from '../../proxy/sockets/siblings.ts'
 import { spawnSelf } from './successor.ts'
 import { workerVariable, type FromWorker, type Passed, type Question, type ToWorker } from './worker.ts'
 
@@ -88,6 +89,12 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
   readonly #ready: Promise<void>
   #settle!: { resolve: () => void; reject: (error: unknown) => void }
   #onExit: () => void = () => {}
+  #toSuccessor: ((report: UsageReport) => void) | undefined
+  /** Relays quota counters between the workers and the other process of a hot restart. */
+  readonly quotas = {
+    reportTo: (sink: ((report: UsageReport) => void) | undefined) => void (this.#toSuccessor = sink),
+    receive: (usage: UsageReport) => this.#workers.forEach(worker => send(worker, { usage })),
+  }
 
   static async start(options: SupervisorOptions): Promise<Supervisor> {
     const supervisor = new Supervisor(options)
@@ -233,6 +240,7 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
   #onMessage(worker: Worker, message: FromWorker, handle: Handle | undefined): void {
     if ('claim' in message) this.#claimed(worker, message.claim)
     else if ('usage' in message) {
+      if (message.usage.handoverOf !== undefined) return this.#toSuccessor?.(message.usage)
       for (const other of this.#workers.values()) if (other !== worker) send(other, message)
     } else if ('bound' in message) {
       // The worker reports the socket as open only later. Record it now, or `#sweep` would close it as unused.

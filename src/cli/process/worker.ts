@@ -10,6 +10,7 @@ import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { FirstWorker, OpenSocket, PassedState, PortState, SocketSource } from '../../proxy/sockets/listening-sockets.ts'
 import type { OutletSettings } from '../../proxy/sockets/listening-sockets.ts'
 import type { ProcessProxy } from '../../proxy/proxy-base.ts'
+import { quotaHandover } from '../../proxy/quotas/quota-handover.ts'
 import type { Siblings, UsageReport } from '../../proxy/sockets/siblings.ts'
 
 /** The data that the supervisor's admin server can request from a worker. */
@@ -64,12 +65,15 @@ export async function runWorker(
     process.on('disconnect', () => resolve(() => proxy?.handOver(drainMs)))
     process.on('message', (message: ToWorker, handle: unknown) => {
       if ('granted' in message) sockets.granted(message, handle)
+      else if ('usage' in message && message.usage.handoverOf !== undefined) quotaHandover.receive(message.usage)
       else if ('usage' in message) sockets.siblings.onReport?.(message.usage)
       else if ('passed' in message) sockets.firstWorker?.onConnection?.(socketOfHandle(handle as Handle, message.client), message.passed)
       else if ('question' in message) void answer(proxy, message)
       else if ('refusesCallers' in message) refusesCallers = message.refusesCallers
-      else if ('isRestarting' in message) proxy?.setRestarting?.(message.isRestarting)
-      else if (message.end === 'drain') drain()
+      else if ('isRestarting' in message) {
+        proxy?.setRestarting?.(message.isRestarting)
+        quotaHandover.reportTo(message.isRestarting ? usage => send({ usage }) : undefined)
+      } else if (message.end === 'drain') drain()
       else onHandOver()
     })
   })

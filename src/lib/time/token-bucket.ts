@@ -29,6 +29,12 @@ export class TokenBucket {
     if (this.left < this.burst) this.left += 1
   }
 
+  /** Returns the tokens that are left; negative if the bucket is in debt. */
+  tokens(nowMs: number): number {
+    this.waitMs(nowMs)
+    return this.left
+  }
+
   isFull(nowMs: number): boolean {
     return this.left + ((nowMs - this.atMs) / 1000) * this.perSecond >= this.burst
   }

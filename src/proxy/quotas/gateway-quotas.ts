@@ -10,7 +10,7 @@ import { limitOfPeer, type PeerLimit } from '../../mesh/config/quotas.ts'
 import type { GatewayPlan, GatewayRoute } from '../../mesh/plan/plan.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { Pace } from '../sockets/tunnel.ts'
-import { quotaKeyOf, type QuotaKey, type QuotaCounters } from './quota-counters.ts'
+import { connectionsPrefix, quotaKeyOf, type QuotaKey, type QuotaCounters } from './quota-counters.ts'
 import { UnverifiedClients } from './unverified-clients.ts'
 
 /** Stands in for the peer name of outside connections that name no calling peer, such as those to the servers. No peer can have this name. */
@@ -154,7 +154,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
 }
 
 function connectionsOf(peer: string): QuotaKey {
-  return quotaKeyOf(`connections of ${peer}`)
+  return quotaKeyOf(connectionsPrefix + peer)
 }
 
 function partyOf({ scope, peer }: Party): string {

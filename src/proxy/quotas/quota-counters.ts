@@ -25,6 +25,9 @@ export function quotaKeyOf(name: string, perSecond = 0, burst = 0): QuotaKey {
   return { key: `${perSecond} ${burst} ${name}`, terms: [name, perSecond, burst] }
 }
 
+/** Prefix of the counters that a hot restart leaves out, because callers open their new connections before they close the old ones. */
+export const connectionsPrefix = 'connections of '
+
 interface QuotaUsage {
   terms: Terms
   bucket: TokenBucket | undefined
@@ -46,7 +49,7 @@ export class QuotaCounters {
 
   constructor(siblings?: Siblings) {
     this.#siblings = siblings
-    if (siblings) siblings.onReport = report => this.#receive(report)
+    if (siblings) siblings.onReport = report => this.receive(report)
   }
 
   get size(): number {
@@ -120,15 +123,33 @@ export class QuotaCounters {
     if (this.#inUse.size > 0) this.#reportAfter(times.repeatMs)
   }
 
-  #receive({ pid, accounts }: UsageReport): void {
+  /** Returns the counters that the new process of a hot restart must start from. */
+  state(): Required<Pick<UsageReport, 'accounts' | 'tokens'>> {
+    const nowMs = performance.now()
+    const all = [...this.#usages.values()].filter(({ terms }) => !terms[0].startsWith(connectionsPrefix))
+    return {
+      accounts: all.filter(({ active }) => active > 0).map(({ terms, active }) => [terms, 0, active]),
+      // A debt is left out, or a paced transfer in the old process would starve those in the new one.
+      tokens: all
+        .filter(({ bucket }) => bucket?.isFull(nowMs) === false)
+        .map(each => [each.terms, Math.max(0, each.bucket!.tokens(nowMs))]),
+    }
+  }
+
+  receive({ pid, accounts, tokens = [] }: UsageReport, expiryMs = times.expiryMs): void {
+    const nowMs = performance.now()
+    for (const [terms, left] of tokens) {
+      const { bucket } = this.#usageOf(quotaKeyOf(...terms))
+      bucket?.charge(nowMs, Math.max(0, bucket.tokens(nowMs) - left))
+    }
     this.#forget(pid)
     for (const [terms, spent, active] of accounts) {
       const usage = this.#usageOf(quotaKeyOf(...terms))
-      usage.bucket?.charge(performance.now(), spent)
+      usage.bucket?.charge(nowMs, spent)
       usage.activeElsewhere += active
     }
     if (accounts.every(([, , active]) => active === 0)) return
-    this.#reports.set(pid, { accounts, expiry: setTimeout(() => this.#forget(pid), times.expiryMs).unref() })
+    this.#reports.set(pid, { accounts, expiry: setTimeout(() => this.#forget(pid), expiryMs).unref() })
   }
 
   #forget(pid: number): void {

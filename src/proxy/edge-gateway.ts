@@ -20,6 +20,7 @@ import type { ProxyIdentity } from './identity/tls.ts'
 import { ProviderKeys } from './keys/provider-keys.ts'
 import { noRouter } from './outbound/router.ts'
 import { Upstreams } from './outbound/upstreams.ts'
+import { ClientSources } from './quotas/client-sources.ts'
 import { ProxyBase, type ProxyOptions, type RunningProxy } from './proxy-base.ts'
 import { Listener } from './sockets/listener.ts'
 import { LoadBalancers } from './sockets/load-balancers.ts'
@@ -96,10 +97,9 @@ class EdgeGateway extends ProxyBase {
       service: name => this.#services.get(name) ?? this.#addService(name),
       tokens: () => this.#tokens,
       isDraining: () => this.#isDraining,
-      admit: () => {
-        accepted.count += 1
-        return connections.size('outbound') < (this.#plan!.self.maxInboundConnections || edgeLimits.connections)
-      },
+      accepted,
+      clients: new ClientSources(),
+      maxConnections: () => this.#plan!.self.maxInboundConnections || edgeLimits.connections,
     }
     connections.report('outbound')
   }

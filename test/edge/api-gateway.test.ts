@@ -323,6 +323,11 @@ t.test('clients that are slow or too many are dropped; the health port tells of 
   }
   const slow = [await drip(port, 'GET / HTTP/1.1\r\nx: '), await drip(secure, '\x16\x03\x01\x20\x00\x01\x00\x1f\x00'), await drip(port, '')]
   await t.rejects(call(port, '/'))
+  if (process.platform === 'linux') {
+    const other = connect({ port, host: '127.0.0.1', localAddress: '127.0.0.2' })
+    other.write('GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n')
+    t.match(String(await once(other, 'data')), /^HTTP\/1\.1 /, 'a client from another address gets a place')
+  }
   await Promise.all(slow.map(({ closed }) => closed))
   await until('there is room again', async () => (await call(port, '/')).status === 200)
   t.equal((await call(health, '/')).status, 200)

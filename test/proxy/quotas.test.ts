@@ -90,3 +90,17 @@ t.test('a gateway reserves connections for each peer, and paces each direction',
   quotas.verify(east, client)
   t.strictSame([pace(600_000, true, 0), pace(1000, false, 0), quotas.paceOf(north, client)(1e9, true, 0)].map(Math.round), [500, 0, 0])
 })
+
+t.test('one address may use all connections to the servers, until another needs room', async t => {
+  const servers = { scope: 'server', peer: '' } as GatewayRoute
+  const quotas = new GatewayQuotas(new QuotaCounters(), 60)
+  quotas.update({ self: {}, wan: new Map([['', servers]]), guests: new Map() } as unknown as GatewayPlan)
+  const evicted: unknown[] = []
+  const from = (remoteAddress: string) => Object.assign(new EventEmitter(), { remoteAddress })
+  const admit = (client: EventEmitter) => quotas.admit(servers, client, false, other => evicted.push(other))
+  const crowd = Array.from({ length: 60 }, (_, i) => from(`2001:db8::${i + 1}`)).filter(admit)
+  t.equal(crowd.length, 45, "only the local cluster's reserve is withheld")
+  t.ok(admit(from('192.0.2.1')), 'another address is admitted')
+  t.strictSame(evicted, [crowd.at(-1)], 'only the newest connection of the crowd is closed')
+  t.notOk(admit(from('2001:db8::1')), 'the crowd cannot take the place back')
+})

@@ -14,7 +14,7 @@ import type { FailureLog } from '../telemetry/failure-log.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
-import type { ProxyMetrics, RefusalReason, RequestTallies } from '../telemetry/metrics.ts'
+import type { ProxyMetrics, RefusalReason, RequestTallies, Tally } from '../telemetry/metrics.ts'
 import { serveOutboundTcp } from '../outbound/outbound-tcp.ts'
 import type { ConnectionRegistry, ConnectionSet } from '../io/connection-set.ts'
 import { retire } from '../io/retire.ts'
@@ -25,8 +25,18 @@ import type { LoadBalancers } from '../sockets/load-balancers.ts'
 import { useSharedBuffer } from '../../lib/node-internals/socket-reads.ts'
 import type { Certificates } from '../control/certificates.ts'
 import { serveAnyHttp, type HttpLimits } from '../outbound/any-http.ts'
+import type { ClientSources } from '../quotas/client-sources.ts'
 import { EdgeCall, type EdgePort, type EdgeService } from './edge-call.ts'
 import { EdgeTlsServer } from './edge-tls.ts'
+
+/** Most connections of load balancers that may wait for their PROXY protocol header while the gateway is full. */
+const maxUnidentified = 1024
+
+/** An admitted connection. With TLS, `socket` changes when the handshake begins. */
+interface Admitted {
+  socket: Socket
+  port: OpenPort
+}
 
 /** The services and limits that all ports of a gateway share. */
 export interface PortOwner {
@@ -41,8 +51,9 @@ export interface PortOwner {
   limits: HttpLimits & { handshakeMs: number }
   service(name: string): EdgeService
   tokens(): JwtVerifier | undefined
-  /** Counts an accepted connection. False if too many are open. */
-  admit(): boolean
+  accepted: Tally
+  clients: ClientSources<Admitted>
+  maxConnections(): number
   isDraining(): boolean
 }
 
@@ -140,7 +151,8 @@ export class OpenPort implements EdgePort {
 
   #accept(raw: Socket): void {
     raw.on('error', () => {})
-    if (!this.#owner.admit()) return this.#refuse(raw, 'limit')
+    this.#owner.accepted.count += 1
+    if (this.#owner.connections.size('outbound') >= this.#owner.maxConnections() + maxUnidentified) return this.#refuse(raw, 'limit')
     keepAlive(raw)
     this.#connections.add(raw)
     this.#owner.balancers.readHeader(raw, {
@@ -152,9 +164,26 @@ export class OpenPort implements EdgePort {
     })
   }
 
+  /** Applies the connection limit, at the expense of a source that holds far more connections if there is one. */
+  #admit(socket: Socket, address: string): Admitted | undefined {
+    const { clients } = this.#owner
+    if (socket.destroyed) return undefined
+    if (clients.size >= this.#owner.maxConnections()) {
+      const other = clients.displace(address, each => each.port.#connections.servedOf(each.socket)?.isIdle === true)
+      this.#refuse(other?.socket ?? socket, 'limit')
+      if (other === undefined) return undefined
+    }
+    const admitted = { socket, port: this }
+    clients.add(admitted, address)
+    socket.once('close', () => clients.delete(admitted))
+    return admitted
+  }
+
   #begin(raw: Socket): void {
     const plan = this.#plan!
     const address = plainAddress(raw.remoteAddress ?? '')
+    const admitted = this.#admit(raw, address)
+    if (admitted === undefined) return
     if (plan.tls === undefined) return this.#serve(raw, plan, { address, scheme: 'http' })
     const server = this.#tls!
     if (server.pairs.length === 0) return this.#refuse(raw, 'not-ready')
@@ -170,7 +199,8 @@ export class OpenPort implements EdgePort {
       raw.unshift(first)
       this.#owner.balancers.diagnose(raw, first)
       this.#connections.delete(raw)
-      this.#handshake(server.accept(raw), timer, plan, address)
+      admitted.socket = server.accept(raw)
+      this.#handshake(admitted.socket, timer, plan, address)
     })
   }
 

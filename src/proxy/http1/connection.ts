@@ -117,6 +117,10 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     return this.phase === tunnelling || this.phase === disconnected || this.exchange.isResponseUnframed
   }
 
+  get isIdle(): boolean {
+    return this.phase <= readingHead && !this.preparing
+  }
+
   drain(): void {
     this.draining = true
   }

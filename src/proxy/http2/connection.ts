@@ -78,6 +78,10 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     return this.http1?.isUnframed === true
   }
 
+  get isIdle(): boolean {
+    return this.http1?.isIdle ?? this.exchanges.size === 0
+  }
+
   drain(): void {
     this.draining = true
     this.http1?.drain()

@@ -5,6 +5,8 @@ export interface ServedConnection {
    * reset.
    */
   readonly isUnframed?: boolean
+  /** True if an HTTP connection has no request in flight. */
+  readonly isIdle?: boolean
   /** Authorizes open requests and tunnels again, and closes those that are no longer allowed. Called when the plan has changed. */
   reauthorize(): void
   /** Asks the client to send further requests on another connection. */

@@ -10,6 +10,7 @@ import { limitOfPeer, type PeerLimit } from '../../mesh/config/quotas.ts'
 import type { GatewayPlan, GatewayRoute } from '../../mesh/plan/plan.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { Pace } from '../sockets/tunnel.ts'
+import { ClientSources } from './client-sources.ts'
 import { connectionsPrefix, quotaKeyOf, type QuotaKey, type QuotaCounters } from './quota-counters.ts'
 import { UnverifiedClients } from './unverified-clients.ts'
 
@@ -28,10 +29,11 @@ const dataRecord = Buffer.from([23, 3, 3])
 /** The members of a route that decide whose limits apply to a connection. */
 export type Party = Pick<GatewayRoute, 'scope' | 'peer'>
 
-export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
+export class GatewayQuotas<Client extends EventEmitter & { remoteAddress?: string | undefined } = EventEmitter> {
   readonly unverified = new UnverifiedClients<Client>()
   /** The verified connections, each with the peer that it counts for. */
   readonly #verified = new Map<Client, string>()
+  readonly #unnamed = new ClientSources<Client>()
   readonly #quotaCounters: QuotaCounters
   readonly #capacity: number
   readonly #connections = new FairShare()
@@ -64,12 +66,17 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
 
   /**
    * Admits a new connection. False if the route's peer may have no more connections. `isAuthenticated`: the connection came over a reverse
-   * session of that peer.
+   * session of that peer. `evict` must close a connection that makes room for this one.
    */
-  admit(route: Party, client: Client, isAuthenticated: boolean): boolean {
+  admit(route: Party, client: Client, isAuthenticated: boolean, evict?: (other: Client) => void): boolean {
     if (this.#verified.has(client)) return true
     const peer = partyOf(route)
-    if (!this.#hasRoom(peer, 1)) return false
+    while (!this.#hasRoom(peer, 1)) {
+      const other = peer === unnamed ? this.#unnamed.displace(client.remoteAddress) : undefined
+      if (other === undefined) return false
+      this.forget(other)
+      evict?.(other)
+    }
     if (isAuthenticated || peer === '' || peer === unnamed) return this.verify(route, client)
     this.unverified.add(client)
     return true
@@ -82,6 +89,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
     if (!this.#hasRoom(peer, overshoot)) return false
     this.unverified.delete(client)
     this.#verified.set(client, peer)
+    if (peer === unnamed) this.#unnamed.add(client, client.remoteAddress)
     this.#count(peer, 1)
     return true
   }
@@ -109,6 +117,7 @@ export class GatewayQuotas<Client extends EventEmitter = EventEmitter> {
     const peer = this.#verified.get(client)
     if (peer === undefined) return this.unverified.delete(client)
     this.#verified.delete(client)
+    this.#unnamed.delete(client)
     this.#count(peer, -1)
   }
 

@@ -3,9 +3,9 @@
  * own handshakes. Many turns of the event loop pass between two handshakes, because Node accepts only one connection per turn. Without that
  * pause, a flood would wait in the kernel's accept queue, ahead of every other client.
  */
-import { isIPv6, type Socket } from 'node:net'
+import type { Socket } from 'node:net'
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import { addressBytes } from '../../../lib/net/address-bytes.ts'
+import { sourceOf } from '../../quotas/client-sources.ts'
 import { tlsServerLimits } from '../../identity/tls-server.ts'
 
 /**
@@ -64,9 +64,4 @@ export class HandshakeQueue {
     this.#bySource.set(source, waiting)
     waiting.values().next().value!()
   }
-}
-
-/** Returns the source that an address counts as. For IPv6 that is the /64 network, because one host usually has all of it. */
-function sourceOf(address: string): string {
-  return isIPv6(address) && !address.includes('.') ? addressBytes(address).toString('hex', 0, 8) : address
 }

@@ -5,6 +5,7 @@
  */
 import type { Socket } from 'node:net'
 import { createServer, type SecureContextOptions, type Server, type TLSSocket } from 'node:tls'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { Logger } from '../../lib/log.ts'
 import { RecentMap } from '../../lib/collections/recent-map.ts'
 import { trustIntermediates } from '../../lib/tls/tls-trust.ts'
@@ -127,6 +128,8 @@ export class TlsServer<C extends Accepted> {
    * handshake that needs it, so a change costs nothing for the callers that it does not concern.
    */
   setIdentity(identity: PresentedCertificate, trust: HandshakeTrust, limits: TlsLimits | undefined): void {
+    // Open connections may have negotiated a version or cipher that is no longer allowed.
+    if (!isSameJson(limits, this.#settings?.limits)) for (const { served } of this.#callers) served.drain()
     this.#settings = { identity, trust, limits }
     this.#revision += 1
   }

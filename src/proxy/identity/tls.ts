@@ -4,7 +4,6 @@
  */
 import { constants, createHash } from 'node:crypto'
 import { createSecureContext, DEFAULT_CIPHERS, type SecureContext, type SecureContextOptions } from 'node:tls'
-import { isDeepStrictEqual } from 'node:util'
 import { LRUCache } from 'lru-cache'
 import { trustOnly } from '../../lib/tls/tls-trust.ts'
 import { noTlsLimits, type TlsLimits } from '../../mesh/config/mesh-tls.ts'
@@ -59,17 +58,13 @@ export class ClientContexts {
   readonly #contexts = new LRUCache<string, SecureContext>({ max: 256 })
   #limits: TlsLimits | undefined
 
-  /**
-   * Sets the TLS versions and ciphers of the contexts that `get` returns from now on. Context keys stay the same, so that open connections
-   * are not replaced.
-   */
+  /** Sets the TLS versions and ciphers of the contexts that `get` returns. Their keys change too, so pooled connections are replaced. */
   setLimits(limits: TlsLimits | undefined): void {
-    if (!isDeepStrictEqual(limits, this.#limits)) this.#contexts.clear()
     this.#limits = limits
   }
 
   get(identity: ProxyIdentity, rootPems: readonly string[]): { key: string; context: SecureContext } {
-    const key = contextKey(identity, rootPems)
+    const key = contextKey(identity, rootPems) + (this.#limits ? JSON.stringify(this.#limits) : '')
     let context = this.#contexts.get(key)
     if (!context) {
       context = createSecureContext(contextOptions(identity, rootPems, this.#limits))

@@ -5,6 +5,7 @@ import t from 'tap'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { isthmusHttp2 } from '../../../src/proxy/http2/alpn.ts'
 import type { Minted } from '../../support/mint.ts'
+import { noTlsLimits } from '../../../src/mesh/config/mesh-tls.ts'
 import { planWait } from '../../../src/proxy/inbound/inbound-authorizer.ts'
 import { setLimits } from '../../support/limits.ts'
 import { apiId, source, until, webId, westDomain, westGatewayId } from '../../support/proxy-scene.ts'
@@ -105,6 +106,14 @@ t.test('the door', async t => {
     scene.tellSelf({ inboundPeers: ['partner-east'] })
     t.equal((await held).status, 200, 'the held request is served')
     session.destroy()
+  })
+
+  await t.test('new TLS settings drain open connections', async t => {
+    const session = await open(web, ['h2'])
+    await ask(session, { ':path': '/' })
+    scene.tellSelf({ incomingTls: { ...noTlsLimits, minVersion: 'TLSv1.3' } })
+    await t.resolves(until(() => session.closed || session.destroyed))
+    scene.tellSelf({ incomingTls: undefined })
   })
 
   await t.test('nobody else may', async t => {

@@ -15,7 +15,7 @@ export function startApp(instance: Instance, port = nextPort()): number {
       : // A request that meets the closing of an idle connection would be lost.
         createHttpServer({ keepAliveTimeout: 0 }, (request, response) => serveHttp(instance, request, response))
   server.listen(port, '127.0.0.1')
-  return port
+  return (instance.appPort = port)
 }
 
 function arrive(id: string, at: Instance): Call | undefined {

@@ -27,6 +27,8 @@ const leastCounts = {
   'probes after an eviction': 8,
   'shares named by a restore': 1,
   'join tokens revoked': 2,
+  'calls to held addresses allowed': 20,
+  ...(isDeep && { 'outages that check reported': 4, 'probes while a replaced server runs': 60 }),
 }
 
 async function runCampaign(given: Options): Promise<Result> {
@@ -40,7 +42,7 @@ async function runCampaign(given: Options): Promise<Result> {
 }
 
 t.test('access ends as reported, under faults', options, async t => {
-  const { counts, violations, planned, directory } = await runCampaign({ seed, seconds })
+  const { counts, violations, planned, directory } = await runCampaign({ seed, seconds, hasDrills: isDeep })
   t.comment(JSON.stringify({ seed, ...Object.fromEntries(Object.entries(counts).sort(([a], [b]) => a.localeCompare(b))) }))
   const examples = Object.entries(violations).map(([kind, all]) => [`${kind} (${all.length})`, all.slice(0, 3)])
   t.same(Object.fromEntries(examples), {}, `no violations with ISTHMUS_SEED=${seed}; otherwise the logs are in ${directory}`)

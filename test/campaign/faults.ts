@@ -14,10 +14,11 @@ export interface Fault {
 }
 
 export const faults: Fault[] = [
-  { name: 'kill', perRound: 7, run: (site, dice) => onProcess(site, dice, target => restart(target, 'SIGKILL', dice.between(100, 4000))) },
+  { name: 'kill', perRound: 6, run: (site, dice) => onProcess(site, dice, target => restart(target, 'SIGKILL', dice.between(100, 4000))) },
   { name: 'stop', perRound: 1, run: (site, dice) => onProcess(site, dice, target => restart(target, 'SIGTERM', dice.between(100, 4000))) },
   { name: 'freeze', perRound: 3, run: (site, dice) => onProcess(site, dice, target => freeze(target, dice.between(200, 8000))) },
-  { name: 'cut', perRound: 3, run: (site, dice) => cut(site, dice.pick(['gateway', 'grpc', 'rpc']), dice.between(400, 14_000)) },
+  { name: 'a host vanishes', perRound: 2, run: cutPower },
+  { name: 'cut', perRound: 2, run: (site, dice) => cut(site, dice.pick(['gateway', 'grpc', 'rpc']), dice.between(400, 14_000)) },
   { name: 'swap ports', perRound: 1, run: swapPorts },
   { name: 'rotate the root', perRound: 1, run: rotateRoot },
 ]
@@ -47,15 +48,48 @@ async function freeze(target: Supervised, ms: number): Promise<void> {
 
 let cuts = 0
 
-/** Drops the packets from and to a port, so that no connection is closed. */
+/** Drops the packets from and to these ports, so that no connection is closed. Returns the function that ends this. */
+export function dropPackets(ports: readonly number[]): () => void {
+  const [table, set] = [`inet cut${++cuts}`, `{ ${[...new Set([0, ...ports])].join(', ')} }`]
+  execFileSync('nft', [
+    `table ${table} { chain input { type filter hook input priority 0; tcp dport ${set} drop; tcp sport ${set} drop; }; }`,
+  ])
+  return () => void execFileSync('nft', [`delete table ${table}`])
+}
+
 async function cut(site: Site, link: keyof Site['ports'], ms: number): Promise<void> {
-  const [table, port] = [`inet cut${++cuts}`, site.ports[link]]
-  const chain = `chain input { type filter hook input priority 0; tcp dport ${port} drop; tcp sport ${port} drop; }`
   note(`FAULT the ${link} port of ${site.name} is cut`)
-  execFileSync('nft', [`table ${table} { ${chain}; }`])
+  const heal = dropPackets([site.ports[link]])
   await delay(ms)
   note(`HEALED the ${link} port of ${site.name}`)
-  execFileSync('nft', [`delete table ${table}`])
+  heal()
+}
+
+/** Ends processes as a power cut does: nobody gets a FIN or a reset. Returns the function that boots them again. */
+export async function vanish(targets: readonly Supervised[]): Promise<() => void> {
+  for (const each of targets) each.signal('SIGSTOP')
+  const sockets = execFileSync('ss', ['-Htanp'], { encoding: 'utf8', maxBuffer: 2 ** 26 }).split('\n')
+  const own = sockets.filter(line => targets.some(each => line.includes(`pid=${each.pid},`)))
+  const heal = dropPackets(own.map(line => Number(/:(\d+) /.exec(line)![1])))
+  await Promise.all(targets.map(each => each.stop('SIGKILL')))
+  return () => {
+    heal()
+    for (const each of targets) each.start()
+  }
+}
+
+/** The host of the client agent, or of a gateway, loses power. */
+async function cutPower(site: Site, dice: Dice): Promise<void> {
+  const targets = (site.name === 'west' ? ['client', 'client-all'] : ['gateway']).map(name => site.process(name))
+  const names = targets.map(each => each.name).join(' and ')
+  while (targets.some(each => each.isReserved)) await delay(100)
+  for (const each of targets) each.isReserved = true
+  note(`FAULT the host of ${names} vanishes`)
+  const boot = await vanish(targets)
+  await delay(dice.between(3000, 15_000))
+  note(`HEALED the host of ${names} boots`)
+  boot()
+  for (const each of targets) each.isReserved = false
 }
 
 /** Two sidecars exchange their ports, so that a caller with stale endpoints dials the wrong service. */

@@ -4,25 +4,28 @@
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { Network } from '../servers/network.ts'
-import { until } from '../support/until.ts'
 import { save } from './backups.ts'
-import { arrivals, pathText, type Path } from './calls.ts'
-import { confirmAll, droppedRules, grant, revoke } from './changes.ts'
-import { breachOf, checkArrivals } from './checker.ts'
+import { droppedRules, grant, revoke } from './changes.ts'
+import { checkArrivals } from './checker.ts'
 import { Dice } from './dice.ts'
+import { checkDuringOutage, replaceServer } from './drills.ts'
 import { faults, type Fault } from './faults.ts'
-import { count, counts, directory, note, violation, violations } from './journal.ts'
+import { resolveOnce } from './held-addresses.ts'
+import { count, counts, directory, violation, violations } from './journal.ts'
 import { operations, restoreRevokedShare, revocations, type Operation } from './operations.ts'
-import { rulesOn, storedRulesOf } from './policy.ts'
+import { storedRulesOf } from './policy.ts'
 import { startSites } from './scene.ts'
-import { recoveryMs, type Site } from './site.ts'
-import { pathsTo, probe, sendRandomCalls } from './traffic.ts'
+import { settle } from './settle.ts'
+import type { Site } from './site.ts'
+import { sendRandomCalls } from './traffic.ts'
 import { stopEvicted } from './workloads.ts'
 
 export interface Options {
   seed: number
   /** A new round begins until this time has passed. There is at least one. */
   seconds: number
+  /** Adds the faults of drills.ts to each round. */
+  hasDrills?: boolean
   /** Makes the run a control: it has only revocations and no faults, and those of this caller are dropped. */
   droppedCaller?: string
 }
@@ -37,7 +40,7 @@ export interface Result {
 }
 
 const concurrentCalls = 16
-const { seed, seconds, droppedCaller } = JSON.parse(process.argv[2]!) as Options
+const { seed, seconds, hasDrills, droppedCaller } = JSON.parse(process.argv[2]!) as Options
 const [chosenOperations, chosenFaults] = droppedCaller ? [revocations, []] : [operations, faults]
 
 async function operate(site: Site, schedule: Operation[], dice: Dice): Promise<void> {
@@ -74,55 +77,28 @@ async function runRound(sites: Site[], dice: Dice): Promise<void> {
   count('rounds')
 }
 
-/** The mesh must converge without any further write. Once the proxies have confirmed that, no revoked grant admits a call any more. */
-async function settle(sites: Site[]): Promise<void> {
-  note('settling')
-  await awaitAgreement(sites)
-  await Promise.all(sites.map(confirmAll))
-  await awaitAgreement(sites)
-  checkArrivals()
-}
-
-async function awaitAgreement(sites: Site[]): Promise<void> {
-  let left = sites.flatMap(pathsTo)
-  const probeLeft = async () => {
-    const agreed = await Promise.all(left.map(agrees))
-    left = left.filter((_, i) => !agreed[i])
-    return left.length === 0
-  }
-  await until('all paths agree', probeLeft, recoveryMs, 300).catch(() => {
-    for (const path of left) violation('no convergence', `${pathText(path)} should be ${isOpen(path, Date.now()) ? 'open' : 'closed'}`)
-  })
-}
-
-function isOpen(path: Path, ms: number): boolean {
-  return rulesOn(path).every(rule => rule.storedAt(ms))
-}
-
-async function agrees(path: Path): Promise<boolean> {
-  const { call, outcome } = await probe(path, '/public/x')
-  if (isOpen(path, call.beganMs)) return outcome === 'allowed'
-  // The checker reports a breach, so waiting for that path to close would add nothing.
-  return outcome === 'refused' || arrivals.some(each => each.call === call && breachOf(each))
-}
-
 async function writeEveryRule(sites: Site[], isGranted: () => boolean): Promise<void> {
   for (const rule of sites.flatMap(storedRulesOf)) await (isGranted() ? grant(rule) : revoke(rule))
-  await settle(sites)
 }
 
 async function runCampaign(): Promise<void> {
   const dice = new Dice(seed)
   const sites = await startSites()
   await writeEveryRule(sites, () => true)
+  for (const each of sites.flatMap(site => site.members)) if (each.heldAddresses) await resolveOnce(each)
+  await settle(sites)
   await Promise.all(sites.map(save))
   for (const rule of sites.flatMap(storedRulesOf)) if (rule.caller === droppedCaller) droppedRules.add(rule)
   const endMs = performance.now() + seconds * 1000
-  do await runRound(sites, dice.fork())
-  while (performance.now() < endMs)
+  do {
+    if (hasDrills) await checkDuringOutage(dice.pick(sites), dice.fork())
+    await runRound(sites, dice.fork())
+    if (hasDrills) await replaceServer(dice.pick(sites), dice.fork())
+  } while (performance.now() < endMs)
   // The output of a restore is not checked if a fault made it repeat, which may have happened at both sites.
   if (!droppedCaller && !counts['shares named by a restore']) await restoreRevokedShare(sites[0]!, dice.fork())
   await writeEveryRule(sites, () => dice.chance(0.5))
+  await settle(sites)
 }
 
 // This throws outside a namespace of the campaign's own, where the faults would change the firewall of the host.

@@ -74,7 +74,9 @@ async function startDedicatedSidecar(site: Site, service: string): Promise<void>
     `sidecar --for ${service} --token-file tokens/${service}.token --cache-dir ${service} --drain-time 1s`,
   )
   const instance = { site, service, name: `${service}@${site.name}/server`, sidecar, upstreams, served: 0 }
-  await register(instance, { Upstreams, Config: { isthmus_dedicated: true } }, site.ports.https)
+  const Config = { isthmus_dedicated: true }
+  if (site.name === 'west') await register(instance, { Upstreams, Config }, site.ports.https)
+  else await register({ ...instance, heldAddresses: new Map() }, { Mode: 'transparent', Config }, site.ports.https)
 }
 
 async function register(instance: Instance, Proxy: object, agentPort: number) {

@@ -29,14 +29,21 @@ export interface Instance {
   /** For the event log. */
   name: string
   sidecar: Supervised
-  /** The app calls by name through this port, or else through `upstreams`. */
+  /** The app calls by name through this port, or else through `heldAddresses` or `upstreams`. */
   httpProxy?: number
   /** Ports by `SERVICE@SITE`. */
   upstreams?: Record<string, number>
+  /** Virtual addresses by name. */
+  heldAddresses?: Map<string, string>
+  appPort?: number
   /** The number of calls that have reached the app. */
   served: number
   /** `enforcedMs` is infinite until the proxies have confirmed the eviction. */
   eviction?: { enforcedMs: number } | undefined
+}
+
+export function virtualName(service: string, site: Site, caller: Site): string {
+  return site === caller ? `${service}.virtual.consul` : `${service}.virtual.${site.name}.consul`
 }
 
 export interface ApiResponse<T> {
@@ -72,6 +79,10 @@ export class Site {
   /** The instances that are not evicted. */
   get members(): Instance[] {
     return [...this.instances].filter(each => !each.eviction)
+  }
+
+  process(name: string): Supervised {
+    return [...this.processes].find(each => each.name === `${this.name}-${name}`)!
   }
 
   /** `command` is split at spaces. `agentPort` is null for a process that finds its server by an enrolment file. */

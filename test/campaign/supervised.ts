@@ -13,8 +13,7 @@ export class Supervised {
   isReserved = false
   /** Set while it is right for the process to exit, as after a failed enrolment. */
   mayExit = false
-  /** The time of the latest SIGKILL. */
-  readonly #args: string[]
+  readonly args: string[]
   readonly #options: { cwd: string; env: NodeJS.ProcessEnv }
   #child: ChildProcess | undefined
   #exited: Promise<void> = Promise.resolve()
@@ -22,9 +21,13 @@ export class Supervised {
 
   constructor(name: string, args: string[], options: { cwd: string; env: NodeJS.ProcessEnv }) {
     this.name = name
-    this.#args = args
+    this.args = args
     this.#options = options
     this.start()
+  }
+
+  get pid(): number | undefined {
+    return this.#child?.pid
   }
 
   get isRunning(): boolean {
@@ -35,7 +38,7 @@ export class Supervised {
   start(): void {
     if (this.#child) return
     const log = openSync(join(directory, `${this.name}.log`), 'a')
-    const child = spawn(process.execPath, ['--import', preload, cliPath, ...this.#args], { ...this.#options, stdio: ['ignore', log, log] })
+    const child = spawn(process.execPath, ['--import', preload, cliPath, ...this.args], { ...this.#options, stdio: ['ignore', log, log] })
     closeSync(log)
     this.#child = child
     this.#isStopping = false

@@ -9,7 +9,7 @@ import { reportTruncatedTcp } from './checker.ts'
 import type { Dice } from './dice.ts'
 import { guestDomain, guestName, guestServices } from './guests.ts'
 import { count, violation } from './journal.ts'
-import { services, type Instance, type Site } from './site.ts'
+import { services, virtualName, type Instance, type Site } from './site.ts'
 
 /** `refused`: the call ended before it reached an app. `interrupted`: it reached one, and got no complete response. */
 type Outcome = 'allowed' | 'refused' | 'interrupted'
@@ -58,14 +58,14 @@ async function send(path: Path, shape: Shape, echoLines: number): Promise<{ call
   const outcome = isComplete ? 'allowed' : call.reached.length === 0 ? 'refused' : 'interrupted'
   count(`calls ${outcome}`)
   if ('certificate' in path.from) count(`calls of guests ${outcome}`)
+  else if (path.from.heldAddresses) count(`calls to held addresses ${outcome}`)
   return { call, outcome }
 }
 
-function addressOf(from: Instance, { site, service }: Path): { port: number; name: string } {
-  return {
-    port: from.httpProxy ?? from.upstreams![`${service}@${site.name}`]!,
-    name: site === from.site ? `${service}.virtual.consul` : `${service}.virtual.${site.name}.consul`,
-  }
+function addressOf(from: Instance, { site, service }: Path): { host: string; port: number; name: string } {
+  const name = virtualName(service, site, from.site)
+  if (from.heldAddresses) return { host: from.heldAddresses.get(name)!, port: 80, name }
+  return { host: '127.0.0.1', port: from.httpProxy ?? from.upstreams![`${service}@${site.name}`]!, name }
 }
 
 function sendRequestBody(call: Call, to: Writable): void {
@@ -81,9 +81,10 @@ function openRequest(call: Call, options: RequestOptions): ClientRequest {
     const headers = { host: `${call.service}--${guestName}.${guestDomain}`, 'x-id': id }
     return requestTls({ ...options, port: call.site.ports.gateway, path: url, headers, cert, key, agent: guestPool })
   }
-  const { port, name } = addressOf(from, call)
+  const { host, port, name } = addressOf(from, call)
   return request({
     ...options,
+    host,
     port,
     path: from.httpProxy ? `http://${name}${url}` : url,
     headers: { host: name, 'x-id': id },
@@ -116,8 +117,8 @@ function sendHttp(call: Call): Promise<boolean> {
 }
 
 function sendTcp(first: Call, from: Instance, echoLines: number): Promise<boolean> {
-  const { port, name } = addressOf(from, first)
-  const socket = connect({ host: '127.0.0.1', port, allowHalfOpen: true, timeout: timeoutMs })
+  const { host, port, name } = addressOf(from, first)
+  const socket = connect({ host, port, allowHalfOpen: true, timeout: timeoutMs })
   let call = first
   let received = ''
   let awaitsTunnel = from.httpProxy !== undefined

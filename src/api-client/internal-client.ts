@@ -10,7 +10,7 @@ import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
 import { MeshError, messageOf, type ErrorCode } from '../lib/errors.ts'
 import { proxyNode } from '../wire/internal-api.ts'
 import { requestAgent } from './request.ts'
-import { capabilityHeaders, ownCapabilities } from '../wire/proxy-capabilities.ts'
+import { capabilityHeaders, ownCapabilities, xdsCapabilities } from '../wire/proxy-capabilities.ts'
 
 const answerLimits = { maxBytes: 1024 * 1024, timeoutMs: 10_000 } as const
 
@@ -71,7 +71,7 @@ export class InternalClient {
     onFailure: (message: string, isDown: boolean) => void,
     headers: Record<string, string> = {},
   ): ClientRequest {
-    const request = this.#request('GET', path, { ...headers, ...capabilityHeaders(ownCapabilities) })
+    const request = this.#request('GET', path, { ...headers, ...capabilityHeaders(this.#connect ? xdsCapabilities : ownCapabilities) })
     request.on('response', onAnswer)
     request.on('error', (error: NodeJS.ErrnoException) =>
       onFailure(messageOf(error), error.code === 'ECONNREFUSED' || error.code === 'ENOENT'),

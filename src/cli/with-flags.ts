@@ -1,8 +1,15 @@
 /** Adds connection flags such as --http-addr to the `isthmus` commands in a message, so that the user can paste and run them. */
 
+/** The commands that advice means for the same agent. Others, such as `check` and `services`, are advised for other clusters and hosts. */
+const commands = [
+  'sidecar|gateway|share|unshare|import|unimport|evict|force-leave|members|audit',
+  'peering (?:read|establish|offboard|generate-token(?= --name))',
+  '(?:guest|config|snapshot|join-token|connect ca|acl token|operator autopilot) [a-z-]+',
+  'intention create|acl (?:mode|report)|(?<=See why: isthmus )why',
+]
+const command = new RegExp(String.raw`\bisthmus (?:${commands.join('|')})\b`, 'g')
+
 /** Leaves the text from the first JSON object onwards unchanged, because that is a config entry. */
 export function withFlags(advice: string, flags: string): string {
-  const command =
-    /\bisthmus (?:peering (?:read|establish|offboard)|sidecar|gateway|share|unshare|evict|force-leave|intention create|join-token (?:revoke|reinstate)|acl token reinstate)\b/g
   return advice.replace(/^.*?(?=\{"|$)/s, head => head.replace(command, found => `${found}${flags}`))
 }

@@ -75,6 +75,7 @@ class EdgeGateway extends ProxyBase {
       if (!this.#applied && sockets.isSuccessor) void this.#open()
     }
     this.#keys = new ProviderKeys({
+      failures: this.metrics.keyFailures,
       logger,
       onChange: () => {
         this.#bindTokens()

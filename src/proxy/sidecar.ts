@@ -150,7 +150,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       if (this.#binding) this.#bind(this.#binding.plan, this.#binding.identity)
       if (this.#keys.missing.length === 0) void this.#listenWithKeys()
     }
-    this.#keys = new ProviderKeys({ logger, onChange })
+    this.#keys = new ProviderKeys({ failures: this.metrics.keyFailures, logger, onChange })
     const { appPool } = this.#inbound
     // An in-process app needs no upstream ports, so only other sidecars report unbound ones.
     if (!link) metrics.gauges.unbound = () => this.#outbound.unbound

@@ -22,7 +22,16 @@ export const refreshTimes = {
   logMs: 60_000,
 } as const
 
+export interface KeyFailure {
+  provider: string
+  /** The monotonic time of the first failed attempt in a row. */
+  sinceMs: number
+  hasKeys: boolean
+}
+
 export interface KeyRefresherOptions {
+  /** The refresher has an entry in this set while its attempts fail. */
+  failures?: Set<KeyFailure> | undefined
   /** The owner of the keys, as log messages name it. */
   subject: 'a jwt-provider' | 'an auth method'
   provider: string
@@ -52,6 +61,7 @@ export class KeyRefresher {
   #text: string | undefined
   /** Failed attempts in a row. */
   #failures = 0
+  #failure: KeyFailure | undefined
   #warnedMs = -Infinity
   /** Whether a failure was logged since the last success. */
   #hasWarned = false
@@ -107,6 +117,7 @@ export class KeyRefresher {
 
   close(): void {
     this.#closed.abort()
+    this.#clearFailure()
     for (const resolve of this.#waiting.splice(0)) resolve()
     this.#next?.timer.cancel()
   }
@@ -157,12 +168,19 @@ export class KeyRefresher {
     } else if (this.#hasWarned) logger.info(this.#fields, `the keys of ${subject} can be loaded again`)
     this.#hasWarned = false
     this.#failures = 0
+    this.#clearFailure()
     this.#retryBackoff.reset()
     this.#failedBackoff.reset()
   }
 
+  #clearFailure(): void {
+    if (this.#failure) this.#options.failures?.delete(this.#failure)
+    this.#failure = undefined
+  }
+
   #warn(error: unknown): void {
-    const { subject, clock, logger, hasKeys } = this.#options
+    const { subject, provider, clock, logger, hasKeys, failures } = this.#options
+    failures?.add((this.#failure ??= { provider, sinceMs: clock.monotonicMs(), hasKeys: hasKeys() }))
     if (clock.monotonicMs() - this.#warnedMs < refreshTimes.logMs) return
     this.#warnedMs = clock.monotonicMs()
     this.#hasWarned = true

@@ -56,6 +56,8 @@ export const ProxyStream = RefusedProxy.extend({
   capabilities: z.array(z.string()).optional(),
   /** Set only for `ofImports`: the targets in the proxy's snapshot that no import allows. */
   refusedImports: z.array(z.object({ service: z.string(), peer: z.string() })).optional(),
+  /** Set only for `ofImports`: whether the app calls services by name, and so needs no registered upstreams. */
+  callsByName: z.boolean().optional(),
   /** `unable` means that the proxy or its client agent runs a release that sends no confirmations. */
   state: z.enum(['confirmed', 'pending', 'overdue', 'unable']),
 })

@@ -75,6 +75,8 @@ export const CallCounts = Counts.extend({
   cause: FailureCause.optional(),
   /** TCP connections that the other end closed first, without sending a byte. */
   unanswered: count.optional(),
+  /** TCP connections that the caller closed first, and that got neither a byte nor an orderly close. */
+  abandoned: count.optional(),
   /** Requests that took over `slowMs` because they were streams, downloads or uploads. */
   transfers: count.optional(),
 })
@@ -121,8 +123,11 @@ export const GuestsReport = z.object({
     .optional(),
   /**
    * Refusals are counted for as long as their cause keeps recurring, not only within the window. `ageMs` is the time since the last refusal.
+   * `isRegistered` means that the client had the key of a registered caller.
    */
-  refusals: z.array(z.object({ guest: name, cause: name, count, ageMs: count })).max(reportLimits.guestRefusals),
+  refusals: z
+    .array(z.object({ guest: name, cause: name, count, ageMs: count, isRegistered: z.boolean().optional() }))
+    .max(reportLimits.guestRefusals),
 })
 export type GuestsReport = z.infer<typeof GuestsReport>
 
@@ -157,6 +162,10 @@ export const TrafficReport = z.object({
   refusedHost: z.object({ host: name, status: count }).optional(),
   /** Sent by every mesh gateway of a release that serves guests. */
   guests: GuestsReport.optional(),
+  /** The peers with which a mesh gateway has a usable reverse session. */
+  reversePeers: z.array(name).optional(),
+  /** The jwt-providers whose keys cannot be read, each with the time since the first failure. */
+  keyFailures: z.array(z.object({ provider: name, ageMs: count, hasKeys: z.boolean() })).optional(),
   denied: count,
   deniedCallers: z.array(z.object({ ...otherEnd, reason: name, count })).max(reportLimits.callers),
 })
@@ -180,7 +189,9 @@ export const HeardProxies = z.object({
   reports: z.array(z.object({ proxy: z.string(), ageMs: z.number(), report: TrafficReport })),
   /** The proxies that have a snapshot stream from this server. */
   following: z.array(z.string()),
-  /** The same proxies, grouped by the capabilities of their streams. Read this with `streamCapabilities`. */
+  /** The connected proxies that do not answer requests for reports, although they are able to. */
+  silent: z.array(z.string()).optional(),
+  /** The connected proxies, grouped by the capabilities of their streams. Read this with `streamCapabilities`. */
   capabilities: z.array(z.object({ names: z.array(z.string()), proxies: z.array(z.string()) })).optional(),
   /** Servers of earlier releases send and read these three lists instead of `capabilities`. */
   outdated: z.array(z.string()).optional(),
@@ -192,6 +203,8 @@ export const HeardProxies = z.object({
   refused: z.array(RefusedProxy).optional(),
   /** True if a proxy has seen a later generation of the cluster than this server's. */
   isReplaced: z.boolean().optional(),
+  /** The auth methods whose keys this server cannot fetch. */
+  failingAuthMethods: z.array(z.string()).optional(),
   /** The reason why this server's store refuses writes. */
   writeFailure: z.string().optional(),
   /** This server's wall clock; set only in the partition `default`. */

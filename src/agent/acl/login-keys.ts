@@ -4,7 +4,7 @@ import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { remoteKeysOf } from '../../mesh/config/key-source.ts'
 import type { Token } from '../../mesh/authorization/jwt.ts'
-import { KeyRefresher } from '../../wire/key-refresher.ts'
+import { KeyRefresher, type KeyFailure } from '../../wire/key-refresher.ts'
 import { isSignedBy, type Key } from '../../wire/jwt-verifier.ts'
 
 export interface LoginContext {
@@ -12,6 +12,7 @@ export interface LoginContext {
   logger: Logger
   /** False once the auth method was changed or deleted. */
   isCurrent: () => boolean
+  failures?: Set<KeyFailure>
 }
 
 interface LoginKeysOptions extends LoginContext {
@@ -32,12 +33,13 @@ export class LoginKeys {
   #keys: readonly Key[] | undefined
   #failure: unknown
 
-  constructor({ method, uri, read, isCurrent, clock, logger }: LoginKeysOptions) {
+  constructor({ method, uri, read, isCurrent, failures, clock, logger }: LoginKeysOptions) {
     this.#refresher = new KeyRefresher({
       subject: 'an auth method',
       provider: method,
       source: { remote: remoteKeysOf({ uri, cacheDurationMs: refreshMs }) },
       unknownKeyMs,
+      failures,
       clock,
       logger,
       isWanted: isCurrent,

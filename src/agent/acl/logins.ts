@@ -5,6 +5,7 @@
 import { randomUUID } from 'node:crypto'
 import { refineActor } from '../audit/actor.ts'
 import { redacted } from '../audit/redact.ts'
+import type { KeyFailure } from '../../wire/key-refresher.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import { MeshError } from '../../lib/errors.ts'
@@ -64,6 +65,7 @@ export function unknownLogin(): MeshError {
 export class Logins {
   /** Authenticators that the server provides, by the method's name in lower case. The `Config` of such a method is ignored. */
   readonly builtIn = new Map<string, Authenticator>()
+  readonly keyFailures = new Set<KeyFailure>()
   readonly #options: LoginsOptions
   /** Cached authenticators, by the method's name in lower case. */
   readonly #authenticators = new Map<string, { method: AuthMethod; authenticator: Authenticator }>()
@@ -244,7 +246,7 @@ export class Logins {
       )
     }
     const isCurrent = () => this.#cached(method.name) === authenticator
-    const authenticator: Authenticator = new authenticators[type](method, { ...this.#options, isCurrent })
+    const authenticator: Authenticator = new authenticators[type](method, { ...this.#options, isCurrent, failures: this.keyFailures })
     this.#authenticators.set(method.name.toLowerCase(), { method, authenticator })
     return authenticator
   }

@@ -224,16 +224,18 @@ function* ofUnknownCallers(tables: Tables, by: Authorizer, guests: ReadonlyMap<s
 function* ofRefusals(gateways: Gateway[], guests: ReadonlyMap<string, GuestPeering>): Generator<Found> {
   const sums = new Map<string, GuestsReport['refusals'][number]>()
   for (const each of gateways.flatMap(({ reports }) => reports.flatMap(report => report.refusals))) {
-    const key = `${each.guest} ${each.cause}`
+    const key = `${each.guest} ${each.cause} ${each.isRegistered === true}`
     const { count = 0, ageMs = Infinity } = sums.get(key) ?? {}
     if (each.guest === '' || guests.has(each.guest))
       sums.set(key, { ...each, count: count + each.count, ageMs: Math.min(ageMs, each.ageMs) })
   }
-  for (const { guest, cause, count, ageMs } of [...sums.values()].sort((a, b) => b.count - a.count).slice(0, maxRefusals))
+  for (const { guest, cause, count, ageMs, isRegistered } of [...sums.values()].sort((a, b) => b.count - a.count).slice(0, maxRefusals))
     yield {
-      kind: 'guest-refused',
+      kind: isRegistered ? 'guest-failing' : 'guest-refused',
       peer: guest,
       text: `Clients of ${guest ? `the guest ${guest}` : 'unknown guests'} were refused ${count === 1 ? 'once' : `${count} times`}, last ${shortTime(Math.max(1000, ageMs))} ago: ${cause}.`,
-      advice: `Anyone can cause this. If a partner complains, compare its URL and certificate with: isthmus guest ${guest ? `read ${guest}` : 'list'}`,
+      advice: isRegistered
+        ? 'They have the key of a registered caller: ask the partner to use a valid certificate.'
+        : `Anyone can cause this. If a partner complains, compare its URL and certificate with: isthmus guest ${guest ? `read ${guest}` : 'list'}`,
     }
 }

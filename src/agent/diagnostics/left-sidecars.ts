@@ -56,6 +56,7 @@ export function* leftSidecarProblems(left: readonly LeftNode[], by: Authorizer):
     yield {
       kind: 'agent-lost',
       service,
+      cause: nodesOf(nodes),
       text: `${ran}. If it still runs, it gets no changes, and serves for up to ${time}.`,
       advice: `${isLost ? 'Reconnect it. Or stop it' : 'Start the agent there. Or stop the sidecar'}, and then: isthmus force-leave --prune ${shellWord(node)}`,
     }

@@ -105,8 +105,14 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, listensEls
   const asLost = { kind: kind === 'sidecar' ? 'agent-lost' : 'gateway-down', severity: proxiesUp === 0 ? 'critical' : 'warning' } as const
   const lost = silent.filter(({ isOwnNode }) => !isOwnNode)
   if (lost.length > 0) {
-    const text = `The agent on ${nodesOf(lost)} does not answer. If the ${proxy} still runs there, it gets no changes.`
-    yield { ...asLost, text, advice: `Start the agent, or remove a host that is gone: isthmus force-leave ${shellWord(lost[0]!.node)}` }
+    const cause = `The agent on ${nodesOf(lost)} does not answer.`
+    const text = `${cause} If the ${proxy} still runs there, it gets no changes.`
+    yield {
+      ...asLost,
+      text,
+      cause,
+      advice: `Start the agent, or remove a host that is gone: isthmus force-leave ${shellWord(lost[0]!.node)}`,
+    }
   }
   const ended = silent.filter(({ isOwnNode }) => isOwnNode)
   if (ended.length > 0) {
@@ -300,6 +306,10 @@ function* ofUpstreams(
     else if (kind === 'sidecar' && each.failedConnections > 0 && known.rate === 0 && failovers.size === 0) {
       const text = `${source} cannot connect to some endpoints of ${destination}; its calls go to the others.`
       yield { ...calls, kind: 'upstream-failing', text, advice: `The log of the sidecar of ${source} names the ejected endpoints.` }
+    }
+    if (share <= problemLimits.errorFraction && known.abandoned > connections * problemLimits.unansweredFraction) {
+      const text = `Connections ${between} get no response${at(only)} after the caller has closed its side: the app hangs or is down, or they are denied.`
+      yield { ...calls, kind: 'upstream-failing', text }
     }
     for (const { target, rate } of denials.values()) {
       const denied = shareOf(rate, requests)

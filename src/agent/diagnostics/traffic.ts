@@ -37,6 +37,8 @@ import { caProblems, sharedAnchorProblems } from './ca-problems.ts'
 import { dormantProblems } from './dormant-entries.ts'
 import { unenforcedProblems } from './unenforced-problems.ts'
 import { capabilityProblems } from './capability-problems.ts'
+import { runtimeProblems } from './runtime-problems.ts'
+import { orphanedAccess } from './orphaned-access.ts'
 
 export interface TrafficOptions {
   tables: Tables
@@ -49,6 +51,7 @@ export interface TrafficOptions {
   left: () => Promise<LeftNode[]>
   ca: { readonly condition: CaCondition; namesServer?(name: string): boolean }
   observations?: { platform: { problems(): Promise<Found[]> } | undefined }
+  logins?: { keyFailures: ReadonlySet<{ provider: string }> }
   /** The status of backups; set only in the partition `default`. */
   backup?: { status(): Promise<BackupStatus> }
   datacenter: string
@@ -124,6 +127,7 @@ export class Traffic {
       refused: this.refusals.list(),
       ...(this.refusals.isReplaced && { isReplaced: true }),
       writeFailure: servers.storeProblem ?? writes.message,
+      failingAuthMethods: Array.from(this.#options.logins?.keyFailures ?? [], each => each.provider),
       nodeClocks: this.clocks.list(),
       ...(this.#partition === undefined && { clock: { node: servers.own.node, nowMs: clock.nowMs() } }),
     }
@@ -241,6 +245,8 @@ function viewOf({ scene, servers, left, peerClocks, backup, ca, namesServer, ofP
     ...dormantProblems(scene.tables, by),
     ...memberProblems(scene.tables, by),
     ...ofBackups,
+    ...runtimeProblems(rows, scene, by),
+    ...orphanedAccess(scene.tables, by),
     ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
     ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
     ...guestProblems(scene, by, namesServer),
@@ -282,7 +288,7 @@ function select(
     .filter(each => each.service === '' || [each.service, each.source, each.destination].some(isSelected))
   const proxies = services
     .flatMap(each => each.proxies)
-    .filter(each => keys.size > 0 || each.kind === 'mesh-gateway' || each.state !== 'up' || expiresSoon(each))
+    .filter(each => keys.size > 0 || each.kind === 'mesh-gateway' || each.state !== 'up' || each.isSilent || expiresSoon(each))
   const beyond = (all: unknown[]) => Math.max(0, all.length - limit)
   return {
     problems: problems.slice(0, limit),

@@ -26,7 +26,7 @@ interface PartitionServicesOptions {
   tables: Tables
   leaderStore: Store
   writers: ReturnType<typeof openWriters>
-  acl: Pick<AccessControl, 'defaultIntention' | 'isReporting' | 'resolver'>
+  acl: Pick<AccessControl, 'defaultIntention' | 'isReporting' | 'resolver' | 'logins'>
   ca: CertificateAuthority
   peerings: Peerings
   clock: Clock
@@ -74,7 +74,7 @@ export function partitionServices(config: AgentConfig, options: PartitionService
   /** A separate step, because the default partition opens its links to the other servers only after its duties have started. */
   const openTraffic = ({ roster, ...sources }: TrafficSources): Traffic => {
     const left = () => leftNodes(roster().list(), lostProxies, ca.leafTtlMs, clock.nowMs())
-    const traffic = new Traffic({ ...sources, tables, peerings, left, ca, observations, datacenter, clock })
+    const traffic = new Traffic({ ...sources, tables, peerings, left, ca, observations, logins: acl.logins, datacenter, clock })
     closing.keep(traffic.reports)
     return traffic
   }

@@ -107,6 +107,11 @@ export class SnapshotStream {
     )
   }
 
+  /** True if the proxy has an HTTP proxy port, or has looked up a name. */
+  callsByName(): boolean {
+    return [...(this.#parts.names ?? [])].some(each => each === resourceNames.captured || !resourceNames.isReserved(each))
+  }
+
   #watch(topics: readonly string[]): void {
     for (const each of this.#subscriptions.splice(0)) each.close()
     this.#watchAlso(topics)

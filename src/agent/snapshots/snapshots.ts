@@ -130,7 +130,7 @@ export class Snapshots {
       SnapshotContext,
       'isLocalProxy' | 'lacksHostSource'
     > = {},
-  ): Pick<SnapshotStream, 'flush' | 'close' | 'refusedImports'> | undefined {
+  ): Pick<SnapshotStream, 'flush' | 'close' | 'refusedImports' | 'callsByName'> | undefined {
     const names = given && new Set(given)
     const context = { ...this.#context, node, names, ...traits }
     // Caches are keyed by the tables object, so reuse one filtered object for as long as the token's permissions stay the same.

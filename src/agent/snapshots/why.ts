@@ -21,7 +21,7 @@ import { type CheckServiceNode, leadsToService, NodeService, type Upstream } fro
 import type { Endpoint, Intentions, Resource } from '../../mesh/snapshot/snapshot.ts'
 import type { CalledSidecar } from '../../mesh/explain/why-intentions.ts'
 import type { LinkFacts } from '../../mesh/explain/why-linked.ts'
-import type { ServiceName } from '../../mesh/explain/why-report.ts'
+import { noAppCheck, type ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ImportedFacts } from '../../mesh/explain/why-target.ts'
 import type { CallerFacts, PartitionFacts, PeerFacts, WhyScene } from '../../mesh/explain/why-scene.ts'
 import type { Question } from '../../mesh/explain/why.ts'
@@ -383,7 +383,13 @@ function healthOf(service: string, peer: string, endpoint: Endpoint, { tables }:
   if (instance === undefined) return ''
   const bad = instance.checks.filter(({ status }) => status !== 'passing')
   const named = bad.map(({ checkId, status, output }) => `${checkId} is ${status}${output === '' ? '' : ` (${firstLine(output)})`}`)
-  return named.length === 0 ? 'passing' : named.join(', ')
+  if (named.length > 0) return named.join(', ')
+  const { kind, proxy } = instance.service
+  if (peer !== '' || kind === 'mesh-gateway' || instance.checks.some(each => each.checkId === podCheck.checkId)) return 'passing'
+  const isApp = (each: CheckServiceNode) =>
+    isTerminating(instance) ||
+    (each.node.node === instance.node.node && each.service.id === (proxy.destinationServiceId || instance.service.id))
+  return tables.instances(service).value.some(each => isApp(each) && each.checks.some(check => check.serviceId)) ? 'passing' : noAppCheck
 }
 
 const maxOutput = 120

@@ -26,7 +26,7 @@ interface Stream {
   proxy: Omit<ProxyStream, 'state'>
   /** Sends the pending changes and a `sync` line. Undefined if the proxy cannot confirm changes. */
   flush: (() => void) | undefined
-  refusedImports: () => ProxyStream['refusedImports']
+  calls: { refusedImports(): ProxyStream['refusedImports']; callsByName(): boolean } | undefined
   /** The last revision that the proxy was asked to confirm. `confirmed` is the last one that it has confirmed. */
   asked: number
   confirmed: number
@@ -55,13 +55,9 @@ export class Confirmations {
   }
 
   /** Registers a stream until `close` is called. The caller must put the result of `ask` into each `sync` line of the stream. */
-  follow(
-    proxy: Stream['proxy'],
-    flush: Stream['flush'],
-    refusedImports: Stream['refusedImports'] = () => [],
-  ): { ask(): string | undefined; close(): void } {
+  follow(proxy: Stream['proxy'], flush: Stream['flush'], calls?: Stream['calls']): { ask(): string | undefined; close(): void } {
     const id = randomUUID()
-    const stream = { proxy, flush, refusedImports, asked: 0, confirmed: 0, sinceMs: 0 }
+    const stream = { proxy, flush, calls, asked: 0, confirmed: 0, sinceMs: 0 }
     this.#streams.set(id, stream)
     return {
       ask: () => (stream.asked > stream.confirmed ? `${id}.${stream.asked}` : undefined),
@@ -93,7 +89,9 @@ export class Confirmations {
       Object.assign(
         { state: this.#stateOf(stream, concerned.revision) },
         stream.proxy,
-        concerned.ofImports ? { refusedImports: stream.refusedImports()?.slice(0, maxRefusedImports) } : {},
+        concerned.ofImports
+          ? { refusedImports: stream.calls?.refusedImports()?.slice(0, maxRefusedImports), callsByName: stream.calls?.callsByName() }
+          : {},
       ),
     )
   }

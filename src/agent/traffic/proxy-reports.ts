@@ -41,6 +41,8 @@ export class ProxyReports {
   readonly #signed = new LRUCache<string, number>({ maxSize: keptReportLimits.certificates, sizeCalculation: () => 1 })
   /** The capabilities of each open snapshot stream, by proxy. */
   readonly #streams = new Map<string, Capabilities[]>()
+  /** For each proxy that was asked for reports: how long it has been asked in vain, and when it was last asked. */
+  readonly #awaited = new Map<string, { silentMs: number; askedMs: number; hasReported?: boolean }>()
   #watch: { sinceMs: number; ask: TrafficAsk; end: Timer } | undefined
 
   constructor(clock: Clock) {
@@ -50,6 +52,16 @@ export class ProxyReports {
   /** The request for traffic reports to put into the `sync` lines of snapshot streams; undefined while no reports are wanted. */
   get ask(): TrafficAsk | undefined {
     return this.#watch?.ask
+  }
+
+  /** Returns `ask` for a `sync` line of this proxy. Silence is counted by these lines, so that a pause of this server does not count. */
+  askOf(proxy: string): TrafficAsk | undefined {
+    if (!this.#watch) return undefined
+    const askedMs = this.#clock.monotonicMs()
+    const last = this.#awaited.get(proxy) ?? { silentMs: 0, askedMs }
+    if (this.streamsOf(proxy).some(each => each.has('traffic-reports')))
+      this.#awaited.set(proxy, { ...last, askedMs, silentMs: last.silentMs + Math.min(snapshotHeartbeatMs, askedMs - last.askedMs) })
+    return this.ask
   }
 
   get hasEnvoys(): boolean {
@@ -76,6 +88,7 @@ export class ProxyReports {
         if (streams.length > 0) return
         this.#streams.delete(proxy)
         this.#kept.delete(proxy)
+        this.#awaited.delete(proxy)
       },
     }
   }
@@ -87,6 +100,7 @@ export class ProxyReports {
   take(proxy: string, report: TrafficReport, bytes: number, service = proxy): void {
     if (!this.#watch) return
     const atMs = this.#clock.monotonicMs()
+    if (this.#awaited.has(proxy)) this.#awaited.set(proxy, { silentMs: 0, askedMs: atMs, hasReported: true })
     const others = (this.#kept.get(proxy) ?? []).filter(each => each.report.process !== report.process && isValid(each, atMs))
     this.#kept.delete(proxy)
     let room = Math.min(keptReportLimits.bytesPerProxy, keptReportLimits.bytesPerService - (this.#bytesByService.get(service) ?? 0))
@@ -121,7 +135,11 @@ export class ProxyReports {
     // The request for reports reaches a proxy with the next heartbeat. If reports are spread over an interval, the first report may take
     // that much longer.
     const beginMs = everyMs > 1000 ? everyMs + snapshotHeartbeatMs : snapshotHeartbeatMs
-    const complete = this.#streams.size === 0 || nowMs - sinceMs >= beginMs
+    // Wait until each proxy has reported or counts as silent, but not for proxies that keep arriving.
+    const patienceMs = 2 * everyMs + 2.5 * snapshotHeartbeatMs
+    const awaited = [...this.#awaited]
+    const isAwaiting = awaited.some(([, each]) => !each.hasReported && each.silentMs < patienceMs)
+    const complete = this.#streams.size === 0 || nowMs - sinceMs >= beginMs + (isAwaiting ? patienceMs + snapshotHeartbeatMs : 0)
     const groups = new Map<string, { names: Capability[]; proxies: string[] }>()
     for (const [proxy, streams] of this.#streams)
       for (const [...names] of streams) {
@@ -135,6 +153,7 @@ export class ProxyReports {
       complete,
       reports,
       following: [...this.#streams.keys()],
+      silent: awaited.flatMap(([proxy, { silentMs }]) => (silentMs < patienceMs ? [] : proxy)),
       signed: [...this.#signed],
       capabilities,
       outdated: proxiesBy('quotas', false),
@@ -148,6 +167,7 @@ export class ProxyReports {
     this.#watch?.end.cancel()
     this.#watch = undefined
     this.#kept.clear()
+    this.#awaited.clear()
   }
 }
 

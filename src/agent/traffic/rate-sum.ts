@@ -16,12 +16,13 @@ export interface Failures {
   detail: string
   target?: Target | undefined
   unanswered: number
+  abandoned: number
   /** Requests over `slowMs`, without streams, downloads and uploads. */
   slow: number
 }
 
 export class RateSum {
-  readonly failures: Failures = { rate: 0, reason: '', detail: '', unanswered: 0, slow: 0 }
+  readonly failures: Failures = { rate: 0, reason: '', detail: '', unanswered: 0, abandoned: 0, slow: 0 }
   #mostFailures = 0
   readonly #sums = { requests: 0, errors: 0, clientErrors: 0, connections: 0, failedConnections: 0 }
   /** Histogram buckets keyed by upper bound, because proxies of different releases may have different buckets. */
@@ -35,6 +36,7 @@ export class RateSum {
     const failed = ((cause?.count ?? 0) * 1000) / windowMs
     this.failures.rate += failed
     this.failures.unanswered += (unanswered * 1000) / windowMs
+    this.failures.abandoned += ((counts.abandoned ?? 0) * 1000) / windowMs
     if (cause && failed > this.#mostFailures) {
       this.#mostFailures = failed
       Object.assign(this.failures, { reason: cause.reason, detail: cause.detail, target: cause.target })

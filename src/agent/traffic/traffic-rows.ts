@@ -59,6 +59,7 @@ export interface UpstreamFailures extends Failures {
 export interface ServiceRows {
   traffic: ServiceTraffic
   proxies: ProxyCondition[]
+  reports?: readonly TrafficReport[]
   usage: ReportedUsage[]
   /** The failures of inbound calls, and of the calls to each upstream by its qualified name. */
   failures: { inbound: Failures; upstreams: Map<string, UpstreamFailures> }
@@ -86,6 +87,7 @@ interface Known {
   /** The newest report of each process. */
   reports: Map<string, HeardProxies['reports'][number]>
   follows: boolean
+  isSilent?: boolean
   signedUntilMs?: number
   refused?: RefusedProxy
 }
@@ -132,7 +134,8 @@ export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
 function knownProxies(heard: readonly HeardProxies[]): Map<string, Known> {
   const known = new Map<string, Known>()
   const of = (proxy: string) => entryOf(known, proxy, (): Known => ({ reports: new Map(), follows: false }))
-  for (const { reports, following, signed, refused = [] } of heard) {
+  for (const { reports, following, signed, refused = [], silent = [] } of heard) {
+    for (const proxy of silent) of(proxy).isSilent = true
     for (const each of refused) of(proxyKey(each.node, each.proxyId)).refused = each
     for (const proxy of following) of(proxy).follows = true
     for (const [proxy, untilMs] of signed) of(proxy).signedUntilMs = Math.max(untilMs, of(proxy).signedUntilMs ?? 0)
@@ -171,6 +174,8 @@ function proxyRow(
     isRefused,
     isAgentLost,
     ...(isAgentLost && isProxyNode(instance.node) && { isOwnNode: true }),
+    // Behind a load balancer, the reports may arrive at another server than the stream.
+    ...(state === 'up' && known?.isSilent && reports.length === 0 && { isSilent: true }),
     isAppDown: instance !== undefined && isAppDown(instance, tables),
     ...(pod && { unreadyPod: pod }),
     workers: reports.length,
@@ -241,6 +246,7 @@ function serviceRows(
   return {
     traffic,
     proxies,
+    reports,
     usage,
     failures: { inbound: failuresOf(inbound), upstreams: new Map([...upstreams].map(([name, each]) => [name, ofUpstream(each)])) },
     closed: [...new Map([...closed, ...unbound].filter(each => mayRead(by, each)).map(each => [shown(each), each])).values()],

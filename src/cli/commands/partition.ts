@@ -10,6 +10,7 @@ import type { AgentClient } from '../../api-client/client.ts'
 import { agentCommand, checkFormat, say, withFormat, type AgentCall } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { field, parseDocument } from '../../lib/text/document.ts'
+import { warnOf } from '../../api-client/client.ts'
 
 interface PartitionView {
   Name: string
@@ -64,7 +65,9 @@ export function registerPartition(program: Command, context: CliContext): void {
 async function create(call: AgentCall<Flags>, Name: string, Description: string | undefined): Promise<void> {
   const { client, context, sameAgent } = call
   const body = { Name, Description }
-  const created = await doing(`creating partition ${Name}`, client.json<PartitionView>('PUT', '/v1/partition', { body }))
+  const answer = await doing(`creating partition ${Name}`, client.call('PUT', '/v1/partition', { body }))
+  const created = client.parse(answer.body) as PartitionView
+  warnOf(answer, 'Warning', context)
   print(call, created)
   const token = `isthmus acl token create --partition ${created.Name} --policy-name partition-management${sameAgent}`
   const acls = await client.json<{ Mode?: string }>('GET', '/v1/acl/mode').catch(() => undefined)

@@ -34,6 +34,9 @@ export type WhyStepName = (typeof whySteps)[number]
 export const Provenance = z.object({ entry: z.string(), index: z.number().default(0) })
 export type Provenance = z.infer<typeof Provenance>
 
+/** The `health` of an endpoint whose checks pass, but cover only its proxy. */
+export const noAppCheck = 'passing; the app has no health check'
+
 export const WhyEndpoint = z.object({
   id: z.string(),
   address: z.string(),

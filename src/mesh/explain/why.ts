@@ -339,8 +339,10 @@ class Explanation {
 
   #peer(name: string): PeerFacts | undefined {
     const peer = this.#scene.peer(name)
+    const ifEnded = `if the partnership has ended: isthmus peering offboard --name ${shellWord(name)}; otherwise `
     if (peer === undefined) {
-      const next = 'establish the peering: run isthmus peering generate-token in the other cluster, then isthmus peering establish here'
+      const isShared = this.#scene.unknownConsumers(this.#question.destination.service).includes(name)
+      const next = `${isShared ? ifEnded : ''}establish the peering: run isthmus peering generate-token in the other cluster, then isthmus peering establish here`
       this.#add({ step: 'peering', state: 'failed', code: 'unknown-peer', text: `there is no peering ${name}`, next })
       return undefined
     }
@@ -349,7 +351,7 @@ class Explanation {
     const text = `peering ${name} is ${state}; its data is ${describeFreshness(freshness)}${way ? `; ${way}` : ''}`
     const from = [{ entry: `peering/${name}`, index }]
     if (state === 'DELETING' || state === 'TERMINATED') {
-      const next = `the peering was terminated: delete it here and establish it again`
+      const next = `${ifEnded}delete it here and establish it again`
       this.#add({ step: 'peering', state: 'failed', code: 'peering-down', text, from, next })
     } else if (peer.guest)
       this.#add({ step: 'peering', state: 'ok', text: `${name} is a guest: it calls with client certificates, and exports nothing`, from })

@@ -1,4 +1,5 @@
 /** Declares each kind of problem that `top`, `check` and the UI report. docs/monitoring.md describes their conditions. */
+import type { Problem } from './traffic-summary.ts'
 
 /** A section of the output of `check`. */
 export type Section = 'agent' | 'certificates' | 'clocks' | 'backups' | 'peer' | 'guests' | 'shares' | 'pods' | 'traffic'
@@ -9,6 +10,11 @@ interface Row {
   explains?: readonly string[]
   /** True if `check` omits the problem once a probe has found its cause. */
   isSymptom?: boolean
+  /**
+   * Set if only running proxies reveal the problem, so that the steps of `why` miss it. It affects the calls to its `service`, those to and
+   * from its `proxy`, those between its `pair` of services, or those with its `peer` (with all peers if it names none).
+   */
+  affects?: 'service' | 'proxy' | 'pair' | 'peer'
 }
 
 const rows = {
@@ -20,20 +26,25 @@ const rows = {
   'clock-skew': { section: 'clocks' },
   'certificate-expired': { section: 'certificates', explains: ['certificate-expired'] },
   'gateway-down': { section: 'peer', explains: ['no-gateway'] },
+  'gateway-silent': { section: 'traffic', affects: 'peer' },
+  'sessions-missing': { section: 'peer', affects: 'peer' },
   'guest-unserved': { section: 'guests', explains: ['guest-refused', 'gateway-route-missing'] },
   'guest-certificate': { section: 'guests', explains: ['gateway-route-missing'] },
+  'guest-failing': { section: 'guests', affects: 'peer' },
   'peer-silent': { section: 'peer' },
   'agent-lost': { section: 'agent', explains: ['no-healthy-endpoint'] },
   'proxy-down': { section: 'traffic', explains: ['no-healthy-endpoint'] },
+  'proxy-silent': { section: 'traffic', affects: 'proxy' },
+  'keys-unavailable': { section: 'traffic', affects: 'service' },
   'app-down': { section: 'traffic', explains: ['no-healthy-endpoint'] },
   'plaintext-refused': { section: 'pods' },
   'port-closed': { section: 'pods' },
   'upstream-closed': { section: 'traffic' },
   'intention-missing': { section: 'traffic' },
-  'app-slow': { section: 'traffic' },
-  'app-failing': { section: 'traffic' },
-  'host-rejected': { section: 'traffic' },
-  'upstream-failing': { section: 'traffic', isSymptom: true },
+  'app-slow': { section: 'traffic', affects: 'service' },
+  'app-failing': { section: 'traffic', affects: 'service' },
+  'host-rejected': { section: 'traffic', affects: 'service' },
+  'upstream-failing': { section: 'traffic', affects: 'pair', isSymptom: true },
   'upstream-slow': { section: 'traffic', isSymptom: true },
   'upstream-refusing': { section: 'traffic' },
   'calls-denied': { section: 'traffic' },
@@ -48,6 +59,7 @@ const rows = {
   'server-silent': { section: 'agent' },
   'backup-partial': { section: 'backups' },
   'entry-dormant': { section: 'traffic' },
+  'access-orphaned': { section: 'shares' },
   'member-mismatch': { section: 'shares' },
   'drain-lost': { section: 'pods' },
   'name-shared': { section: 'pods' },
@@ -67,4 +79,15 @@ export function kindOf({ kind }: { kind: string }): Row {
 
 export function explains(problem: { kind: string }, code = ''): boolean {
   return kindOf(problem).explains?.includes(code) === true
+}
+
+/** Selects the problems that running proxies report for a call, whose ends are named as for `why`. */
+export function problemsOfCall(problems: readonly Problem[], { source, destination }: Pick<Problem, 'source' | 'destination'>): Problem[] {
+  const peer = source.split('@')[1] ?? destination.split('@')[1]
+  return problems.filter(each => {
+    const { affects } = kindOf(each)
+    if (affects === 'pair') return each.source === source && each.destination === destination
+    if (affects === 'peer') return peer !== undefined && [peer, ''].includes(each.peer)
+    return affects !== undefined && (each.service === destination || (affects === 'proxy' && each.service === source))
+  })
 }

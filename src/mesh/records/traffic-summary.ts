@@ -103,6 +103,8 @@ export const ProxyCondition = z.object({
   isAgentLost: z.boolean().default(false),
   /** Set together with `isAgentLost` for an agentless proxy: the proxy itself has exited or does not respond. */
   isOwnNode: z.boolean().optional(),
+  /** True if the proxy is connected, but does not answer the servers. Its port may still pass a TCP check. */
+  isSilent: z.boolean().optional(),
   /** True if a check of the sidecar's app is critical, so that it gets no calls. Maintenance mode does not count. */
   isAppDown: z.boolean().default(false),
   /** NAMESPACE/NAME of the sidecar's pod, if Kubernetes says that it is not ready. */
@@ -151,7 +153,7 @@ export const Problem = z.object({
   destination: z.string(),
   /** What is wrong, in one sentence. */
   text: z.string(),
-  /** Set if calls fail at a proxy: the last part of `text`, which is identical in all problems with the same cause. */
+  /** Set if calls fail at a proxy, or an agent is lost: the part of `text` that is identical in all problems with the same cause. */
   cause: z.string().optional(),
   /** What to do or to look at next. */
   advice: z.string(),

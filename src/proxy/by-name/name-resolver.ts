@@ -138,7 +138,7 @@ export class NameResolver {
 
   #whyUnanswered(): string {
     const { problem } = this.#control
-    const cause = problem ? `the agent is unavailable (${problem})` : 'no server responds, or an agent runs a release without calls by name'
+    const cause = problem ? `the agent is unavailable (${problem})` : 'no server has answered for it; see: isthmus check'
     return `the first call to a name needs the control plane, but ${cause}`
   }
 }

@@ -91,6 +91,8 @@ export class TrafficReporter {
   #report({ everyMs }: TrafficAsk): TrafficReport {
     const { plan, identity } = this.#options.state
     const [first, last] = [this.#samples[0]!, this.#samples.at(-1)!]
+    const { guests, gauges, keyFailures } = this.#options.metrics
+    const reversePeers = [...gauges.reverseSessions].flatMap(([peer, usable]) => (usable() > 0 ? peer : []))
     const counted = countedBetween(first, last, plan)
     return {
       process: this.#process,
@@ -101,7 +103,8 @@ export class TrafficReporter {
       boundsMs: isEmpty(counted.inbound) && counted.upstreams.length === 0 ? [] : [...durationBoundsMs],
       ...counted,
       ...this.#history.report(),
-      ...(this.#options.kind === 'mesh-gateway' && { guests: this.#options.metrics.guests.read() }),
+      ...(this.#options.kind === 'mesh-gateway' && { guests: guests.read(), reversePeers }),
+      keyFailures: Array.from(keyFailures, ({ sinceMs, ...each }) => ({ ...each, ageMs: Math.max(0, last.atMs - sinceMs) })),
     }
   }
 

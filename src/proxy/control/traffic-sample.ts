@@ -17,6 +17,7 @@ export interface TrafficSample {
   unanswered: Map<string, number>
   answered: Map<string, number>
   transfers: Map<string, number>
+  abandoned: Map<string, number>
   refusedHost: TrafficReport['refusedHost']
   unbound: readonly string[]
   remoteDenials: ProxyMetrics['remoteDenials']
@@ -69,6 +70,7 @@ export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: Traff
     failures,
     unanswered,
     answered: new Map(metrics.answered),
+    abandoned: new Map(metrics.abandoned),
     transfers: new Map(metrics.transfers),
     refusedHost: metrics.hostRefusals.recent,
     unbound: metrics.gauges.unbound(),
@@ -89,11 +91,13 @@ export function countedBetween(
   const since = (name: string): CallCounts => {
     const cause = mainCause(after.failures.get(name), before.failures.get(name))
     const unanswered = (after.unanswered.get(name) ?? 0) - (before.unanswered.get(name) ?? 0)
+    const abandoned = (after.abandoned.get(name) ?? 0) - (before.abandoned.get(name) ?? 0)
     const transfers = (after.transfers.get(name) ?? 0) - (before.transfers.get(name) ?? 0)
     return {
       ...difference(after.counts.get(name), before.counts.get(name)),
       ...(cause && { cause: cause.reason === 'unreachable-target' ? { ...missingTarget(name, plan), ...cause } : cause }),
       ...(unanswered > 0 && { unanswered }),
+      ...(abandoned > 0 && { abandoned }),
       ...(transfers > 0 && { transfers }),
     }
   }
@@ -138,8 +142,8 @@ export function isEmpty(counts: CallCounts): boolean {
   return counts.requests + counts.connections + failed(counts) === 0
 }
 
-function failed({ errors, failedConnections, cause, unanswered = 0 }: CallCounts): number {
-  return errors + failedConnections + (cause?.count ?? 0) + unanswered
+function failed({ errors, failedConnections, cause, unanswered = 0, abandoned = 0 }: CallCounts): number {
+  return errors + failedConnections + (cause?.count ?? 0) + unanswered + abandoned
 }
 
 /** Returns the most frequent failure cause between two samples. A client abort is only a symptom, so every other reason comes first. */

@@ -9,7 +9,7 @@ import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { KeySource } from '../../mesh/config/key-source.ts'
 import type { JwtProviderResource } from '../../mesh/snapshot/snapshot.ts'
 import type { Key, LoadedKeys } from '../../wire/jwt-verifier.ts'
-import type { KeyRefresher } from '../../wire/key-refresher.ts'
+import type { KeyFailure, KeyRefresher } from '../../wire/key-refresher.ts'
 
 /** Longest time that a starting proxy waits for keys. */
 const startWaitMs = 5000
@@ -20,6 +20,7 @@ export interface ProviderKeysOptions {
   /** Called when a fetch has changed `loaded`. Not called for changes that `update` makes. */
   onChange: () => void
   clock?: Clock
+  failures?: Set<KeyFailure>
 }
 
 interface Followed {
@@ -34,7 +35,7 @@ export class ProviderKeys {
   readonly #loaded = new Map<string, LoadedKeys>()
 
   constructor(options: ProviderKeysOptions) {
-    this.#options = { clock: systemClock, ...options }
+    this.#options = { clock: systemClock, failures: new Set(), ...options }
   }
 
   /** The loaded keys by provider name. An entry is replaced when its keys change. */
@@ -101,10 +102,11 @@ export class ProviderKeys {
       canFetch,
     ])
     if (this.#followed.get(provider) !== followed) return
-    const { logger, clock, onChange } = this.#options
+    const { logger, clock, onChange, failures } = this.#options
     followed.refresher = new KeyRefresher({
       subject: 'a jwt-provider',
       read: readKeySet,
+      failures,
       provider,
       source: followed.source,
       logger,

@@ -37,6 +37,7 @@ import type { Recorder } from '../telemetry/recorder.ts'
 import type { RequestRecord } from '../telemetry/request-record.ts'
 import type { ConnectionRegistry, ConnectionSet } from '../io/connection-set.ts'
 import { retire } from '../io/retire.ts'
+import { watchAbandoned } from '../telemetry/abandoned-connections.ts'
 
 export interface OutboundOptions {
   metrics: ProxyMetrics
@@ -360,6 +361,7 @@ export class Outbound {
     }
     const tally = metrics.unanswered(name)
     const answered = () => void metrics.answered.set(name, (metrics.answered.get(name) ?? 0) + 1)
+    const abandoned = () => void metrics.abandoned.set(name, (metrics.abandoned.get(name) ?? 0) + 1)
     const denial = () =>
       `${shown(names.parse(name))} closed the connection without a response: ${shareEndOf(router()) ?? 'its intentions deny this caller, a quota is used up, or its app is down'}`
     const unanswered = (socket: ClientSocket) => {
@@ -374,7 +376,14 @@ export class Outbound {
     }
     return {
       serve: socket =>
-        serveOutboundTcp(toNodeSocket(socket), router(), recorded(socket).recordAtClose(), unreachable, () => unanswered(socket), answered),
+        serveOutboundTcp(
+          watchAbandoned(toNodeSocket(socket), abandoned),
+          router(),
+          recorded(socket).recordAtClose(),
+          unreachable,
+          () => unanswered(socket),
+          answered,
+        ),
       http1(socket) {
         const record = recorded(socket).recordAtClose()
         return new PlainHttp1({

@@ -11,15 +11,15 @@ const reportedMs = 15 * 60_000
 export class GuestReport {
   /** Returns the state of the certificate that is presented to guests. The mesh gateway replaces this function. */
   certificate: () => GuestsReport['certificate'] = () => undefined
-  readonly #refusals = new LRUCache<string, { guest: string; cause: string; count: number; atMs: number }>({
+  readonly #refusals = new LRUCache<string, { guest: string; cause: string; isRegistered: boolean; count: number; atMs: number }>({
     max: reportLimits.guestRefusals,
     ttl: reportedMs,
   })
 
   /** `guest` is empty for a host name that belongs to no guest. `cause` must not contain text from the client. */
-  refused(guest: string, cause: string): void {
-    const key = `${guest} ${cause}`
-    this.#refusals.set(key, { guest, cause, count: (this.#refusals.get(key)?.count ?? 0) + 1, atMs: performance.now() })
+  refused(guest: string, cause: string, isRegistered = false): void {
+    const key = `${guest} ${cause} ${isRegistered}`
+    this.#refusals.set(key, { guest, cause, isRegistered, count: (this.#refusals.get(key)?.count ?? 0) + 1, atMs: performance.now() })
   }
 
   read(): GuestsReport {

@@ -2,6 +2,7 @@
  * All metrics of the proxies. Label values come from the plan and from the constants here, so their number is bounded; caller names have
  * their own limit. A request increments plain counters that were looked up beforehand, and prom-client reads them at each scrape.
  */
+import type { KeyFailure } from '../../wire/key-refresher.ts'
 import { createRegistry, Gauge, registerCounter, Registry } from '../../lib/metrics.ts'
 import type { EjectionCause } from '../../mesh/balance/outlier.ts'
 import { isServerError } from '../../mesh/balance/request-attempts.ts'
@@ -73,6 +74,9 @@ export class ProxyMetrics {
   readonly transfers = new Map<string, number>()
   /** Counts the outbound TCP connections that got a response, by upstream. */
   readonly answered = new Map<string, number>()
+  /** See `CallCounts.abandoned`; by upstream. */
+  readonly abandoned = new Map<string, number>()
+  readonly keyFailures = new Set<KeyFailure>()
   readonly hostRefusals = new HostRefusals()
   readonly guests = new GuestReport()
   readonly durations = new Map<string, Durations>()
@@ -329,6 +333,7 @@ export class ProxyMetrics {
     let sum = 0
     for (const { tallies } of this.#families.values()) for (const { tally } of tallies.values()) sum += tally.count
     for (const each of this.callers.read()) sum += each.receivedBytes + each.sentBytes + each.connections + each.failedConnections
+    for (const count of this.abandoned.values()) sum += count
     return sum
   }
 

@@ -188,12 +188,13 @@ export class RequestRecord implements RequestFacts {
   }
 
   /**
-   * True if a long duration is due to data transfer: the response began promptly, or followed a large upload. Upgrades are excluded, because
-   * the histogram records only their handshake.
+   * True if a long duration is due to data transfer: the response began promptly, followed a large upload, or is an event stream, whose
+   * head may wait for the first event. Upgrades are excluded, because the histogram records only their handshake.
    */
   private get isTransfer(): boolean {
     const { status, requestBytes } = this.outcome
-    return this.respondedMs !== 0 && status !== 101 && (this.responseMs <= slowMs || requestBytes >= uploadBytes)
+    const isEventStream = this.response?.get('content-type')?.startsWith('text/event-stream') === true
+    return this.respondedMs !== 0 && status !== 101 && (isEventStream || this.responseMs <= slowMs || requestBytes >= uploadBytes)
   }
 
   /** True if a TCP connection failed or was denied. */

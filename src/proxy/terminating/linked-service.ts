@@ -57,7 +57,7 @@ export class LinkedService {
     const logger = options.logger.child({ linkedService: service })
     this.#options = options
     this.#failures = new FailureLog(logger)
-    this.#keys = new ProviderKeys({ logger, onChange: () => this.#bind({ hasOtherKeys: true }) })
+    this.#keys = new ProviderKeys({ failures: options.metrics.keyFailures, logger, onChange: () => this.#bind({ hasOtherKeys: true }) })
     this.#dialer = new ServiceDialer(
       text => this.#failures.report('warn', '', text),
       address => this.subsets.forEach(each => each.reportFailure(address)),

@@ -116,7 +116,11 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     !envoys.some(each => each.kind === 'mesh-gateway') &&
     changed.every(({ service, source }) => source.peer && (peers.includes(source.peer) || !all.isExported(service, source)))
 
-  const mayRevoke = revoked.length + changedRules(after, before).length + unexported.length + peers.length > 0
+  const narrowed = [
+    ...changedRules(after, before).filter(each => each.source.action !== 'deny'),
+    ...revoked.filter(each => after.includes(each)),
+  ]
+  const mayRevoke = narrowed.length + unexported.length + peers.length > 0
   const origins = [...revoked.map(each => each.source), ...unexported.map(each => each.to)]
   const affected = new Set([...origins.flatMap(each => each.peer || []), ...(known?.peers ?? [])].filter(each => !peers.includes(each)))
   const undoneBy = currentActor()?.undoneBy

@@ -25,13 +25,17 @@ export class Causes {
    */
   take(section: Section, matches: (problem: Problem) => boolean = () => true): Result[] {
     const taken = this.#remove(each => (section === 'traffic' || kindOf(each).section === section) && matches(each))
+    const lost = new Set(taken.flatMap(each => (each.kind === 'agent-lost' && each.cause) || []))
+    taken.push(...this.#remove(each => lost.has(each.cause ?? '')))
     return groupsOf(taken, each => (each.cause ? `${each.peer} ${each.cause}` : each)).map(([first, ...others]) => {
       const result = resultOf(first)
       const calls = others.map(each => `${each.source || each.service} to ${each.destination || each.peer}`)
       const State = others.some(each => each.severity === 'critical') ? 'failed' : result.State
-      return others.length === 0
-        ? result
-        : { ...result, State, Text: `${result.Text}\nThe same cause fails the calls from ${listedOnce(calls)}.` }
+      const more =
+        first.kind === 'agent-lost'
+          ? `applies to ${listedOnce(others.map(each => each.service))}`
+          : `cause fails the calls from ${listedOnce(calls)}`
+      return others.length === 0 ? result : { ...result, State, Text: `${result.Text}\nThe same ${more}.` }
     })
   }
 

@@ -6,13 +6,12 @@ import type { AgentClient } from '../../../api-client/client.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { decode } from '../../../lib/shape.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
-import { WhyReport } from '../../../mesh/explain/why-report.ts'
+import { WhyReport, noAppCheck } from '../../../mesh/explain/why-report.ts'
 import { hostOf } from '../../../mesh/plan/mesh-names.ts'
 import { hasEnded } from '../../../mesh/peering/peering.ts'
 import { shortTime, skewLimitsMs, type TrafficSummary } from '../../../mesh/records/traffic-summary.ts'
 import type { ImportRow } from '../../../wire/imports.ts'
 import { sharesPath, type ShareRow, shareStateOf } from '../../../wire/shares.ts'
-import { withFlags } from '../../with-flags.ts'
 import { allowedCaller, checkTerms, readImports } from '../import-list.ts'
 import type { TokenView } from '../join-token.ts'
 import { completeSummary } from '../top/top.ts'
@@ -23,16 +22,15 @@ import { passingDespite, pathResults, type ServiceProbe } from './peer-paths.ts'
 import { failed, groupsOf, listedOnce, ok, warning, type Result } from './result.ts'
 import { someCaller } from '../../../mesh/names/service-name.ts'
 import { guestHostProblem } from '../../../mesh/names/guest-names.ts'
-import { explains, kindOf } from '../../../mesh/records/problem-kinds.ts'
+import { explains, kindOf, problemsOfCall } from '../../../mesh/records/problem-kinds.ts'
 
 const dayMs = 86_400_000
 const warnsMs = { backup: 7 * dayMs, share: 3 * dayMs }
 const probesAtOnce = 16
-const healthyText = 'has a gateway and a healthy instance'
 
 const unchecked = (error: unknown) => [failed(`cannot be checked: ${messageOf(error)}`)]
 
-export async function* runChecks(client: AgentClient, sameAgent: string): AsyncGenerator<[subject: string, results: Result[]]> {
+export async function* runChecks(client: AgentClient): AsyncGenerator<[subject: string, results: Result[]]> {
   let summary: TrafficSummary
   try {
     ;({ summary } = await completeSummary(client, { limit: 1000 }))
@@ -62,7 +60,7 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
       ...orElse(causes.take('certificates'), 'no certificate of a proxy is about to expire'),
     ],
   ]
-  yield ['clocks', [checkClock(skew), ...causes.take('clocks'), ...(await checkEarlyTokens(client, sameAgent))]]
+  yield ['clocks', [checkClock(skew), ...causes.take('clocks'), ...(await checkEarlyTokens(client))]]
   if (summary.partition === undefined)
     yield ['backups', [...(await checkBackup(client, nowMs).catch(unchecked)), ...causes.take('backups')]]
   const allImports = await readImports(client)
@@ -93,7 +91,7 @@ export async function* runChecks(client: AgentClient, sameAgent: string): AsyncG
         ],
       ]
   yield ['guests', checkGuests(summary, causes)]
-  yield ['shares', [...(await checkShares(client, sameAgent, nowMs, causes, summary).catch(unchecked)), ...causes.take('shares')]]
+  yield ['shares', [...(await checkShares(client, nowMs, causes, summary).catch(unchecked)), ...causes.take('shares')]]
   yield ['pods', causes.take('pods')]
   yield [
     'proxies and traffic',
@@ -154,10 +152,10 @@ function expiredEarly(end: string): string {
  * Reports ACL and join tokens that expired early because of a wrong clock. A list is skipped if the command's token may not read it, or if
  * the server is of an earlier release that lacks it.
  */
-async function checkEarlyTokens(client: AgentClient, sameAgent: string): Promise<Result[]> {
+async function checkEarlyTokens(client: AgentClient): Promise<Result[]> {
   const list = <T>(path: string) => client.json<T[]>('GET', path).catch(() => [])
   const result = (name: string, end: string, command: string) =>
-    failed(`${name} ${expiredEarly(end)}`, withFlags(`if the clock is right now: isthmus ${command}`, sameAgent))
+    failed(`${name} ${expiredEarly(end)}`, `if the clock is right now: isthmus ${command}`)
   const tokens = await list<{ AccessorID: string; Description: string; ExpirationTime: string }>('/v1/acl/tokens/expired-early')
   const joinTokens = await list<TokenView>('/v1/operator/join-tokens')
   return [
@@ -240,13 +238,7 @@ interface Unreachable {
   report: WhyReport
 }
 
-async function checkShares(
-  client: AgentClient,
-  sameAgent: string,
-  nowMs: number,
-  causes: Causes,
-  summary: TrafficSummary,
-): Promise<Result[]> {
+async function checkShares(client: AgentClient, nowMs: number, causes: Causes, summary: TrafficSummary): Promise<Result[]> {
   const results: Result[] = []
   const unreachable: (Unreachable & { row: ShareRow })[] = []
   const rows = await client.json<ShareRow[]>('GET', sharesPath)
@@ -259,8 +251,11 @@ async function checkShares(
     return reports.get(row.Service)!
   }
   const healthy: ShareRow[] = []
+  const orphaned = new Set(summary.problems.flatMap(each => (each.kind === 'access-orphaned' ? each.peer : [])))
+  const critical = summary.problems.filter(each => each.severity === 'critical')
   for (const row of rows) {
     if (row.Suspension) results.push(warning(row.Suspension.Text, row.Suspension.Advice))
+    if (orphaned.has(row.Peer) && shareStateOf(row) !== 'expired') continue
     results.push(...(row.Notes ?? []).map((note, at) => (at === 0 && row.IsUnenforced ? failed : warning)(note, undefined)))
     // A guest reaches a service whose name does not fit into a host name through an alias, which has a row of its own.
     const isBehindAlias =
@@ -271,11 +266,18 @@ async function checkShares(
       !['denied', 'suspended'].includes(shareStateOf(row)) && !isBehindAlias && (await checkShare(row, nowMs, () => explain(row)))
     if (result && 'report' in result && isGuestProblem(row.Peer, result.report, summary)) continue
     if (result && 'report' in result) unreachable.push({ ...result, row })
+    // A share is not called healthy while a problem, which has a line of its own, fails its calls.
+    else if (result && result.State === 'ok' && problemsOfCall(critical, { source: `@${row.Peer}`, destination: row.Service }).length > 0)
+      continue
     else if (result && result.State === 'ok' && usable.has(row)) healthy.push(row)
     else if (result) results.push(result, ...(result.State === 'ok' ? await checkMembers(client, row) : []))
   }
   for (const group of groupsOf(healthy, each => each.Service))
-    results.push(ok(`${group[0].Service} for ${listedOnce(group.map(each => `${each.Caller}@${each.Peer}`))} ${healthyText}`))
+    results.push(
+      ok(
+        `${group[0].Service} for ${listedOnce(group.map(each => `${each.Caller}@${each.Peer}`))} ${healthText(reports.get(group[0].Service)!)}`,
+      ),
+    )
   for (const group of groupsOf(unreachable, ({ report }) => (report.code === 'no-gateway' ? report.code : report.text))) {
     const { report, row } = group[0]
     // Two cases are only warnings. An export without a caller may be meant for discovery only. An intention for a service that is not
@@ -285,7 +287,7 @@ async function checkShares(
     const text = `${listedOnce(group.map(each => each.name))}: ${report.text}${cause ? `\n${cause.text}` : ''}`
     results.push((isHarmless ? warning : failed)(text, cause?.advice ?? report.next))
   }
-  return groupsOf(results, each => each.Text).map(([each]) => Object.assign(each, { Next: each.Next && withFlags(each.Next, sameAgent) }))
+  return groupsOf(results, each => each.Text).map(([each]) => each)
 }
 
 /** True if the summary has already reported why this guest cannot call. */
@@ -325,5 +327,10 @@ async function checkShare(row: ShareRow, nowMs: number, explain: () => Promise<W
   const { verdict } = report
   if (verdict === 'unreachable') return { name, report }
   if (Caller === '' && verdict === 'deny') return warning(`${name} is exported without an intention of its own`, share)
-  return expiring ?? ok(`${name} ${healthyText}`)
+  return expiring ?? ok(`${name} ${healthText(report)}`)
+}
+
+function healthText({ steps }: WhyReport): string {
+  const isUnchecked = steps.some(step => step.endpoints?.some(each => each.health === noAppCheck))
+  return isUnchecked ? 'has a gateway and a proxy, but its app has no health check' : 'has a gateway and a healthy instance'
 }

@@ -16,6 +16,7 @@ import type { CliContext } from '../../context.ts'
 import { interruption } from '../../process/interruption.ts'
 import { sortOrders, topLines, type SortOrder } from './top-lines.ts'
 import { TopScreen } from './top-screen.ts'
+import { withFlags } from '../../with-flags.ts'
 
 interface Flags {
   once?: boolean
@@ -47,16 +48,17 @@ export function registerTop(program: Command, context: CliContext): void {
 
 type Query = { name?: string[]; limit: number }
 
-/** Polls the summary until all proxies have begun to report, or until `completeMs` has passed. */
-export async function completeSummary(client: AgentClient, query: Query): ReturnType<typeof ask> {
-  const untilMs = performance.now() + completeMs
+/** Polls the summary until all proxies have begun to report, or until `waitMs` has passed. */
+export async function completeSummary(client: AgentClient, query: Query, waitMs = completeMs): ReturnType<typeof ask> {
+  const untilMs = performance.now() + waitMs
   let answer = await ask(client, query)
   while (!answer.summary.complete && performance.now() < untilMs) answer = await delay(250).then(() => ask(client, query))
   return answer
 }
 
-async function printOnce({ client, flags, args, context }: AgentCall<Flags>): Promise<void> {
+async function printOnce({ client, flags, args, context, sameAgent }: AgentCall<Flags>): Promise<void> {
   const answer = await completeSummary(client, { name: args, limit: flags.limit })
+  for (const each of answer.summary.problems) each.advice = withFlags(each.advice, sameAgent)
   // `visible` escapes control characters in JSON syntax, so the output remains valid JSON.
   const lines =
     flags.format === 'json'

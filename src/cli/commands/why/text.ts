@@ -66,8 +66,12 @@ export function probeText({ sent, outcome, agrees, differs, endpoints, note, nex
   if (note) lines.push(`  ${note}`)
   // Show the problems that proxies reported recently only if the live test has found no cause itself.
   const others = next ? [] : recent
-  lines.push(...others.map(({ text }) => `  recently: ${visible(text)}`))
+  lines.push(...recentLines(others).map(line => `  ${line}`))
   const advice = next ?? others[0]?.advice
   if (advice) lines.push(`next: ${visible(advice)}`)
   return lines.join('\n')
+}
+
+export function recentLines(problems: readonly Problem[]): string[] {
+  return problems.map(({ text }) => `recently: ${visible(text)}`)
 }

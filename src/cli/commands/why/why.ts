@@ -13,7 +13,8 @@ import type { CliContext } from '../../context.ts'
 import { warnOfDetached } from '../../detached-proxies.ts'
 import { completeSummary } from '../top/top.ts'
 import { probe } from './probe.ts'
-import { probeText, reportText } from './text.ts'
+import { probeText, reportText, recentLines } from './text.ts'
+import { problemsOfCall } from '../../../mesh/records/problem-kinds.ts'
 
 interface Flags {
   header?: string[]
@@ -21,6 +22,9 @@ interface Flags {
   live?: boolean
   format: string
 }
+
+/** Long enough to find a proxy that hangs. In a large cluster, some reports may still be missing then. */
+const recentWaitMs = 15_000
 
 export function registerWhy(program: Command, context: CliContext): void {
   const command = agentCommand<Flags>(program, 'why', 'Explain step by step what happens to a call', context, async call => {
@@ -46,6 +50,8 @@ export function registerWhy(program: Command, context: CliContext): void {
     if (format === 'json') return
     if (live !== undefined) return say(context, `\n${probeText(live, recent)}`)
     const { verdict, next, probe: facts, source } = decoded.value
+    const failures = verdict === 'deny' || verdict === 'unreachable' ? [] : await recentProblems(client, decoded.value)
+    if (failures.length > 0) say(context, recentLines(failures).join('\n'))
     const where = facts?.isFromPod ? 'in the pod of a server' : `on the host of the sidecar of ${source}`
     if (verdict === 'allow' && next === undefined && facts !== undefined && (!url || facts.isFromPod))
       say(context, `next: if the call fails nevertheless, test it with --live, ${where}`)
@@ -70,13 +76,9 @@ export function registerWhy(program: Command, context: CliContext): void {
  * Returns the problems that this cluster's proxies report for calls between these services. They show faults that a test request cannot,
  * such as a caller that speaks TLS to an HTTP service.
  */
-async function recentProblems(client: AgentClient, { source, destination }: WhyReport): Promise<Problem[]> {
-  const answer = await completeSummary(client, { limit: 1000 }).catch(() => undefined)
-  return (answer?.summary.problems ?? []).filter(each =>
-    /^(?:app|host)-/.test(each.kind)
-      ? each.service === destination
-      : each.kind === 'upstream-failing' && each.source === source && each.destination === destination,
-  )
+async function recentProblems(client: AgentClient, report: WhyReport): Promise<Problem[]> {
+  const answer = await completeSummary(client, { limit: 1000 }, recentWaitMs).catch(() => undefined)
+  return problemsOfCall(answer?.summary.problems ?? [], report)
 }
 
 /** Parses `edge https://shop/x`, with an optional method before or after the URL. Returns undefined if no argument is a URL. */

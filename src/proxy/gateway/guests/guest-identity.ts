@@ -26,6 +26,8 @@ export interface GuestIdentity {
 export interface Unidentified {
   cause: string
   leaf: X509Certificate | undefined
+  /** True if the certificate is that of a registered caller, so that no stranger can have caused the refusal. */
+  isRegistered?: boolean
 }
 
 const noIssuer = 'the client certificate is not registered for this host, or its intermediate certificates were not sent'
@@ -69,8 +71,13 @@ export class GuestCredentials {
     return readBundle(anchors).every(anchor => !anchor.ca || this.cas.some(each => each.fingerprint256 === anchor.fingerprint256))
   }
 
+  #isRegistered(leaf: X509Certificate, isVerified: boolean): boolean {
+    const isIssued = () => isVerified || this.cas.some(ca => leaf.checkIssued(ca) && leaf.verify(ca.publicKey))
+    return this.#callers.has(leaf.fingerprint256) || (this.#callersNamedIn(leaf).size > 0 && isIssued())
+  }
+
   identify(socket: TLSSocket, nowMs: number, leaf = peerLeaf(socket)): GuestIdentity | Unidentified {
-    const refused = (cause: string) => ({ cause, leaf })
+    const refused = (cause: string) => ({ cause, leaf, isRegistered: leaf !== undefined && this.#isRegistered(leaf, socket.authorized) })
     if (leaf === undefined) return refused('no client certificate was presented')
     const pinned = this.#callers.get(leaf.fingerprint256)
     if (pinned === undefined && (this.cas.length === 0 || !socket.authorized)) {

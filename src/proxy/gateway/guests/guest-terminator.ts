@@ -221,7 +221,7 @@ export class GuestTerminator {
 
   #refuseClient(found: Unidentified, serverName: string): Refused {
     this.#options.metrics.refused('gateway', found.leaf ? 'untrusted' : 'no-certificate').count += 1
-    this.#report(this.#peerHint(serverName) ?? found.cause, serverName)
+    this.#report(this.#peerHint(serverName) ?? found.cause, serverName, found.isRegistered)
     return { ok: false, status: 403, body: `isthmus: ${describe(found)}\n`, reason: 'guest-refused' }
   }
 
@@ -234,10 +234,10 @@ export class GuestTerminator {
   }
 
   /** Reports a refusal to the operator. `cause` must be one of a small set of texts, whereas the client chooses `serverName`. */
-  #report(cause: string, serverName: string): void {
+  #report(cause: string, serverName: string, isRegistered?: boolean): void {
     const who = this.#guest === nobody ? 'a client for an unknown guest' : `the guest ${this.#name}`
     this.#failures.reportRefusal(`refused ${who}: ${cause}`, { serverName: visible(serverName) })
-    this.#options.metrics.guests.refused(this.#guest === nobody ? '' : this.#name, cause)
+    this.#options.metrics.guests.refused(this.#guest === nobody ? '' : this.#name, cause, isRegistered)
   }
 
   /** Checks an open connection against the guest's current credentials, and closes it if they no longer identify the same caller. */

@@ -9,9 +9,12 @@ import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { filtered, handlerDemands, permission } from '../../needs.ts'
 import { mayEnter } from '../../partition-choice.ts'
-import { empty, json, metaHeaders, type Reply } from '../../reply.ts'
+import { empty, json, metaHeaders, type Reply, noteHeader } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
+import { foreignGrants } from '../../../diagnostics/orphaned-access.ts'
+import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
+import { listed } from '../../../../lib/text/listed.ts'
 
 /** Also accepts fields that clients send back from a read. `DisableGossip` is ignored, because there is no gossip. */
 const Request = Partition.extend({ deletedAt: z.string().nullable().optional(), disableGossip: z.boolean().optional() })
@@ -55,7 +58,18 @@ async function read(call: Call): Promise<Reply> {
 async function create(call: Call): Promise<Reply> {
   const { name, description } = decodeBody(call.body, Request, decoding)
   if (name === '') throw badRequest('Must specify a Name for the partition')
-  return json(encode(Partition, await recordsOf(call).create(name, description)))
+  return json(encode(Partition, await recordsOf(call).create(name, description)), noteHeader(inheritanceNotes(call, name)))
+}
+
+/** Warns of the access that other partitions give to this name. Their entries are not named, because the caller may not read them. */
+function inheritanceNotes(call: Call, name: string): string[] {
+  const granting = recordsOf(call)
+    .list()
+    .value.flatMap(other => {
+      const tables = other.name !== name && call.unfiltered.partition(other.name)
+      return tables && foreignGrants(tables, managementAuthorizer).some(each => !each.peer && each.partition === name) ? other.name : []
+    })
+  return granting.length === 0 ? [] : [`exports or intentions in ${listed(granting)} already give access to the partition ${name}`]
 }
 
 async function update(call: Call): Promise<Reply> {

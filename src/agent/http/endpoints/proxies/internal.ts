@@ -164,7 +164,11 @@ async function snapshot(call: Call): Promise<Reply> {
       const send = (lines: SnapshotLine[]) => {
         if (view() !== judged && !isStillAllowed(call)) return void response.destroy()
         judged = view()
-        writeLines(response, deltas ? lines.map(line => deltas.shorten(line)) : lines, asksOf(call, confirming?.ask()))
+        writeLines(
+          response,
+          deltas ? lines.map(line => deltas.shorten(line)) : lines,
+          asksOf(call, proxyKey(node, proxyId), confirming?.ask()),
+        )
         for (const line of lines) if (line.kind === 'self') hasChecks = line.value?.exposedChecks !== undefined
         expose?.(hasChecks && capabilities.has('exposed-checks'))
       }
@@ -192,7 +196,7 @@ async function snapshot(call: Call): Promise<Reply> {
       const flush = process === undefined ? undefined : () => stream.flush()
       const service = clientOnlyService(proxyId)
       const proxy = registered ? proxyNames(node, registered) : service && { proxyId, node, service, kind: 'sidecar' as const }
-      if (proxy) confirming = traffic.confirmations.follow({ ...proxy, ...facts }, flush, () => stream.refusedImports())
+      if (proxy) confirming = traffic.confirmations.follow({ ...proxy, ...facts }, flush, stream)
       const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
       // When a proxy is killed, this connection is the first to close, so run its health checks at once.
       const onClose = () => {
@@ -257,8 +261,8 @@ function viewOf(call: Call): () => TokenView {
   }
 }
 
-function asksOf(call: Call, confirm: string | undefined): Asks | undefined {
-  const traffic = call.agent.traffic.reports.ask
+function asksOf(call: Call, key: string, confirm: string | undefined): Asks | undefined {
+  const traffic = call.agent.traffic.reports.askOf(key)
   const taps = call.agent.traffic.taps.askOf(() => serviceOfProxy(call))
   return (traffic ?? taps ?? confirm) ? { traffic, taps, confirm } : undefined
 }

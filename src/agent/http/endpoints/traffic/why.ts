@@ -27,8 +27,9 @@ import { MeshError } from '../../../../lib/errors.ts'
 import type { Tables } from '../../../catalog/tables.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { mayEnter } from '../../partition-choice.ts'
-import { sourceWithProxies } from '../../access/sharing.ts'
+import { sourceWithProxies, partsOf } from '../../access/sharing.ts'
 import { sharingView } from '../../../sharing/sharing-view.ts'
+import { proxyStreams } from '../../access/enforcement.ts'
 
 const limits = { headers: 64, pathLength: 8192 } as const
 
@@ -48,7 +49,13 @@ export async function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 
   const guestCertificateFailure = call.unfiltered.peering(source.peer).value?.guest && (await failingCertificate(call))
   const { incapableProxy } = sharingView(await sourceWithProxies(call, source.peer ? [question.destination.service] : []))
   const enter = (partition: string) => (token === undefined ? undefined : tablesShown({ agent, token }, partition))
-  return explain(question, { ...agent.snapshots.why(question, agent.peerings, enter), guestCertificateFailure, incapableProxy })
+  const reportOn = (each: Question) =>
+    explain(each, { ...agent.snapshots.why(each, agent.peerings, enter), guestCertificateFailure, incapableProxy })
+  const report = reportOn(question)
+  if (report.code !== 'upstream-missing' && report.code !== 'unknown-source') return report
+  // The catalog does not show calls by name, but the snapshot streams of the caller do.
+  const { streams } = await proxyStreams(partsOf(call), { services: [source.service], meshGateways: false, ofImports: true, revision: 0 })
+  return streams.some(each => each.callsByName) ? reportOn({ ...question, isByName: true }) : report
 }
 
 /**

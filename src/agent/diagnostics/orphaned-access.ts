@@ -1,0 +1,38 @@
+/** Reports exports and intentions for a peer, guest or partition that does not exist. Whoever gets that name next inherits the access. */
+import { listed } from '../../lib/text/listed.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import type { Authorizer } from '../../mesh/acl/authorizer.ts'
+import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
+import { grantsAccess } from '../../mesh/sharing/shares.ts'
+import { groupBy } from '../../lib/collections/group-by.ts'
+import type { Tables } from '../catalog/tables.ts'
+import type { Found } from './problems.ts'
+
+/** Lists the readable grants to peers and other partitions, each with the name of its entry. */
+export function foreignGrants(tables: Tables, by: Authorizer): { entry: string; peer: string; partition: string }[] {
+  const entries = [...tables.configEntries('exported-services').value, ...tables.configEntries('service-intentions').value]
+  return entries
+    .filter(({ kind, name }) => mayReadEntry(by, kind, name))
+    .flatMap(each => {
+      const origins =
+        each.kind === 'exported-services' ? (each.services ?? []).flatMap(row => row.consumers) : each.sources.filter(grantsAccess)
+      return origins.flatMap(({ peer = '', partition = '' }) =>
+        peer || partition ? { entry: `${each.kind}/${each.name}`, peer, partition } : [],
+      )
+    })
+}
+
+export function* orphanedAccess(tables: Tables, by: Authorizer): Generator<Found> {
+  const orphaned = foreignGrants(tables, by).filter(({ peer, partition }) =>
+    peer ? by.allows('peering', 'read') && !tables.peering(peer).value : by.allows('operator', 'read') && !tables.partition(partition),
+  )
+  for (const [name, grants] of groupBy(orphaned, each => (each.peer ? `peering ${each.peer}` : `partition ${each.partition}`))) {
+    const { peer } = grants[0]!
+    yield {
+      kind: 'access-orphaned',
+      peer,
+      text: `There is no ${name}, but whoever gets that name is given access by ${listed([...new Set(grants.map(each => each.entry))])}.`,
+      advice: `Unless you are about to create it, remove that access${peer ? `: isthmus unshare --peer ${shellWord(peer)}` : ' from these entries.'}`,
+    }
+  }
+}

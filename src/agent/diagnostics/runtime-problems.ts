@@ -1,0 +1,64 @@
+/** Reports faults that fail calls although every health check passes, and that show in no traffic rate until somebody calls. */
+import type { Authorizer } from '../../mesh/acl/authorizer.ts'
+import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
+import { shortTime } from '../../mesh/records/traffic-summary.ts'
+import type { ServiceRows, TrafficRows, TrafficScene } from '../traffic/traffic-rows.ts'
+import { nodesOf, type Found } from './problems.ts'
+
+export function* runtimeProblems({ services }: TrafficRows, scene: TrafficScene, by: Authorizer): Generator<Found> {
+  for (const rows of services) yield* [...ofSilent(rows), ...ofKeys(rows, by)]
+  for (const name of new Set(by.allows('acl', 'read') ? scene.heard.flatMap(each => each.failingAuthMethods ?? []) : [])) {
+    const text = `A server cannot fetch the keys of the auth method ${name}, so logins use the last keys, even revoked ones.`
+    yield { kind: 'keys-unavailable', text, advice: "Repair the identity provider; the server's log has the error." }
+  }
+  const gateways = services.filter(each => each.traffic.kind === 'mesh-gateway')
+  const proxies = gateways.flatMap(each => each.proxies)
+  // A gateway that is hidden from the reader, or has not reported, may have the sessions.
+  const isKnown =
+    proxies.length === scene.tables.gateways().value.length && proxies.every(each => each.workers > 0 || each.state === 'down')
+  if (isKnown && by.allows('peering', 'read') && scene.heard.every(each => each.complete)) yield* ofReverseSessions(gateways, scene)
+}
+
+function* ofSilent({ traffic: { service, kind, proxiesUp }, proxies }: ServiceRows): Generator<Found> {
+  const silent = proxies.filter(each => each.isSilent)
+  if (silent.length === 0) return
+  yield {
+    kind: kind === 'sidecar' ? 'proxy-silent' : 'gateway-silent',
+    severity: silent.length === proxiesUp ? 'critical' : 'warning',
+    service,
+    text: `The ${kind === 'sidecar' ? 'proxy of' : 'gateway'} ${service} on ${nodesOf(silent)} passes its checks, but does not answer the servers: it or its agent hangs, or is cut off.`,
+    advice: 'Check its host, and restart it.',
+  }
+}
+
+function* ofKeys({ traffic: { service }, reports = [] }: ServiceRows, by: Authorizer): Generator<Found> {
+  const failures = reports.flatMap(each => each.keyFailures ?? [])
+  // Sort the worst failure of each provider last, so that it wins.
+  failures.sort((a, b) => Number(b.hasKeys) - Number(a.hasKeys) || a.ageMs - b.ageMs)
+  for (const { provider, ageMs, hasKeys } of new Map(failures.map(each => [each.provider, each])).values()) {
+    const name = mayReadEntry(by, 'jwt-provider', provider) ? `the jwt-provider ${provider}` : 'a jwt-provider'
+    yield {
+      kind: 'keys-unavailable',
+      severity: hasKeys ? 'warning' : 'critical',
+      service,
+      text: `A proxy of ${service} has failed to read the keys of ${name} for ${shortTime(ageMs)}, so it ${hasKeys ? 'accepts the last keys, even revoked ones' : 'refuses its tokens'}.`,
+      advice: "Repair the provider's URI or file; the proxy's log has the error.",
+    }
+  }
+}
+
+function* ofReverseSessions(gateways: readonly ServiceRows[], { peerings }: TrafficScene): Generator<Found> {
+  const reports = gateways.flatMap(each => each.reports ?? [])
+  for (const { name: peer, state, ways, streamStatus } of reports.length > 0 ? peerings : []) {
+    const isCalled = ways?.outgoing === 'reverse' && streamStatus.importedServices?.length
+    const isCalling = ways?.incoming === 'reverse' && streamStatus.exportedServices?.length
+    if (state !== 'ACTIVE' || !(isCalled || isCalling) || reports.some(each => each.reversePeers?.includes(peer) ?? true)) continue
+    yield {
+      kind: 'sessions-missing',
+      severity: 'critical',
+      peer,
+      text: `Calls ${isCalled ? 'to' : 'from'} ${peer} need reverse sessions, but no mesh gateway has one.`,
+      advice: `The log of ${isCalled ? "the peer's" : 'your'} mesh gateway says why it cannot connect.`,
+    }
+  }
+}

@@ -15,7 +15,7 @@ import { issue } from './partner-pki.ts'
 import { call, until } from './processes.ts'
 import { temporaryDirectory } from './temporary-directory.ts'
 
-const logger = createLogger({ level: 'silent' })
+const logger = createLogger({ level: 'error' })
 const directory = temporaryDirectory('advice')
 export const env = { ISTHMUS_HTTP_ADDR: `unix://${join(directory, 'no-agent')}` }
 let files = 0
@@ -128,7 +128,8 @@ export async function startAdviceScene(t: Pick<Test, 'teardown'>, serve: Request
     )
     await cluster.proxy(`${name}-sidecar-proxy`)
   }
-  const ca: string = (await west.api('GET', 'connect/ca/roots')).Roots[0].RootCert
+  const presented = issue('gateway', { names: ['*.partners.example'] })
+  const ca: string[] = [(await west.api('GET', 'connect/ca/roots')).Roots[0].RootCert, presented.cert]
   const guestCall = async (service: string, path = '/', { cert, key } = billing) => {
     const servername = `${service}--acme.partners.example`
     const [response] = await once(
@@ -154,7 +155,6 @@ export async function startAdviceScene(t: Pick<Test, 'teardown'>, serve: Request
       )
     ).flat()
   }
-  const allWork = () => until('all calls work', async () => (await working()).length === 8)
-  await allWork()
-  return { west, east, appPort, gatewayPort, gateway, ports, billing, peer, guestCall, working, allWork }
+  await until('all calls work', async () => (await working()).length === 8)
+  return { west, east, appPort, gateway, ports, presented, peer, guestCall, working }
 }

@@ -10,7 +10,7 @@ import type { Found } from './problems.ts'
 const maxNamed = 5
 
 const adviceOf: Record<string, string> = {
-  consul: 'Give the next CA: isthmus connect ca set-config',
+  consul: 'Give the next CA: isthmus connect ca set-config --config-file FILE',
   files: 'Renew the files of connect.ca_config.',
   vault: 'Check Vault, and the expiry of its CA; then run isthmus connect ca rotate.',
 }

@@ -5,12 +5,11 @@
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { memberNamesOf, membersOf } from '../../mesh/sharing/share-members.ts'
-import { grantsAccess } from '../../mesh/sharing/shares.ts'
 import { consumersIn, isExportedToPeer } from '../../mesh/routing/exported.ts'
 import { memberMeta } from '../../mesh/names/service-name.ts'
-import { entriesTo } from '../catalog/intention-entries.ts'
 import type { Tables } from '../catalog/tables.ts'
 import { nodesOf, type Found } from './problems.ts'
+import { shareAgain } from './share-command.ts'
 
 export function* memberProblems(tables: Tables, by: Authorizer): Generator<Found> {
   if (!by.allows('mesh', 'read')) return
@@ -40,11 +39,10 @@ function* ofService(tables: Tables, by: Authorizer, service: string, members: st
   const incomplete = peers.filter(peer => lacking(peer).length > 0)
   if (incomplete.length > 0) {
     const names = [...new Set(incomplete.flatMap(lacking))].sort()
-    const sources = by.allows('intention', 'read', service) ? entriesTo(tables, service).value.flatMap(each => each.sources) : []
-    const callers = incomplete.map(peer => `${sources.find(each => each.peer === peer && grantsAccess(each))?.name ?? 'SERVICE'}@${peer}`)
+    const [command, flag] = [shareAgain(service, tables, by, incomplete), `--members ${shellWord(names.join())}`]
     yield {
       text: `The instance ${names.join(', ')} of ${service} is not a shared member, so ${incomplete.join(', ')} cannot call it by that name.`,
-      advice: `Share it: isthmus share ${shellWord(service)} --with ${shellWord(callers.join())} --members ${shellWord(names.join())}`,
+      advice: command ? `Share it: ${command} ${flag}` : `Share it with ${flag}, and repeat the terms of the caller that you name.`,
     }
   }
   for (const member of new Set(peers.flatMap(sharedWith))) {

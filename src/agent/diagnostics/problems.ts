@@ -46,7 +46,7 @@ export function problemsOf({ services, peers }: TrafficRows, cluster: ClusterFac
   const ofOwnApp = (rows: ServiceRows) => ofApp(rows, timedOut)
   const ofCalls = (rows: ServiceRows) => ofUpstreams(rows, cutOff)
   for (const rows of services)
-    for (const of of [ofProxies, ofOwnApp, ofHost, ofDenials, ofClosed, ofCalls])
+    for (const of of [ofProxies, ofOwnApp, ofDenials, ofClosed, ofCalls])
       for (const each of of(rows)) {
         // Kubernetes may report the same denied call. Keep one problem, with the Kubernetes advice, which names the resource that would allow
         // it.
@@ -111,7 +111,7 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, listensEls
       ...asLost,
       text,
       cause,
-      advice: `Start the agent, or remove a host that is gone: isthmus force-leave ${shellWord(lost[0]!.node)}`,
+      advice: `Start the agent, or remove a host that is gone: isthmus force-leave --prune ${shellWord(lost[0]!.node)}`,
     }
   }
   const ended = silent.filter(({ isOwnNode }) => isOwnNode)
@@ -159,16 +159,6 @@ function timedOutTargets(services: readonly ServiceRows[]): Set<string> {
   return new Set(
     services.flatMap(({ failures }) => [...failures.upstreams].flatMap(([name, { reason }]) => (reason === 'timeout' ? name : []))),
   )
-}
-
-function* ofHost({ traffic: { service }, refusedHost }: ServiceRows): Generator<Found> {
-  if (refusedHost === undefined) return
-  yield {
-    kind: 'host-rejected',
-    destination: service,
-    text: `${service} has answered all requests for the Host ${JSON.stringify(refusedHost.host)} with ${refusedHost.status}, as an app does that accepts only its own name.`,
-    advice: `Allow that name in the app, or let its sidecar send another: isthmus share ${shellWord(service)} --with SERVICE@PEER --host-header localhost`,
-  }
 }
 
 function* ofApp({ traffic: all, usage, failures, isEdge }: ServiceRows, timedOut: ReadonlySet<string>): Generator<Found> {

@@ -1,12 +1,14 @@
-/** Reports faults that fail calls although every health check passes, and that show in no traffic rate until somebody calls. */
+/** Reports faults that fail calls although every health check passes, and that show in no error rate. */
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { ServiceRows, TrafficRows, TrafficScene } from '../traffic/traffic-rows.ts'
 import { nodesOf, type Found } from './problems.ts'
+import { shareAgain } from './share-command.ts'
+import { hostHeaderMeta } from '../../mesh/match/host-rewrite.ts'
 
 export function* runtimeProblems({ services }: TrafficRows, scene: TrafficScene, by: Authorizer): Generator<Found> {
-  for (const rows of services) yield* [...ofSilent(rows), ...ofKeys(rows, by)]
+  for (const rows of services) yield* [...ofSilent(rows), ...ofKeys(rows, by), ...ofHost(rows, scene, by)]
   for (const name of new Set(by.allows('acl', 'read') ? scene.heard.flatMap(each => each.failingAuthMethods ?? []) : [])) {
     const text = `A server cannot fetch the keys of the auth method ${name}, so logins use the last keys, even revoked ones.`
     yield { kind: 'keys-unavailable', text, advice: "Repair the identity provider; the server's log has the error." }
@@ -60,5 +62,18 @@ function* ofReverseSessions(gateways: readonly ServiceRows[], { peerings }: Traf
       text: `Calls ${isCalled ? 'to' : 'from'} ${peer} need reverse sessions, but no mesh gateway has one.`,
       advice: `The log of ${isCalled ? "the peer's" : 'your'} mesh gateway says why it cannot connect.`,
     }
+  }
+}
+
+function* ofHost({ traffic: { service }, refusedHost }: ServiceRows, { tables }: TrafficScene, by: Authorizer): Generator<Found> {
+  if (refusedHost === undefined) return
+  const share = shareAgain(service, tables, by)
+  const how = share ? `${share} --host-header localhost` : `set ${hostHeaderMeta} in the Meta of its service-defaults.`
+  yield {
+    kind: 'host-rejected',
+    service,
+    destination: service,
+    text: `${service} has answered all requests for the Host ${JSON.stringify(refusedHost.host)} with ${refusedHost.status}, as an app does that accepts only its own name.`,
+    advice: `Allow that name in the app, or let its sidecar send another: ${how}`,
   }
 }

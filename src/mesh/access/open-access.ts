@@ -32,6 +32,8 @@ export interface Rule {
   source: IntentionSource
 }
 
+const maxAdvised = 10
+
 export const isLocal = ({ peer, partition }: Origin) => !peer && !partition
 const ruleKey = ({ service, source }: Rule) => `${nameKey(service)} ${originKey(source)} ${nameKey(source.name)}`
 const overlaps = (one: string, other: string) => one === '*' || other === '*' || isSameName(one, other)
@@ -92,8 +94,11 @@ export function accessOfPeer(peer: string, changed: readonly string[], rules: Ac
   const anyCaller = { name: '*', peer }
   const shared = new Set(openCalls(anyCaller, '*', rules).flatMap(({ name }) => (rules.isExported(name, anyCaller) ? name : [])))
   const others = [...shared].filter(each => !changed.some(name => overlaps(each, name)))
-  const summary = { Text: `${peer} keeps its shares of ${listed(others)}.`, Advice: `To end it: isthmus unshare --peer ${shellWord(peer)}` }
-  return [...[...new Set(changed)].flatMap(service => accessOf(anyCaller, service, rules)), ...(others.length > 0 ? [summary] : [])]
+  const detailed = [...new Set(changed)].flatMap(service => accessOf(anyCaller, service, rules))
+  // Without services, the command also ends the access that the other lines name.
+  const named = detailed.length > 0 && others.length <= maxAdvised ? others.map(each => `${shellWord(each)} `).join('') : ''
+  const Advice = `To end ${detailed.length > 0 && !named ? 'all its shares' : 'it'}: isthmus unshare ${named}--peer ${shellWord(peer)}`
+  return [...detailed, ...(others.length > 0 ? [{ Text: `${peer} keeps its shares of ${listed(others)}.`, Advice }] : [])]
 }
 
 /** Lists the intentions that allow a peer or partition to call a service that is not exported to it. A new export would reactivate them. */

@@ -64,7 +64,7 @@ export class ImportChange {
         .filter(({ host }) => !hosts.some(each => each.host === host) && !serviceOfHost(hosts, host))
         .map(({ host, service, peer }) => ({
           Text: `${host} no longer leads to ${peer}, so apps resolve it by DNS, outside the mesh.`,
-          Advice: `To refuse calls to it instead: isthmus import ${shellWord(shown({ service, peer }))} --host ${shellWord(host)}`,
+          Advice: `To refuse calls to it instead${this.#after.some(each => each.name === peer) ? '' : `, and all other calls to ${peer}`}: isthmus import ${shellWord(shown({ service, peer }))} --host ${shellWord(host)}`,
         })),
       ...[...envoys].map(service => ({
         Text: `the Envoy of ${service} refuses new calls, but closes open connections and streams only at its drain time, ten minutes by default.`,

@@ -34,6 +34,7 @@ export class IssuerRenewal {
   #retryMs = 0
   #loginMs = 0
   #failure: string | undefined
+  #outage: string | undefined
   #running: Promise<void> | undefined
   #timer: Timer | undefined
   #closed = false
@@ -75,10 +76,13 @@ export class IssuerRenewal {
     const before = this.problem
     try {
       const source = this.#parts.source()
-      // A sealed Vault or an unreachable source fails here. That starts no backoff, which would delay the renewal once the source is back.
-      await source?.probe?.(false)
-      if (source) await this.#use(source)
-      this.problem = source && this.#failure
+      const outage = await source?.probe?.(false).then(() => undefined, textOf)
+      // The backoff of an outage must not delay the renewal once the source is back.
+      if (this.#outage !== undefined && outage === undefined) this.#retryMs = 0
+      this.#outage = outage
+      // The probe may fail although a renewal would work.
+      if (source && (outage === undefined || this.#parts.isDue())) await this.#use(source)
+      this.problem = source && (outage ?? this.#failure)
     } catch (error) {
       this.problem = textOf(error)
     }

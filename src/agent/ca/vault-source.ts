@@ -1,33 +1,30 @@
 /**
  * Gets issuers from the PKI engine of Vault, with the settings of Consul's provider. The key is made here; Vault only signs it. Each renewal logs in
- * again and rereads the credential files, so no token is renewed or kept.
+ * again and rereads the credential files, so no token is renewed.
  */
-import { once } from 'node:events'
 import { readFile } from 'node:fs/promises'
-import type { IncomingMessage } from 'node:http'
 import * as z from 'zod'
-import { egressRequest } from '../../lib/dial/egress-request.ts'
-import { MeshError, messageOf } from '../../lib/errors.ts'
+import { messageOf, type MeshError } from '../../lib/errors.ts'
 import { joinedPems } from '../../lib/tls/pem.ts'
-import { readLimited } from '../../lib/net/read-limited.ts'
 import { createCsr } from '../../lib/tls/signing-request.ts'
 import { backdateMs } from '../../lib/time/validity.ts'
 import { signingId } from '../../mesh/names/spiffe.ts'
 import { caCommonName, newPrivateKey } from './certificate.ts'
 import { hiddenValue, knownMembers, providerError, unsupportedOfVault } from './configuration.ts'
 import type { IssuerSource } from './issuer.ts'
+import { callVault } from './vault-client.ts'
 
-const timeoutMs = 10_000
 /** How far Vault backdates a certificate by default. */
 const vaultBackdateMs = 30_000
-const maxResponseBytes = 1024 * 1024
 const accountTokenFile = '/var/run/secrets/kubernetes.io/serviceaccount/token'
 
 const Login = z.object({ auth: z.object({ client_token: z.string() }) })
 const Signed = z.object({
   data: z.object({ certificate: z.string(), issuing_ca: z.string(), ca_chain: z.array(z.string()).nullish() }),
 })
-const Refusal = z.object({ errors: z.array(z.string()) })
+
+/** The token of a login whose signing has failed, by auth method. The next attempt reuses it, because a secret ID may have only one use. */
+const unspentTokens = new WeakMap<object, string>()
 
 /**
  * With `origin` 'api', the configuration may use no credential files and no environment variables. Otherwise a caller of the API could send
@@ -48,40 +45,34 @@ export function vaultSource(config: Record<string, unknown>, origin: 'agent' | '
   if (token === hiddenValue) throw providerError('give Token again, because Address has changed')
   if ((token === '') === (method === undefined)) throw providerError('the provider vault needs either Token or AuthMethod')
 
-  const call = async (path: string, body?: object, headers: Record<string, string> = {}, accepted = [200]): Promise<unknown> => {
-    try {
-      const ca = config['CAFile'] ? await readFile(text(config['CAFile']), 'utf8') : undefined
-      const given = Object.fromEntries(Object.entries(headers).filter(([, value]) => value !== ''))
-      const options = { method: body ? 'POST' : 'GET', headers: given, ca, signal: AbortSignal.timeout(timeoutMs), leavesCluster: true }
-      const request = await egressRequest(new URL(`${address.replace(/\/+$/, '')}/v1/${path}`), options)
-      try {
-        const [response] = (await once(request.end(body && JSON.stringify(body)), 'response')) as [IncomingMessage]
-        const json = parsed(await readLimited(response, maxResponseBytes))
-        if (accepted.includes(response.statusCode!)) return json
-        const why = (json as { sealed?: unknown } | undefined)?.sealed ? 'Vault is sealed' : Refusal.safeParse(json).data?.errors.join('; ')
-        throw new Error(`status ${response.statusCode}${why ? `: ${why.replaceAll(/\s+/g, ' ').trim().slice(0, 300)}` : ''}`)
-      } finally {
-        request.on('error', () => undefined).destroy()
-      }
-    } catch (error) {
-      throw new MeshError('unavailable', `Vault at ${new URL(address).origin}, ${path.split('?')[0]}: ${messageOf(error)}`, {
-        cause: error,
-      })
-    }
-  }
+  const server = { address, caFile: text(config['CAFile'] || env['VAULT_CACERT']), caPem: text(env['VAULT_CACERT_BYTES']) }
+  const namespace = text(config['Namespace'] || env['VAULT_NAMESPACE'])
   const expected = <T>(schema: z.ZodType<T>, response: unknown): T => {
     const read = schema.safeParse(response)
     if (!read.success) throw providerError('the response is not that of Vault; check Address, RootPKIPath and MountPath')
     return read.data
   }
-  const sign = async (body: object, accepted?: number[]) => {
-    const namespace = text(config['Namespace'])
-    const login = method && (await call(`auth/${method.mount}/login`, await method.body(), { 'X-Vault-Namespace': namespace }))
-    const headers = {
-      'X-Vault-Token': method ? expected(Login, login).auth.client_token : token,
-      'X-Vault-Namespace': text(config['RootPKINamespace']) || namespace,
+  const sign = async (body: object, status = 200): Promise<unknown> => {
+    const signWith = (secret: string) => {
+      const headers = { 'X-Vault-Token': secret, 'X-Vault-Namespace': text(config['RootPKINamespace']) || namespace }
+      return callVault(server, `${mount}/root/sign-intermediate`, { body, headers, accepts: each => each === status })
     }
-    return call(`${mount}/root/sign-intermediate`, body, headers, accepted)
+    if (!method) return signWith(token)
+    const key = block(config['AuthMethod'])
+    const isReused = unspentTokens.has(key)
+    if (!isReused) {
+      const request = { body: await method.body(), headers: { 'X-Vault-Namespace': namespace } }
+      unspentTokens.set(key, expected(Login, await callVault(server, `auth/${method.mount}/login`, request)).auth.client_token)
+    }
+    try {
+      const signed = await signWith(unspentTokens.get(key)!)
+      unspentTokens.delete(key)
+      return signed
+    } catch (error) {
+      if (!isReused || ((error as Error).cause as Partial<MeshError>).code !== 'permission-denied') throw error
+      unspentTokens.delete(key)
+      return sign(body, status)
+    }
   }
 
   return {
@@ -108,14 +99,15 @@ export function vaultSource(config: Record<string, unknown>, origin: 'agent' | '
       return { key, anchors, backdatedMs, chain: joinedPems([...new Set([certificate, ...(above ?? [])].map(pem => pem.trim()))]) }
     },
     async probe(isThorough) {
+      // A proxy may allow only the paths for login and signing, so its refusal of this one is no problem.
+      if (!isThorough) await callVault(server, 'sys/health?standbyok=true&perfstandbyok=true', { accepts: status => status < 500 })
       // Vault checks the permission before it refuses the empty request with 400.
-      if (isThorough) await sign({}, [400])
-      else await call('sys/health?standbyok=true&perfstandbyok=true')
+      else if (!method?.mayBeSingleUse) await sign({}, 400)
     },
   }
 }
 
-function authMethod(given: unknown, origin: 'agent' | 'api'): { mount: string; body: () => Promise<object> } {
+function authMethod(given: unknown, origin: 'agent' | 'api'): { mount: string; mayBeSingleUse?: boolean; body: () => Promise<object> } {
   if (given === hiddenValue) throw providerError('give AuthMethod again, because Address has changed')
   const { Type: type, MountPath, Params } = knownMembers(block(given), ['Type', 'MountPath', 'Params'])
   const params = block(Params)
@@ -129,7 +121,7 @@ function authMethod(given: unknown, origin: 'agent' | 'api'): { mount: string; b
   const mount = pathOf(MountPath) || text(type)
   if (type === 'approle') {
     const [role, id] = [secret('role_id', 'role_id_file_path'), secret('secret_id', 'secret_id_file_path')]
-    return { mount, body: async () => ({ role_id: await role(), secret_id: await id() }) }
+    return { mount, mayBeSingleUse: true, body: async () => ({ role_id: await role(), secret_id: await id() }) }
   }
   if (type !== 'kubernetes') throw providerError(`AuthMethod.Type ${JSON.stringify(type)} is not supported; use approle or kubernetes`)
   const jwt = secret('jwt', 'token_path', accountTokenFile)
@@ -143,12 +135,4 @@ const pathOf = (value: unknown) => text(value).split('/').filter(Boolean).map(en
 function block(value: unknown): Record<string, unknown> {
   const first: unknown = Array.isArray(value) ? value[0] : value
   return typeof first === 'object' && first !== null ? (first as Record<string, unknown>) : {}
-}
-
-function parsed(body: Buffer): unknown {
-  try {
-    return JSON.parse(body.toString())
-  } catch {
-    return undefined
-  }
 }

@@ -4,14 +4,14 @@
  */
 import { hash } from 'node:crypto'
 import { once } from 'node:events'
-import { createServer, get, type IncomingMessage, type Server } from 'node:http'
-import { get as getSecure } from 'node:https'
+import { createServer, type IncomingMessage, type Server } from 'node:http'
 import { checkGrpc } from '../../checks/http2.ts'
 import { checkTcp } from '../../checks/tcp.ts'
 import { hostPort, type HostPort } from '../../lib/net/address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { metricsType } from '../../lib/metrics.ts'
 import { probeKeyHeader } from '../conventions.ts'
+import { probeHttp } from './http-probe.ts'
 import type { AppProbe, PodConfig } from './pod-config.ts'
 
 export interface ProbeSource extends Pick<PodConfig, 'probes' | 'probeKey' | 'mode'> {
@@ -26,7 +26,6 @@ type Reply = [status: number, body: string, type?: string]
 
 const failed = (error: unknown): Reply => [503, messageOf(error)]
 
-const maxRedirects = 10
 /** This timeout can be long, because the kubelet enforces the probe's own timeout by closing the connection. */
 const timeoutMs = 600_000
 
@@ -61,34 +60,10 @@ async function reply(request: IncomingMessage, source: ProbeSource, signal: Abor
 }
 
 async function runProbe(probe: AppProbe, host: string, request: IncomingMessage, signal: AbortSignal): Promise<Reply> {
-  if (probe.protocol.startsWith('http')) return probeHttp(probe, host, request, signal)
+  if (probe.protocol.startsWith('http')) return probeHttp(probe, host, request, signal).then(status => [status < 400 ? 200 : status, ''])
   const address = hostPort(host, probe.port)
   const { status, output } = await (probe.protocol === 'tcp'
     ? checkTcp({ tcp: address, timeoutMs }, signal)
     : checkGrpc({ grpc: `${address}/${probe.path}`, timeoutMs }, signal))
   return [status === 'passing' ? 200 : 503, output]
-}
-
-/** Probes as the kubelet does: it verifies no certificate, and follows redirects only to the same host. */
-async function probeHttp(
-  { protocol, port, path }: AppProbe,
-  hostname: string,
-  { headers: given, socket }: IncomingMessage,
-  signal: AbortSignal,
-): Promise<Reply> {
-  const { [probeKeyHeader]: _key, 'content-length': _length, 'transfer-encoding': _encoding, ...headers } = given
-  const app = hostPort(socket.localAddress!, port)
-  if (headers.host === hostPort(socket.localAddress!, socket.localPort!)) headers.host = app
-  let url = new URL(`${protocol}://${app}${path}`)
-  for (let hops = 0; hops <= maxRedirects; hops += 1) {
-    const options = { hostname, headers, signal, agent: false, rejectUnauthorized: false }
-    const response = await new Promise<IncomingMessage>((resolve, reject) => {
-      ;(url.protocol === 'https:' ? getSecure : get)(url, options, resolve).on('error', reject)
-    })
-    const { statusCode = 500, headers: received } = response.on('error', () => {}).resume()
-    const next = statusCode >= 300 && statusCode < 400 && received.location ? new URL(received.location, url) : undefined
-    if (next?.hostname !== url.hostname) return [statusCode < 400 ? 200 : statusCode, '']
-    url = next
-  }
-  return [503, `the app redirected more than ${maxRedirects} times`]
 }

@@ -136,6 +136,11 @@ function instanceFromWire(instance: wire.CheckServiceNode, name: string, peerNam
   }
 }
 
+/** Only the default port of a multi-port service is imported. */
+function portOf({ Port, Ports }: wire.NodeService): number {
+  return Port || ((Ports.find(each => each.Default) ?? Ports[0])?.Port ?? 0)
+}
+
 function serviceFromWire(service: wire.NodeService, peerName: string): CheckServiceNode['service'] {
   const meta = service.Connect?.PeerMeta
   const weights = service.Weights
@@ -151,7 +156,7 @@ function serviceFromWire(service: wire.NodeService, peerName: string): CheckServ
       ),
     }),
     meta: recordOf(service.Meta),
-    port: service.Port,
+    port: portOf(service),
     ...(service.SocketPath !== '' && { socketPath: service.SocketPath }),
     weights: weights ? { passing: weights.Passing, warning: weights.Warning } : { passing: 1, warning: 1 },
     enableTagOverride: service.EnableTagOverride,
@@ -198,7 +203,7 @@ function problemOf(node: wire.Node, service: wire.NodeService, checks: wire.Heal
   if (stray) return register(name, `failed to register check: check node "${stray.Node}" does not match node "${node.Node}"`)
   if (service.Service.toLowerCase() !== name.toLowerCase()) return `instance "${service.ID}" is of service "${service.Service}"`
   if (!isTypical(service.Kind) && service.Kind !== 'connect-proxy') return `instance "${service.ID}" is of kind "${service.Kind}"`
-  const ports = [service.Port, ...Array.from(service.TaggedAddresses.values(), each => each.Port)]
+  const ports = [portOf(service), ...Array.from(service.TaggedAddresses.values(), each => each.Port)]
   if (ports.some(port => port < 0 || port > 65_535)) return `instance "${service.ID}" has no valid port`
   return undefined
 }

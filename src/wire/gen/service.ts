@@ -70,7 +70,11 @@ export interface NodeService {
   EnterpriseMeta: EnterpriseMeta | undefined;
   SocketPath: string;
   PeerName: string;
-  Locality: Locality | undefined;
+  Locality:
+    | Locality
+    | undefined;
+  /** Since Consul 1.22. A service with these has no Port. */
+  Ports: ServicePort[];
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
@@ -83,6 +87,13 @@ export interface NodeService_MetaEntry {
 export interface NodeService_TaggedAddressesEntry {
   key: string;
   value: ServiceAddress | undefined;
+  _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
+}
+
+export interface ServicePort {
+  Port: number;
+  Name: string;
+  Default: boolean;
   _unknownFields?: { [key: number]: Uint8Array[] } | undefined;
 }
 
@@ -814,6 +825,7 @@ function createBaseNodeService(): NodeService {
     SocketPath: "",
     PeerName: "",
     Locality: undefined,
+    Ports: [],
     _unknownFields: {},
   };
 }
@@ -873,6 +885,9 @@ export const NodeService: MessageFns<NodeService> = {
     }
     if (message.Locality !== undefined) {
       Locality.encode(message.Locality, writer.uint32(154).fork()).join();
+    }
+    for (const v of message.Ports) {
+      ServicePort.encode(v!, writer.uint32(162).fork()).join();
     }
     if (message._unknownFields !== undefined) {
       for (const [key, values] of globalThis.Object.entries(message._unknownFields)) {
@@ -1048,6 +1063,14 @@ export const NodeService: MessageFns<NodeService> = {
             message.Locality = Locality.decode(reader, reader.uint32());
             continue;
           }
+          case 20: {
+            if (tag !== 162) {
+              break;
+            }
+
+            message.Ports.push(ServicePort.decode(reader, reader.uint32()));
+            continue;
+          }
         }
         if ((tag & 7) === 4 || tag === 0) {
           break;
@@ -1119,6 +1142,7 @@ export const NodeService: MessageFns<NodeService> = {
     message.Locality = (object.Locality !== undefined && object.Locality !== null)
       ? Locality.fromPartial(object.Locality)
       : undefined;
+    message.Ports = object.Ports?.map((e) => ServicePort.fromPartial(e)) || [];
     return message;
   },
 };
@@ -1281,6 +1305,101 @@ export const NodeService_TaggedAddressesEntry: MessageFns<NodeService_TaggedAddr
     message.value = (object.value !== undefined && object.value !== null)
       ? ServiceAddress.fromPartial(object.value)
       : undefined;
+    return message;
+  },
+};
+
+function createBaseServicePort(): ServicePort {
+  return { Port: 0, Name: "", Default: false, _unknownFields: {} };
+}
+
+export const ServicePort: MessageFns<ServicePort> = {
+  encode(message: ServicePort, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    if (message.Port !== 0) {
+      writer.uint32(8).int32(message.Port);
+    }
+    if (message.Name !== "") {
+      writer.uint32(18).string(message.Name);
+    }
+    if (message.Default !== false) {
+      writer.uint32(24).bool(message.Default);
+    }
+    if (message._unknownFields !== undefined) {
+      for (const [key, values] of globalThis.Object.entries(message._unknownFields)) {
+        const tag = parseInt(key, 10);
+        for (const value of values) {
+          writer.uint32(tag).raw(value);
+        }
+      }
+    }
+    return writer;
+  },
+
+  decode(input: BinaryReader | Uint8Array, length?: number): ServicePort {
+    const reader = input instanceof BinaryReader ? input : new BinaryReader(input);
+    const previousRecursionDepth = (reader as any).__tsProtoDecodeDepth ?? 0;
+    if (previousRecursionDepth >= 100) {
+      throw new globalThis.Error("protobuf decode recursion limit exceeded");
+    }
+    (reader as any).__tsProtoDecodeDepth = previousRecursionDepth + 1;
+    try {
+      const end = length === undefined ? reader.len : reader.pos + length;
+      const message = createBaseServicePort();
+      while (reader.pos < end) {
+        const tag = reader.uint32();
+        switch (tag >>> 3) {
+          case 1: {
+            if (tag !== 8) {
+              break;
+            }
+
+            message.Port = reader.int32();
+            continue;
+          }
+          case 2: {
+            if (tag !== 18) {
+              break;
+            }
+
+            message.Name = reader.string();
+            continue;
+          }
+          case 3: {
+            if (tag !== 24) {
+              break;
+            }
+
+            message.Default = reader.bool();
+            continue;
+          }
+        }
+        if ((tag & 7) === 4 || tag === 0) {
+          break;
+        }
+        const buf = reader.skip(tag & 7);
+
+        const list = message._unknownFields![tag];
+
+        if (list === undefined) {
+          message._unknownFields![tag] = [buf];
+        } else {
+          list.push(buf);
+        }
+      }
+      return message;
+    } finally {
+      (reader as any).__tsProtoDecodeDepth = previousRecursionDepth;
+    }
+  },
+
+  create(base?: DeepPartial<ServicePort>): ServicePort {
+    return ServicePort.fromPartial(base ?? {});
+  },
+  fromPartial(object: DeepPartial<ServicePort>): ServicePort {
+    const message = createBaseServicePort();
+    message.Port = object.Port ?? 0;
+    message.Name = object.Name ?? "";
+    message.Default = object.Default ?? false;
     return message;
   },
 };

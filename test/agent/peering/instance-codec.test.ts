@@ -1,9 +1,10 @@
 /** The health of an instance, as a peer's proxies and a peer's DNS get it. */
 import t from 'tap'
-import { flatten } from '../../../src/agent/peering/instance-codec.ts'
+import { flatten, fromWire } from '../../../src/agent/peering/instance-codec.ts'
 import { servingStatus } from '../../../src/agent/snapshots/endpoints.ts'
 import type { HealthCheck } from '../../../src/mesh/catalog/check.ts'
 import type { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
+import * as wire from '../../../src/wire/gen/service.ts'
 
 function imported(statuses: Record<string, string>) {
   const own = Object.entries(statuses).map(([checkId, status]) => ({ checkId, status }) as HealthCheck)
@@ -16,4 +17,10 @@ void t.test('proxies of a peer go on calling an instance of which only the agent
   t.same(imported({ serfHealth: 'critical', http: 'critical' }), { listed: 'critical', called: 'critical' })
   t.same(imported({ serfHealth: 'passing', http: 'critical' }), { listed: 'critical', called: 'critical' })
   t.not(imported({ serfHealth: 'critical', _node_maintenance: 'critical' }).called, 'passing')
+})
+
+void t.test('a multi-port service is imported with its default port', async t => {
+  const Service = { ID: 'api', Service: 'api', Ports: [{ Port: 9090 }, { Port: 8080, Default: true }] }
+  const instance = wire.CheckServiceNode.fromPartial({ Node: { Node: 'n1', Address: '127.0.0.9' }, Service })
+  t.has(fromWire([instance], 'api', 'west'), { value: [{ service: { port: 8080 } }] })
 })

@@ -17,8 +17,10 @@ assignedUids: false
 networkPolicies: false
 
 ca:
-  # A Secret with an issuer of your company's CA, as cert-manager writes it: tls.crt, tls.key, and the anchor in ca.crt.
+  # A Secret with an issuer of your company's CA, as cert-manager writes it: tls.crt, tls.key and ca.crt.
   existingSecret: ''
+  # A Secret whose tls.crt is this cluster's anchor. Default: the ca.crt above, which may be the root of the whole company.
+  anchorSecret: ''
 
 server:
   # Default: 1, or 3 with etcd.
@@ -58,6 +60,8 @@ meshGateway:
     port: 8443
     nodePort: null
     annotations: {}
+    # Local preserves the addresses of clients, for X-Forwarded-For and for limits per source.
+    externalTrafficPolicy: ''
     loadBalancerSourceRanges: []
   resources:
     requests: { cpu: 50m, memory: 96Mi }

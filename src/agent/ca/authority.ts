@@ -47,7 +47,7 @@ export interface CertificateAuthorityOptions
   random?: () => number
 }
 
-interface Signing extends Pick<CaCondition, 'anchor' | 'lastThirdMs'> {
+interface Signing extends Pick<CaCondition, 'anchor' | 'isAnchorWide' | 'lastThirdMs'> {
   root: CaRoot
   signer: Signer
   endMs: number
@@ -118,11 +118,12 @@ export class CertificateAuthority {
 
   get condition(): CaCondition {
     const { configuration, settings, active } = this.#state
-    const { anchor, endMs, lastThirdMs } = this.#signingOf(active)
+    const { anchor, isAnchorWide = false, endMs, lastThirdMs } = this.#signingOf(active)
     return {
       provider: configuration.provider,
       isSupplied: isSupplied(this.#state),
       anchor,
+      isAnchorWide,
       signingEndMs: endMs,
       lastThirdMs,
       leafTtlMs: settings.leafTtlMs,
@@ -306,7 +307,9 @@ export class CertificateAuthority {
     if (known) return known
     const { root } = of
     const anchor = root.issuerChain && validityOf(root.rootCert)
-    const signing = { root, signer: signerOf(of), endMs: signingEndMs(root), lastThirdMs: signerLifeMs(root, 2 / 3), anchor }
+    const parent = root.issuerChain?.[1]
+    const isAnchorWide = parent !== undefined && parent.trim() !== root.rootCert.trim()
+    const signing = { root, signer: signerOf(of), endMs: signingEndMs(root), lastThirdMs: signerLifeMs(root, 2 / 3), anchor, isAnchorWide }
     this.#signings.set(of, signing)
     return signing
   }

@@ -31,6 +31,12 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
     const text = `The anchor of the CA expires in ${shortTime(anchor.notAfterMs - nowMs)}.`
     yield { ...expiring, text, advice: 'Give the CA a new anchor in time: it becomes active only once every peer has it.' }
   }
+  if (ca.isAnchorWide)
+    yield {
+      kind: 'certificate-shared',
+      text: "The anchor of the CA is above the CA that signs this cluster's issuer, so every other CA below it can issue this cluster's identities.",
+      advice: "Make the issuer's parent the anchor: set anchor_file, or ca.anchorSecret in the Helm chart.",
+    }
   if (sourceProblem !== undefined) {
     const text = `The issuer of the CA signs for another ${shortTime(Math.max(0, leftMs))}, and cannot be renewed: ${sourceProblem}.`
     yield {
@@ -43,7 +49,8 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
     yield {
       kind: 'certificate-staged',
       text: `The new root of the CA waits for ${listed(awaited, maxNamed)}.`,
-      advice: 'Reconnect, upgrade or remove them. To go on without them: isthmus connect ca set-config --force-without-cross-signing',
+      advice:
+        'Reconnect, upgrade or remove them; a guest needs its new instructions, and cannot confirm. To go on without them: isthmus connect ca set-config --force-without-cross-signing',
     }
   }
 }

@@ -91,6 +91,7 @@ void t.test('an issuer from files signs, and is renewed without a change of the 
   t.ok(verifies(dir, anchor.cert, await chain(), '-partial_chain'), 'openssl accepts the chain with the anchor alone')
   t.ok(verifies(dir, corp.cert, await chain()), "and with the company's root")
   t.equal((await ca.issueLeaf('api')).validBeforeMs, Date.parse(new X509Certificate(middle.cert).validTo), 'a leaf ends with its chain')
+  t.match(problems().join(), 'every other CA below it can issue', 'a CA between the anchor and the issuer is reported')
 
   const two = companyCa(dir, 'two', { parent: anchor, pathLength: 0, days: 30 })
   writeFileSync(files.cert_file, two.cert)

@@ -18,6 +18,9 @@ metadata:
   annotations: {{ toJson $gateway.service.annotations }}
 spec:
   type: {{ $gateway.service.type }}
+  {{- with $gateway.service.externalTrafficPolicy }}
+  externalTrafficPolicy: {{ . }}
+  {{- end }}
   {{- with $gateway.service.loadBalancerSourceRanges }}
   loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}

@@ -85,7 +85,15 @@ spec:
             {{- end }}
       volumes:
         {{- with (.Values.ca).existingSecret }}
+        {{- if $.Values.ca.anchorSecret }}
+        - name: ca
+          projected:
+            sources:
+              - secret: { name: {{ quote . }}, items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }] }
+              - secret: { name: {{ quote $.Values.ca.anchorSecret }}, items: [{ key: tls.crt, path: ca.crt }] }
+        {{- else }}
         - { name: ca, secret: { secretName: {{ quote . }} } }
+        {{- end }}
         {{- end }}
         - { name: tmp, emptyDir: { medium: Memory } }
         - name: config

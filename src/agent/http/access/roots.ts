@@ -96,7 +96,10 @@ export async function awaitedParties(cluster: AgentParts, signal: AbortSignal): 
   const parties = partiesOf(cluster).filter(each => each.isAwaited && !each.hasRoots)
   if (parties.length > 0) return parties.map(each => each.name)
   const { unconfirmed } = await confirmProxies(cluster, signal)
-  return unconfirmed.filter(each => each.lacking !== 'maybe').map(each => each.subject ?? each.Text)
+  // Guests cannot confirm, so they are awaited until the operator activates the root, or the present issuer is about to expire.
+  const { signingEndMs, leafTtlMs } = cluster.ca.condition
+  const guests = Date.now() < signingEndMs - leafTtlMs ? guestsOf(cluster).map(each => each.name) : []
+  return [...unconfirmed.filter(each => each.lacking !== 'maybe').map(each => each.subject ?? each.Text), ...guests]
 }
 
 /** Names the disconnected peers and hosts, and the guests, that would miss a change of the roots now. */

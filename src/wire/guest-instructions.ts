@@ -5,6 +5,7 @@ import { splitHostPort } from '../lib/net/address.ts'
 import { visible } from '../lib/text/escaped-text.ts'
 import { shellWord } from '../lib/text/shell-word.ts'
 import { certificateBlocks } from '../lib/tls/pem.ts'
+import { selfIssued } from '../lib/tls/self-issued.ts'
 import { compileOrigin } from '../mesh/authorization/authorize.ts'
 import { guestNamePattern } from '../mesh/names/guest-names.ts'
 import { isSameName } from '../mesh/names/service-name.ts'
@@ -24,11 +25,11 @@ export function guestInstructions(name: string, settings: GuestList, rows: reado
   const curl = (as: string) => `curl --cert ${as}.pem --key ${as}.key${caFile ? ` --cacert ${caFile}` : ''}`
   const urls = Object.entries(guest?.URLs ?? {})
   const calls = urls.flatMap(([service, url]) => sharesOf(service, guest!, rows).flatMap(each => callLines(curl(each.Caller), url, each)))
+  // Node and Python accept a chain only if it ends at a self-issued certificate.
+  const anchors = certificateBlocks(roots).map(each => selfIssued(each).trim())
   const steps = [
     certificateStep(name, caller, guest),
-    ...(caFile
-      ? [[`Save our CA certificate. Trust it for these calls only.`, `cat > ${caFile} <<'END'`, ...certificateBlocks(roots), 'END']]
-      : []),
+    ...(caFile ? [[`Save our CA certificate. Trust it for these calls only.`, `cat > ${caFile} <<'END'`, ...anchors, 'END']] : []),
     callStep(curl(caller), name, calls, settings),
   ]
   const text = steps.map(([title, ...commands], i) => `# ${i + 1}. ${title}\n${commands.join('\n')}`)
@@ -50,7 +51,8 @@ function certificateStep(name: string, caller: string, guest: GuestView | undefi
       ...named.map(each => `#      ${each}`),
       `#    Put it into ${caller}.pem, followed by its intermediate certificates, and its key into ${caller}.key. You may renew it at any time.`,
     ]
-  const request = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 -subj /CN=${`${caller}.${name}`.slice(0, 64)}`
+  // Without named_curve, the LibreSSL of macOS writes explicit curve parameters, which Go and Java cannot read.
+  const request = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -pkeyopt ec_param_enc:named_curve -sha256 -nodes -days 365 -subj /CN=${`${caller}.${name}`.slice(0, 64)}`
   const command = `${request} -addext extendedKeyUsage=clientAuth -keyout ${caller}.key -out ${caller}.pem`
   if (guest === undefined) return [`Make a key and a certificate. Send us ${caller}.pem, and keep ${caller}.key secret.`, command]
   // Print the openssl command commented out, because running it would overwrite the key of the registered certificate.

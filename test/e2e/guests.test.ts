@@ -2,10 +2,13 @@
 import { X509Certificate } from 'node:crypto'
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
+import { connect as connectHttp2 } from 'node:http2'
 import { Agent } from 'node:https'
 import { connect } from 'node:net'
+import { dirname, join } from 'node:path'
 import { Duplex } from 'node:stream'
 import { text } from 'node:stream/consumers'
+import { setTimeout as delay } from 'node:timers/promises'
 import { connect as connectTls } from 'node:tls'
 import t from 'tap'
 import { oids } from '../../src/lib/tls/der.ts'
@@ -51,6 +54,24 @@ await t.test('a pinned caller reaches a shared service, which learns who called'
   t.match(seen['x-forwarded-client-cert'], element, 'the first element names the caller and the hash of its certificate')
   t.notMatch(response.body, /forged/, 'no header that apps trust comes from the guest')
   t.equal(seen['x-forwarded-for'], '127.0.0.1', 'the app gets the address that the gateway saw')
+})
+
+await t.test("a web app's URLs, cookies and refusals work as behind a reverse proxy", async t => {
+  const host = `api--acme.${domain}`
+  t.equal(JSON.parse((await call('api--acme', billing)).body)['x-forwarded-port'], `${scene.port}`, 'the app learns the port')
+  const redirect = async (to: string) => (await call('api--acme', billing, { path: `/redirect?${to}` })).headers.location
+  t.equal(await redirect(`http://${host}:80/a?b`), `https://${host}:${scene.port}/a?b`, 'a redirect leads to the gateway')
+  t.equal(await redirect(`http://${host}.example/`), `http://${host}.example/`, 'a redirect to another host is unchanged')
+
+  const createConnection = () => connectTls({ ...scene.tlsOptions('api--acme', billing), ALPNProtocols: ['h2'] })
+  const session = connectHttp2(`https://${host}`, { createConnection })
+  t.teardown(() => session.destroy())
+  const cookie = Array.from({ length: 140 }, (_, i) => `c${i}=1`)
+  t.equal(JSON.parse(await text(session.request({ cookie: cookie as never }))).cookie, cookie.join('; '), '140 cookie fields arrive')
+  const upload = session.request({ ':method': 'POST', ':authority': 'other.example', 'content-length': 1e9 })
+  upload.write('x')
+  t.equal((await once(upload, 'response'))[0][':status'], 421, 'a refused upload gets its status')
+  await t.resolves(within('the reset', once(upload.resume(), 'close')), 'and is then stopped')
 })
 
 await t.test("the gateway's access log names the caller and its guest", async t => {
@@ -181,6 +202,10 @@ await t.test("callers are identified by the partner's CA and one exact name", as
   await must(`guest update initech ${pin('legacy', pinned)}`)
   t.equal(await status('api--initech', pinned), 200, 'a pin works beside the CA')
   t.equal(await status('api--initech', issue('leaf', { issuer: pinned, names: [id] })), 403, 'the pin cannot issue the names of others')
+  const ofOtherCa = issue('old', { issuer: issue('unregistered', { isCa: true }) })
+  await must(`guest update initech ${pin('legacy', ofOtherCa)}`)
+  const slow = await stalledHandshake(connect({ port: scene.port, host: '127.0.0.1', noDelay: true }), ofOtherCa, 30)
+  t.match(await slow.finish(), /200 OK/, 'a pin of another CA works, also if its TLS records arrive one by one')
 
   const next = issue('next root', { isCa: true })
   await must(`guest update initech --ca @${file(next.cert)}`)
@@ -196,8 +221,11 @@ await t.test("callers are identified by the partner's CA and one exact name", as
 })
 
 /** Holds back the gateway's first flight, so that the client sends its certificate only in `finish`. */
-async function stalledHandshake(raw: ReturnType<typeof connect>, as: Issued) {
-  const inner = new Duplex({ read() {}, write: (chunk, _encoding, done) => void raw.write(chunk, done) })
+async function stalledHandshake(raw: ReturnType<typeof connect>, as: Issued, recordGapMs = 0) {
+  const writeRecords = async (chunk: Buffer) => {
+    for (let at = 0; at < chunk.length; await delay(recordGapMs)) raw.write(chunk.subarray(at, (at += 5 + chunk.readUInt16BE(at + 3))))
+  }
+  const inner = new Duplex({ read() {}, write: (chunk, _encoding, done) => void writeRecords(chunk).then(() => done()) })
   const socket = connectTls({ ...scene.tlsOptions('api--initech', as), socket: inner })
   raw.on('error', () => {})
   await once(raw, 'readable')
@@ -357,6 +385,10 @@ await t.test('gateways present a certificate from files, and follow its renewal'
   t.equal(await status('api--acme', billing, { ca: first.cert }), 200, 'an incomplete renewal is not presented')
   writeFileSync(path, renewed.cert + renewed.key)
   await until('the renewed file is presented', async () => (await status('api--acme', billing, { ca: second.cert })) === 200)
+  const direct = issue('wildcard', { issuer: first, names: [`*.${domain}`] })
+  writeFileSync(join(dirname(path), 'ca.crt'), first.cert)
+  const bare = file(direct.cert + direct.key)
+  t.equal((await cli(`guest configure --cert-file ${bare} --key-file ${bare}`)).code, 0, 'a private root may be in ca.crt')
   scene.release()
   t.equal(await stream.ended, 'begun and ended', 'an open stream outlasts both changes')
   t.match(

@@ -52,6 +52,7 @@ for (const isEnvoy of [false, true]) {
       const same = await seen({ origin: 'http://API.example:80', referer: 'http://api.example/form?a=b' })
       t.match(same, { origin: `http://${own}`, referer: `http://${own}/form?a=b` }, 'a same-origin request stays one')
       t.notOk(same['x-forwarded-host'])
+      t.notOk((await seen({ 'x-forwarded-port': '443' }))['x-forwarded-port'], "the original host's port is removed")
       for (const origin of [
         'http://evil.example',
         'http://api.example.evil.example',

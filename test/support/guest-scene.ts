@@ -47,6 +47,7 @@ export type GuestScene = Awaited<ReturnType<typeof startGuestScene>>
 export async function startGuestScene(gatewayFlags: string[] = [], config: Record<string, unknown> = {}, ports: OwnPorts = {}) {
   const held: { end(last: string): unknown }[] = []
   const serve = (incoming: { url?: string | undefined; headers: object }, response: any) => {
+    if (incoming.url?.startsWith('/redirect?')) response.setHeader('location', incoming.url.slice('/redirect?'.length))
     if (incoming.url === '/hold') response.write('begun')
     else if (incoming.url !== '/stall') return void response.end(JSON.stringify(incoming.headers))
     held.push(response)

@@ -12,6 +12,9 @@ import type { GuestCertificate } from '../../wire/guests.ts'
 
 const clientAuth = '1.3.6.1.5.5.7.3.2'
 const minRsaBits = 2048
+const tlsCurves = new Set(['prime256v1', 'secp384r1', 'secp521r1'])
+/** The OID of a prime field in DER. Only a key that spells out its curve contains it. */
+const explicitCurve = Buffer.from('06072a8648ce3d0101', 'hex')
 const callerName = /^[A-Za-z0-9][\w.-]{0,62}$/
 const dnsName = /^(?=.{1,253}$)[a-z0-9_-]+(?:\.[a-z0-9_-]+)*$/
 const uriName = /^(?=.{1,2048}$)[a-z][a-z0-9+.-]*:[^\s"',\\*\p{Cc}\P{ASCII}]+$/u
@@ -35,20 +38,28 @@ export function describeCertificate(pem: string): GuestCertificate {
 }
 
 /**
- * Validates a guest and returns the form to store, or throws. An expired certificate is accepted only if `stored` already has it, so that
+ * Validates a guest and returns the form to store, or throws. An unusable certificate is accepted only if `stored` already has it, so that
  * it does not block other changes.
  */
 export function checkedGuest(given: Guest, stored: Guest | undefined, nowMs: number): Guest {
   const known = new Set([...(stored?.cas ?? []), ...(stored?.callers.flatMap(each => each.certificates) ?? [])])
-  const checkDate = (certificate: X509Certificate, what: string) => {
+  const checkIfNew = (certificate: X509Certificate, what: string, isPin = true) => {
     const pem = certificate.toString()
-    if (!known.has(pem) && Date.parse(certificate.validTo) < nowMs)
+    if (known.has(pem)) return pem
+    if (certificate.raw.includes(explicitCurve))
+      throw refused(
+        `${what} has explicit curve parameters, which TLS forbids; ask the partner for a new one, made with: -pkeyopt ec_param_enc:named_curve`,
+      )
+    const curve = certificate.publicKey.asymmetricKeyDetails?.namedCurve
+    if (isPin && curve !== undefined && !tlsCurves.has(curve))
+      throw refused(`${what} uses the curve ${curve}, which TLS 1.3 lacks; ask the partner for P-256, P-384 or P-521`)
+    if (Date.parse(certificate.validTo) < nowMs)
       throw refused(`${what} expired at ${describeCertificate(pem).NotAfter}; ask the partner for a new one`)
     return pem
   }
   if (given.callers.length > guestLimits.callers) throw refused(`a guest has at most ${guestLimits.callers} callers`)
   if (given.cas.length > guestLimits.cas) throw refused(`a guest has at most ${guestLimits.cas} CA certificates`)
-  const cas = unique(given.cas.flatMap(text => parse(text, 'the CA')).map(each => checkDate(checkedCa(each), 'a CA certificate')))
+  const cas = unique(given.cas.flatMap(text => parse(text, 'the CA')).map(each => checkIfNew(checkedCa(each), 'a CA certificate', false)))
   if (cas.length > guestLimits.cas)
     throw refused(`a guest has at most ${guestLimits.cas} CA certificates; give only those that issue its callers`)
   const callers = given.callers.map(({ name, certificates, subjectAltNames }): GuestCaller => {
@@ -62,8 +73,7 @@ export function checkedGuest(given: Guest, stored: Guest | undefined, nowMs: num
       throw refused(
         `the caller ${name} is identified by a name, which needs the partner's CA (--ca @FILE). To pin a certificate, write ${name}=@FILE`,
       )
-    // If the file holds a certificate chain, pin its first certificate, the leaf.
-    const pins = certificates.map(text => checkDate(checkedPin(parse(text, what)[0]!, what), what))
+    const pins = certificates.map(text => checkIfNew(checkedPin(leafOf(parse(text, what), known, what), what), what))
     return { name, certificates: unique(pins), subjectAltNames: unique(subjectAltNames.map(checkedName)) }
   })
   refuseAmbiguous(callers)
@@ -77,7 +87,7 @@ function parse(text: string, what: string): X509Certificate[] {
     throw refused(`${what} is a signing request, but isthmus issues no certificates to guests; ask the partner for a self-signed one`)
   if (text.length > guestLimits.cas * guestLimits.certificateBytes) throw refused(`${what} has too many certificates`)
   const blocks = certificateBlocks(text)
-  if (blocks.length === 0) throw refused(`${what} is not a certificate in PEM; ask the partner for a file with "BEGIN CERTIFICATE"`)
+  if (blocks.length === 0) throw refused(`${what} is not a certificate in PEM; ${conversionOf(text)}`)
   return blocks.map(block => {
     if (block.length > guestLimits.certificateBytes) throw refused(`${what} is longer than ${guestLimits.certificateBytes} bytes`)
     try {
@@ -89,6 +99,24 @@ function parse(text: string, what: string): X509Certificate[] {
       throw refused(`${what} is damaged, or has a key of an unsupported type; ask the partner to send it again`)
     }
   })
+}
+
+function conversionOf(text: string): string {
+  if (/BEGIN (?:PKCS ?#?7|CMS)/.test(text)) return 'convert it with: openssl pkcs7 -print_certs -in FILE -out certificate.pem'
+  if (/BEGIN (?:TRUSTED|X509) CERTIFICATE/.test(text)) return 'convert it with: openssl x509 -in FILE -out certificate.pem'
+  if (/^\s*MII/.test(text)) return 'convert it with: tr -d " \\r\\n" < FILE | base64 -d > certificate.der'
+  return 'ask the partner for a file with "BEGIN CERTIFICATE"'
+}
+
+/** Returns the client's own certificate from a chain in any order. A stored pin stays the choice among unrelated certificates. */
+function leafOf(all: readonly X509Certificate[], stored: ReadonlySet<string>, what: string): X509Certificate {
+  const distinct = [...new Map(all.map(each => [each.fingerprint256, each])).values()]
+  const ends = distinct.filter(each => !distinct.some(other => other !== each && other.checkIssued(each) && other.verify(each.publicKey)))
+  const leaves = ends.some(each => !each.ca) ? ends.filter(each => !each.ca) : ends
+  if (leaves.length === 1 || stored.has(String(leaves[0]))) return leaves[0]!
+  throw refused(
+    `${what} is a file with several unrelated certificates; give each in a file of its own. To extract the first: openssl x509 -in FILE`,
+  )
 }
 
 function checkedCa(certificate: X509Certificate): X509Certificate {

@@ -61,6 +61,7 @@ function envoy_on_request(request)
     if changed then headers:replace(name, changed) end
   end
   if (headers:get('x-forwarded-host') or ''):lower() == asked:lower() then headers:replace('x-forwarded-host', host) end
+  if headers:get('x-forwarded-port') == (asked:match(':(%d+)$') or '443') then headers:remove('x-forwarded-port') end
 end
 
 function envoy_on_response(response)

@@ -45,6 +45,8 @@ export function rewriteHost(head: AddressedHead, host: string): string {
     if (next) replace(head, name, next)
   }
   if (head.get('x-forwarded-host')?.toLowerCase() === asked.toLowerCase()) replace(head, 'x-forwarded-host', host)
+  // An app would join the original port to the new host, and `restoreHost` would not recognize that URL.
+  if (head.get('x-forwarded-port') === (/:(\d+)$/.exec(asked)?.[1] ?? '443')) head.remove('x-forwarded-port')
   return asked
 }
 

@@ -21,7 +21,10 @@ export interface HttpLimits {
 }
 
 /** Clients outside the mesh get less time than apps for the head of a request. */
-export const outsideLimits: HttpLimits = { http1: { ...defaultHttp1Limits, headTimeoutMs: 10_000 }, http2: defaultHttp2Limits }
+export const outsideLimits: HttpLimits = {
+  http1: { ...defaultHttp1Limits, headTimeoutMs: 10_000 },
+  http2: { ...defaultHttp2Limits, stopDelayMs: 250 },
+}
 
 const badField: Refused = { ok: false, status: 400, body: 'invalid header name', reason: 'malformed-request' }
 

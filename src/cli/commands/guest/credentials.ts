@@ -3,6 +3,7 @@
  * client certificate). The agent validates the result.
  */
 import { X509Certificate } from 'node:crypto'
+import { shellWord } from '../../../lib/text/shell-word.ts'
 import { decodeText } from '../../../lib/text/text-file.ts'
 import { certificateBlocks } from '../../../lib/tls/pem.ts'
 import { UserError } from '../../../lib/user-error.ts'
@@ -73,12 +74,20 @@ async function credentialsIn(value: string, guest: Pick<GuestView, 'CAs' | 'Call
 /** Also accepts a certificate in DER, as Java's keytool and Windows export it. */
 async function readPem(value: string, context: CliContext): Promise<string> {
   const bytes = await readValue(value, context)
-  if (bytes[0] !== 0x30 || bytes[1] !== 0x82) return decodeText(bytes, value)
+  const refusal = (format: string, command: string) =>
+    new UserError(
+      `${value.slice(1)} is not a certificate in PEM or DER. If it is ${format}, convert it with: ${command} ${shellWord(value.slice(1))} > certificate.pem`,
+    )
+  if (/^(?:feedfeed|cececece)/.test(bytes.toString('hex', 0, 4))) throw refusal('a Java keystore', 'keytool -list -rfc -keystore')
+  if (bytes[0] !== 0x30 || !(bytes[1]! >= 0x80 && bytes[1]! <= 0x83)) return decodeText(bytes, value)
   try {
     return new X509Certificate(bytes).toString()
   } catch {
-    throw new UserError(
-      `${value.slice(1)} is not a certificate in PEM or DER. If it is a PKCS #12 file, ask the partner for the certificate alone`,
+    // PKCS #7 begins with an OID, and PKCS #12 with its version.
+    if (bytes[bytes[1]! - 0x7e] === 0x06) throw refusal('a PKCS #7 file', 'openssl pkcs7 -print_certs -inform der -in')
+    throw refusal(
+      "a PKCS #12 file, it may hold the partner's private key, so ask for the certificate of a new key. Otherwise",
+      'openssl pkcs12 -nokeys -in',
     )
   }
 }

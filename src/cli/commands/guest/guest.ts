@@ -3,6 +3,7 @@ import type { Command } from 'commander'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
+import { visible } from '../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { offboardPath, type Removal } from '../../../wire/access-report.ts'
 import type { ConvertResult, GuestCertificate, GuestResult, GuestView } from '../../../wire/guests.ts'
@@ -125,7 +126,8 @@ async function read(call: AgentCall<Flags>): Promise<void> {
 }
 
 function describe({ Name, CAs, Callers, URLs, IsConverting }: GuestView): string {
-  const line = ({ Fingerprint, NotAfter }: GuestCertificate) => `${Fingerprint}, valid until ${NotAfter}`
+  const line = ({ Fingerprint, NotAfter, Subject }: GuestCertificate) =>
+    `${Fingerprint}, valid until ${NotAfter}${Subject && `, ${visible(Subject)}`}`
   return table([
     ['Guest:', `${Name}${IsConverting ? ' (becomes a peer when its peering token is used)' : ''}`],
     ...CAs.map(each => ['CA:', line(each)]),

@@ -5,6 +5,7 @@
  */
 import type { Logger } from '../../../lib/log.ts'
 import { isHttp2 } from '../../../mesh/config/protocol.ts'
+import type { EditableHead } from '../../../mesh/match/header-edit.ts'
 import { noWebSockets, type Refused } from '../../http1/request-handler.ts'
 import { xfccHeader } from '../../identity/xfcc.ts'
 import { notExportedToGuest } from '../../inbound/guest-denial.ts'
@@ -13,6 +14,7 @@ import type { Admission, AdmittedHead, OutboundOptions } from '../../outbound/ou
 import { noRouter, type Router } from '../../outbound/router.ts'
 import type { FailureLog } from '../../telemetry/failure-log.ts'
 import type { RequestTallies } from '../../telemetry/metrics.ts'
+import type { ReadableHead } from '../../telemetry/request-record.ts'
 
 export interface SharedService {
   name: string
@@ -66,6 +68,8 @@ export class GuestCall implements OutboundOptions, Admission {
   readonly #connection: GuestConnection
   #router = noRouter
   #checkedHost = ''
+  /** The port that the guest has dialled, which may be that of a load balancer. */
+  #port = '443'
 
   constructor(connection: GuestConnection) {
     this.#connection = connection
@@ -83,8 +87,11 @@ export class GuestCall implements OutboundOptions, Admission {
     this.name = ''
     this.requests = connection.unrouted
     const host = head.host ?? head.authority ?? ''
-    if (host !== this.#checkedHost && !isHost(host, connection.serverName)) return misdirected
-    this.#checkedHost = host
+    if (host !== this.#checkedHost) {
+      if (!isHost(host, connection.serverName)) return misdirected
+      this.#checkedHost = host
+      this.#port = /:(\d{1,5})$/.exec(host)?.[1] ?? '443'
+    }
     const service = connection.service()
     if ('ok' in service) return service
     this.name = service.name
@@ -97,10 +104,18 @@ export class GuestCall implements OutboundOptions, Admission {
     head.append(xfccHeader, connection.xfcc)
     head.append('x-forwarded-for', connection.address)
     head.append('x-forwarded-proto', 'https')
+    head.append('x-forwarded-port', this.#port)
     return undefined
   }
 
-  editResponse(): void {}
+  /** An app that ignores the forwarding headers redirects to `http:` or to its own port, but this host name has only one origin. */
+  editResponse(head: EditableHead & ReadableHead): void {
+    const location = head.get('location')
+    const [, authority, rest] = (location && /^(?:https?:)?\/\/([^/?#]+)(.*)$/i.exec(location)) || []
+    if (authority === undefined || this.#checkedHost === '' || !isHost(authority, this.#connection.serverName)) return
+    head.remove('location')
+    head.append('location', `https://${this.#checkedHost}${rest}`)
+  }
 
   readmit(): Refused | undefined {
     return this.#connection.isExported() ? undefined : notExported

@@ -4,12 +4,14 @@
  * in use, so a mistyped path or an incomplete renewal locks nobody out.
  */
 import { X509Certificate } from 'node:crypto'
+import { readFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
 import type { Self } from '../../../mesh/snapshot/snapshot.ts'
 import { guestSettingsKey, reportLimits, type GuestsReport } from '../../../wire/traffic-report.ts'
 import { Certificates, type CertificatesOptions, type KeyPair } from '../../control/certificates.ts'
 import { readBundle } from '../../identity/peer-identity.ts'
 
-const chains = new WeakMap<KeyPair, { leaf: X509Certificate; hasIssuer: boolean }>()
+const chains = new WeakMap<KeyPair, { leaf: X509Certificate; hasIssuer: boolean; hasRootBeside?: boolean }>()
 
 export class GuestCertificate {
   readonly #certificates: Certificates
@@ -63,13 +65,25 @@ export class GuestCertificate {
   #problemOf(configured: KeyPair): string | undefined {
     if (!this.#coversDomain(configured)) return `does not cover *.${this.#settings?.domain}`
     // Only guests know which roots they trust, so an omitted private root cannot be told from an omitted intermediate.
-    if (this.#settings?.certificate.source === 'mesh' || chainOf(configured).hasIssuer) return undefined
+    const [chain, { certificate }] = [chainOf(configured), this.#settings!]
+    if (certificate.source === 'mesh' || chain.hasIssuer) return undefined
+    if ((chain.hasRootBeside ??= certificate.source === 'files' && hasRootBeside(chain.leaf, certificate.certFile))) return undefined
     return 'lacks the certificate of its issuer, an intermediate or a private root, which must follow it in the file'
   }
 
   #coversDomain(pair: KeyPair | undefined): boolean {
     const names = pair && chainOf(pair).leaf.subjectAltName?.toLowerCase().split(', ')
     return names?.includes(`dns:*.${this.#settings?.domain}`) === true
+  }
+}
+
+/** cert-manager leaves a root out of `tls.crt`, and writes it to `ca.crt`. */
+function hasRootBeside(leaf: X509Certificate, certFile: string): boolean {
+  try {
+    const all = readBundle([readFileSync(join(dirname(certFile), 'ca.crt'), 'utf8')])
+    return all.some(each => each.verify(each.publicKey) && leaf.verify(each.publicKey))
+  } catch {
+    return false
   }
 }
 

@@ -108,7 +108,8 @@ function issuerPlaceholder(pin: X509Certificate): string | undefined {
   if (!certificate || !fields) return undefined
   // RFC 5280, 4.1: an optional version, then serial, signature, issuer, validity, subject and public key.
   const issuer = kindOf(fields[0]) === '[0]' ? 3 : 2
-  const { publicKey } = generateKeyPairSync('ec', { namedCurve: 'P-256' })
+  // OpenSSL never tries a key of this type as an issuer. A failed signature check would abort a handshake that waits for more records.
+  const { publicKey } = generateKeyPairSync('x25519')
   // Drop the extensions, so that the placeholder is not a CA. `hasCasOf` tells it from the guest's real CAs by that.
   fields.splice(issuer + 2, Infinity, fields[issuer]!, decode(publicKey.export({ type: 'spki', format: 'der' }))!)
   return pem('CERTIFICATE', encode(certificate))

@@ -73,6 +73,7 @@ export class HpackDecoder {
     let bad = 0
     let listBytes = 0
     let listCount = 0
+    let cookies = 0
     let at = start
     if (at < end && (bytes[at]! & 0xe0) === 0x20) {
       if (!this.readSizeUpdates(bytes, at, end)) return false
@@ -91,7 +92,8 @@ export class HpackDecoder {
       if (field === undefined) return false
       bad |= field.bad
       listBytes += field.size
-      listCount += 1
+      // Browsers send each cookie as a field of its own (RFC 9113 8.2.3). They are joined later, so they count as one.
+      if (field.name !== 'cookie' || cookies++ === 0) listCount += 1
       if (listBytes > limits.headerListBytes || listCount > limits.headerCount) {
         if (this.tooLarge === 0) this.tooLarge = listBytes > limits.headerListBytes ? 1 : 2
       } else fields.push(field.name, field.value)

@@ -40,6 +40,8 @@ export interface WireLimits extends BatchLimits {
   idleFramesPerSecond: number
   /** How long a connection is still read after this side has closed it. */
   lingerMs: number
+  /** Delays the reset that stops an upload after an early response. curl 7.88 loses a response that such a reset follows at once. */
+  stopDelayMs: number
 }
 
 export const defaultWireLimits: Readonly<WireLimits> = {
@@ -58,4 +60,5 @@ export const defaultWireLimits: Readonly<WireLimits> = {
   idleFrameBurst: 1000,
   idleFramesPerSecond: 100,
   lingerMs: 2000,
+  stopDelayMs: 0,
 }

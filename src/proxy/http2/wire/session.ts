@@ -205,7 +205,9 @@ export class Http2Session implements FrameSink {
   }
 
   sendReset(stream: Http2Stream, code: number): void {
-    this.control(frame.rstStream, 0, stream.id, code)
+    const delayMs = code === errorCode.noError && !this.closing ? this.limits.stopDelayMs : 0
+    if (delayMs > 0) setTimeout(id => this.socket.writable && this.control(frame.rstStream, 0, id, code), delayMs, stream.id).unref()
+    else this.control(frame.rstStream, 0, stream.id, code)
     this.resets.add(stream.id)
     if (this.resets.size > maxRememberedResets) this.resets.delete(this.resets.values().next().value!)
   }

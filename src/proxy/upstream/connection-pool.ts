@@ -431,6 +431,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       }
       isUnused &&= address.isUnused
     }
+    if (gateways !== undefined) this.#leaveSilentGateways()
     const needsPath = this.#dialer.fenceSilent?.() === true
     for (const [address, endpoint] of warm) {
       const { rttMs } = address
@@ -441,6 +442,16 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       if (address.takeRewarm(nowMs) || (needsPath && rttMs < Infinity && address.growAt === 0)) this.#dial(endpoint, true)
     }
     if (isUnused) this.#timers.delete(this)
+  }
+
+  /** Serves the requests that wait for a gateway without a responding connection through another one, if the load balancer now picks that. */
+  #leaveSilentGateways(): void {
+    for (const waiter of this.#line) {
+      if (waiter.dial?.isExtra !== true || this.#addressOf(waiter.endpoint).rttMs < Infinity) continue
+      const picked = this.#dialer.pick(waiter.attempts, false)
+      const connection = 'reset' in picked ? undefined : this.#addressOf(picked).choose(false)
+      if (connection?.isSilent === false && !connection.isAvoided) this.#serve(waiter, connection)
+    }
   }
 
   #warmGateways(gateways: PoolGateways | undefined, nowMs: number): Map<AddressConnections<Lease>, Endpoint> {

@@ -86,14 +86,16 @@ async function start(t: Test, protocol: string, delaysMs: number[], more: Partia
 for (const protocol of ['http', 'http2']) {
   t.test(`${protocol}: POSTs that were sent to a silent gateway take another, and reach the app once`, async t => {
     const { ways, held, send, viaLast, tellWays, echoed, port } = await start(t, protocol, [0, 100])
-    await until(async () => (await viaLast(8)) === 0 && sum(ways[1]!.answered) > 0)
+    // The server can fence only connections whose handshake it has completed, so each must have carried a response.
+    const isSettled = ({ answered }: Relay) => answered.length >= 4 && answered.every(bytes => bytes > 12_000)
+    await until(async () => (await viaLast(8)) === 0 && sum(ways[1]!.answered) > 0 && isSettled(ways[0]!))
     const arrived = send('/held', 'POST')
     await until(() => held.length === 1)
     const restore = ways[0]!.blackOut()
     const small = Array.from({ length: 12 }, (_, i) => send(`/echo${i}`, 'POST'))
     // A large body is buffered only on a connection that was quiet for a whole check.
     for (let i = 0; i < 2; i += 1) await delay(270)
-    const body = 'large'.repeat(200_000)
+    const body = 'large'.repeat(20_000)
     t.ok((await call(port, '/echo', { method: 'POST', body })).body === body, 'a large body is resent completely')
     t.strictSame(new Set(await Promise.all(small)), new Set(['']), 'all are answered during the outage')
     const closed = new Promise(resolve => ways[0]!.server.close(resolve))

@@ -26,6 +26,7 @@ export interface AddressOwner<Lease> {
   silent(address: string, isSilent: boolean): void
   /** Called when a connection to the endpoint has stopped answering, and nothing arrives on the others. */
   lost(endpoint: Endpoint): void
+  stalled?(endpoint: Endpoint): void
   completed(connection: PooledConnection<Lease>, bytes: number): void
 }
 
@@ -266,6 +267,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
   }
 
   stalled({ endpoint }: PooledConnection<Lease>): void {
+    this.#owner.stalled?.(endpoint)
     if (!this.isHeard) this.#owner.lost(endpoint)
   }
 

@@ -44,6 +44,8 @@ export interface PoolDialer<Lease, Stream> {
   replaceBeforeMs?(): number
   /** Called when a connection to this endpoint stopped answering and was closed, and nothing arrives on the others. */
   lost?(endpoint: Endpoint): void
+  /** Called for each connection that stops answering, even if others still do. */
+  stalled?(endpoint: Endpoint): void
   /** Called with true when every connection to the address has an overdue ping, and with false when that is no longer so. */
   silent?(address: string, isSilent: boolean): void
   /** Called periodically. Returns true while calls on a silent connection wait for another path to their server. */
@@ -132,6 +134,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
         if (byServer) dialer.drainedByServer?.()
         if (this.#line.size > 0) this.dialForWaiting()
       },
+      stalled: endpoint => dialer.stalled?.(endpoint),
       lost: endpoint => dialer.lost?.(endpoint),
       completed: (connection, bytes) => this.#run.completed(connection, bytes),
       silent: (address, isSilent) => dialer.silent?.(address, isSilent),

@@ -87,6 +87,13 @@ export class UpstreamLimits implements UpstreamShare {
     if (this.outlier.failed(addressOf(endpoint), timedOut)) this.#ejected(endpoint, 'unreachable', detail)
   }
 
+  stalled(endpoint: Endpoint): void {
+    this.#log.warn(
+      { upstream: this.#plan.name, endpoint: addressOf(endpoint), cause: 'silent' },
+      'a connection answers no pings, and is replaced',
+    )
+  }
+
   /**
    * Records that a sidecar could not reach its app. Behind a peer's gateway there may be several instances, each on different connections.
    * In that case only the first report of each connection counts, and the gateway is ejected after as many reports as there are instances.

@@ -306,6 +306,7 @@ export class Upstream {
       endPending: () => circuit.endPending(),
       // Ejects the endpoint before its requests are retried, so that they go elsewhere.
       lost: endpoint => this.#failed(endpoint, true, 'an open connection went silent'),
+      stalled: endpoint => this.limits.stalled(endpoint),
       silent: (address, isSilent) => outlier.silent(address, isSilent),
       fenceSilent: () => this.#siblings.fenceSilent(),
       replaceBeforeMs: () => this.#redeal.beforeMs,

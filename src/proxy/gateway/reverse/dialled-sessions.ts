@@ -176,6 +176,7 @@ export class DialledSessions implements Watched {
     if (performance.now() - openedMs < refusedWithinMs) return this.#trouble(session.fault || 'it closes the session at once', true)
     this.#lost = [...this.#lost, number].slice(-reverseLimits.sessionsPerPeer)
     if (session.fault !== '' && session.fault !== 'silent') return this.#trouble(`it violates the protocol: ${session.fault}`, true)
+    if (session.fault === 'silent') this.#options.failures.report('warn', '', `closed a silent reverse session with ${this.#options.peer}`)
     // The failure that broke this session has probably broken the others, so ping them.
     for (const other of this.#sessions) other.session.link.ping()
     this.#isRefused = false

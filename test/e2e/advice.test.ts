@@ -1,8 +1,9 @@
 // Runs printed advice as it is printed. Its cause must go away, and only the calls that it names may stop or begin to work.
 import t from 'tap'
-import { file, shell, startAdviceScene, startCluster, type Cluster } from '../support/advice-scene.ts'
+import { file, startAdviceScene, type Cluster, checked, follow } from '../support/advice-scene.ts'
 import { dayMs, issue } from '../support/partner-pki.ts'
-import { call, ClusterProcess, until } from '../support/processes.ts'
+import { call, until } from '../support/processes.ts'
+import { onlyDeep } from '../support/deep.ts'
 
 t.setTimeout(300_000)
 let isStrict = false
@@ -10,13 +11,6 @@ const scene = await startAdviceScene(t, ({ headers }, response) =>
   response.writeHead(isStrict && headers.host !== 'localhost' ? 400 : 200).end(),
 )
 const { west, east, working } = scene
-const [root, encrypt] = ['11111111-2222-4333-8444-555555555555', Buffer.alloc(32, 7).toString('base64')]
-const north = await startCluster(
-  t,
-  'north',
-  { encrypt, acl: { enabled: true, default_policy: 'deny', tokens: { initial_management: root } } },
-  root,
-)
 
 interface Case {
   at?: Cluster
@@ -32,6 +26,7 @@ interface Case {
   after?: RegExp
   /** A command, and the text that it must no longer print. */
   gone?: [string, RegExp]
+  isLong?: boolean
   undo?: () => Promise<unknown>
 }
 
@@ -116,6 +111,7 @@ const cases: Record<string, Case> = {
     undo: () => west.api('DELETE', 'config/service-intentions/api'),
   },
   'a route to a service that is not shared': {
+    isLong: true,
     steps: [
       intentions('files', fromEast('job'), billing),
       configWrite({ Kind: 'service-router', Name: 'api', Routes: [{ Destination: { Service: 'files' } }] }),
@@ -149,6 +145,7 @@ const cases: Record<string, Case> = {
     report: /api.west.example no longer leads.* all other calls to west/,
     after: ofEast,
   },
+  'imports without a peering': { at: east, steps: ['import api@south --for web --host api.south.example'], problem: /no such peering/ },
   'upstream-closed': {
     at: east,
     steps: ['import api@west files@west --for web'],
@@ -157,6 +154,7 @@ const cases: Record<string, Case> = {
     after: /job>files/,
   },
   'a sidecar that is gone': {
+    isLong: true,
     steps: [() => west.register('api', scene.appPort, [], { ID: 'api-2' }), 'intention create --deny other api'],
     report: /Not confirmed/,
     // The advice says to run it at the sidecar's agent.
@@ -183,6 +181,7 @@ const cases: Record<string, Case> = {
     undo: async () => (isStrict = false),
   },
   'guest-unserved, without the caller': {
+    isLong: true,
     steps: ['share api --with orders@acme'],
     problem: /acme has no caller orders/,
     fill: { FILE: file(issue('orders').cert) },
@@ -193,27 +192,41 @@ const cases: Record<string, Case> = {
     fill: { DOMAIN: 'partners.example' },
     before: /billing/,
   },
+  'guest-unserved, for TCP': { isLong: true, steps: [configWrite(exports('api', 'files', 'ops'))], problem: /acme cannot call ops/ },
+  'certificate-expiring': {
+    isLong: true,
+    steps: [`guest update acme --caller billing=@${file(issue('billing', { notAfterMs: Date.now() + dayMs }).cert)}`],
+    problem: /certificate of billing .* expires/,
+  },
+  'no backup': { steps: [], problem: /none is on record/, fill: { FILE: file() } },
+  'a restored share': {
+    isLong: true,
+    steps: [`snapshot save ${backup}`, 'unshare api --with web@east', `snapshot restore ${backup}`],
+    report: /web@east may call api/,
+    after: /web>api/,
+  },
+  'restored guest settings': {
+    isLong: true,
+    steps: [
+      'guest configure --domain old.example',
+      `snapshot save ${backup}`,
+      'guest configure --domain partners.example',
+      `snapshot restore ${backup}`,
+    ],
+    report: /To set them again/,
+    before: /billing/,
+  },
   'guest-certificate': {
+    isLong: true,
     steps: [
       () => west.write('file-system-certificate', 'broken', { Certificate: file(), PrivateKey: file() }),
       () => west.api('PUT', 'config', { Kind: 'mesh', Guests: { Domain: 'partners.example', Certificate: 'broken' } }),
     ],
     problem: /certificate that the mesh gateway on west presents/,
     fill: { '--cert-file PATH': `--cert-file ${file(scene.presented.cert)}`, '--key-file PATH': `--key-file ${file(scene.presented.key)}` },
-    before: /billing/,
-  },
-  'guest-unserved, for TCP': { steps: [configWrite(exports('api', 'files', 'ops'))], problem: /acme cannot call ops/ },
-  'certificate-expiring': {
-    steps: [`guest update acme --caller billing=@${file(issue('billing', { notAfterMs: Date.now() + dayMs }).cert)}`],
-    problem: /certificate of billing .* expires/,
-  },
-  'no backup': { steps: [], problem: /none is on record/, fill: { FILE: file() } },
-  'a restored share': {
-    steps: [`snapshot save ${backup}`, 'unshare api --with web@east', `snapshot restore ${backup}`],
-    report: /web@east may call api/,
-    after: /web>api/,
   },
   'a deleted peering': {
+    isLong: true,
     steps: ['peering delete --name east'],
     report: /intentions for east stay/,
     before: ofEast,
@@ -229,6 +242,7 @@ const cases: Record<string, Case> = {
     undo: peerAgain,
   },
   'a peering that the peer has ended': {
+    isLong: true,
     steps: [() => east.run('peering delete --name west')],
     problem: /web@east.* is TERMINATED/,
     before: ofEast,
@@ -245,26 +259,6 @@ const failOnly = (pattern = /^$/) =>
     return true
   })
 
-async function follow(text: string, line: RegExp, fill: Record<string, string> = {}, token = ''): Promise<void> {
-  const printed = line.test(text) && /isthmus [^\n;)]*/.exec(text.slice(text.search(line)))?.[0]
-  if (!printed) throw new Error(`no advice for ${line} in: ${text}`)
-  const command = Object.entries(fill).reduce((each, [name, value]) => each.replace(name, value), printed)
-  const result = await shell(command, token)
-  if (result.code !== 0) throw new Error(`${command}: ${result.text}`)
-}
-
-const checked = (at: Pick<Cluster, 'run'>, line: RegExp, is: boolean) =>
-  until(
-    `check prints ${line}: ${is}`,
-    async () => {
-      const text = await at.run('check')
-      if (line.test(text) !== is) throw new Error(text)
-      return text
-    },
-    undefined,
-    600,
-  )
-
 async function reset(): Promise<void> {
   await east.api('DELETE', 'config/imported-services/west')
   await west.api('DELETE', 'config/service-intentions/*')
@@ -273,8 +267,8 @@ async function reset(): Promise<void> {
   await failOnly()
 }
 
-for (const [name, { at = west, steps, problem, report, fill, before, after, gone, undo }] of Object.entries(cases)) {
-  await t.test(name, async t => {
+for (const [name, { at = west, steps, problem, report, fill, before, after, gone, undo, isLong = false }] of Object.entries(cases)) {
+  await t.test(name, { skip: isLong && onlyDeep }, async t => {
     t.teardown(async () => {
       await undo?.()
       await reset()
@@ -288,32 +282,3 @@ for (const [name, { at = west, steps, problem, report, fill, before, after, gone
     t.ok(await failOnly(after), 'only the named calls have changed')
   })
 }
-
-await t.test('agent-lost', async t => {
-  const acl = { enabled: true, tokens: { default: root, agent: root } }
-  const host = await ClusterProcess.start('north', {
-    node_name: 'host',
-    server: false,
-    encrypt,
-    acl,
-    retry_join: [`127.0.0.1:${north.server}`],
-  })
-  t.teardown(() => host.stop())
-  await host.api('PUT', '/v1/agent/service/register', {
-    Name: 'db',
-    Port: scene.appPort,
-    Connect: { SidecarService: { Check: { TTL: '1h', Status: 'passing' } } },
-  })
-  await until('the server has it', async () => 'db-sidecar-proxy' in (await north.api('GET', 'catalog/services')))
-  await host.agent.stop('SIGKILL')
-  await until('the node has failed', async () => /failed/.test(await north.run('members')))
-  await follow(await checked(north, /agent on host/, true), /agent on host/, {}, root)
-  t.ok(await checked(north, / on host/, false), 'no problem of that host is left')
-})
-
-await t.test('ACLs that are not enforced', async t => {
-  await north.run('acl mode report')
-  const { AccessorID } = await north.api('PUT', 'acl/token', {})
-  await follow(await north.run(`acl token delete --accessor-id ${AccessorID}`), /ACLs are not enforced/, {}, root)
-  t.match(await north.api('GET', 'acl/mode'), { Mode: 'enforce' })
-})

@@ -1,4 +1,5 @@
 // `check` and `why` call nothing healthy that they do not know to be, and report what only running proxies know.
+import { once } from 'node:events'
 import { rmSync, writeFileSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import t from 'tap'
@@ -8,6 +9,8 @@ import { file, listen, startAdviceScene, type Cluster } from '../support/advice-
 import { freePorts } from '../support/free-ports.ts'
 import { issue } from '../support/partner-pki.ts'
 import { until } from '../support/processes.ts'
+import { namesHeaders } from '../../src/wire/name-subscriptions.ts'
+import { names } from '../../src/mesh/snapshot/resource-names.ts'
 
 t.setTimeout(180_000)
 const { west, east, appPort, gateway, guestCall } = await startAdviceScene(t, ({ url }, response) => {
@@ -113,6 +116,21 @@ await t.test('a reused name is reported with the access that it inherits', async
   await west.run('partition delete team')
   await reported(west, /no partition team, but .* service-intentions\/ops/)
   t.match(await west.run('partition create --name team'), /in default already give access/)
+})
+
+await t.test('deleting a denial does not warn of the connections of an Envoy', async t => {
+  await west.register('legacy', appPort)
+  const headers = namesHeaders([names.allCallable])
+  const stream = new InternalClient(west.agent.address).stream(
+    internalApi.snapshot('legacy-sidecar-proxy'),
+    answer => answer.on('error', () => {}).resume(),
+    () => {},
+    headers,
+  )
+  t.teardown(() => void stream.destroy())
+  await once(stream, 'response')
+  t.match(await west.run('intention create --deny ops legacy'), /restart that Envoy/, 'creating it does')
+  t.notMatch(await west.run('intention delete ops legacy'), /restart that Envoy/, 'deleting it does not')
 })
 
 await t.test('a lost agent has one line', async t => {

@@ -8,14 +8,14 @@ import type { AddressInfo, Server } from 'node:net'
 import { join } from 'node:path'
 import type { Test } from 'tap'
 import { startAgent, startGateway, startSidecar } from '../../src/index.ts'
-import { createLogger } from '../../src/lib/log.ts'
+import { silentLogger } from '../../src/lib/log.ts'
 import { isthmus } from '../cli/harness.ts'
 import { freePorts } from './free-ports.ts'
 import { issue } from './partner-pki.ts'
 import { call, until } from './processes.ts'
 import { temporaryDirectory } from './temporary-directory.ts'
 
-const logger = createLogger({ level: 'error' })
+const logger = silentLogger()
 const directory = temporaryDirectory('advice')
 export const env = { ISTHMUS_HTTP_ADDR: `unix://${join(directory, 'no-agent')}` }
 let files = 0
@@ -158,3 +158,25 @@ export async function startAdviceScene(t: Pick<Test, 'teardown'>, serve: Request
   await until('all calls work', async () => (await working()).length === 8)
   return { west, east, appPort, gateway, ports, presented, peer, guestCall, working }
 }
+
+/** Runs the first command after `line`, with its placeholders filled in. */
+export async function follow(text: string, line: RegExp, fill: Record<string, string> = {}, token = ''): Promise<void> {
+  const printed = line.test(text) && /isthmus [^\n;)]*/.exec(text.slice(text.search(line)))?.[0]
+  if (!printed) throw new Error(`no advice for ${line} in: ${text}`)
+  const command = Object.entries(fill).reduce((each, [name, value]) => each.replace(name, value), printed)
+  const result = await shell(command, token)
+  if (result.code !== 0) throw new Error(`${command}: ${result.text}`)
+}
+
+/** Waits until `check` prints the line, or no longer does. */
+export const checked = (at: Pick<Cluster, 'run'>, line: RegExp, is: boolean) =>
+  until(
+    `check prints ${line}: ${is}`,
+    async () => {
+      const text = await at.run('check')
+      if (line.test(text) !== is) throw new Error(text)
+      return text
+    },
+    undefined,
+    600,
+  )

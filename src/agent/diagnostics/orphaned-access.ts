@@ -7,8 +7,9 @@ import { grantsAccess } from '../../mesh/sharing/shares.ts'
 import { groupBy } from '../../lib/collections/group-by.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Found } from './problems.ts'
+import { callerText } from '../../mesh/access/access-text.ts'
 
-/** Lists the readable grants to peers and other partitions, each with the name of its entry. */
+/** Lists the readable grants to peers and other partitions, each with its entry and caller. */
 export function foreignGrants(tables: Tables, by: Authorizer): { entry: string; peer: string; partition: string }[] {
   const entries = [...tables.configEntries('exported-services').value, ...tables.configEntries('service-intentions').value]
   return entries
@@ -16,9 +17,12 @@ export function foreignGrants(tables: Tables, by: Authorizer): { entry: string; 
     .flatMap(each => {
       const origins =
         each.kind === 'exported-services' ? (each.services ?? []).flatMap(row => row.consumers) : each.sources.filter(grantsAccess)
-      return origins.flatMap(({ peer = '', partition = '' }) =>
-        peer || partition ? { entry: `${each.kind}/${each.name}`, peer, partition } : [],
-      )
+      return origins.flatMap(source => {
+        const { peer = '', partition = '' } = source
+        if (!peer && !partition) return []
+        const caller = 'name' in source ? ` (${callerText({ name: String(source.name), peer, partition })})` : ''
+        return { entry: `${each.kind}/${each.name}${caller}`, peer, partition }
+      })
     })
 }
 

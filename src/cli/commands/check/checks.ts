@@ -83,12 +83,7 @@ export async function* runChecks(client: AgentClient): AsyncGenerator<[subject: 
     if (!client.wasFiltered && !summary.peers.some(each => each.peer === peer))
       yield [
         `peer ${peer}`,
-        [
-          warning(
-            'it has imports, but there is no such peering',
-            `establish it, or run: isthmus config delete --kind imported-services --name ${shellWord(peer)}`,
-          ),
-        ],
+        [warning('it has imports, but there is no such peering', `establish it, or run: isthmus unimport --peer ${shellWord(peer)}`)],
       ]
   yield ['guests', checkGuests(summary, causes)]
   yield ['shares', [...(await checkShares(client, nowMs, causes, summary).catch(unchecked)), ...causes.take('shares')]]

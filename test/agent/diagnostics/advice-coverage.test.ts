@@ -1,0 +1,90 @@
+// Fails for a kind of problem, or a command in printed advice, that nobody has classified. Add a case to test/e2e/advice.test.ts for it.
+import { readdirSync, readFileSync } from 'node:fs'
+import t from 'tap'
+import { problemKinds } from '../../../src/mesh/records/problem-kinds.ts'
+
+const words = (text: string) => text.trim().split(/\s+/)
+const kinds = {
+  /** Their commands are in `advised`. */
+  withCommands: words(`
+    access-orphaned agent-lost backup-partial certificate-expired certificate-expiring certificate-source certificate-staged
+    entry-dormant gateway-down guest-certificate guest-unserved host-rejected member-mismatch not-enforced restore-partial server-down
+    upstream-closed upstream-failing`),
+  /** test/kubernetes/adoption.test.ts applies their fixes. */
+  ofPods: words('drain-lost intention-missing name-shared plaintext-allowed plaintext-refused port-closed'),
+  /** Their advice has no command, or one that changes nothing. */
+  withoutCommands: words(`
+    app-down app-failing app-slow calls-denied certificate-shared clock-skew gateway-silent guest-failing guest-refused keys-unavailable
+    peer-silent proxy-detached proxy-down proxy-silent server-replaced server-silent sessions-missing store-failing store-member-down
+    token-refused upstream-failover upstream-refusing upstream-slow`),
+}
+
+const startsProcess = { notRun: "starts a process on the host's own address" }
+const mention = { notRun: 'names a command without its arguments' }
+
+/** For each file and command: text from the end-to-end test that runs it, or why none does. */
+const advised: Record<string, Record<string, string | { notRun: string }>> = {
+  'backup-problems': { 'snapshot restore': { notRun: 'needs an interrupted restore' }, 'snapshot save': { notRun: 'needs two users' } },
+  'ca-problems': { 'connect ca rotate': { notRun: 'needs Vault' }, 'connect ca set-config': 'a supplied CA that expires' },
+  'dormant-entries': { 'config write': 'entry-dormant' },
+  'guest-problems': {
+    gateway: startsProcess,
+    'guest configure': 'without a domain',
+    'guest update': 'without the caller',
+    unshare: 'guest-unserved, for TCP',
+  },
+  'left-sidecars': { 'force-leave': 'a node that has left' },
+  'orphaned-access': { unshare: 'access-orphaned' },
+  problems: { 'force-leave': 'agent-lost', gateway: startsProcess, 'peering limit': mention },
+  'server-problems': { 'force-leave': { notRun: 'needs etcd' } },
+  'share-command': { share: 'host-rejected' },
+  'unenforced-problems': { 'connect redirect-traffic': mention },
+  'closed-upstreams': { unimport: { notRun: 'needs a host of isthmus up' } },
+  'failure-causes': { gateway: startsProcess },
+  credentials: {
+    'acl mode': 'ACLs that are not enforced',
+    evict: 'a stray workload is named',
+    'intention create': mention,
+    unshare: mention,
+  },
+  enforcement: { 'force-leave': 'a node that cannot confirm', 'services deregister': 'a sidecar that is gone' },
+  imports: { import: 'a host name that leaves the mesh', unimport: 'an import that overlaps' },
+  nodes: { evict: 'a host that joined with a leaked token' },
+  report: { 'peering offboard': 'a deleted peering', unshare: 'the advised command ends that' },
+  restore: { 'guest configure': 'restored guest settings' },
+  roots: {
+    'join-token create': 'returns with the advised token',
+    'peering generate-token': { notRun: 'needs a step of the peer' },
+    'snapshot save': 'no backup',
+  },
+  'open-access': { unshare: 'the other shares of a peer' },
+  'route-notes': { share: 'a route to a service that is not shared' },
+  checks: {
+    share: 'a share that expires',
+    'snapshot save': 'no backup',
+    unimport: 'imports without a peering',
+    unshare: 'an audited denial',
+  },
+}
+
+const folders = ['agent/diagnostics', 'agent/traffic', 'agent/http/access', 'mesh/access', 'cli/commands/check']
+const command = /(?<!of )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
+const changesNothing = /\b(?:check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
+
+t.test('each kind of problem is classified', async t => {
+  t.same(Object.values(kinds).flat().sort(), problemKinds.toSorted())
+})
+
+t.test('each advised command has a test, or a reason for having none', async t => {
+  const tests = words('advice advice-for-servers access-reports eviction roots').map(name =>
+    readFileSync(`test/e2e/${name}.test.ts`, 'utf8'),
+  )
+  for (const folder of folders)
+    for (const file of readdirSync(`src/${folder}`).filter(each => each.endsWith('.ts'))) {
+      const code = readFileSync(`src/${folder}/${file}`, 'utf8').replaceAll(/^\s*(?:\/?\*|\/\/).*/gm, '')
+      for (const name of new Set(Array.from(code.matchAll(command), each => each[1]!).filter(each => !changesNothing.test(each)))) {
+        const row = advised[file.slice(0, -3)]?.[name]
+        t.ok(typeof row === 'string' ? tests.some(each => each.includes(row)) : row, `isthmus ${name}, in ${folder}/${file}`)
+      }
+    }
+})

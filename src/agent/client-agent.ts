@@ -281,6 +281,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
         logger.info({ proxyId }, 'the token of a registration was deleted; the service now uses the token of its sidecar')
         reporter?.changed()
       },
+      isClosing: () => closing.hasBegun,
       request: (path, headers, method) => relay.request(path, headers, method),
       metrics,
       clock,
@@ -288,6 +289,8 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       logger,
     }),
   )
+  // Disconnect before the snapshot streams close; see `isClosing`.
+  closing.keep(connection)
   const dnsToken = () => acl.agentTokens.forDns()
   const names = closing.keep(new RemoteNames({ link: connection, partition, defaultToken: dnsToken, metrics, clock, logger }))
   if (dataDir) {

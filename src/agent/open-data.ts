@@ -38,6 +38,7 @@ import { Servers } from './servers/servers.ts'
 import { latestFormat, type Migration } from './store/migration.ts'
 import type { Store } from './store/store.ts'
 import { LeaderElection } from './store/leader-election.ts'
+import { Holders } from './agentless/holders.ts'
 
 export interface DataOptions {
   logger: Logger
@@ -154,6 +155,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
   return {
     catalog,
     lostProxies: lost,
+    holders: new Holders({ store, tables, clock, logger }),
     observations: new Observations({ store, tables, clock }),
     audit: new AuditLog(store),
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger })),

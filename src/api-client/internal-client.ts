@@ -71,7 +71,7 @@ export class InternalClient {
     onFailure: (message: string, isDown: boolean) => void,
     headers: Record<string, string> = {},
   ): ClientRequest {
-    const request = this.#request('GET', path, { ...headers, ...capabilityHeaders(this.#connect ? xdsCapabilities : ownCapabilities) })
+    const request = this.#request('GET', path, { ...capabilityHeaders(this.#connect ? xdsCapabilities : ownCapabilities), ...headers })
     request.on('response', onAnswer)
     request.on('error', (error: NodeJS.ErrnoException) =>
       onFailure(messageOf(error), error.code === 'ECONNREFUSED' || error.code === 'ENOENT'),

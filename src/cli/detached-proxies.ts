@@ -25,7 +25,7 @@ export async function warnOfDetached({ client, context }: AgentCall, services: s
   const summary = await client.json<ProblemsView>('GET', '/v1/isthmus/traffic', { query }).catch(() => undefined)
   const found = summary?.Problems?.filter(({ Kind, Service }) => kinds.has(Kind) && (isAll || services.includes(Service))) ?? []
   for (const { Text, Advice } of found) {
-    context.stderr.write(`Warning: ${Text} It follows the last rules that it received. ${Advice}\n`)
+    context.stderr.write(`Warning: ${Text} It may follow the last rules that it received. ${Advice}\n`)
   }
   for (const service of summary && client.hasToken ? query.name : []) {
     const answer = await client.call('GET', apiPath`/v1/catalog/connect/${service}`).catch(() => undefined)

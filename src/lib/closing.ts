@@ -1,6 +1,7 @@
 /** Closes the registered parts of a program in reverse order of registration. Closing again has no effect. */
 export class Closing {
   readonly #closers: (() => Promise<void> | void)[] = []
+  hasBegun = false
 
   /** Registers a part, and returns it. Without `close`, the part is closed by its own `close` method. */
   keep<T extends Closable>(part: T): T
@@ -12,6 +13,7 @@ export class Closing {
 
   /** Closes all parts, even if some fail to close. The first failure is thrown at the end. */
   async close(): Promise<void> {
+    this.hasBegun = true
     const failures: unknown[] = []
     for (const each of this.#closers.splice(0).reverse()) {
       try {

@@ -134,7 +134,7 @@ export abstract class ProxyBase implements RunningProxy {
   /** Error of the last plan, if it was not fully applied. */
   #planError: Failure | undefined
 
-  constructor(component: string, options: ProxyOptions & SharedOptions & Pick<ControlOptions, 'kind' | 'adapt'>) {
+  constructor(component: string, options: ProxyOptions & SharedOptions & Pick<ControlOptions, 'kind' | 'adapt' | 'linkedIdentities'>) {
     this.logger = options.logger
     const { shared } = options
     this.metrics = new ProxyMetrics(component, shared && options.proxyId)
@@ -155,7 +155,7 @@ export abstract class ProxyBase implements RunningProxy {
     })
     this.control = new Control({
       ...options,
-      ...(shared && { adapt: self => withInboundLimit(self, shared.maxConnections) }),
+      ...(shared && { deletesCache: true, adapt: self => withInboundLimit(self, shared.maxConnections) }),
       metrics: this.metrics,
       isEnding: () => this.#draining || this.closed,
       onAsks: asks => this.recorder.updateTaps(options.proxyId, asks?.['taps']),

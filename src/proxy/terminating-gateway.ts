@@ -50,7 +50,11 @@ class TerminatingGateway extends ProxyBase {
   #hasServed = false
 
   constructor(options: TerminatingGatewayOptions) {
-    super('gateway', { ...options, kind: 'terminating-gateway' })
+    super('gateway', {
+      ...options,
+      kind: 'terminating-gateway',
+      linkedIdentities: () => [...this.#services.values()].flatMap(each => each.identity ?? []),
+    })
     const { proxyId, cacheDir, dnsServers = [] } = options
     const { metrics, recorder, logger } = this
     // Deferred, so that `#progress` never sees a partly applied plan.

@@ -17,12 +17,15 @@ const withExposedChecks = ['exposed-checks', 'quotas', 'request-normalization'] 
 const withAppSettings = ['app-settings', 'imported-hosts'] as const
 /** The agent that serves an Envoy handles these settings, if only by refusing them. An Envoy has no other capability. */
 const ofEnvoy = [...withExposedChecks, ...withAppSettings, 'host-source'] as const
-const declarable = [...ofEnvoy, 'called-names', 'traffic-reports'] as const
+const declarable = [...ofEnvoy, 'called-names', 'traffic-reports', 'revoked-certificates', 'cached-plan'] as const
 
 export type Capability = (typeof declarable)[number] | 'confirmations' | 'envoy'
 export type Capabilities = ReadonlySet<Capability>
 
-export const ownCapabilities: Capabilities = new Set(declarable.filter(each => each !== 'host-source' || process.platform === 'linux'))
+/** A proxy adds `cached-plan` if it can restart from its cache after it was deregistered. */
+export const ownCapabilities: Capabilities = new Set(
+  declarable.filter(each => each !== 'cached-plan' && (each !== 'host-source' || process.platform === 'linux')),
+)
 
 /** An agent declares these for its xDS clients, which are Envoys or gRPC libraries. */
 export const xdsCapabilities: Capabilities = new Set(ofEnvoy)

@@ -18,7 +18,7 @@ t.test('the report names a proxy that connected before it began, and commands wa
   t.match(stdout, /service:write on "api" +GET \/v1\/internal\/isthmus\/snapshot[^]*--service-identity/)
 
   t.match(await isthmus(['acl', 'mode', 'enforce'], { env }), { code: 0, stderr: /^Warning: these ran without .*api-sidecar-proxy/ })
-  const warning = /^Warning: The sidecar of api on .* its token is refused.* It follows the last rules that it received/m
+  const warning = /^Warning: The sidecar of api on .* its token is refused.* It may follow the last rules that it received/m
   await until('the warning', async () => warning.test((await isthmus(['intention', 'match', 'api'], { env })).stderr))
   const dir = t.testdir({
     'cases.json': JSON.stringify({ cases: [{ source: 'web', destination: 'api', expect: 'deny' }] }),

@@ -86,11 +86,9 @@ t.test('a stray workload is named, and evicted with its token', async t => {
   t.equal(evicted.code, 0)
   t.strictSame(await answers(), new Set(['own']), 'the next calls reach only the other instance')
   t.notOk((await answers(fromPeer)).has('stray'), "the gateway has closed the peer's connections to it")
-  const validUntil = Date.parse(/stays valid until (\S+) at the latest/.exec(evicted.output)![1]!)
+  const validUntil = Date.parse(/peers accept them until (\S+) at the latest/.exec(evicted.output)![1]!)
   t.equal(Math.round((validUntil - Date.now()) / 3_600_000), 72, 'its certificate is valid for the lifetime of a leaf')
-  t.equal(await answerAt(strayUpstream), 'db', 'with it, the stray can still call')
-  await isthmus(/api may call db.* To end it: isthmus (.*)/.exec(evicted.output)![1]!)
-  t.equal(await answerAt(strayUpstream), undefined, 'until the advised denial')
+  t.equal(await answerAt(strayUpstream), undefined, 'its certificate is refused in its own cluster')
 
   await stray.stop('SIGKILL')
   const again = begin('stray', `sidecar ${words}`)
@@ -104,7 +102,7 @@ t.test('the deletion of a token names the proxy that keeps serving', async t => 
   t.match(await isthmus('evict jobs--a'), { code: 1, output: `is also used on jobs--b` }, 'evict does not break the other user of a token')
   const { output } = await isthmus(`acl token delete --accessor-id ${AccessorID}`)
   t.match(output, /Still open: the proxy on jobs--a uses the token .* isthmus evict .*jobs--a/)
-  t.match(output, /may have a certificate of jobs\. It cannot be revoked/)
+  t.match(output, /may have a certificate of jobs\. It stays valid/)
   t.match(await isthmus(`evict ${AccessorID}`), { code: 0, output: /- node jobs--a\n- node jobs--b/ })
 })
 

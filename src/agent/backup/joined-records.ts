@@ -9,7 +9,7 @@ import { isProxyNode } from '../catalog/liveness-check.ts'
 import { keyInPartition, placeOf } from '../store/partition-store.ts'
 
 const isOfJoining = (key: string) =>
-  [keys.member(''), keys.removedNode(''), keys.lostNode(''), keys.joinToken('')].some(prefix => key.startsWith(prefix))
+  [keys.member(''), keys.removedNode(''), keys.lostNode(''), keys.joinToken(''), 'holder/'].some(prefix => key.startsWith(prefix))
 const catalogKinds: ReadonlySet<string> = new Set(['node', 'service', 'check'])
 
 type Stored = { key: string; value: Uint8Array }

@@ -21,6 +21,8 @@ import { signerLifeMs } from './issuer-renewal.ts'
 import { LeafCache } from './leaf-cache.ts'
 import { RootKeeper, type RootKeeperOptions } from './root-keeper.ts'
 import { chainOf, signerOf, signingEndMs, validityOf, type SigningRoot } from './root.ts'
+import { revocationOps } from './revocation.ts'
+import { isRevoked } from '../../mesh/snapshot/revoked-certificates.ts'
 
 export interface SignedLeaf {
   /** The leaf, then the chain of its issuer and the cross-certificates that lead to former roots. */
@@ -173,8 +175,8 @@ export class CertificateAuthority {
     return this.#keeper.drop(isActiveToo, isDryRun)
   }
 
-  /** Signs a certificate for exactly `expectUri`. The caller must have checked that the requester may have it. */
-  async signCsr(csrPem: string, expectUri: string, dnsNames: string[] = []): Promise<SignedLeaf> {
+  /** Signs a certificate for exactly `expectUri`. The caller must have checked that the requester may have it. `marks` name the holder. */
+  async signCsr(csrPem: string, expectUri: string, dnsNames: string[] = [], marks = ''): Promise<SignedLeaf> {
     const expected = parseSpiffeId(expectUri)
     this.#limitRate(expected && 'partition' in expected ? expected.partition : defaultPartition, expectUri)
     const { uri, publicKey } = readSigningRequest(csrPem)
@@ -189,7 +191,7 @@ export class CertificateAuthority {
       throw new MeshError('bad-request', `SPIFFE ID in CSR from a different datacenter: ${identity.datacenter}, we are ${this.#datacenter}`)
     }
     if (lower !== expectUri) throw new MeshError('bad-request', `SPIFFE ID in CSR is not the requester's own: ${uri}`)
-    return this.#sign({ spiffeId: expectUri, publicKey, dnsNames })
+    return this.#sign({ spiffeId: expectUri, publicKey, dnsNames, marks })
   }
 
   /**
@@ -213,14 +215,37 @@ export class CertificateAuthority {
     return Math.max(this.nextValidity.notAfterMs, (await readLedger(this.#store)).ledger.leavesUntilMs ?? 0)
   }
 
+  /** Revokes the leaves issued so far that have one of `marks`, or without `marks` all those of a partition. */
+  async revoke(partition: string, marks?: string[]): Promise<void> {
+    const position = this.#tables.generation + (await this.#keeper.serials.take()).serial
+    const ops = revocationOps(
+      { partition, marks, position, untilMs: await this.leavesUntilMs() },
+      this.#tables.revoked().value,
+      this.#clock.nowMs(),
+    )
+    await this.#tables.reached((await this.#store.txn({ ops })).revision)
+  }
+
+  /** True while leaves that an earlier release has signed may be valid. They have no marks. */
+  async hasUnmarkedLeaves(): Promise<boolean> {
+    return ((await readLedger(this.#store)).ledger.unmarkedUntilMs ?? Infinity) > this.#clock.nowMs()
+  }
+
   /** Returns the leaf of a service with its key, from the cache until it is due for renewal. The service need not exist. */
-  issueLeaf(service: string, partition = defaultPartition): Promise<OwnLeaf> {
-    return this.#of(partition).leaves.get(service)
+  issueLeaf(service: string, partition = defaultPartition, marks = ''): Promise<OwnLeaf> {
+    return this.#of(partition).leaves.get(`${marks} ${service}`)
   }
 
   /** Blocking query: returns the leaf when its index is greater than `index`, or the current one on timeout or abort. */
-  waitForLeaf(service: string, index: number, timeoutMs: number, signal?: AbortSignal, partition = defaultPartition): Promise<OwnLeaf> {
-    return this.#of(partition).leaves.waitFor(service, index, timeoutMs, signal)
+  waitForLeaf(
+    service: string,
+    index: number,
+    timeoutMs: number,
+    signal?: AbortSignal,
+    partition = defaultPartition,
+    marks = '',
+  ): Promise<OwnLeaf> {
+    return this.#of(partition).leaves.waitFor(`${marks} ${service}`, index, timeoutMs, signal)
   }
 
   /** Drops the cached leaves of a deleted partition, so that a new one of that name gets other keys. */
@@ -280,15 +305,19 @@ export class CertificateAuthority {
   #of(partition: string): { rate?: TokenBucket; leaves: LeafCache } {
     const known = this.#partitions.get(partition)
     if (known) return known
-    const issue = (service: string) => this.#issueOwn(serviceId(this.trustDomain, this.#datacenter, service, partition))
-    const made = { leaves: new LeafCache({ clock: this.#clock, random: this.#random, issue }) }
+    const issue = (key: string) => {
+      const [marks, ...service] = key.split(' ')
+      return this.#issueOwn(serviceId(this.trustDomain, this.#datacenter, service.join(' '), partition), [], marks)
+    }
+    const isWithdrawn = (leaf: OwnLeaf) => isRevoked(this.#tables.revoked().value, leaf.serialNumber, partition)
+    const made = { leaves: new LeafCache({ clock: this.#clock, random: this.#random, issue, isRevoked: isWithdrawn }) }
     this.#partitions.set(partition, made)
     return made
   }
 
-  async #issueOwn(spiffeId: string, dnsNames: string[] = []): Promise<OwnLeaf> {
+  async #issueOwn(spiffeId: string, dnsNames: string[] = [], marks = ''): Promise<OwnLeaf> {
     const key = await newPrivateKey({ type: 'ec', bits: 256 })
-    const leaf = await this.#sign({ spiffeId, publicKey: createPublicKey(key), dnsNames })
+    const leaf = await this.#sign({ spiffeId, publicKey: createPublicKey(key), dnsNames, marks })
     return { ...leaf, privateKeyPem: privateKeyPem(key) }
   }
 
@@ -314,7 +343,7 @@ export class CertificateAuthority {
     return signing
   }
 
-  async #sign(request: { spiffeId: string; publicKey: KeyObject; dnsNames?: string[] }): Promise<SignedLeaf> {
+  async #sign(request: { spiffeId: string; publicKey: KeyObject; dnsNames?: string[]; marks?: string }): Promise<SignedLeaf> {
     const hasExpired = () => this.#signing.endMs <= this.#clock.nowMs()
     // The issuer may have expired while the server was down, or may come from a restored backup. Try to renew it first.
     if (hasExpired()) await this.#keeper.issuer.look()
@@ -326,7 +355,9 @@ export class CertificateAuthority {
         `the CA expired at ${new Date(endMs).toISOString()}, unless the clock of the server is wrong; see isthmus check`,
       )
     const validity = this.nextValidity
-    const { serial, revision } = await this.#keeper.serials.take(root.id, validity.notAfterMs, true)
+    const { serial: count, revision } = await this.#keeper.serials.take(root.id, validity.notAfterMs, true)
+    // A restored server repeats the counts since its backup. Its generation, a time in ms, puts its leaves after all earlier ones.
+    const serial = BigInt(`0x${(this.#tables.generation + count).toString(16)}${request.marks ?? ''}`)
     const leaf = leafCertificate({ ...request, serial, signer, validity })
     await this.#tables.reached(revision)
     return {

@@ -61,6 +61,8 @@ export interface Ledger {
   neededUntilMs: Record<string, number>
   /** When the last leaf certificate expires. Earlier releases do not store this field. */
   leavesUntilMs?: number | undefined
+  /** When the last leaf of an earlier release expires, which has no marks (revocation.ts). Such a release drops this field when it signs. */
+  unmarkedUntilMs?: number | undefined
 }
 
 const attempts = 10
@@ -137,7 +139,8 @@ export class SerialNumbers {
       }
       const leavesUntilMs =
         requests.reduce((last, each) => Math.max(last, each.isLeaf ? each.endsMs : 0), ledger.leavesUntilMs ?? 0) || undefined
-      const next: Ledger = { lastSerial: ledger.lastSerial + requests.length, neededUntilMs, leavesUntilMs }
+      const unmarkedUntilMs = ledger.unmarkedUntilMs ?? ledger.leavesUntilMs ?? Math.max(0, ...Object.values(ledger.neededUntilMs))
+      const next: Ledger = { lastSerial: ledger.lastSerial + requests.length, neededUntilMs, leavesUntilMs, unmarkedUntilMs }
       const { ok, revision } = await this.#store.txn({ compare: [{ key: keys.caLedger(), modRevision }], ops: [putLedger(next)] })
       if (ok) return { first: ledger.lastSerial + 1, revision }
     }

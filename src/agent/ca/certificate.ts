@@ -122,7 +122,7 @@ export function caCertificate(options: {
 }
 
 export function leafCertificate(options: {
-  serial: number
+  serial: number | bigint
   spiffeId: string
   /** Subject alternative names. IP addresses among them become IP SANs. */
   dnsNames?: string[]
@@ -161,13 +161,13 @@ export function certificateId(certPem: string): string {
 }
 
 /** A serial number as the leaf API prints it, for example "09". */
-export function serialText(serial: number): string {
+export function serialText(serial: number | bigint): string {
   const hex = serial.toString(16)
   return colonHex(Buffer.from(hex.length % 2 === 0 ? hex : `0${hex}`, 'hex'))
 }
 
 export function certificate(options: {
-  serial: number
+  serial: number | bigint
   subject: string | Node
   publicKey: KeyObject
   signer: Signer

@@ -1,7 +1,7 @@
 /**
- * Cache of leaf certificates for GET /v1/agent/connect/ca/leaf, one for each service. A leaf is renewed at a random point between 60 and 90
- * % of its lifetime, or within 30 seconds after the active root changed, so that a cluster does not renew everything at once. The size is
- * limited, because any name can be requested.
+ * Cache of leaf certificates for GET /v1/agent/connect/ca/leaf, one for each service and token. A leaf is renewed at a random point between
+ * 60 and 90 % of its lifetime, or within 30 seconds after the active root changed, so that a cluster does not renew everything at once. The
+ * size is limited, because any name can be requested.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { lookEveryMs, renewalTime, untilRenewal } from '../../lib/time/validity.ts'
@@ -18,38 +18,45 @@ export const leafCacheLimits = { maxServices: 4096, rotationJitterMs: 30_000 } a
 export class LeafCache {
   readonly #clock: Clock
   readonly #random: () => number
-  readonly #issue: (service: string) => Promise<OwnLeaf>
-  /** Cached leaves by service, least recently used first. */
+  readonly #issue: (key: string) => Promise<OwnLeaf>
+  readonly #isRevoked: (leaf: OwnLeaf) => boolean
+  /** Cached leaves by key, least recently used first. */
   readonly #held = new Map<string, Held>()
   readonly #pending = new Map<string, Promise<OwnLeaf>>()
   readonly #waiting = new Set<() => void>()
   #closed = false
 
-  constructor(options: { clock: Clock; random: () => number; issue: (service: string) => Promise<OwnLeaf> }) {
+  constructor(options: {
+    clock: Clock
+    random: () => number
+    issue: (key: string) => Promise<OwnLeaf>
+    isRevoked: (leaf: OwnLeaf) => boolean
+  }) {
+    this.#isRevoked = options.isRevoked
     this.#clock = options.clock
     this.#random = options.random
     this.#issue = options.issue
   }
 
-  async get(service: string): Promise<OwnLeaf> {
-    const held = this.#held.get(service)
-    if (held && this.#leftMs(held) > 0) {
-      this.#held.delete(service)
-      this.#held.set(service, held)
+  async get(key: string): Promise<OwnLeaf> {
+    const held = this.#held.get(key)
+    if (held && this.#leftMs(held) > 0 && !this.#isRevoked(held.leaf)) {
+      this.#held.delete(key)
+      this.#held.set(key, held)
       return held.leaf
     }
-    const pending = this.#pending.get(service) ?? this.#renew(service)
-    this.#pending.set(service, pending)
+    const pending = this.#pending.get(key) ?? this.#renew(key)
+    this.#pending.set(key, pending)
     return pending
   }
 
-  async waitFor(service: string, index: number, timeoutMs: number, signal?: AbortSignal): Promise<OwnLeaf> {
+  async waitFor(key: string, index: number, timeoutMs: number, signal?: AbortSignal): Promise<OwnLeaf> {
     const deadline = this.#clock.monotonicMs() + timeoutMs
     for (;;) {
-      const leaf = await this.get(service)
+      const leaf = await this.get(key)
       const now = this.#clock.monotonicMs()
       if (leaf.index > index || now >= deadline || signal?.aborted || this.#closed) return leaf
-      const held = this.#held.get(service)
+      const held = this.#held.get(key)
       // Wake up at least every `lookEveryMs`, because the wall clock may be changed, or the machine may sleep.
       const leftMs = Math.min(held ? this.#leftMs(held) : 1, lookEveryMs, deadline - now)
       await this.#sleep(Math.max(1, leftMs), signal)
@@ -71,15 +78,15 @@ export class LeafCache {
     this.#wake()
   }
 
-  async #renew(service: string): Promise<OwnLeaf> {
+  async #renew(key: string): Promise<OwnLeaf> {
     try {
-      const leaf = await this.#issue(service)
-      this.#held.delete(service)
-      this.#held.set(service, { leaf, renewAtMs: renewalTime(leaf, 0.6 + 0.3 * this.#random(), this.#clock.nowMs()) })
+      const leaf = await this.#issue(key)
+      this.#held.delete(key)
+      this.#held.set(key, { leaf, renewAtMs: renewalTime(leaf, 0.6 + 0.3 * this.#random(), this.#clock.nowMs()) })
       if (this.#held.size > leafCacheLimits.maxServices) this.#held.delete(this.#held.keys().next().value!)
       return leaf
     } finally {
-      this.#pending.delete(service)
+      this.#pending.delete(key)
     }
   }
 

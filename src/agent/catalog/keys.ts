@@ -84,6 +84,8 @@ export const keys = {
   caRoot: (id: string) => `ca/root/${part(id)}`,
   /** -> the last serial number that the CA has issued, and for each root the time until which it is needed. */
   caLedger: () => 'ca/ledger',
+  /** -> CertificateRevocation. */
+  revoked: (position: number | '') => `revoked/${position}`,
   /** -> the CA's private key. Never read by an API. */
   caKey: (id: string) => `ca-key/${part(id)}`,
   /** -> the credentials for Vault that were set through the API. Never read by an API. */
@@ -124,6 +126,8 @@ export const keys = {
   removedNode: (id: string) => `removed-node/${part(id)}`,
   /** -> LostNode: an agentless proxy that may still run, although its node was removed. No table reads it. */
   lostNode: (node: string) => `lost-node/${part(nameKey(node))}`,
+  /** -> Holder. */
+  holder: (service: string, id: string) => `holder/${part(nameKey(service))}/${id}`,
   /** -> ObservedService: the callers that the sidecars of a service have seen. No table reads it. */
   observed: (service: string) => `observed/${part(nameKey(service))}`,
   /** -> number: increases when a server takes over the cluster from a backup (generation.ts). */

@@ -73,3 +73,20 @@ export interface SessionLocks {
   ended?: { behavior: string; lockDelayMs: number }
   modifyIndex: number
 }
+
+/** A proxy that has received a snapshot (agentless/holders.ts). */
+export interface Holder {
+  id: string
+  node: string
+  proxyId: string
+  service: string
+  kind: 'sidecar' | 'mesh-gateway'
+  accessorId: string
+  /** True if the proxy can restart from its cache. */
+  hasCache?: boolean
+  /** Set for a running process of a client-only sidecar. Such a record is deleted when the process exits. */
+  process?: string
+  /** The address of such a process, if it is not on the host of `node`. */
+  address?: string | undefined
+  untilMs: number
+}

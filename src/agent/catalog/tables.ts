@@ -32,10 +32,11 @@ import { parseRecord, wasRemembered } from '../store/large-records.ts'
 import { delegatePeerTopics, peerTopic, touchPeerTopics } from './peer-topics.ts'
 import { RecordTable } from './record-table.ts'
 import { ReservationTable } from './reservation-table.ts'
-import type { CaRoot, Change, ImportedService, KvRecord, SessionLocks } from './records.ts'
+import type { CaRoot, Change, Holder, ImportedService, KvRecord, SessionLocks } from './records.ts'
 import { SessionTable } from './session-table.ts'
 import { TableFeed, type Fed, type Source } from './table-feed.ts'
 import { partitionsTopic, Topics, type Changed, type Reading, type Subscription } from './topics.ts'
+import type { CertificateRevocation } from '../../mesh/snapshot/revoked-certificates.ts'
 
 export type { CaRoot, ImportedService, KvRecord } from './records.ts'
 export type { Changed, Reading } from './topics.ts'
@@ -71,6 +72,7 @@ export class Tables {
   readonly #peerings: RecordTable<StoredPeering>
   readonly #trustBundles: RecordTable<TrustBundle>
   readonly reservations: ReservationTable
+  readonly holders: RecordTable<Holder>
   readonly #virtualIps: RecordTable<{ address: string }>
   readonly #clusterIps: RecordTable<ClusterIp>
   readonly #serviceRoutes: RecordTable<ServiceRoute>
@@ -84,6 +86,7 @@ export class Tables {
   readonly #addresses = new Map<string, { peer: string; service: string; address: string }>()
   readonly #caRoots: RecordTable<CaRoot>
   #generation = 0
+  readonly #revoked = new Map<string, CertificateRevocation>()
   readonly #lockDelays = new Set<string>()
   readonly #sessionLocks = new Map<string, SessionLocks>()
   /** Handlers by key prefix, in the order in which the changes of one revision are applied. Keys with other prefixes are ignored. */
@@ -105,8 +108,10 @@ export class Tables {
     { prefix: 'external-name/', apply: change => this.#externalNames.apply(change) },
     { prefix: 'suspension/', apply: change => this.#suspensions.apply(change) },
     { prefix: 'share-period/', apply: change => this.#sharePeriods.apply(change) },
+    { prefix: 'holder/', apply: change => this.holders.apply(change) },
     { prefix: 'ca/root/', apply: change => this.#caRoots.apply(change) },
     { prefix: keys.generation(), apply: change => this.#applyGeneration(change), isWhole: true },
+    { prefix: keys.revoked(''), apply: (change, key) => this.#applyRevocation(key, change), isWhole: true },
     { prefix: 'session/', apply: change => this.#sessions.apply(change) },
     {
       prefix: keys.sessionLocks(''),
@@ -153,6 +158,7 @@ export class Tables {
     this.#externalNames = new RecordTable(topics, 'external-name')
     this.#suspensions = new RecordTable(topics, 'suspension')
     this.#sharePeriods = new RecordTable(topics, 'share-period')
+    this.holders = new RecordTable(topics, 'holder')
     this.#caRoots = new RecordTable(topics, 'ca-roots')
     this.#partitions = new RecordTable(topics, partitionsTopic)
     this.#private = ownTables(topics, this)
@@ -538,6 +544,12 @@ export class Tables {
     return this.#feed.ofDefault.#generation
   }
 
+  /** The revocations of leaf certificates in all partitions. */
+  revoked(): Reading<CertificateRevocation[]> {
+    const all = [...this.#feed.ofDefault.#revoked.values()].sort((a, b) => a.position - b.position)
+    return this.#topics.read(all, 'revoked')
+  }
+
   /** Closes the tables of all partitions. */
   close(): void {
     this.#feed.close()
@@ -577,6 +589,7 @@ export class Tables {
       this.#externalNames,
       this.#suspensions,
       this.#sharePeriods,
+      this.holders,
       this.#caRoots,
       this.#partitions,
       ...this.#private,
@@ -584,6 +597,7 @@ export class Tables {
       table.clear()
     }
     this.#generation = 0
+    this.#revoked.clear()
     this.#addresses.clear()
     this.#lockDelays.clear()
     this.#sessionLocks.clear()
@@ -619,6 +633,12 @@ export class Tables {
   #applyGeneration({ value }: Change): void {
     this.#generation = Number.isSafeInteger(value) ? Number(value) : 0
     this.#topics.touch('ca-roots')
+  }
+
+  #applyRevocation(key: string, { value }: Change): void {
+    if (value) this.#revoked.set(key, value as CertificateRevocation)
+    else this.#revoked.delete(key)
+    this.#topics.touch('revoked')
   }
 
   #applyFloor(name: string, { value, modifyIndex }: Change): void {

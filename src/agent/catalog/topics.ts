@@ -45,7 +45,7 @@ export function everyOf(kind: string): string {
 export const partitionsTopic = 'partitions'
 
 /** Cluster-wide topics, which the default partition tracks for all partitions. */
-const ofCluster: ReadonlySet<string> = new Set(['acl-mode', 'ca-roots', 'server'])
+const ofCluster: ReadonlySet<string> = new Set(['acl-mode', 'ca-roots', 'revoked', 'server'])
 
 /** Returns the name by which readers in other partitions refer to a topic of `partition`. */
 export function foreignTopic(partition: string, topic: string): string {

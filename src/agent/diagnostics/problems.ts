@@ -97,7 +97,7 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, listensEls
     yield {
       kind: 'token-refused',
       severity: 'critical',
-      text: `The ${proxy} on ${nodesOf(refused)} runs, but its token is refused, so it gets no changes and no new certificate.`,
+      text: `The ${proxy} on ${nodesOf(refused)} runs, but its token is refused, so it gets no endpoints and no new certificate.`,
       advice: `Give it a token with service:write for ${service}.`,
     }
   }

@@ -31,6 +31,7 @@ import type { Coordinates } from './endpoints/catalog/coordinate.ts'
 import type { UserEvents } from './endpoints/kv/event.ts'
 import type { PartitionAccess } from '../acl/partition-access.ts'
 import type { PartitionRecords } from '../catalog/partition-records.ts'
+import type { Holders } from '../agentless/holders.ts'
 
 /** Facts about this agent that the API returns. */
 export interface AgentFacts {
@@ -76,6 +77,7 @@ export interface AgentParts {
   catalog: Catalog
   proxyNodes: ProxyNodes
   lostProxies: LostProxies
+  holders: Holders
   observations: Observations
   configEntries: ConfigEntries
   kv: KvStore

@@ -48,6 +48,8 @@ export const Member = z.object({
   isServer: z.boolean().optional(),
   /** For a node that has left: the services whose sidecars ran when it was last heard. They may still run, with their last rules. */
   leftSidecars: z.array(z.string()).optional(),
+  /** The ACL tokens that the agent stores for its services and checks. */
+  accessorIds: z.array(z.string()).optional(),
   /** The digest of the CA roots that the agent last confirmed. Agents of earlier releases confirm none. */
   roots: z.string().optional(),
   /** True after `force-leave`. The node can then no longer rejoin with its key once `reconnect_timeout` is over. */

@@ -88,19 +88,27 @@ export class NodeRecords {
       // so that the older set is refused.
       const isNext = set.epoch === newest.epoch && set.sequence <= newest.sequence + 1
       const { epoch, sequence } = set
-      if (!isSame || !isNext || member.state !== 'alive' || !this.#isHere(member)) {
+      const accessorIds = this.#accessorsIn(set)
+      if (!isSame || !isNext || String(accessorIds) !== String(member.accessorIds) || member.state !== 'alive' || !this.#isHere(member)) {
         const next = {
           ...this.#inState(member, 'alive'),
           ...this.#connectionOf(member, from),
           name: node.node,
           address: node.address ?? '',
         }
-        await this.#write(member, { ...next, epoch, sequence }, change)
+        await this.#write(member, { ...next, accessorIds, epoch, sequence }, change)
         this.#difference.written(change)
       }
       this.#newest.set(from.id, { epoch, sequence })
       return { refused, index: this.#options.tables.revision }
     })
+  }
+
+  #accessorsIn({ services, checkTokens = [] }: NodeSet): string[] | undefined {
+    const { resolver } = this.#options
+    const secrets = new Set(resolver.mode === 'off' ? [] : [...services, ...checkTokens].flatMap(each => each.token || []))
+    const found = Array.from(secrets, each => resolver.resolve(each)).flatMap(each => (each instanceof MeshError ? [] : each.accessorId))
+    return found.length > 0 ? found.sort() : undefined
   }
 
   /**

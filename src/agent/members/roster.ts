@@ -27,6 +27,12 @@ export class Roster {
     this.#options = options
   }
 
+  /** True if the node's agent is connected, and has not announced that it stops. */
+  isAlive(id: string): boolean {
+    const { members, liveness } = this.#options
+    return liveness.isConnected(id) && members.get(id)?.state === 'alive'
+  }
+
   /**
    * Lists the members by name, including the other servers that share the store. If several have one name, only the current holder is
    * listed, because it replaced the others. A node that no server hears from is shown as failed, even if its services are still in use.

@@ -152,7 +152,7 @@ export class Partitions implements PartitionList, Duty {
   }
 
   async #delete(name: string, found: Open, term: Term): Promise<void> {
-    const { peerings, tables } = found.wired.parts
+    const { ca, peerings, tables } = found.wired.parts
     const { clock } = this.#options
     try {
       if (found.wired.parts.config.peeringEnabled) {
@@ -162,6 +162,7 @@ export class Partitions implements PartitionList, Duty {
           if (!(await tables.waitFor(left.topics, left.index, endMs - performance.now()))) break
         }
       }
+      await ca.revoke(name)
       await this.records.remove(name, term.store)
       found.wired.logger.info('partition deleted')
     } catch (error) {

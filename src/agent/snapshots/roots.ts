@@ -11,7 +11,7 @@ export function localRoots(builder: SnapshotBuilder, context: SnapshotContext): 
     peer: '',
     exportedPartition: '',
     pems: roots.map(root => root.rootCert),
-    ...(context.cluster && { generation: context.cluster.generation }),
+    ...(context.cluster && { generation: context.cluster.generation, revoked: builder.read(context.cluster.revoked()) }),
   })
 }
 

@@ -51,8 +51,8 @@ export type SnapshotTables = Pick<
 export interface SnapshotContext {
   tables: SnapshotTables
   ca: { readonly trustDomain: string; roots(): Reading<{ roots: readonly { rootCert: string }[] }>; namesServer?(name: string): boolean }
-  /** Cluster-wide facts whose changes wake the readers of the CA's roots. */
-  cluster?: Pick<Tables, 'generation'>
+  /** Cluster-wide facts that are sent with the CA's roots. */
+  cluster?: Pick<Tables, 'generation' | 'revoked'>
   /** The node whose proxies are served. */
   node: string
   datacenter: string

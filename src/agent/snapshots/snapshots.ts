@@ -90,6 +90,13 @@ export class Snapshots {
     return found ? reading : undefined
   }
 
+  /** The resources of a sidecar of the service that has no settings of its own. It need not be registered. */
+  ofService(service: string): Reading<Resource[]> {
+    const builder = new SnapshotBuilder()
+    addSidecar(clientOnlyInstance(service, new SnapshotBuilder(), this.#context), builder, this.#context)
+    return builder.finish()
+  }
+
   /** If this proxy is a terminating gateway that links the service, returns the service's registered spelling; otherwise undefined. */
   linkedService(proxyId: string, node: string, name: string): string | undefined {
     const [builder, context] = [new SnapshotBuilder(), { ...this.#context, node }]

@@ -44,8 +44,8 @@ export class Keyring {
 
   follow(plan: Plan): void {
     const { self } = (this.#plan = plan)
-    const roots = plan.roots.get(self.trustDomain)?.pems ?? []
-    if (this.#isNew(this.#own, self, roots)) this.#own.setIdentity(self.spiffeId, roots, self.dnsNames)
+    const { pems: roots = [], revoked } = plan.roots.get(self.trustDomain) ?? {}
+    if (this.#isNew(this.#own, self, roots, revoked)) this.#own.setIdentity(self.spiffeId, roots, self.dnsNames, revoked)
     if (plan.kind === 'gateway') return
     for (const [service, leaf] of this.#linked) if (!plan.linked.has(service) && this.#linked.delete(service)) leaf.close()
     for (const [service, { resource }] of plan.linked) {

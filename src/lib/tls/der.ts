@@ -55,7 +55,12 @@ export const oid = (dotted: string): Node => universal(asn1.Type.OID, asn1.oidTo
 export const boolean = (value: boolean): Node => universal(asn1.Type.BOOLEAN, value ? '\xff' : '\0')
 export const nothing = (): Node => universal(asn1.Type.NULL, '')
 export const octets = (content: Buffer): Node => universal(asn1.Type.OCTETSTRING, binary(content))
-export const integer = (value: number): Node => universal(asn1.Type.INTEGER, asn1.integerToDer(value).getBytes())
+/** A non-negative INTEGER of any size. */
+export function integer(value: number | bigint): Node {
+  const hex = value.toString(16)
+  // The first bit is the sign.
+  return universal(asn1.Type.INTEGER, binary(Buffer.from((hex.length % 2 === 1 ? '0' : /^[0-7]/.test(hex) ? '' : '00') + hex, 'hex')))
+}
 export const printable = (text: string): Node => universal(asn1.Type.PRINTABLESTRING, text)
 /** A BIT STRING without the last `unused` bits. */
 export const bits = (content: Buffer, unused = 0): Node => universal(asn1.Type.BITSTRING, String.fromCharCode(unused) + binary(content))

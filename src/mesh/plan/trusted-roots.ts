@@ -22,6 +22,8 @@ export interface RootsPlan {
   /** The partition that the peer exports from. Never empty. */
   exportedPartition: string
   pems: readonly string[]
+  /** Absent unless certificates are revoked. */
+  revoked?: Roots['revoked']
   version: string
 }
 
@@ -102,11 +104,19 @@ function nameOf(plan: RootsPlan): string {
 
 function planOf(name: string, resource: { version: string; value: Roots } | undefined): RootsPlan | undefined {
   if (resource === undefined) return undefined
-  const { trustDomain, pems } = resource.value
+  const { trustDomain, pems, revoked } = resource.value
   const isLocal = name === names.localRoots
   const exportedPartition = isLocal ? defaultPartition : partitionOf(resource.value.exportedPartition)
   const realm = realmOf(trustDomain, exportedPartition)
-  return { trustDomain, realm, peer: isLocal ? '' : name, exportedPartition, pems, version: resource.version }
+  return {
+    trustDomain,
+    realm,
+    peer: isLocal ? '' : name,
+    exportedPartition,
+    pems,
+    ...(revoked?.length && { revoked }),
+    version: resource.version,
+  }
 }
 
 /** Why the roots are refused, whatever other roots claim. */

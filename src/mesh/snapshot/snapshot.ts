@@ -21,6 +21,7 @@ import { Tracing } from '../config/tracing-settings.ts'
 import { RequestNormalization } from '../config/entry-members.ts'
 import { ConsumerExports } from './consumer-exports.ts'
 import { Guest } from '../peering/guest.ts'
+import { CertificateRevocation } from './revoked-certificates.ts'
 
 export { JwtProviderResource }
 export { names } from './resource-names.ts'
@@ -187,6 +188,8 @@ export const Roots = z.object({
   pems: z.array(z.string()),
   /** Local roots only: rises when a server takes over the cluster from a backup. Earlier releases do not send it. */
   generation: z.number().optional(),
+  /** Local roots only: the revoked leaf certificates. */
+  revoked: z.array(CertificateRevocation).optional(),
 })
 export type Roots = z.infer<typeof Roots>
 

@@ -27,6 +27,8 @@ import { SnapshotClient, type Failure } from './snapshot-client.ts'
 import { TrafficReporter } from './traffic-reporter.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import { ClusterGuard, localRootsIn, selfIn } from './cluster-guard.ts'
+import { capabilityHeaders, ownCapabilities } from '../../wire/proxy-capabilities.ts'
+import { AccessRules } from './access-rules.ts'
 
 const maxKeysInLog = 16
 /** Timeout of `announceReady`. It is longer than an agent needs to run the health checks of a proxy. */
@@ -37,6 +39,8 @@ export interface ControlOptions {
   kind: Self['kind']
   agent: AgentAddress
   cacheDir?: string | undefined
+  /** True if the owner deletes the cache when the proxy is deregistered. */
+  deletesCache?: boolean
   logger: Logger
   metrics: ProxyMetrics
   /** Applies the options of this process to the proxy's own settings (`Self`) before the snapshot is compiled. */
@@ -45,6 +49,8 @@ export interface ControlOptions {
   onAsks?: (asks: Asks | undefined) => void
   /** Called after each connection attempt to which the agent answers that this proxy is not registered. */
   onUnknown?: (() => void) | undefined
+  /** At a terminating gateway: the certificates of its linked services. */
+  linkedIdentities?: () => ProxyIdentity[]
   isEnding?: () => boolean
   /**
    * Called with each new plan or certificate. `identity` is undefined until the first certificate, and for a gateway that terminates no
@@ -62,6 +68,7 @@ export class Control {
   readonly #client: SnapshotClient
   readonly #leaf: Leaf
   readonly #guard: ClusterGuard
+  readonly #rules: AccessRules
   readonly #cache: ProxyCache | undefined
   /** The default cache for the certificate. Undefined if `cacheDir` is set, also to an empty string, which forbids storing anything. */
   readonly #ownCache: OwnCache | undefined
@@ -91,6 +98,14 @@ export class Control {
         : undefined
     const onSnapshot = (resources: ReadonlyMap<string, Resource>, revision: number) => this.#apply(resources, revision, true)
     const traffic = new TrafficReporter({ ...options, state: this, signal: this.#abort.signal })
+    this.#rules = new AccessRules({
+      agent,
+      logger,
+      identities: () => [this.identity ?? [], options.linkedIdentities?.() ?? []].flat(),
+      nowMs: () => this.#client.clusterClock.nowMs(),
+      onRules: (resources, revision) => this.#applyRules(resources, revision),
+    })
+    const followRules = () => this.#plan?.kind === 'sidecar' && this.#rules.start(this.#received)
     this.#client = new SnapshotClient({
       agent,
       proxyId,
@@ -100,20 +115,29 @@ export class Control {
       isAnswered: name => this.names?.has(name) || names.isReserved(name),
       namesWaitMs: () => this.subscriptions.waitMs(),
       revision: () => this.#plan?.revision,
-      headers: () => this.#guard.headers,
+      headers: () => ({
+        ...this.#guard.headers,
+        ...(cacheDir && !options.deletesCache && capabilityHeaders(new Set([...ownCapabilities, 'cached-plan']))),
+      }),
       isApplied: () => this.#rejection === undefined,
       refuses: (resources, sync) =>
         this.#guard.refusal(resources, this.#savedAtMs !== undefined) ??
         (this.#plan && hasOlderRules(resources, sync, this.#received, this.#plan.revision)
           ? 'the agent reaches no server, and has older rules than this proxy'
           : undefined),
+      onRefused: followRules,
       onSync: asks => {
+        this.#rules.stop()
         this.#leaf.checkExpiry()
         options.onAsks?.(asks)
         traffic.onSync(asks?.['traffic'])
       },
       onServersReturned: () => this.#leaf.serversReturned(),
-      onUnknown: options.onUnknown,
+      onUnknown: () => {
+        // A proxy that may no longer register is unknown instead of refused.
+        followRules()
+        options.onUnknown?.()
+      },
       validUntil: () => this.#plan && this.#certificateUntil(),
     })
     const isDeregistered = () => this.#plan?.self.deregistered === true
@@ -256,7 +280,17 @@ export class Control {
     this.#abort.abort()
     this.#expiring.close()
     this.#client.close()
+    this.#rules.stop()
     this.#leaf.close()
+  }
+
+  /** Applies the access rules that arrive while the token is refused, unless they are older than the plan's. */
+  #applyRules(resources: ReadonlyMap<string, Resource>, revision: number): boolean {
+    const isSameStore = localRootsIn(resources)?.generation === localRootsIn(this.#received)?.generation
+    if (this.#guard.refusal(resources, false) !== undefined || (isSameStore && revision < this.#plan!.revision)) return false
+    this.#apply(resources, revision, false)
+    this.#cache?.saveResources(this.#received, revision)
+    return true
   }
 
   #apply(received: ReadonlyMap<string, Resource>, revision: number, fromAgent: boolean): void {
@@ -320,7 +354,7 @@ export class Control {
     this.#guard.follow(plan.self, local)
     // A gateway that only forwards TLS needs no certificate.
     if (plan.kind === 'sidecar' || plan.upstreams.size + plan.reverse.size > 0 || plan.self.guests)
-      this.#leaf.setIdentity(plan.self.spiffeId, local?.pems ?? [], plan.self.dnsNames)
+      this.#leaf.setIdentity(plan.self.spiffeId, local?.pems ?? [], plan.self.dnsNames, local?.revoked)
     onChange(plan, this.#usableIdentity(plan))
   }
 

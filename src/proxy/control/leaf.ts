@@ -15,8 +15,9 @@ import { partitionOfId } from '../../mesh/names/spiffe.ts'
 import { internalApi, SignRequest, SignResponse } from '../../wire/internal-api.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 import { createCsr, createKey } from '../../lib/tls/signing-request.ts'
-import { isTrustedChain, readBundle, spiffeUriOf } from '../identity/peer-identity.ts'
+import { isRevokedLeaf, isTrustedChain, readBundle, spiffeUriOf } from '../identity/peer-identity.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
+import type { Roots } from '../../mesh/snapshot/snapshot.ts'
 
 const rootChangeJitterMs = 30_000
 
@@ -51,6 +52,7 @@ export class Leaf {
    */
   #chain: readonly X509Certificate[] = []
   #roots: readonly string[] = []
+  #revoked: Roots['revoked']
   #dnsNames: readonly string[] = []
   /** The next scheduled request, and when it is due (monotonic). */
   #timer: Timer | undefined
@@ -82,11 +84,12 @@ export class Leaf {
   }
 
   /** Sets the SPIFFE id of this proxy, the roots of its cluster, and the host names that its certificate needs. Called with every plan. */
-  setIdentity(uri: string, rootPems: readonly string[], dnsNames: readonly string[] = []): void {
+  setIdentity(uri: string, rootPems: readonly string[], dnsNames: readonly string[] = [], revoked?: Roots['revoked']): void {
     const rootsChanged = this.#roots.join() !== rootPems.join()
     this.#uri = uri
     this.#roots = rootPems
     this.#dnsNames = dnsNames
+    this.#revoked = revoked
     if (!this.#isUsable()) this.#renewIn(0)
     else if (rootsChanged) {
       this.#renewalWanted = true
@@ -129,14 +132,14 @@ export class Leaf {
     this.#watch?.cancel()
   }
 
-  /** True if the certificate is for the current SPIFFE id, valid now, and trusted by the cluster's roots. */
+  /** True if the certificate is for the current SPIFFE id, valid now, not revoked, and trusted by the cluster's roots. */
   #isUsable(): boolean {
     const identity = this.#identity
     if (identity === undefined || identity.uri !== this.#uri) return false
     const chain = this.#chain
     const named = chain[0]?.subjectAltName?.split(', ') ?? []
     if (this.#dnsNames.some(name => !named.includes(`DNS:${name}`))) return false
-    return isTrustedChain(chain, readBundle(this.#roots), this.#clock.nowMs())
+    return isTrustedChain(chain, readBundle(this.#roots), this.#clock.nowMs()) && !isRevokedLeaf(this.#revoked, chain[0]!, this.#uri)
   }
 
   #renewIn(ms: number): void {

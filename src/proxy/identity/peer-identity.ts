@@ -7,6 +7,7 @@ import { X509Certificate } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
 import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { parseSpiffeId, partitionOfId, realmOf, trustDomainOf, type Identity } from '../../mesh/names/spiffe.ts'
+import { isRevoked, type CertificateRevocation } from '../../mesh/snapshot/revoked-certificates.ts'
 
 export interface PeerIdentity {
   /** The SPIFFE id, byte for byte as in the certificate. */
@@ -98,6 +99,11 @@ export function authenticate(
   const validUntilMs = expiryOf(chain, roots, nowMs)
   if (validUntilMs === undefined) return { ok: false, reason: 'untrusted' }
   return { ok: true, tlsPeer: { uri, trustDomain, realm, identity: parseSpiffeId(uri), chain, validUntilMs } }
+}
+
+/** `revoked` must be the revocations of the leaf's own cluster. */
+export function isRevokedLeaf(revoked: readonly CertificateRevocation[] | undefined, leaf: X509Certificate, uri: string): boolean {
+  return revoked !== undefined && isRevoked(revoked, leaf.serialNumber, partitionOfId(uri))
 }
 
 /**

@@ -38,7 +38,7 @@ import { linkLimits } from '../link/link-monitor.ts'
 import { serveMux } from '../mux/mux-connection.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { sidecarTrust } from '../identity/handshake-trust.ts'
-import { readBundle, type PeerIdentity } from '../identity/peer-identity.ts'
+import { isRevokedLeaf, readBundle, type PeerIdentity } from '../identity/peer-identity.ts'
 import { useSharedBuffer } from '../../lib/node-internals/socket-reads.ts'
 import { normalizedServerName, remoteOf, TlsServer, type Caller, type EarliestTime } from '../identity/tls-server.ts'
 import { chooseAlpn, muxProtocol, tcpMuxProtocol } from '../identity/tls.ts'
@@ -246,6 +246,10 @@ export class Inbound {
 
   /** Serves an authenticated caller by the protocol of the service. */
   #serve(socket: TLSSocket, tlsPeer: PeerIdentity): InboundCaller | undefined {
+    if (this.#isRevoked(tlsPeer)) {
+      this.#failures.report('info', '', `refused a revoked certificate of ${tlsPeer.uri}`)
+      return this.#reject(socket, 'untrusted')
+    }
     const outside = this.#outsideOf(socket)
     if (this.#options.outsideOf && !outside) return undefined
     const { self } = this.#options.binding()!.plan
@@ -265,6 +269,10 @@ export class Inbound {
     this.#options.callerBudget?.add(socket)
     const served = this.#connectionOf(socket, tlsPeer, protocol, { outside, furtherPort })
     return { socket, tlsPeer, protocol, outside, port, isFurtherPort: furtherPort !== undefined, served }
+  }
+
+  #isRevoked({ trustDomain, uri, chain }: PeerIdentity): boolean {
+    return isRevokedLeaf(this.#options.binding()!.plan.roots.get(trustDomain)?.revoked, chain[0]!, uri)
   }
 
   #portIn(servername: unknown): number | undefined {
@@ -495,7 +503,7 @@ export class Inbound {
     for (const caller of this.#tlsServer.callers) {
       const { socket, served, tlsPeer } = caller
       const isFormer = isForeignCaller(forOpenRequests, tlsPeer.uri)
-      if (hasOtherTrust(tlsPeer.realm) && !isFormer && !this.#tlsServer.isStillTrusted(caller)) {
+      if (hasOtherTrust(tlsPeer.realm) && (this.#isRevoked(tlsPeer) || (!isFormer && !this.#tlsServer.isStillTrusted(caller)))) {
         cutConnection(socket, served.isUnframed)
         continue
       }

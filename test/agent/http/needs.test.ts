@@ -43,6 +43,7 @@ t.test('what needs nothing is this', t => {
       'GET /v1/status/peers',
       'GET /v1/internal/isthmus/data-format',
       'GET /v1/internal/ui/metrics-proxy/*',
+      'PUT /v1/internal/isthmus/access-rules',
       'GET /v1/isthmus/openapi.json',
     ],
   )

@@ -48,6 +48,8 @@ export interface ProxySnapshotsOptions {
   defaultToken: () => string
   /** Called when a proxy of this host begins a stream whose token a server has accepted. */
   onAccepted?: (proxyId: string, token: string) => Promise<void>
+  /** While the agent stops, its streams stay open until its connection closes. A server would otherwise take the proxies for stopped. */
+  isClosing?: () => boolean
   /** Sends a request to a server. */
   request: (path: string, headers: Record<string, string>, method?: string) => ClientRequest
   metrics: Registry
@@ -186,7 +188,7 @@ export class ProxySnapshots {
     const feed = this.#feedOf(owner, capabilities, isRegisteredHere)
     const names = parseNames(response.req.headers[namesHeader]?.toString())
     let release = feed.hold(names)
-    response.once('close', () => release())
+    response.once('close', () => this.#options.isClosing?.() || release())
     await feed.settled(patience, names)
     const { snapshot, refusal } = feed
     if (!snapshot) {

@@ -1,5 +1,5 @@
 /**
- * Reports the access that remains after a token, a join token or a node is removed: certificates cannot be revoked, and the tokens and
+ * Reports the access that remains after a token, a join token or a node is removed: only `evict` revokes certificates, and the tokens and
  * nodes that a join token has admitted outlive it.
  */
 import { shellWord } from '../../../lib/text/shell-word.ts'
@@ -15,6 +15,8 @@ import { aclOf } from '../endpoints/acl/acl-access.ts'
 import type { Call } from '../route.ts'
 import type { Unconfirmed } from './enforcement.ts'
 import { accessOf, type AccessRules, type OpenAccess } from '../../../mesh/access/open-access.ts'
+import { listed } from '../../../lib/text/listed.ts'
+import type { ProxyStream } from '../../../wire/server-link.ts'
 
 export const enrolledDescription = (joinTokenId: string) => `enrolled with the join token ${joinTokenId}`
 
@@ -41,17 +43,35 @@ export async function certificateAccess(
   const until = timeText(await agent.ca.leavesUntilMs())
   return [...new Set(services)].flatMap(name => {
     const calls = accessOf({ name }, '*', rules)
-    const Text = `${holder} may have a certificate of ${name}. It cannot be revoked, and stays valid until ${until} at the latest.`
+    const Text = `${holder} may have a certificate of ${name}. It stays valid until ${until} at the latest.`
     const denial =
-      calls.length > 0
-        ? `Until then only a denial of ${name} stops it, for all its instances (below).`
-        : `No intention here allows ${name}.`
+      calls.length > 0 ? `Until then a denial of ${name} stops it, for all its instances (below).` : `No intention here allows ${name}.`
     const Advice =
       name === 'mesh-gateway'
         ? 'Sidecars trust it to name the callers of peers; to end that, run isthmus unshare for each service.'
         : `${denial} Tell the peers that share services with ${name}.`
     return [{ Text, Advice }, ...(name === 'mesh-gateway' ? [] : calls)]
   })
+}
+
+/** Reports where the revoked certificates of `services` still work. `streams` are those of the remaining proxies. */
+export async function revokedAccess(
+  call: Call,
+  services: readonly string[],
+  streams: readonly ProxyStream[],
+  rules: AccessRules,
+): Promise<OpenAccess[]> {
+  const { agent, unfiltered } = call
+  const unable = streams.some(each => each.kind === 'sidecar' && !each.capabilities?.includes('revoked-certificates'))
+  if (unable || (await agent.ca.hasUnmarkedLeaves())) {
+    const Text = unable
+      ? 'Envoys and proxies of an earlier release accept revoked certificates.'
+      : 'certificates that an earlier release has signed cannot be revoked.'
+    return [{ Text, Advice: '' }, ...(await certificateAccess(call, 'it', services, rules))]
+  }
+  if (services.length === 0 || unfiltered.peerings().value.every(each => each.guest)) return []
+  const Text = `its certificates are revoked here, but peers accept them until ${timeText(await agent.ca.leavesUntilMs())} at the latest.`
+  return [{ Text, Advice: `Tell the peers that share services with ${listed([...new Set(services)])}.` }]
 }
 
 /** Reports the access that remains after tokens are changed or deleted. `after` is undefined for a deleted token. */
@@ -68,7 +88,7 @@ export async function tokenAccess(
   for (const { node, accessorId } of deleted.size > 0 ? await agentlessNodes(call) : [])
     if (deleted.has(accessorId))
       open.push({
-        Text: `the proxy on ${node} uses the token ${accessorId}. It keeps serving, and gets no more rules.`,
+        Text: `the proxy on ${node} uses the token ${accessorId}. It keeps serving, but gets no endpoints or certificates.`,
         Advice: `Give it another token, or: isthmus evict ${shellWord(node)}`,
       })
   const withAgents = tokens
@@ -76,13 +96,16 @@ export async function tokenAccess(
     .filter(name => call.unfiltered.connectInstances(name).value.some(each => !isProxyNode(each.node)))
   for (const name of withAgents)
     open.push({
-      Text: `a sidecar of ${name} that uses this token keeps serving, and gets no more rules.`,
+      Text: `a sidecar of ${name} that uses this token keeps serving, but gets no endpoints or certificates.`,
       Advice: 'Give it another token, or stop it; isthmus check names it.',
     })
+  for (const { accessorId } of call.unfiltered.holders.values())
+    if (deleted.delete(accessorId))
+      open.push({ Text: `the certificates of the token ${accessorId} stay valid.`, Advice: `To revoke them: isthmus evict ${accessorId}` })
   const lost = tokens.flatMap(({ before, after }) => identitiesOf(before).filter(name => !after || !identitiesOf(after).includes(name)))
   open.push(...(await certificateAccess(call, 'a holder of the token', lost, rules)))
   if (tokens.some(({ before, after }) => !after && mayGetOtherCertificates(call, before))) {
-    const Text = `certificates that were issued to the token cannot be revoked, and stay valid until ${timeText(await agent.ca.leavesUntilMs())} at the latest.`
+    const Text = `certificates that were issued to the token stay valid until ${timeText(await agent.ca.leavesUntilMs())} at the latest.`
     open.push({ Text, Advice: 'To stop the calls of a service before then: isthmus intention create --deny --replace SERVICE DESTINATION' })
   }
   return open

@@ -1,7 +1,7 @@
 /** Waits until the proxies affected by a change have confirmed it, on all servers, and lists the proxies that may still run the old rules. */
 import { setTimeout as delay } from 'node:timers/promises'
 import { shellWord } from '../../../lib/text/shell-word.ts'
-import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { anonymousAccessorId, type Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../../mesh/catalog/check.ts'
 import { clientOnlyService } from '../../../mesh/catalog/client-only.ts'
 import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
@@ -15,6 +15,7 @@ import { confirmationLimits, isConcerned } from '../../traffic/confirmations.ts'
 import { isProxy, proxyNames, registeredProxies } from '../../traffic/registered-proxies.ts'
 import type { AgentParts } from '../parts.ts'
 import type { OpenAccess } from '../../../mesh/access/open-access.ts'
+import type { Holder } from '../../catalog/records.ts'
 
 export type EnforcingParts = Pick<AgentParts, 'tables' | 'traffic' | 'others' | 'servers'>
 
@@ -25,7 +26,10 @@ export interface Unconfirmed extends OpenAccess {
   subject?: string
 }
 
-type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'down' | 'cutOff' | 'left'
+type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'down' | 'cutOff' | 'left' | 'detached' | 'stopped'
+
+/** The record of a client-only sidecar that has just exited is deleted within this time. */
+const exitMs = 1500
 
 const reasons: Record<Reason, (node: string, id: string) => [text: string, advice: string]> = {
   overdue: () => [
@@ -33,7 +37,10 @@ const reasons: Record<Reason, (node: string, id: string) => [text: string, advic
     'It may be frozen or cut off, or have rejected its configuration: read its log, or stop it.',
   ],
   unable: () => ['is connected, but it or its agent is of a release that cannot confirm', 'Upgrade both.'],
-  refused: () => ['runs, but its token is refused, so it follows its last rules', 'Give it a valid token, or stop it.'],
+  refused: () => [
+    'runs, but its token is refused, so it confirms nothing and may follow its last rules',
+    'Give it a valid token, or stop it.',
+  ],
   absent: (_, id) => [
     'is registered, but not connected; if it runs, it follows its last rules',
     `Start or reconnect it. If it is gone for good, run at its agent: isthmus services deregister --id ${id}`,
@@ -45,6 +52,14 @@ const reasons: Record<Reason, (node: string, id: string) => [text: string, advic
   cutOff: node => [
     'has no connection to a server; if it runs, it follows its last rules',
     `Reconnect it. Or stop it, and then: isthmus force-leave --prune ${node}`,
+  ],
+  detached: node => [
+    'runs without a registration, and has lost its connection to a server; if it still runs, it follows its last rules',
+    `Reconnect it. Or stop it, and then: isthmus force-leave ${node}`,
+  ],
+  stopped: node => [
+    'was stopped; if it starts while no server answers, it follows its cached rules',
+    `Start it. Or delete its cache directory, and then: isthmus force-leave ${node}`,
   ],
   left: node => [
     'was running when its node left or went silent, and may follow its last rules',
@@ -88,11 +103,11 @@ function withoutStale(streams: readonly ProxyStream[], tables: EnforcingParts['t
 
 /**
  * Waits for the affected proxies to confirm the current revision. The result names only proxies that `by` may read. Proxies on nodes for
- * which `isIgnored` returns true are not awaited.
+ * which `isIgnored` returns true are not awaited. `withStopped` adds the deregistered proxies that have the former rules in a cache.
  */
 export async function confirmChange(
   parts: EnforcingParts,
-  given: Concerned,
+  given: Concerned & { withStopped?: boolean },
   by: Authorizer,
   signal: AbortSignal,
   isIgnored = (_node: string) => false,
@@ -109,13 +124,20 @@ export async function confirmChange(
     .map(each => each.service.service)
   const concerned = { ...given, services: [...new Set([...given.services, ...terminating])], revision: tables.revision }
   const isPending = ({ state, node }: ProxyStream) => state === 'pending' && !isIgnored(node)
-  const endMs = performance.now() + confirmationLimits.longestMs
+  const applies = isConcerned(concerned)
+  const holders = (matches: (holder: Holder) => boolean) =>
+    [...tables.holders.values()].filter(each => matches(each) && applies(each) && each.untilMs > Date.now())
+  const detached = () =>
+    given.ofImports
+      ? withoutStream(
+          holders(each => each.process !== undefined),
+          heard.streams,
+        )
+      : []
+  const beganMs = performance.now()
+  const patienceMs = () => (heard.streams.some(isPending) ? confirmationLimits.longestMs : detached().length > 0 ? exitMs : 0)
   let heard = await proxyStreams(parts, concerned)
-  for (
-    let waitMs = 5;
-    heard.streams.some(isPending) && performance.now() < endMs && !signal.aborted;
-    waitMs = Math.min(waitMs * 1.5, 250)
-  ) {
+  for (let waitMs = 5; performance.now() - beganMs < patienceMs() && !signal.aborted; waitMs = Math.min(waitMs * 1.5, 250)) {
     await delay(waitMs)
     heard = await proxyStreams(parts, concerned)
   }
@@ -123,7 +145,9 @@ export async function confirmChange(
   // The state of each proxy. A later `note` replaces an earlier one, so one unconfirmed stream outweighs the other streams of its proxy.
   const found = new Map<string, [RefusedProxy, Reason | 'confirmed']>()
   const note = (proxy: RefusedProxy, reason: Reason | 'confirmed') => isIgnored(proxy.node) || found.set(keyOf(proxy), [proxy, reason])
-  const applies = isConcerned(concerned)
+  const mayRestart = ({ hasCache = false, node, proxyId }: Holder) =>
+    hasCache && (clientOnlyService(proxyId) ? given.ofImports === true : !tables.serviceOf(node, proxyId))
+  if (given.withStopped) for (const holder of holders(mayRestart)) note(holder, 'stopped')
   for (const { node, services, meshGateways = [] } of await traffic.left()) {
     const proxies = [
       ...services.map(service => ({ service, kind: 'sidecar' as const })),
@@ -143,6 +167,7 @@ export async function confirmChange(
   for (const state of ['confirmed', 'unable'] as const) for (const stream of heard.streams) if (stream.state === state) note(stream, state)
   for (const stream of heard.streams)
     if (stream.state === 'pending' || stream.state === 'overdue') note(stream, isCutOff(stream.node) ? 'cutOff' : 'overdue')
+  for (const holder of detached()) note(holder, 'detached')
   const unconfirmed = [...found.values()].flatMap(([proxy, reason]) => (reason === 'confirmed' ? [] : described(proxy, reason, tables, by)))
   const ofServers = heard.silent.map((node): Unconfirmed => ({
     Text: `the server ${node} did not answer for its proxies.`,
@@ -153,6 +178,16 @@ export async function confirmChange(
   return { confirmed: found.size - unconfirmed.length, unconfirmed: [...ofServers, ...unconfirmed], envoys, streams: heard.streams }
 }
 
+/** Returns the holders that have no open stream. A process that connects directly may have moved to another server, and so to its node. */
+export function withoutStream(holders: readonly Holder[], streams: readonly ProxyStream[]): Holder[] {
+  const keyOf = ({ node, proxyId, accessorId }: Holder | ProxyStream, process?: string) =>
+    process && process !== relayedProcess
+      ? `${proxyId} ${process}`
+      : `${proxyKey(node, proxyId)} ${accessorId.replace(anonymousAccessorId, '')}`
+  const open = new Set(streams.flatMap(each => [keyOf(each), keyOf(each, each.process)]))
+  return holders.filter(each => !open.has(keyOf(each, each.process)))
+}
+
 /** Whether a check of the proxy itself is critical. Checks of its node or its app do not show that the proxy is down. */
 function isDown({ service, checks }: Pick<CheckServiceNode, 'service' | 'checks'>): boolean {
   const isMaintenance = (id: string) => id === nodeMaintenanceId || id.startsWith(serviceMaintenancePrefix)
@@ -161,12 +196,12 @@ function isDown({ service, checks }: Pick<CheckServiceNode, 'service' | 'checks'
 }
 
 function described(
-  { node, proxyId, service, kind, isGateway }: RefusedProxy,
+  { node, proxyId, service, kind, isGateway, address: from }: RefusedProxy & Pick<Holder, 'address'>,
   reason: Reason,
   tables: EnforcingParts['tables'],
   by: Authorizer,
 ): Unconfirmed {
-  const lacking = reason === 'unable' || reason === 'down' ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'
+  const lacking = ['unable', 'down', 'stopped'].includes(reason) ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'
   const registered = tables.serviceOf(node, proxyId)
   const [text, advice] = reasons[reason](shellWord(node), shellWord(registered?.proxy.destinationServiceId || proxyId))
   if (!by.allows('service', 'read', service) || !by.allows('node', 'read', node))
@@ -176,7 +211,8 @@ function described(
       lacking,
     }
   // Show the proxy's address if it differs from the node's: the proxy may be registered with the agent of another host.
-  const address = registered?.address && registered.address !== tables.node(node).value?.address ? ` (at ${registered.address})` : ''
+  const at = registered?.address ?? from
+  const address = at && at !== tables.node(node).value?.address ? ` (at ${at})` : ''
   const subject = `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node}${address}`
   return { Text: `${subject} ${text}.`, Advice: advice, lacking, subject }
 }

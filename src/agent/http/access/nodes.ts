@@ -5,8 +5,9 @@ import { proxyNames } from '../../traffic/registered-proxies.ts'
 import type { Call } from '../route.ts'
 import { agentlessNodes, certificateAccess } from './credentials.ts'
 import { accessRules } from './rules.ts'
-import { viewerOf } from './sharing.ts'
+import { partsOf, viewerOf } from './sharing.ts'
 import type { OpenAccess } from '../../../mesh/access/open-access.ts'
+import { proxyStreams, withoutStream } from './enforcement.ts'
 
 /** The services whose certificates the proxies of a node have. Call it before the node is removed. */
 export async function servicesOn({ unfiltered, agent }: Call, node: string): Promise<string[]> {
@@ -14,6 +15,7 @@ export async function servicesOn({ unfiltered, agent }: Call, node: string): Pro
   const left = (await agent.traffic.left()).filter(each => isSameName(each.node, node))
   return [
     ...registered.map(each => (each.kind === 'mesh-gateway' ? each.kind : each.service)),
+    ...[...unfiltered.holders.values()].flatMap(each => (each.process !== undefined && isSameName(each.node, node) ? each.service : [])),
     ...left.flatMap(each => [...each.services, ...(each.meshGateways?.length ? ['mesh-gateway'] : [])]),
   ]
 }
@@ -46,4 +48,14 @@ export async function accessAfterLeave(call: Call, nameOrId: string): Promise<()
       ...(await certificateAccess(call, node, services, accessRules(unfiltered, agent, by))),
     ]
   }
+}
+
+/** Forgets the proxies of a node that are not connected, on the operator's word that they are gone. Returns false if there are none. */
+export async function dismissHolders(call: Call, node: string): Promise<boolean> {
+  const holders = [...call.unfiltered.holders.values()].filter(each => isSameName(each.node, node))
+  if (holders.length === 0) return false
+  const services = holders.map(each => each.service)
+  const { streams } = await proxyStreams(partsOf(call), { revision: 0, services, meshGateways: true, ofImports: true })
+  const gone = new Set(withoutStream(holders, streams))
+  return call.agent.holders.forget(each => gone.has(each))
 }

@@ -98,8 +98,9 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     ...called.map(name => proxiesOfName(name, view)),
     ...settings,
   ])
+  const withStopped = revoked.length + unexported.length + peers.length + imports.length > 0
   const { confirmed, unconfirmed, envoys, streams } = hasProxies(concerned)
-    ? await confirmChange(partsOf(call), concerned, by, call.signal)
+    ? await confirmChange(partsOf(call), { ...concerned, withStopped }, by, call.signal)
     : { confirmed: 0, unconfirmed: [], envoys: [], streams: [] }
   const leading = deciding.flatMap(({ kind, name }) => (kind === 'exported-services' ? reexported.map(each => each.service) : name))
   const sharing = await sourceWithProxies(

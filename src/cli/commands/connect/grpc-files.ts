@@ -56,7 +56,8 @@ export class GrpcFiles {
       logger,
       onSnapshot: snapshot => {
         const plan = (this.#plan = compile(snapshot, this.#plan))
-        if (plan) this.#leaf.setIdentity(plan.self.spiffeId, plan.roots.get(plan.self.trustDomain)?.pems ?? [])
+        const roots = plan?.roots.get(plan.self.trustDomain)
+        if (plan) this.#leaf.setIdentity(plan.self.spiffeId, roots?.pems ?? [], [], roots?.revoked)
         this.#write()
       },
       onSync: () => {

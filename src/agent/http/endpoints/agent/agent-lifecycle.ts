@@ -10,7 +10,7 @@ import { isAtLeast, logLevel, logText, parseLogLine } from '../../../../lib/log.
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { accessHeaders } from '../../../../wire/access-report.ts'
 import { isProxyNode } from '../../../catalog/liveness-check.ts'
-import { accessAfterLeave } from '../../access/nodes.ts'
+import { accessAfterLeave, dismissHolders } from '../../access/nodes.ts'
 import { reportOf } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { httpLimits } from '../../limits.ts'
@@ -66,7 +66,7 @@ async function forceLeave(call: Call): Promise<Reply> {
     (await removeAgentless(call, name)) ||
     // The node may be this server or a former one. Servers are nodes of the default partition.
     (partition === defaultPartition && (name === nodeName || (await call.agent.localAgent.removeNode(name))))
-  if (isRemoved) return empty(accessHeaders(reportOf(0, [], name === nodeName ? [] : await open())))
+  if ((await dismissHolders(call, name)) || isRemoved) return empty(accessHeaders(reportOf(0, [], name === nodeName ? [] : await open())))
   const isExternal = call.agent.tables.node(name).value !== undefined
   const help = isExternal ? '; it is an external node: remove it with PUT /v1/catalog/deregister' : ''
   throw new MeshError('invalid', `agent: No node found with name '${call.rest}'${help}`)

@@ -14,6 +14,7 @@ import type { Call, Route } from '../../route.ts'
 import { handlerDemands } from '../../needs.ts'
 import { partitionOf } from '../../../../mesh/names/partition-name.ts'
 import { callingPartitions } from '../../../catalog/partition-exports.ts'
+import { isRevoked } from '../../../../mesh/snapshot/revoked-certificates.ts'
 
 const Request = z.object({
   target: z.string().default(''),
@@ -23,7 +24,7 @@ const Request = z.object({
 })
 
 function authorize(call: Call): Reply {
-  const { target, clientCertUri } = decodeBody(call.body, Request, { prefix: 'Request decode failed' })
+  const { target, clientCertUri, clientCertSerial } = decodeBody(call.body, Request, { prefix: 'Request decode failed' })
   if (target === '') throw badRequest('Target service must be specified')
   const identity = parseSpiffeId(clientCertUri)
   if (identity === undefined) throw badRequest('ClientCertURI not a valid Connect identifier')
@@ -33,6 +34,8 @@ function authorize(call: Call): Reply {
   const tables = call.unfiltered
   const headers = { 'X-Cache': 'MISS' }
   const denied = (Reason: string) => json({ Authorized: false, Reason }, headers)
+  if (identity.trustDomain === call.agent.ca.trustDomain && isRevoked(tables.revoked().value, clientCertSerial, identity.partition))
+    return denied('The client certificate is revoked')
   const bundles = tables.trustBundles().value.filter(bundle => bundle.trustDomain === identity.trustDomain)
   const peer = bundles.find(bundle => partitionOf(bundle.exportedPartition) === identity.partition)?.peer ?? ''
   if (peer === '' && bundles.length > 0) return denied(`There is no peering with the partition ${identity.partition} of that cluster`)

@@ -15,6 +15,7 @@ import type { Call, Route } from '../../route.ts'
 import { accessHeaders } from '../../../../wire/access-report.ts'
 import { caNotRelayed, caRootRoutes, withRootReport } from './ca-roots.ts'
 import { named, needsNothing, permission } from '../../needs.ts'
+import { marksOf } from '../proxies/record-holder.ts'
 
 export function requireConnect(call: Call): void {
   if (!call.agent.config.connectEnabled) throw new MeshError('invalid', 'Connect must be enabled in order to use this endpoint')
@@ -57,10 +58,13 @@ async function leaf(call: Call): Promise<Reply> {
   if (call.rest === '') throw badRequest('Missing service name')
   const { ca } = call.agent
   const { index, waitMs } = waitParams(call)
+  const marks = marksOf(call)
   const issued =
     index > 0
-      ? await whileAllowed(call, signal => ca.waitForLeaf(call.rest, index, waitMs * (1 + Math.random() / 16), signal, call.partition))
-      : await ca.issueLeaf(call.rest, call.partition)
+      ? await whileAllowed(call, signal =>
+          ca.waitForLeaf(call.rest, index, waitMs * (1 + Math.random() / 16), signal, call.partition, marks),
+        )
+      : await ca.issueLeaf(call.rest, call.partition, marks)
   if (call.agent.servers.lagMs >= cutOffMs)
     throw noLeader('a server that is cut off from the store returns no private key: the token may be deleted')
   const wire = {

@@ -1,4 +1,4 @@
-/** POST /v1/isthmus/evict: removes a stray workload or host, with the tokens that would let it return. Its certificates stay valid, and the report says until when. */
+/** POST /v1/isthmus/evict: removes a stray workload or host with the tokens that would let it return, and revokes its certificates. */
 import { MeshError } from '../../../../lib/errors.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
 import type { AclToken } from '../../../../mesh/acl/records.ts'
@@ -6,14 +6,7 @@ import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
 import { evictPath, EvictRequest, type Removal } from '../../../../wire/access-report.ts'
 import { isProxyNode, livenessCheck, proxyLivenessName } from '../../../catalog/liveness-check.ts'
 import { currentActor } from '../../../audit/actor.ts'
-import {
-  admittedBy,
-  agentlessNodes,
-  certificateAccess,
-  enrolledDescription,
-  identitiesOf,
-  unreachedAgents,
-} from '../../access/credentials.ts'
+import { admittedBy, agentlessNodes, enrolledDescription, identitiesOf, revokedAccess, unreachedAgents } from '../../access/credentials.ts'
 import { confirmChange, proxyStreams } from '../../access/enforcement.ts'
 import { servicesOn } from '../../access/nodes.ts'
 import { reportOf } from '../../access/report.ts'
@@ -26,6 +19,7 @@ import type { Call, Route } from '../../route.ts'
 import { aclOf } from '../acl/acl-access.ts'
 import { viewerOf, partsOf } from '../../access/sharing.ts'
 import type { OpenAccess } from '../../../../mesh/access/open-access.ts'
+import { nodeMark, tokenMark } from '../../../ca/revocation.ts'
 
 /** A token in use on a node. */
 interface Use {
@@ -37,6 +31,8 @@ interface Use {
 interface Eviction {
   joinToken?: string | undefined
   tokens: AclToken[]
+  /** The accessor of a token that was deleted earlier. Its certificates are still valid. */
+  deletedToken?: string
   nodes: string[]
 }
 
@@ -52,13 +48,19 @@ async function evict(call: Call): Promise<Reply> {
     throw badRequest('an evicted workload could register again at once, because ACLs do not deny by default; see isthmus acl mode')
   const { streams } = await proxyStreams(partsOf(call), { revision: 0, services: ['*'], meshGateways: true })
   const agentless = await agentlessNodes(call)
-  const uses: Use[] = [...agentless, ...streams]
-  const { joinToken, tokens, nodes } = await evictionOf(call, name, agentless, uses)
+  const stored = [...agent.roster.list(), ...agent.roster.absent()].flatMap(({ name: node, accessorIds = [] }) =>
+    accessorIds.map(accessorId => ({ node, accessorId })),
+  )
+  const uses: Use[] = [...agentless, ...streams, ...stored]
+  // A token that a proxy had earlier may have moved to another host, so it is reported but not deleted.
+  const holders = [...tables.holders.values()]
+  const { joinToken, tokens, deletedToken, nodes } = await evictionOf(call, name, agentless, uses)
   if (tokens.some(each => each.accessorId === call.caller.accessorId))
     throw badRequest('this would delete the token of the request; use another one')
   const Removed = [
     ...(joinToken ? [`join token ${joinToken}`] : []),
     ...tokens.map(each => `token ${each.accessorId}${identitiesOf(each).length > 0 ? ` (service ${identitiesOf(each).join(', ')})` : ''}`),
+    ...(deletedToken ? [`certificates of the deleted token ${deletedToken}`] : []),
     ...nodes.map(node => `node ${node}`),
   ]
   if (dryRun) return json({ Removed } satisfies Removal)
@@ -68,11 +70,13 @@ async function evict(call: Call): Promise<Reply> {
   const by = viewerOf(call)
   const isEvicted = (node: string) => nodes.some(each => isSameName(each, node))
   // The confirmation does not wait for the evicted proxies, because their tokens are refused, as intended.
-  const concerned = { services: nodes.length > 0 ? ['*'] : [], meshGateways: nodes.length > 0 }
+  const concerned = { services: ['*'], meshGateways: nodes.length > 0 }
   const confirm = () => confirmChange(partsOf(call), concerned, by, call.signal, isEvicted)
   // Revoke the credentials first, or the workload would register again.
   if (joinToken) await agent.nodes.joinTokens.revoke(joinToken)
   for (const { accessorId } of tokens) await aclOf(call).tokens.delete(accessorId)
+  const accessors = [...tokens.map(each => each.accessorId), ...(deletedToken ? [deletedToken] : [])]
+  await agent.ca.revoke(call.partition, [...accessors.map(tokenMark), ...nodes.map(node => nodeMark(call.partition, node))])
   // Mark the nodes as lost before removing them: callers would otherwise only drain their connections to the removed instances.
   const lost = { ...livenessCheck(false), name: proxyLivenessName, output: 'The node is being evicted' }
   const present = nodes.filter(node => tables.node(node).value)
@@ -83,16 +87,18 @@ async function evict(call: Call): Promise<Reply> {
     await agent.catalog.deregister({ node })
     await agent.lostProxies.forget(node)
   }
+  await agent.holders.forget(each => isEvicted(each.node))
   // Discard the collected changes, so that the report below replaces the generic access report.
   currentActor()?.changes?.splice(0)
 
   const isDeleted = (accessorId: string) => tokens.some(each => each.accessorId === accessorId)
   const ways = await waysBack(
     call,
-    uses.filter(each => isEvicted(each.node) && !isDeleted(each.accessorId)),
+    [...uses, ...holders].filter(each => isEvicted(each.node) && !isDeleted(each.accessorId)),
     members,
   )
   const stranded = streams.filter(each => isDeleted(each.accessorId) && tables.serviceOf(each.node, each.proxyId))
+  const held = holders.filter(each => isEvicted(each.node) || accessors.includes(each.accessorId)).map(each => each.service)
   const open = [
     ...ways,
     ...idleEnrolments(call, tokens, uses),
@@ -100,7 +106,12 @@ async function evict(call: Call): Promise<Reply> {
       Text: `${service} stays registered with the agent on ${node}, and its proxy keeps serving without updates.`,
       Advice: `Give it another token, or run there: isthmus services deregister --id ${shellWord(tables.serviceOf(node, proxyId)?.proxy.destinationServiceId || proxyId)}`,
     })),
-    ...(await certificateAccess(call, 'it', [...registered, ...tokens.flatMap(identitiesOf)], accessRules(tables, agent, by))),
+    ...(await revokedAccess(
+      call,
+      [...registered, ...held, ...tokens.flatMap(identitiesOf)],
+      marked.streams.filter(each => !isEvicted(each.node)),
+      accessRules(tables, agent, by),
+    )),
   ]
   const removed = await confirm()
   const report = reportOf(
@@ -124,10 +135,15 @@ async function evictionOf(call: Call, name: string, agentless: readonly Use[], u
   if (member?.isServer || isSameName(name, agent.config.nodeName)) throw badRequest(`${name} is a server; to remove one, see isthmus leave`)
   const inCatalog = tables.node(name).value
   const node =
-    member?.name ?? (inCatalog && isProxyNode(inCatalog) ? inCatalog.node : agentless.find(each => isSameName(each.node, name))?.node)
+    member?.name ??
+    (inCatalog && isProxyNode(inCatalog)
+      ? inCatalog.node
+      : [...agentless, ...tables.holders.values()].find(each => isSameName(each.node, name))?.node)
   if (node !== undefined) return { tokens: tokensOfNodes(call, [node], uses), nodes: [node] }
   const token = name.length === 36 ? tokens.read(name).value : undefined
-  if (token || nodesOf([name]).length > 0) return { tokens: token ? [token] : [], nodes: nodesOf([token?.accessorId ?? name]) }
+  if (token) return { tokens: [token], nodes: nodesOf([token.accessorId]) }
+  if (name !== '' && [...agentless, ...tables.holders.values()].some(each => each.accessorId === name))
+    return { tokens: [], deletedToken: name, nodes: nodesOf([name]) }
   const joinToken = (await agent.nodes.joinTokens.list()).find(each => each.id === name)?.id
   const admitted = admittedBy(call, name)
   const hosts = admitted.nodes.map(each => each.name)
@@ -204,7 +220,7 @@ async function waysBack(
       : []
   return [
     ...valid.map(({ node, accessorId }) => ({
-      Text: `${node} has the token ${accessorId}, and can register again with it. It was not deleted, because it has policies or roles.`,
+      Text: `${node} has the token ${accessorId}, and can register again with it. It was not deleted, because it has policies or roles, or no registered service uses it.`,
       Advice: `To end it: isthmus evict ${accessorId}`,
       isCertain: true,
     })),
@@ -219,7 +235,7 @@ async function waysBack(
           ]
         : []),
       {
-        Text: `${name} may store tokens that no connected proxy used${joinToken ? '' : ', and the key or token with which it joined'}.`,
+        Text: `${name} may store tokens that no service or proxy used${joinToken ? '' : ', and the key or token with which it joined'}.`,
         Advice: `Find those of its services with isthmus acl token list, and evict each accessor${joinToken ? '' : '; change encrypt if it had that key'}.`,
         isCertain: false,
       },
@@ -235,6 +251,6 @@ export const evictRoute: Route = {
     { resource: 'operator', access: 'write' },
   ]),
   body: EvictRequest,
-  what: 'removes a workload or host with its tokens, and reports until when its certificates stay valid',
+  what: 'removes a workload or host with its tokens, and revokes its certificates',
   handler: evict,
 }

@@ -60,6 +60,8 @@ import { isGranted, type Permission } from '../../../../mesh/acl/permission.ts'
 import { deltasHeader, DeltaWriter } from '../../../../wire/snapshot-deltas.ts'
 import { snapshotText } from '../../../../wire/snapshot-text.ts'
 import { capabilitiesOf } from '../../../../wire/proxy-capabilities.ts'
+import { marksOf, recordHolder } from './record-holder.ts'
+import { accessRulesRoute } from './access-rules.ts'
 
 export const directOnly = 'Permission denied: a proxy must connect to its agent directly, not through another proxy'
 
@@ -197,6 +199,7 @@ async function snapshot(call: Call): Promise<Reply> {
       const service = clientOnlyService(proxyId)
       const proxy = registered ? proxyNames(node, registered) : service && { proxyId, node, service, kind: 'sidecar' as const }
       if (proxy) confirming = traffic.confirmations.follow({ ...proxy, ...facts }, flush, stream)
+      const release = proxy ? recordHolder(call, proxy, facts.process, capabilities.has('cached-plan')) : undefined
       const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
       // When a proxy is killed, this connection is the first to close, so run its health checks at once.
       const onClose = () => {
@@ -204,6 +207,7 @@ async function snapshot(call: Call): Promise<Reply> {
         following.close()
         confirming?.close()
         replaced?.close()
+        release?.(isClosedByClient(socket))
         if (isOwn) localAgent.runChecksNow(proxyId)
         streaming?.end(isClosedByClient(socket))
       }
@@ -295,13 +299,15 @@ async function sign(call: Call): Promise<Reply> {
     )
   }
   const { ca, config } = call.agent
-  if (service) return signed(await ca.signCsr(csr, serviceId(ca.trustDomain, config.datacenter, linkedService(call, service), own)))
+  const marks = marksOf(call, proxyOf(call))
+  if (service)
+    return signed(await ca.signCsr(csr, serviceId(ca.trustDomain, config.datacenter, linkedService(call, service), own), [], marks))
   const { proxyId, node } = proxyOf(call)
   const self = call.agent.snapshots.snapshot(proxyId, node)?.value.find(each => each.kind === 'self')
   if (self?.kind !== 'self' || self.value === null) throw unknownProxy(call)
   const registered = call.unfiltered.serviceOf(node, proxyId)
   demandOfProxy(call, kindPermissions(self.value.kind, registered?.service))
-  const leaf = await call.agent.ca.signCsr(csr, self.value.spiffeId, self.value.dnsNames)
+  const leaf = await call.agent.ca.signCsr(csr, self.value.spiffeId, self.value.dnsNames, marks)
   call.agent.acl.denials.noteCertificate(self.value.proxyId, leaf.validBeforeMs)
   call.agent.traffic.reports.noteCertificate(proxyKey(node, proxyId), leaf.validBeforeMs)
   return signed(leaf)
@@ -421,6 +427,7 @@ export const internalRoutes: Route[] = [
   ...proxyNodeRoutes,
   hostSidecarsRoute,
   confirmRoute,
+  accessRulesRoute,
   {
     method: 'PUT',
     path: '/v1/internal/isthmus/tap/:proxy',

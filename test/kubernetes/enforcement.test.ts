@@ -46,3 +46,12 @@ t.test('deleting ImportedServices warns that it allows every caller', async t =>
   const isWarned = () => [...api.objects.values()].some(each => /every service may call the peer west/.test(String(each['message'])))
   await t.resolves(eventually(isWarned))
 })
+
+t.test('a denial that names a Service instead of its mesh name says that it has no effect', async t => {
+  const { cluster, addPod, addService, apply } = await startSharingScene(t)
+  const { address } = addPod('shop', 'acme-ledger')
+  addService('shop', 'ledger', { selector: { app: 'acme-ledger' } })
+  await eventually(() => cluster.endpoints.slicesAt(address).length > 0 && cluster.endpoints.podAt(address) !== undefined)
+  t.match(await apply('shop', 'serviceintentions/ledger', intentions('ledger', 'deny')), /no effect .* the mesh name acme-ledger/)
+  t.equal(await apply('shop', 'serviceintentions/ledger', intentions('acme-ledger', 'deny')), 'True', 'the right name has no warning')
+})

@@ -7,7 +7,7 @@ import t from 'tap'
 import type { Container, Labels, PodTemplate, ResourceRule } from '../../src/kubernetes/api/objects.ts'
 import { fitResources } from '../../src/kubernetes/inject/fit-resources.ts'
 import { injectManifests, parseMeshConfigMap } from '../../src/kubernetes/inject/inject-manifests.ts'
-import { injectPod } from '../../src/kubernetes/inject/inject-pod.ts'
+import { injectPod, serverAliasPatch } from '../../src/kubernetes/inject/inject-pod.ts'
 import { podConfigOf } from '../../src/kubernetes/pod/pod-config.ts'
 import { startProbeServer } from '../../src/kubernetes/pod/probe-server.ts'
 import { Settings } from '../../src/kubernetes/settings.ts'
@@ -34,6 +34,19 @@ function inject(short: Labels = {}, container: Partial<Container> = {}, more: ob
   } as PodTemplate['spec']
   return { ...result, spec, config: podConfigOf({ spec })! }
 }
+
+t.test('a pod that starts without the mesh also starts with it', async t => {
+  const aliases = (more: object) => serverAliasPatch({ spec: { containers: [], ...more } }, mesh.settings, '10.96.0.9')[0]?.value
+  const hostAliases = [{ ip: '10.96.0.9', hostnames: ['isthmus.isthmus.svc'] }]
+  t.same(aliases({ dnsPolicy: 'Default' }), hostAliases, "a pod without the cluster's DNS gets the servers' address")
+  t.equal(aliases({ dnsPolicy: 'None', hostAliases }), undefined, 'only once')
+  t.equal(aliases({}), undefined, 'other pods do not')
+  t.same(inject({}, {}, { os: { name: 'windows' } }).patch, [], 'a Windows pod is left alone')
+  const settings = { ...mesh.settings, resources: { limits: { memory: '512Mi' } } }
+  const spec = { serviceAccountName: 'api', containers: [{ name: 'app' }], resources: { limits: { memory: '256Mi' } } }
+  const { patch } = injectPod({ spec }, { ...mesh, settings, namespace: { name: 'shop' }, probeKey: 'key' })
+  t.notMatch(JSON.stringify(patch), '512Mi', "the sidecar's limit does not exceed a pod-level one")
+})
 
 t.test("capture and the sidecar come first, configured by consul-k8s's annotations", t => {
   const annotations = {

@@ -28,6 +28,18 @@ t.test('the Services decide about the ports', async t => {
   t.notMatch((await preflight(deployment('api'), service('api', 'api', ports, { clusterIP: 'None' }))).text, 'closed', 'a headless Service')
 })
 
+t.test('a quoted containerPort is named', async t => {
+  const { text } = await preflight(deployment('api', { container: { ports: [{ containerPort: '8080' }] } }), deployment('web'))
+  t.match(text, 'Deployment api is not valid at spec.containers.0.ports.0.containerPort')
+})
+
+t.test('a lost QoS class is named', async t => {
+  const container = { resources: { limits: { cpu: 1, memory: '1Gi' } } }
+  t.match((await preflight(deployment('api', { container }))).text, 'from Guaranteed to Burstable')
+  const annotations = { 'isthmus.mesh/sidecar-proxy-cpu-limit': '20m', 'isthmus.mesh/sidecar-proxy-memory-request': '512Mi' }
+  t.notMatch((await preflight(deployment('api', { container, annotations }))).text, 'Burstable', 'the advice works')
+})
+
 t.test('callers outside the mesh need open ports', async t => {
   const scrape = { 'prometheus.io/scrape': 'true', 'prometheus.io/port': '9102' }
   const others = [

@@ -62,6 +62,12 @@ export interface PodTemplate {
     serviceAccountName?: string
     nodeName?: string
     hostNetwork?: boolean
+    dnsPolicy?: string
+    hostAliases?: { ip: string; hostnames?: string[] }[]
+    os?: { name: string }
+    nodeSelector?: Labels
+    /** The budget that all containers of the pod share. */
+    resources?: { requests?: Labels; limits?: Labels }
     securityContext?: { runAsUser?: number }
   }
 }

@@ -125,8 +125,7 @@ async function apply(
   else await writeWhole(scope, resourceKind, (await defined())!, keyOf(resource))
   hold()
   if (!entry) return notes
-  const source = notesSource(scope)
-  return [...warningsForWrite({ entry }, source), ...entryNameNotes(source.tables, entry), ...notes]
+  return [...warningsForWrite({ entry }, notesSource(scope)), ...entryNameNotes(scope, resource, entry), ...notes]
 }
 
 /** Returns the resource's config entry, or undefined for intentions without sources. Throws if the resource may not define that entry. */

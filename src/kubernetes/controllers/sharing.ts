@@ -8,7 +8,6 @@ import { MeshError } from '../../lib/errors.ts'
 import { claimsOf } from '../../mesh/sharing/claims.ts'
 import { itemKey, itemsOf } from '../../mesh/sharing/entry-items.ts'
 import { entryNotes } from '../../mesh/validation/entry-notes.ts'
-import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import { expiryText, grantsAccess, type PeerCaller, type ShareEntries } from '../../mesh/sharing/shares.ts'
 import { isSuspended } from '../../mesh/sharing/suspension.ts'
 import type { SharePeriod } from '../../mesh/catalog/kubernetes.ts'
@@ -30,10 +29,8 @@ import { sharingView } from '../../agent/sharing/sharing-view.ts'
 
 export function applySharing(scope: Scope, parts: EntryParts, kind: ResourceKind, resource: CustomResource): Promise<string[]> {
   const apply = (define: () => Promise<Plan>) => parts.apply(kind, resource, define)
-  if (kind.kind === 'Share')
-    return apply(() => defineShare(scope, resource)).then(notes => [...notes, ...notesOfShare(scope, shareOf(resource))])
-  if (kind.kind === 'Import')
-    return apply(() => defineImport(scope, resource)).then(notes => [...notes, ...notesOfImport(scope, importsOf(resource))])
+  if (kind.kind === 'Share') return apply(() => defineShare(scope, resource)).then(notes => [...notes, ...notesOfShare(scope, resource)])
+  if (kind.kind === 'Import') return apply(() => defineImport(scope, resource)).then(notes => [...notes, ...notesOfImport(scope, resource)])
   return apply(async () => definePolicy(scope, resource)).then(() => policyNotes(resource))
 }
 
@@ -116,7 +113,8 @@ function withoutShares({ parts: { tables } }: Scope, view: Planning['view'], mem
   return { ...view, exports: undefined, intentions: () => undefined, defaults, protocol: name => protocolOf(defaults(name), global) }
 }
 
-function notesOfShare(scope: Scope, definition: ShareDefinition): string[] {
+function notesOfShare(scope: Scope, resource: CustomResource): string[] {
+  const definition = shareOf(resource)
   const { services, callers } = definition
   if (services.length === 0) return ['spec.with or spec.services is empty, so nothing is shared']
   const { others, traffic } = scope.cluster.agent
@@ -134,7 +132,8 @@ function notesOfShare(scope: Scope, definition: ShareDefinition): string[] {
       ...notes,
       ...shareNotes(definition, sharingView(notesSource(scope)), scope.parts.tables),
       ...nameNotes(
-        scope.parts.tables,
+        scope,
+        resource,
         services,
         callers.map(each => each.peer),
       ),
@@ -164,12 +163,14 @@ async function defineImport(scope: Scope, resource: CustomResource): Promise<Pla
   return () => ({ parts, problems: entries.flatMap(each => refusalOf(each.name) ?? []) })
 }
 
-function notesOfImport({ parts: { tables } }: Scope, entries: readonly ImportedServices[]): string[] {
+function notesOfImport(scope: Scope, resource: CustomResource): string[] {
+  const entries = importsOf(resource)
   const callers = entries.flatMap(({ services }) => services.flatMap(each => each.callers))
   return [
     ...new Set(entries.flatMap(each => entryNotes(each))),
     ...nameNotes(
-      tables,
+      scope,
+      resource,
       callers,
       entries.map(each => each.name),
     ),

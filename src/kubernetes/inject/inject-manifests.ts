@@ -17,7 +17,8 @@ for (const kind of ['Deployment', 'StatefulSet', 'DaemonSet', 'ReplicaSet', 'Rep
   templatePaths.set(kind, ['spec', 'template'])
 
 const objects = z.array(z.object({})).optional()
-const containers = z.array(z.object({ name: z.string(), ports: objects, env: objects }))
+const ports = z.array(z.object({ containerPort: z.number().int().min(1).max(65_535) })).optional()
+const containers = z.array(z.object({ name: z.string(), ports, env: objects }))
 /** Checks the shape of a pod template, because no API server has validated a manifest file. */
 export const Template = z.object({
   metadata: z.object({ annotations: z.record(z.string(), z.string()).nullish() }).nullish(),

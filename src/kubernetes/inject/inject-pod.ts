@@ -68,6 +68,10 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
     if (isRequested) throw refused('a pod with hostNetwork cannot have a sidecar; remove hostNetwork or the annotation connect-inject')
     return { patch: [], warnings: ['this pod uses hostNetwork, so it gets no sidecar and stays outside the mesh'] }
   }
+  if ((pod.spec.os?.name ?? pod.spec.nodeSelector?.['kubernetes.io/os']) === 'windows') {
+    if (isRequested) throw refused('a Windows pod cannot have a sidecar; remove the annotation connect-inject')
+    return { patch: [], warnings: ['this pod runs on Windows, so it gets no sidecar and stays outside the mesh'] }
+  }
   // Copy through JSON. `structuredClone` would preserve shared objects, and YAML anchors may share one probe between containers.
   const { containers, initContainers = [], volumes = [] } = JSON.parse(JSON.stringify(pod.spec)) as PodTemplate['spec']
   const apps = [...containers, ...initContainers]
@@ -89,7 +93,7 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
   for (const each of apps) redirectProbes(each, config, openPorts)
   const variableWarnings = apps.flatMap(each => addVariables(each, config))
   if (config.port !== undefined || config.isAdopted) for (const each of containers) awaitDrain(each, config)
-  const shared = sharedFields(options.settings, annotations, options.resourceRules)
+  const shared = sharedFields(options.settings, annotations, options.resourceRules, pod.spec.resources)
   const udpPorts = apps.flatMap(each => each.ports ?? []).flatMap(each => (each.protocol === 'UDP' ? each.containerPort : []))
   const open = { tcp: openPorts, udp: [...new Set([...udpPorts, ...openPorts])] }
   const added = [
@@ -130,6 +134,14 @@ function adaptAddedContainers(pod: PodTemplate, config: PodConfig, annotations: 
   if (config.probes.length > probeCount) variable.value = configText(config)
   const patch = [labelPatch(pod, config.service), add('/spec/containers', containers), add('/spec/initContainers', initContainers)]
   return { service: config.service, patch, warnings: [] }
+}
+
+/** Gives the servers' address to a pod that does not use the cluster's DNS. Only the webhook knows that address. */
+export function serverAliasPatch({ spec }: PodTemplate, settings: Settings, ip: string | undefined): Injection['patch'] {
+  const { dnsPolicy = 'ClusterFirst', hostAliases = [] } = spec
+  const host = serverHost(settings)
+  if (ip === undefined || dnsPolicy.startsWith('ClusterFirst') || hostAliases.some(each => each.hostnames?.includes(host))) return []
+  return [add('/spec/hostAliases', [...hostAliases, { ip, hostnames: [host] }])]
 }
 
 function nameOf(pod: PodTemplate, annotated: string | undefined, options: InjectOptions): ChosenName {

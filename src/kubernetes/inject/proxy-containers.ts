@@ -5,7 +5,7 @@ import { audience, paths, ports, proxyContainer, proxyUid } from '../conventions
 import { namesOf, type PodConfig } from '../pod/pod-config.ts'
 import type { Settings } from '../settings.ts'
 import { networkOf, portOf, type Annotations } from './annotations.ts'
-import { fitResources } from './fit-resources.ts'
+import { fitResources, type Resources } from './fit-resources.ts'
 
 type Shared = Pick<Settings, 'image' | 'imagePullPolicy' | 'resources'>
 
@@ -16,9 +16,16 @@ const hardened = () => ({ readOnlyRootFilesystem: true, allowPrivilegeEscalation
 /**
  * Returns the image and resources of the injected containers. Resource annotations win, even against the namespace's LimitRanges and quotas.
  */
-export function sharedFields(settings: Settings, annotations: Annotations, rules: readonly ResourceRule[] = []): Shared {
+export function sharedFields(
+  settings: Settings,
+  annotations: Annotations,
+  rules: readonly ResourceRule[] = [],
+  ofPod: Resources = {},
+): Shared {
   const { image, imagePullPolicy } = settings
-  const resources: Shared['resources'] = { ...fitResources(settings.resources, rules) }
+  // The sidecar shares a pod-level budget, because Kubernetes refuses containers whose requests or limits exceed it.
+  const hasBudget = Object.keys({ ...ofPod.requests, ...ofPod.limits }).length > 0
+  const resources: Shared['resources'] = hasBudget ? {} : { ...fitResources(settings.resources, rules) }
   for (const kind of ['request', 'limit']) {
     for (const resource of ['cpu', 'memory']) {
       const value = annotations.text(`sidecar-proxy-${resource}-${kind}`)

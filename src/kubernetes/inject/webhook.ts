@@ -19,7 +19,7 @@ import type { Cluster } from '../cluster.ts'
 import { labels } from '../conventions.ts'
 import { validateResource } from '../resources/validate.ts'
 import { serverHost } from '../settings.ts'
-import { injectPod, type InjectOptions } from './inject-pod.ts'
+import { injectPod, serverAliasPatch, type InjectOptions } from './inject-pod.ts'
 import { PodNames } from './pod-names.ts'
 
 const maxBytes = 4 * 1024 * 1024
@@ -87,6 +87,7 @@ async function admit(pod: PodTemplate, name: string, cluster: Cluster, chooseNam
   const { service, patch, warnings } = injection
   if (service === undefined) return { allowed: true, warnings }
   for (const each of injection.names ?? [service]) names.check(each, name)
+  patch.push(...serverAliasPatch(pod, settings, cluster.services.items.get(`${settings.namespace}/isthmus`)?.spec.clusterIPs?.[0]))
   return { allowed: true, warnings, patchType: 'JSONPatch', patch: Buffer.from(JSON.stringify(patch)).toString('base64') }
 }
 

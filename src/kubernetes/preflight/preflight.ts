@@ -9,7 +9,7 @@ import { drainSeconds, openPortsAnnotation, selects, targetsOf } from '../adopti
 import { sharedNames } from '../adoption/shared-names.ts'
 import { tcpPorts, type Container, type ResourceRule, type Service } from '../api/objects.ts'
 import { apiGroup, labels, proxyContainer } from '../conventions.ts'
-import type { Resources } from '../inject/fit-resources.ts'
+import { amountOf, type Resources } from '../inject/fit-resources.ts'
 import { injectPod, type Injection, type WantedName } from '../inject/inject-pod.ts'
 import { isFollowed } from '../pod-records.ts'
 import { podConfigOf, type PodConfig } from '../pod/pod-config.ts'
@@ -87,7 +87,7 @@ export function preflight(manifests: Manifests, settings: Settings): Map<string,
     const sidecar = podConfigOf(template) ? {} : (initContainers.find(each => each.name === proxyContainer)!['resources'] as Resources)
     joined.push({ ...workload, service, sidecar })
     add(subject, ...portRemarks(joined.at(-1)!, config, servicesIn(namespace), manifests), ...warned)
-    add(subject, ...networkRemarks(workload, manifests, settings.namespace))
+    add(subject, ...qosRemarks(template, initContainers), ...networkRemarks(workload, manifests, settings.namespace))
   }
   for (const { pods, text, advice } of sharedNames(joined, servicesIn))
     add(`namespace ${pods[0]!.namespace}`, { State: 'warning', Text: text, Next: advice })
@@ -115,6 +115,24 @@ function nameAmong(owners: Map<string, string>, { name }: WantedName, namespace:
     service: qualifiedName(name, namespace),
     notice: `the name ${name} goes to the namespace that joins first: ${owner} or ${namespace}`,
   }
+}
+
+/** Warns if the injected containers end the QoS class Guaranteed. A pod-level budget decides the class alone. */
+function qosRemarks({ spec }: Workload['template'], initContainers: readonly Container[]): Remark[] {
+  const isGuaranteed = ({ resources = {} }: Container) => {
+    const { requests, limits } = resources as Resources
+    return ['cpu', 'memory'].every(name => limits?.[name] && amountOf(requests?.[name] ?? limits[name]) === amountOf(limits[name]))
+  }
+  if (spec.resources || ![...spec.containers, ...(spec.initContainers ?? [])].every(isGuaranteed) || initContainers.every(isGuaranteed))
+    return []
+  const Next = `give the sidecar equal requests and limits, with the pod annotations ${apiGroup}/sidecar-proxy-cpu-request, -cpu-limit, -memory-request and -memory-limit`
+  return [
+    {
+      State: 'warning',
+      Text: 'its QoS class changes from Guaranteed to Burstable, so it is evicted earlier, and gets no exclusive CPUs',
+      Next,
+    },
+  ]
 }
 
 function portRemarks(workload: Joined, config: PodConfig, services: readonly Service[], manifests: Manifests): Remark[] {

@@ -85,10 +85,10 @@ async function start(t: Test, protocol: string, delaysMs: number[], more: Partia
 
 for (const protocol of ['http', 'http2']) {
   t.test(`${protocol}: POSTs that were sent to a silent gateway take another, and reach the app once`, async t => {
-    const { ways, held, send, viaLast, tellWays, echoed, port } = await start(t, protocol, [0, 100])
-    // The server can fence only connections whose handshake it has completed, so each must have carried a response.
-    const isSettled = ({ answered }: Relay) => answered.length >= 4 && answered.every(bytes => bytes > 12_000)
-    await until(async () => (await viaLast(8)) === 0 && sum(ways[1]!.answered) > 0 && isSettled(ways[0]!))
+    const { ways, held, send, viaLast, echoed, port } = await start(t, protocol, [0, 100])
+    await until(async () => (await send('/1')) === 'x' && ways[0]!.answered.filter(Boolean).length >= 4 && sum(ways[1]!.answered) > 0)
+    // These calls also let the last handshakes finish, without which the server cannot fence a connection.
+    await until(async () => (await viaLast(8)) === 0)
     const arrived = send('/held', 'POST')
     await until(() => held.length === 1)
     const restore = ways[0]!.blackOut()
@@ -98,12 +98,11 @@ for (const protocol of ['http', 'http2']) {
     const body = 'large'.repeat(20_000)
     t.ok((await call(port, '/echo', { method: 'POST', body })).body === body, 'a large body is resent completely')
     t.strictSame(new Set(await Promise.all(small)), new Set(['']), 'all are answered during the outage')
-    const closed = new Promise(resolve => ways[0]!.server.close(resolve))
     restore()
     held[0]!.end('late')
     t.equal(await arrived, 'late', 'a POST that had arrived is not repeated, and outlasts the outage')
-    tellWays([])
-    await closed
+    // These calls follow the delayed copies through the gateway and the sidecar.
+    await viaLast(8)
     t.equal(echoed.length, 13, 'the delayed copies do not reach the app')
   })
 }

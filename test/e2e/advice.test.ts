@@ -26,7 +26,8 @@ interface Case {
   after?: RegExp
   /** A command, and the text that it must no longer print. */
   gone?: [string, RegExp]
-  isLong?: boolean
+  /** True if CI runs the case. The others run in test:deep. */
+  isCore?: boolean
   undo?: () => Promise<unknown>
 }
 
@@ -64,6 +65,7 @@ const cases: Record<string, Case> = {
     after: /(web|job)>api/,
   },
   'a wildcard beside a named caller': {
+    isCore: true,
     steps: [intentions('api', fromEast('*'), fromEast('web'), fromEast('old'), billing), 'unshare api --with old@east'],
     report: /\*@east may call api/,
     after: /job>api/,
@@ -74,6 +76,7 @@ const cases: Record<string, Case> = {
     after: /web>api/,
   },
   'the other shares of a peer': {
+    isCore: true,
     steps: ['unshare api --with web@east'],
     report: /keeps its shares of files/,
     before: /web>api/,
@@ -111,7 +114,6 @@ const cases: Record<string, Case> = {
     undo: () => west.api('DELETE', 'config/service-intentions/api'),
   },
   'a route to a service that is not shared': {
-    isLong: true,
     steps: [
       intentions('files', fromEast('job'), billing),
       configWrite({ Kind: 'service-router', Name: 'api', Routes: [{ Destination: { Service: 'files' } }] }),
@@ -140,12 +142,18 @@ const cases: Record<string, Case> = {
     after: ofEast,
   },
   'a host name that leaves the mesh': {
+    isCore: true,
     at: east,
     steps: ['import api@west --for web --host api.west.example', 'config delete --kind imported-services --name west'],
     report: /api.west.example no longer leads.* all other calls to west/,
     after: ofEast,
   },
-  'imports without a peering': { at: east, steps: ['import api@south --for web --host api.south.example'], problem: /no such peering/ },
+  'imports without a peering': {
+    isCore: true,
+    at: east,
+    steps: ['import api@south --for web --host api.south.example'],
+    problem: /no such peering/,
+  },
   'upstream-closed': {
     at: east,
     steps: ['import api@west files@west --for web'],
@@ -154,7 +162,6 @@ const cases: Record<string, Case> = {
     after: /job>files/,
   },
   'a sidecar that is gone': {
-    isLong: true,
     steps: [() => west.register('api', scene.appPort, [], { ID: 'api-2' }), 'intention create --deny other api'],
     report: /Not confirmed/,
     // The advice says to run it at the sidecar's agent.
@@ -168,6 +175,7 @@ const cases: Record<string, Case> = {
     after: /job>api/,
   },
   'host-rejected': {
+    isCore: true,
     steps: [
       intentions('api', fromEast('*', onlyPublic), fromEast('job'), billing),
       async () => {
@@ -181,7 +189,6 @@ const cases: Record<string, Case> = {
     undo: async () => (isStrict = false),
   },
   'guest-unserved, without the caller': {
-    isLong: true,
     steps: ['share api --with orders@acme'],
     problem: /acme has no caller orders/,
     fill: { FILE: file(issue('orders').cert) },
@@ -192,21 +199,18 @@ const cases: Record<string, Case> = {
     fill: { DOMAIN: 'partners.example' },
     before: /billing/,
   },
-  'guest-unserved, for TCP': { isLong: true, steps: [configWrite(exports('api', 'files', 'ops'))], problem: /acme cannot call ops/ },
+  'guest-unserved, for TCP': { steps: [configWrite(exports('api', 'files', 'ops'))], problem: /acme cannot call ops/ },
   'certificate-expiring': {
-    isLong: true,
     steps: [`guest update acme --caller billing=@${file(issue('billing', { notAfterMs: Date.now() + dayMs }).cert)}`],
     problem: /certificate of billing .* expires/,
   },
   'no backup': { steps: [], problem: /none is on record/, fill: { FILE: file() } },
   'a restored share': {
-    isLong: true,
     steps: [`snapshot save ${backup}`, 'unshare api --with web@east', `snapshot restore ${backup}`],
     report: /web@east may call api/,
     after: /web>api/,
   },
   'restored guest settings': {
-    isLong: true,
     steps: [
       'guest configure --domain old.example',
       `snapshot save ${backup}`,
@@ -217,7 +221,6 @@ const cases: Record<string, Case> = {
     before: /billing/,
   },
   'guest-certificate': {
-    isLong: true,
     steps: [
       () => west.write('file-system-certificate', 'broken', { Certificate: file(), PrivateKey: file() }),
       () => west.api('PUT', 'config', { Kind: 'mesh', Guests: { Domain: 'partners.example', Certificate: 'broken' } }),
@@ -226,7 +229,6 @@ const cases: Record<string, Case> = {
     fill: { '--cert-file PATH': `--cert-file ${file(scene.presented.cert)}`, '--key-file PATH': `--key-file ${file(scene.presented.key)}` },
   },
   'a deleted peering': {
-    isLong: true,
     steps: ['peering delete --name east'],
     report: /intentions for east stay/,
     before: ofEast,
@@ -235,6 +237,7 @@ const cases: Record<string, Case> = {
     undo: peerAgain,
   },
   'access-orphaned': {
+    isCore: true,
     steps: ['peering delete --name east'],
     problem: /no peering east, but/,
     before: ofEast,
@@ -242,7 +245,6 @@ const cases: Record<string, Case> = {
     undo: peerAgain,
   },
   'a peering that the peer has ended': {
-    isLong: true,
     steps: [() => east.run('peering delete --name west')],
     problem: /web@east.* is TERMINATED/,
     before: ofEast,
@@ -267,8 +269,8 @@ async function reset(): Promise<void> {
   await failOnly()
 }
 
-for (const [name, { at = west, steps, problem, report, fill, before, after, gone, undo, isLong = false }] of Object.entries(cases)) {
-  await t.test(name, { skip: isLong && onlyDeep }, async t => {
+for (const [name, { at = west, steps, problem, report, fill, before, after, gone, undo, isCore }] of Object.entries(cases)) {
+  await t.test(name, { skip: !isCore && onlyDeep }, async t => {
     t.teardown(async () => {
       await undo?.()
       await reset()

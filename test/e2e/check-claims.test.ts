@@ -11,6 +11,8 @@ import { issue } from '../support/partner-pki.ts'
 import { until } from '../support/processes.ts'
 import { namesHeaders } from '../../src/wire/name-subscriptions.ts'
 import { names } from '../../src/mesh/snapshot/resource-names.ts'
+import { onlyDeep } from '../support/deep.ts'
+import { wanBindKey } from '../../src/mesh/catalog/single-host.ts'
 
 t.setTimeout(180_000)
 const { west, east, appPort, gateway, guestCall } = await startAdviceScene(t, ({ url }, response) => {
@@ -131,6 +133,26 @@ await t.test('deleting a denial does not warn of the connections of an Envoy', a
   await once(stream, 'response')
   t.match(await west.run('intention create --deny ops legacy'), /restart that Envoy/, 'creating it does')
   t.notMatch(await west.run('intention delete ops legacy'), /restart that Envoy/, 'deleting it does not')
+})
+
+await t.test('lost reverse sessions are reported', { skip: onlyDeep }, async t => {
+  const [Port] = await freePorts(1)
+  const TaggedAddresses = { wan: { Address: '127.0.0.2', Port } }
+  await east.api('PUT', 'agent/service/register', {
+    Kind: 'mesh-gateway',
+    Name: 'gateway',
+    Address: '127.0.0.1',
+    Port,
+    TaggedAddresses,
+    Proxy: { Config: { [wanBindKey]: '127.0.0.1' } },
+  })
+  const behindNat = await east.proxy('gateway')
+  await east.run('share web --with ops@west')
+  await until('calls use reverse sessions', async () => (await west.run('peering list')).includes('out reverse'))
+  for (const cluster of [east, west]) await reported(cluster, /need reverse sessions/, false)
+  await behindNat.close()
+  await reported(west, /need reverse sessions/)
+  t.match(await west.run('why ops http://web.virtual.east.consul'), /recently: Calls to east need reverse sessions/)
 })
 
 await t.test('a lost agent has one line', async t => {

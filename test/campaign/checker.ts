@@ -23,6 +23,9 @@ export function breachOf(arrival: Arrival): { kind: string; sinceMs: number; rul
   const { call, at } = arrival
   if (at.eviction && call.beganMs > at.eviction.enforcedMs)
     return { kind: 'served after an eviction', sinceMs: at.eviction.enforcedMs, rule: ruleOf(call) }
+  const evicted = 'eviction' in call.from && call.from.site === call.site ? call.from.eviction : undefined
+  if (evicted && call.beganMs > evicted.enforcedMs)
+    return { kind: 'called after an eviction', sinceMs: evicted.enforcedMs, rule: ruleOf(call) }
   for (const rule of rulesOn(call)) {
     const breach = breachOfRule(rule, arrival)
     if (breach) return { ...breach, rule }

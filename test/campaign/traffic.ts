@@ -21,7 +21,7 @@ const pool = new Agent({ keepAlive: true })
 const guestPool = new TlsAgent({ keepAlive: true, rejectUnauthorized: false })
 const smallest: Shape = { url: '/private', framing: 'length', mode: 'echo', requestBytes: 0, responseBytes: 20, pauseMs: 0 }
 
-/** An evicted workload makes no calls: its certificate stays valid, so the mesh does not promise to refuse them. */
+/** An evicted workload is left out, because peers still accept its certificate. */
 export function pathsTo(site: Site): Path[] {
   const callers = [...site.members, ...site.peer.members].filter(each => each.service !== 'db')
   return [

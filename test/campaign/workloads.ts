@@ -86,7 +86,11 @@ export async function evictServing(site: Site, by: 'node' | 'accessor'): Promise
       return workload.served > before
     })
   }
+  const outbound = { from: workload, site, service: 'a' }
+  await grant(ruleOf(outbound))
+  await site.retry(`${workload.name} calls`, async () => (await probe(outbound, '/private')).outcome === 'allowed')
   await evict(workload, by)
+  void probe(outbound, '/private')
   for (let i = 0; i < 4; i++) probeRules(paths.map(ruleOf), 'probes after an eviction')
 }
 

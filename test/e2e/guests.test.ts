@@ -10,6 +10,7 @@ import { Duplex } from 'node:stream'
 import { text } from 'node:stream/consumers'
 import { setTimeout as delay } from 'node:timers/promises'
 import { connect as connectTls } from 'node:tls'
+import { callbackify } from 'node:util'
 import t from 'tap'
 import { oids } from '../../src/lib/tls/der.ts'
 import { certificateBlocks } from '../../src/lib/tls/pem.ts'
@@ -225,7 +226,7 @@ async function stalledHandshake(raw: ReturnType<typeof connect>, as: Issued, rec
   const writeRecords = async (chunk: Buffer) => {
     for (let at = 0; at < chunk.length; await delay(recordGapMs)) raw.write(chunk.subarray(at, (at += 5 + chunk.readUInt16BE(at + 3))))
   }
-  const inner = new Duplex({ read() {}, write: (chunk, _encoding, done) => void writeRecords(chunk).then(() => done()) })
+  const inner = new Duplex({ read() {}, write: (chunk, _encoding, done) => callbackify(writeRecords)(chunk, done) })
   const socket = connectTls({ ...scene.tlsOptions('api--initech', as), socket: inner })
   raw.on('error', () => {})
   await once(raw, 'readable')

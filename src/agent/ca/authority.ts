@@ -91,10 +91,12 @@ export class CertificateAuthority {
     const onChange = (before: CaState) => {
       const ids = ({ roots }: CaState) => roots.map(root => `${root.id} ${root.active} ${root.isStaged}`).join()
       const [root, previous] = [this.#state.active.root.id, before.active.root.id]
-      if (ids(before) === ids(this.#state)) return
+      // With a company's CA, a restore can change the trust domain and keep the root.
+      const hasMoved = before.configuration.clusterId !== this.#state.configuration.clusterId
+      if (!hasMoved && ids(before) === ids(this.#state)) return
       if (root !== previous) logger.info({ root, previous }, 'the CA signs with a new root')
-      // A cached leaf of a dropped root must not be served again.
-      const isDrop = this.droppedRoots !== (before.configuration.droppedRootIds?.length ?? 0)
+      // A cached leaf of a dropped root or of the former trust domain must not be served again.
+      const isDrop = hasMoved || this.droppedRoots !== (before.configuration.droppedRootIds?.length ?? 0)
       if (root !== previous || isDrop) for (const { leaves } of this.#partitions.values()) leaves.rootChanged(isDrop)
       for (const listener of this.#listeners) listener()
     }

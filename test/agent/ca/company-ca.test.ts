@@ -3,6 +3,7 @@ import { X509Certificate } from 'node:crypto'
 import { writeFileSync } from 'node:fs'
 import t, { type Test } from 'tap'
 import { CertificateAuthority, type CertificateAuthorityOptions } from '../../../src/agent/ca/authority.ts'
+import { putConfiguration, readState } from '../../../src/agent/ca/ca-records.ts'
 import { Tables } from '../../../src/agent/catalog/tables.ts'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { caProblems } from '../../../src/agent/diagnostics/ca-problems.ts'
@@ -51,6 +52,18 @@ void t.test('a supplied CA is never replaced; the operator is warned, and then i
   await t.rejects(ca.issueLeaf('api'), { message: /the CA expired at/ })
   await t.rejects(ca.rotate(), { message: /never replaced automatically/ })
   t.equal(roots().length, 1, 'no root was added')
+})
+
+void t.test('a restore that keeps the anchor but changes the trust domain renews all certificates', { skip }, async t => {
+  const { dir, open, corp, store } = await scene(t)
+  const ca = await open({ provider: 'files', initialConfig: writeIssuer(dir, corp, companyCa(dir, 'one', { parent: corp })) })
+  await ca.issueLeaf('api')
+  let isNotified = false
+  ca.onRootsChanged(() => (isNotified = true))
+  const restored = '22222222-2222-4333-8444-555555555555'
+  await store.txn({ ops: [putConfiguration({ ...(await readState(store)).configuration, clusterId: restored })] })
+  await t.resolves(until('the listeners are notified', async () => isNotified))
+  t.match(new X509Certificate((await ca.issueLeaf('api')).certPem).subjectAltName, restored, 'no cached leaf is served')
 })
 
 void t.test('a CA with pathlen:0 does not cross-sign: its successor is staged', { skip }, async t => {

@@ -21,6 +21,7 @@ import type { Catalog } from '../catalog/catalog.ts'
 import { isProxyNode, livenessId, proxyLivenessName, proxyNodeMark as mark } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Op } from '../store/store.ts'
+import { hasRestartedAsOther, portsOf } from './restarted-proxies.ts'
 import { accessorOfNode, notesOfAccessor, putLost, type LostProxies } from './lost-proxies.ts'
 
 const closedOutput = 'The proxy has closed its connection'
@@ -98,13 +99,6 @@ export interface ProxyNodesOptions {
   shared?: SharedProxies | undefined
   clock: Clock
   logger: Logger
-}
-
-function portsOf(services: readonly NodeService[]): string {
-  return services
-    .map(({ id, port }) => `${id} ${port}`)
-    .sort()
-    .join()
 }
 
 export class ProxyNodes {
@@ -397,13 +391,15 @@ export class ProxyNodes {
     const hasLeft = life.streams === 0 && life.leftMs !== undefined && life.heardMs <= life.leftMs
     const isLost = (hasLeft && now - life.leftMs! >= this.#reconnectMs) || now - life.heardMs >= silentMs
     if (!isLost || now < this.#graceUntilMs) return
-    const isOverdue = life.lostMs !== undefined && now - life.lostMs >= this.#removeAfterMs(life.name)
+    const hasSuccessor = life.lostMs !== undefined && hasRestartedAsOther(life.name, this.#options.tables)
+    const isOverdue = hasSuccessor || (life.lostMs !== undefined && now - life.lostMs >= this.#removeAfterMs(life.name))
     if (life.lostMs !== undefined && !isOverdue) return
     life.lostMs ??= now
     const work = async () => {
       // The proxy may have been heard, or its node removed, while this waited for the lock.
       if (life.lostMs === undefined || this.#lives.get(nameKey(life.name)) !== life || this.#closed) return
-      if (isOverdue && this.#isCritical(life.name)) return this.#remove(life.name, hasLeft ? [] : this.#lostRecord(life.name))
+      if (isOverdue && this.#isCritical(life.name))
+        return this.#remove(life.name, hasLeft || hasSuccessor ? [] : this.#lostRecord(life.name))
       if (isOverdue) return void (life.lostMs = undefined)
       logger.warn({ node: life.name }, 'the proxy of this node is gone; its instances get no more calls')
       await this.#fail(life.name, hasLeft ? closedOutput : 'The proxy is silent')

@@ -79,6 +79,26 @@ t.test('the same report again is known as such, until something has changed', as
   await nodes.leave({ node: 'api--h1', id: ids[0] })
 })
 
+t.test('a proxy that restarts after a short power cut leaves no lost node behind', async t => {
+  const { nodes, clock } = world(t)
+  const pass = async (accessorId: string) => {
+    await nodes.report({ ...set(ids[1], 'api--h1-2'), accessorId })
+    await clock.advance(proxyNodeLimits.silentMs - proxyNodeLimits.sweepMs)
+  }
+  await nodes.report({ ...set(ids[0]), accessorId: ids[0] })
+  for (let i = 0; i < 3; i += 1) await pass(ids[1])
+  await t.resolves(
+    becomes([
+      ['api--h1', 'critical'],
+      ['api--h1-2', 'passing'],
+    ]),
+    'a proxy with another token does not replace it',
+  )
+  await pass(ids[0])
+  await t.resolves(becomes([['api--h1-2', 'passing']]), 'one with its address, ports and token does')
+  await nodes.leave({ node: 'api--h1-2', id: ids[1] })
+})
+
 t.test('a short stall of the server, or the sleep of its host, fails no proxy', async t => {
   const { nodes, clock } = world(t)
   await nodes.report(set(ids[0]), { digest: 'd1', permissions: [] })

@@ -27,7 +27,9 @@ export async function accessAfterLeave(call: Call, nameOrId: string): Promise<()
   const node = member()?.name ?? nameOrId
   const by = viewerOf(call)
   const services = (await servicesOn(call, node)).filter(each => by.allows('service', 'read', each))
-  const accessors = (await agentlessNodes(call)).flatMap(each => (isSameName(each.node, node) && each.accessorId) || [])
+  const agentless = await agentlessNodes(call)
+  const accessors = agentless.flatMap(each => (isSameName(each.node, node) && each.accessorId) || [])
+  const isShared = agentless.some(each => each.accessorId === accessors[0] && !isSameName(each.node, node))
   return async () => {
     if (member()?.state === 'alive')
       return member()!.isServer
@@ -41,7 +43,7 @@ export async function accessAfterLeave(call: Call, nameOrId: string): Promise<()
     if (services.length === 0) return []
     const tokens =
       accessors.length > 0
-        ? `To end it: isthmus evict ${accessors[0]}`
+        ? `${isShared ? 'Other nodes use the same token. To evict them, too' : 'To end it'}: isthmus evict ${accessors[0]}`
         : 'If the host is not trusted, find them with isthmus acl token list, and evict each accessor.'
     return [
       { Text: `the proxies on ${node} follow their last rules if they still run, and its tokens stay valid.`, Advice: tokens },

@@ -72,13 +72,17 @@ const outages: Record<string, (site: Site) => Heal | Promise<Heal>> = {
   "the app's port is cut": site => dropPackets([site.members.find(each => each.service === 'c')!.appPort!]),
 }
 
+let drills = 0
+
 /** `check` must pass before an outage, and must not keep passing at either site while an allowed call keeps failing. */
 export async function checkDuringOutage(site: Site, dice: Dice): Promise<void> {
   const path = await openPartnerPath(site, 'c', dice)
   const sites = [site, site.peer]
+  // A declared upstream whose share has ended also fails the check.
+  for (const rule of sites.flatMap(pathsTo).flatMap(each => (each.from.service === 'c' ? rulesOn(each) : []))) await grant(rule)
   const isGreen = async (each: Site) => (await each.run('check')).code === 0
   for (const each of sites) await until(`check passes at ${each.name}`, () => isGreen(each), recoveryMs, 5000)
-  const [name, inflict] = dice.pick(Object.entries(outages))
+  const [name, inflict] = Object.entries(outages)[drills++ % Object.keys(outages).length]!
   note(`FAULT at ${site.name}, ${name}`)
   const heal = await inflict(site)
   const calling = setInterval(() => void probe(path, '/private'), 500)

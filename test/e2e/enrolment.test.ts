@@ -86,7 +86,7 @@ t.test('unshare fails if a sidecar cannot learn of it', async t => {
   await on('server', 'share db --with web@east,job@east')
   await on('server', `acl token delete --accessor-id ${token.AccessorID}`)
   await until('it is refused', async () => (await on('server', 'top --format json')).output.includes('token-refused'))
-  t.match(await on('server', 'unshare db --with web@east'), { code: 1, output: /does not enforce it/ })
+  t.match(await on('server', 'unshare db --with web@east'), { code: 1, output: /has not confirmed it/ })
   t.match(await on('server', 'unshare db --peer east'), { code: 0 })
 })
 

@@ -117,7 +117,11 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, listensEls
   const ended = silent.filter(({ isOwnNode }) => isOwnNode)
   if (ended.length > 0) {
     const text = `The process with the ${proxy} on ${nodesOf(ended)} has ended, or reaches no server. If it still runs, it gets no changes.`
-    yield { ...asLost, text, advice: `Start it again; otherwise its node is removed within ${shortTime(proxyNodeLimits.removeMs)}.` }
+    yield {
+      ...asLost,
+      text,
+      advice: `Start it again; otherwise its node is removed within ${shortTime(proxyNodeLimits.removeMs)}. If it runs, read its log, and check its host's clock.`,
+    }
   }
   const down = proxies.filter(({ state, isRefused, isAgentLost }) => state === 'down' && !isRefused && !isAgentLost)
   if (down.length > 0) {

@@ -137,7 +137,7 @@ async function unimport(call: AgentCall<Flags>): Promise<void> {
   printAccessHeaders(call, client.accessHeaders.splice(0))
   if (isEnforced)
     throw new UserError(`A wider import still lets ${open.join(', and ')}. Replace it with narrower ones; "isthmus import" lists them.`)
-  throw new UserError('The change is stored, but a proxy named above does not enforce it, so its calls may still pass. Stop that proxy.')
+  throw new UserError('The change is stored, but a proxy named above has not confirmed it, so its calls may still pass. Stop that proxy.')
 }
 
 /** Lists the calls that the command removed from the imports, but that a remaining item, such as a wildcard, still allows. */
@@ -162,7 +162,10 @@ function demandListed(chosen: readonly Item[], services: readonly string[], peer
     ...(flags.for ?? []).filter(name => !chosen.some(item => item.Callers.includes(name))).map(name => `such caller ${name}`),
     ...(flags.host ?? []).filter(host => !chosen.some(item => item.Hosts.includes(hostKey(host)))).map(host => `such host ${host}`),
   ]
-  if (missing) throw new UserError(`The imports of ${peer} list no ${missing}, so nothing was withdrawn there; "isthmus import" lists them`)
+  if (missing)
+    throw new UserError(
+      `The imports of ${peer} list no ${missing}, so nothing was withdrawn there, and a wildcard may still allow it; "isthmus import" lists them`,
+    )
 }
 
 function byPeer(args: readonly string[]): Map<string, string[]> {

@@ -102,7 +102,7 @@ function registerOffboard(peering: Command, context: CliContext): void {
       printRemoval(
         call,
         removal,
-        'The offboarding is stored, but a proxy named above does not enforce it, so calls may still pass. Stop that proxy.',
+        'The offboarding is stored, but a proxy named above has not confirmed it, so calls may still pass. Stop that proxy.',
       )
     },
   )

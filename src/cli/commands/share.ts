@@ -178,7 +178,7 @@ async function demandRevoked(
   const command = `isthmus unshare ${[...services, '--peer', peers].map(each => shellWord(each)).join(' ')}`
   throw new UserError(
     withFlags(
-      `The revocation is stored, but a proxy named above does not enforce it, so calls may still pass. Repeat this command to check again.${peers && ` If it is a sidecar, you can cut the whole peer off at the gateways: ${command}`}`,
+      `The revocation is stored, but a proxy named above has not confirmed it, so calls may still pass. Repeat this command to check again.${peers && ` If it is a sidecar, you can cut the whole peer off at the gateways: ${command}`}`,
       call.sameAgent,
     ),
   )

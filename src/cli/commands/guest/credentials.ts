@@ -71,6 +71,8 @@ async function credentialsIn(value: string, guest: Pick<GuestView, 'CAs' | 'Call
   return found
 }
 
+const mayHoldKey = " with the partner's private key, ask for the certificate of a new key. Otherwise"
+
 /** Also accepts a certificate in DER, as Java's keytool and Windows export it. */
 async function readPem(value: string, context: CliContext): Promise<string> {
   const bytes = await readValue(value, context)
@@ -78,16 +80,14 @@ async function readPem(value: string, context: CliContext): Promise<string> {
     new UserError(
       `${value.slice(1)} is not a certificate in PEM or DER. If it is ${format}, convert it with: ${command} ${shellWord(value.slice(1))} > certificate.pem`,
     )
-  if (/^(?:feedfeed|cececece)/.test(bytes.toString('hex', 0, 4))) throw refusal('a Java keystore', 'keytool -list -rfc -keystore')
+  if (/^(?:feedfeed|cececece)/.test(bytes.toString('hex', 0, 4)))
+    throw refusal(`a Java keystore${mayHoldKey}`, 'keytool -list -rfc -keystore')
   if (bytes[0] !== 0x30 || !(bytes[1]! >= 0x80 && bytes[1]! <= 0x83)) return decodeText(bytes, value)
   try {
     return new X509Certificate(bytes).toString()
   } catch {
     // PKCS #7 begins with an OID, and PKCS #12 with its version.
     if (bytes[bytes[1]! - 0x7e] === 0x06) throw refusal('a PKCS #7 file', 'openssl pkcs7 -print_certs -inform der -in')
-    throw refusal(
-      "a PKCS #12 file, it may hold the partner's private key, so ask for the certificate of a new key. Otherwise",
-      'openssl pkcs12 -nokeys -in',
-    )
+    throw refusal(`a PKCS #12 file${mayHoldKey}`, 'openssl pkcs12 -nokeys -in')
   }
 }

@@ -1,7 +1,8 @@
 // A real sidecar reports its callers, and whether its app has outlasted their drain.
 import { once } from 'node:events'
-import { connect } from 'node:net'
+import { connect, createServer, type AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
+import { isDrainLost } from '../../src/kubernetes/pod/lost-drain.ts'
 import { Reporter } from '../../src/kubernetes/pod/reporter.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { startSidecar } from '../../src/proxy/sidecar.ts'
@@ -42,4 +43,14 @@ t.test('an app that outlasts its callers does not', async t => {
     (await reported()).map(each => each.kind),
     ['call'],
   )
+})
+
+t.test('a sidecar that stalls during the probe does not blame a running app', async t => {
+  const app = createServer(socket => socket.destroy()).listen(0, '127.0.0.1')
+  t.teardown(() => void app.close())
+  await once(app, 'listening')
+  const sidecar = { callers: () => 1, appPort: () => (app.address() as AddressInfo).port, endInbound: () => Promise.resolve() }
+  const verdict = isDrainLost(sidecar, ['127.0.0.1'], new Promise(resolve => setImmediate(resolve)))
+  setImmediate(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2100))
+  t.equal(await verdict, false)
 })

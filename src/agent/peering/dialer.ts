@@ -177,7 +177,10 @@ export class Dialer {
           if (readHeartbeat(message)?.marked) this.#isDoubled = false
           if (this.#isDoubled) this.#doubledTimer = this.#options.clock.after(doubledMs, () => this.#renew(link))
         }
-        if (!isTurnedAway) this.#hasLived = answered = true
+        if (!isTurnedAway) {
+          this.#hasLived = answered = true
+          this.#outage.heard()
+        }
         handler.receive(message)
       },
     }

@@ -5,11 +5,12 @@
 import type { Clock } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Status } from './session-state.ts'
+import { heartbeatMs, type Status } from './session-state.ts'
 
 export class OutageLog {
   readonly #options: { logger: Logger; clock: Clock; peer: string }
   #downSinceMs: number | undefined
+  #heardMs: number | undefined
   /** The cause of the last failure at each address. */
   readonly #causes = new Map<string, string>()
 
@@ -17,9 +18,17 @@ export class OutageLog {
     this.#options = options
   }
 
+  /** Call this for each message on an accepted stream. */
+  heard(): void {
+    this.#heardMs = this.#options.clock.monotonicMs()
+  }
+
   ended(address: string, { code, message }: Status): void {
     const { logger, clock, peer } = this.#options
-    this.#downSinceMs ??= clock.monotonicMs()
+    const nowMs = clock.monotonicMs()
+    const heardMs = this.#heardMs ?? nowMs
+    // A cut link ends the stream only after a timeout. So if a heartbeat is overdue, the outage counts from the last message.
+    this.#downSinceMs ??= nowMs - heardMs > heartbeatMs ? heardMs : nowMs
     // Strip the digits before comparing, because gRPC's messages contain the time and the local port of the attempt.
     const cause = `${code} ${message.replaceAll(/\d+/g, '')}`
     const isKnown = this.#causes.get(address) === cause

@@ -43,12 +43,13 @@ function dialer(
   targets: () => Target[],
   onStream: (link: Parameters<ConstructorParameters<typeof Dialer>[0]['begin']>[0]) => Partial<StreamHandler> = () => ({}),
   clock: Clock = systemClock,
+  logger = silentLogger(),
 ) {
   const made = new Dialer({
     transport: grpcTransport,
     clock,
     random: Math.random,
-    logger: silentLogger(),
+    logger,
     peer: 'p',
     term: { holds: true },
     targets,
@@ -291,6 +292,23 @@ void t.test('an outage is logged with each cause once, and once more when the pe
     ['info', 'stream to peer is up again', { peer: 'west', address: 'a:1', away: '1m0s' }],
     ended('a:1', unreachable('2026-12-18T11:00:00Z')),
   ])
+})
+
+void t.test('the logged length of an outage includes the silence before the stream ended', async t => {
+  const calls: Call[] = []
+  const { target } = await acceptor(t, call => (calls.push(call), call.write(heartbeat)))
+  let [nowMs, answers] = [0, 0]
+  const lengths: string[] = []
+  const logger = { info: ({ away }: { away?: string }) => away && lengths.push(away), debug: () => undefined } as unknown as Logger
+  const onStream = () => ({ receive: () => void (answers += 1) })
+  dialer(t, () => [target], onStream, { ...systemClock, monotonicMs: () => nowMs }, logger)
+  for (const [i, silentMs] of [60_000, 10_000].entries()) {
+    await until(() => answers > i)
+    nowMs += silentMs
+    fail(calls[i]!, status.FAILED_PRECONDITION)
+  }
+  await until(() => lengths.length === 2)
+  t.same(lengths, ['1m0s', '0s'], 'the usual time between heartbeats does not count')
 })
 
 void t.test('after a peer refused a stream because of a former one, the next stream is renewed once', async t => {

@@ -26,7 +26,7 @@ const steps: readonly [error: RegExp, next: string][] = [
     /peering token server name value is empty/,
     'this is not a peering token, but perhaps a join token; run "isthmus peering generate-token" in the other cluster',
   ],
-  [/no mesh gateway instances are registered/, 'start "isthmus gateway" first'],
+  [/no mesh gateway instances are registered/, 'start "isthmus gateway --address HOST:PORT" first'],
   [
     /anonymous token lacks permission 'service:write'/,
     'create a token for the service with "isthmus acl token create --service-identity NAME"',

@@ -4,7 +4,7 @@
 const commands = [
   'sidecar|gateway|share|unshare|import|unimport|evict|force-leave|members|audit',
   'peering (?:read|establish|offboard|generate-token(?= --name))',
-  '(?:guest|config|snapshot|join-token|connect ca|acl token|operator autopilot) [a-z-]+',
+  '(?:guest|config|snapshot|join-token|connect ca|acl token|operator autopilot|operator key) [a-z-]+',
   'intention create|acl (?:mode|report)|(?<=See why: isthmus )why',
 ]
 const command = new RegExp(String.raw`\bisthmus (?:${commands.join('|')})\b`, 'g')

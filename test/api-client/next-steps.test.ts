@@ -40,7 +40,10 @@ void t.test('a verdict comes with a warning while the sidecar that enforces it f
 
 void t.test('a missing gateway, a token of the wrong kind and a missing service token name the command to run', t => {
   for (const [error, command] of [
-    ['servers are configured to PeerThroughMeshGateways, but no mesh gateway instances are registered', '"isthmus gateway"'],
+    [
+      'servers are configured to PeerThroughMeshGateways, but no mesh gateway instances are registered',
+      '"isthmus gateway --address HOST:PORT"',
+    ],
     ['peering token server name value is empty', 'a join token; run "isthmus peering generate-token"'],
     [`Permission denied: anonymous token lacks permission 'service:write' on "api"`, '--service-identity'],
   ] as const)

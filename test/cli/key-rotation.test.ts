@@ -70,7 +70,7 @@ t.test('the cluster key is replaced', async t => {
   t.match(restored.split('\n'), [
     'Restored snapshot',
     'ACL tokens and policies were replaced by those of the archive: 1 of this cluster was deleted, 1 of the archive was added. Use a token of the archive, or the initial management token of the configuration.',
-    `Deleted tokens: ${later} (service api, "later"). A proxy that has one of them keeps the intentions and exports from before the restore`,
+    `Deleted tokens: ${later} (service api, "later"). A proxy that has one of them gets no new endpoints, routes or certificates`,
     `Tokens that were deleted after the backup are valid again: ${revoked} (`,
   ])
   t.match(await cli('acl', 'token', 'list'), /kept/)

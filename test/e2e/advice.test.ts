@@ -1,5 +1,7 @@
 // Runs printed advice as it is printed. Its cause must go away, and only the calls that it names may stop or begin to work.
 import t from 'tap'
+import { fingerprintOf } from '../../src/lib/tls/fingerprint.ts'
+import { freePorts } from '../support/free-ports.ts'
 import { file, startAdviceScene, type Cluster, checked, follow } from '../support/advice-scene.ts'
 import { dayMs, issue } from '../support/partner-pki.ts'
 import { call, until } from '../support/processes.ts'
@@ -55,6 +57,7 @@ const peerAgain = async () => {
   await scene.peer()
 }
 const backup = file()
+const [leaked, late] = [issue('leaked'), file(issue('late').cert)]
 const ofEast = /web|job/
 
 const cases: Record<string, Case> = {
@@ -161,6 +164,23 @@ const cases: Record<string, Case> = {
     before: /job/,
     after: /job>files/,
   },
+  'a port for a share that has ended': {
+    at: east,
+    steps: [
+      () => west.run('share api --with host@east'),
+      'import api@west files@west --for web,job',
+      async () => {
+        const importing = east.run(`import api@west --listen ${(await freePorts(1))[0]}`)
+        await until('the sidecar is registered', async () => 'host-sidecar-proxy' in (await east.api('GET', 'agent/services')))
+        await east.proxy('host-sidecar-proxy')
+        await importing
+      },
+      () => west.run('unshare api --with host@east,web@east,job@east'),
+    ],
+    problem: /Close the port/,
+    before: /(web|job)>api/,
+    after: /(web|job)>api/,
+  },
   'a sidecar that is gone': {
     steps: [() => west.register('api', scene.appPort, [], { ID: 'api-2' }), 'intention create --deny other api'],
     report: /Not confirmed/,
@@ -219,6 +239,35 @@ const cases: Record<string, Case> = {
     ],
     report: /To set them again/,
     before: /billing/,
+  },
+  'a restored certificate of a guest': {
+    steps: [
+      `guest update acme --caller leaked=@${file(leaked.cert)}`,
+      `snapshot save ${backup}`,
+      `guest update acme --remove ${fingerprintOf(leaked.cert)}`,
+      `snapshot restore ${backup}`,
+    ],
+    report: /Open again: a certificate of leaked/,
+    gone: ['guest read acme', new RegExp(fingerprintOf(leaked.cert))],
+  },
+  'a certificate of a guest that a restore removes': {
+    steps: [`snapshot save ${backup}`, `guest update acme --caller late=@${late}`, `snapshot restore ${backup}`],
+    report: /acme is now refused with/,
+    fill: { NAME: 'late', FILE: late },
+    gone: ['share api --with late@acme', /has no caller/],
+  },
+  'a share with an unknown caller of a guest': {
+    steps: ['share api --with stock@acme'],
+    report: /acme has no caller stock/,
+    fill: { FILE: file(issue('stock').cert) },
+    gone: ['share api --with stock@acme', /has no caller/],
+  },
+  'a restored peering': {
+    steps: [`snapshot save ${backup}`, 'peering delete --name acme', `snapshot restore ${backup}`],
+    report: /deleted after the backup are back/,
+    fill: { NAME: 'acme' },
+    after: /billing/,
+    undo: () => west.run(`snapshot restore ${backup}`),
   },
   'guest-certificate': {
     steps: [

@@ -5,6 +5,8 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
+import { advised } from '../support/advised.ts'
+import { onlyDeep } from '../support/deep.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
@@ -110,8 +112,9 @@ t.test('evict fails while the workload has a way back', async t => {
   await isthmus('acl policy create --name wide --rules service_prefix""{policy="write"}')
   const { AccessorID, SecretID } = JSON.parse((await isthmus('acl token create --policy-name wide --format json')).output)
   await sidecar('server', `--token ${SecretID} --as cron --node cron--a --port ${https}`)
-  t.match(await isthmus('evict cron--a'), { code: 1, output: `can register again with it` }, 'a token with policies')
-  t.match(await isthmus(`evict ${AccessorID}`), { code: 0, output: `- token ${AccessorID}` })
+  const evicted = await isthmus('evict cron--a')
+  t.match(evicted, { code: 1, output: `can register again with it` }, 'a token with policies')
+  t.match(await isthmus(advised(evicted.output, /can register again/)), { code: 0, output: `- token ${AccessorID}` })
   t.match(await isthmus('evict nobody'), { code: 1, output: /nobody is no node/ })
 })
 
@@ -137,4 +140,17 @@ t.test('evict names a token that the workload has from an earlier enrolment', as
   const { output } = await isthmus('evict mail--a')
   const accessor = /the token (\S+) was enrolled for mail too.* To end it: isthmus evict \1/.exec(output)?.[1]
   t.match(await isthmus(`evict ${accessor}`), { code: 0, output: `- token ${accessor}` }, 'the advised command deletes it')
+})
+
+t.test('evict names the join token with which a host can return', { skip: onlyDeep }, async t => {
+  const { id, path } = await joinToken('--uses 5')
+  const [port] = await freePorts(1)
+  const host = begin(
+    'back',
+    `agent --bind 127.0.0.1 --node back --data-dir ${file('back-data')} --join @${path} --http-port ${port} --dns-port -1`,
+  )
+  await until('it has joined', async () => /back .* alive/.test((await isthmus('members')).output))
+  await host.stop('SIGKILL')
+  t.match(await isthmus(advised((await isthmus('evict back')).output, /can join again/)), { code: 0 })
+  t.notMatch((await isthmus('join-token list')).output, id, 'the join token is gone')
 })

@@ -3,7 +3,9 @@ import { readFileSync } from 'node:fs'
 import t from 'tap'
 import { IdentityFile } from '../../src/agent/client/link/identity.ts'
 import { newerRoots } from '../../src/agent/client/link/joining.ts'
+import { advised } from '../support/advised.ts'
 import { startCaMesh } from '../support/ca-mesh.ts'
+import { onlyDeep } from '../support/deep.ts'
 
 t.setTimeout(900_000)
 
@@ -81,9 +83,16 @@ t.test('a host that was forced to leave does not return with its key', async t =
 
 t.test('dropping a root fails and names the absent peer that still trusts it', async t => {
   await east.agent.stop()
-  t.match(await isthmus('connect ca drop-roots --all'), {
+  const dropped = await isthmus('connect ca drop-roots --all')
+  t.match(dropped, {
     code: 1,
     output:
       /the peer east .* still trusts the dropped one\. It is locked out, and needs a new token: isthmus peering generate-token --name east/,
+  })
+  await t.test('the peer returns with the advised peering token', { skip: onlyDeep }, async t => {
+    await east.restartAgent()
+    const PeeringToken = /^eyJ.*/m.exec((await isthmus(advised(dropped.output, /needs a new token/))).output)![0]
+    await east.api('POST', '/v1/peering/establish', { PeerName: 'west', PeeringToken })
+    await t.resolves(mesh.peerCalls())
   })
 })

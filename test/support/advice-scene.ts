@@ -10,6 +10,7 @@ import type { Test } from 'tap'
 import { startAgent, startGateway, startSidecar } from '../../src/index.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { isthmus } from '../cli/harness.ts'
+import { advised } from './advised.ts'
 import { freePorts } from './free-ports.ts'
 import { issue } from './partner-pki.ts'
 import { call, until } from './processes.ts'
@@ -161,9 +162,7 @@ export async function startAdviceScene(t: Pick<Test, 'teardown'>, serve: Request
 
 /** Runs the first command after `line`, with its placeholders filled in. */
 export async function follow(text: string, line: RegExp, fill: Record<string, string> = {}, token = ''): Promise<void> {
-  const printed = line.test(text) && /isthmus [^\n;)]*/.exec(text.slice(text.search(line)))?.[0]
-  if (!printed) throw new Error(`no advice for ${line} in: ${text}`)
-  const command = Object.entries(fill).reduce((each, [name, value]) => each.replace(name, value), printed)
+  const command = `isthmus ${advised(text, line, fill)}`
   const result = await shell(command, token)
   if (result.code !== 0) throw new Error(`${command}: ${result.text}`)
 }

@@ -77,10 +77,13 @@ export async function startCaMesh(t: Test, hcl: (directory: string) => string = 
   /** The host relays this to a server. */
   const roots = async () => (await call(hostPort, '/v1/connect/ca/roots')).json as { ActiveRootID: string; Roots: Root[] }
   const isPeered = async () => ((await east.api('GET', '/v1/peering/west')).json as { State: string }).State === 'ACTIVE'
-  const works = async () => {
-    await eventually('the host is connected', async () => (await roots()).ActiveRootID)
+  const peerCalls = async () => {
     await eventually('the peering is active', isPeered)
     await eventually('web calls api', async () => (await call(upstream, '/')).status === 200)
+  }
+  const works = async () => {
+    await eventually('the host is connected', async () => (await roots()).ActiveRootID)
+    await peerCalls()
   }
   await works()
   return {
@@ -92,6 +95,7 @@ export async function startCaMesh(t: Test, hcl: (directory: string) => string = 
     launch,
     roots,
     works,
+    peerCalls,
     eventually,
     /** Restarts these processes, so that every connection of theirs is new. */
     async restart(...names: (keyof typeof commands)[]) {

@@ -284,7 +284,7 @@ function tokenNotes({ saved, closed, present }: RestoreRequest, sameCluster: boo
   if (!sameCluster) return notes
   if (deleted.length > 0) {
     notes.push(
-      `Deleted tokens: ${tokenNames(deleted)}. A proxy that has one of them keeps the intentions and exports from before the restore until its token file has a valid one; "isthmus top" names these proxies.`,
+      `Deleted tokens: ${tokenNames(deleted)}. A proxy that has one of them gets no new endpoints, routes or certificates until its token file has a valid one, and an Envoy or a mesh gateway also keeps its old access rules; "isthmus top" names these proxies.`,
     )
   }
   if (added.length > 0)

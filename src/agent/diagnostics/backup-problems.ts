@@ -30,7 +30,7 @@ export function* backupProblems({ unfinishedRestore, partialRestore, isBackupPar
       kind: 'backup-partial',
       text: 'The latest backup cannot restore the CA, ACL tokens or peerings without the cluster key.',
       advice:
-        "Save with a management token, or run isthmus snapshot save FILE as the agent's user. If you keep a copy of the key, add --without-key or ?without-key.",
+        "If you keep a copy of the key, add --without-key or ?without-key. Otherwise use a management token, or run as the agent's user: isthmus snapshot save FILE",
     }
   }
 }

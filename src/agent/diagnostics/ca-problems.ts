@@ -12,7 +12,7 @@ const maxNamed = 5
 const adviceOf: Record<string, string> = {
   consul: 'Give the next CA: isthmus connect ca set-config --config-file FILE',
   files: 'Renew the files of connect.ca_config.',
-  vault: 'Check Vault, and the expiry of its CA; then run isthmus connect ca rotate.',
+  vault: 'Check Vault, and the expiry of its CA; then run: isthmus connect ca rotate',
 }
 
 export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
@@ -25,7 +25,7 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
     yield { kind: 'certificate-expired', severity: 'critical', text: `${subject} expired ${shortTime(-leftMs)} ago.`, advice }
   else if (ca.isSupplied && leftMs < ca.leafTtlMs) {
     const text = `${subject} expires in ${shortTime(leftMs)}, so new certificates are shorter than LeafCertTTL.`
-    yield { ...expiring, severity: 'critical', text, advice: `${advice} If it is meant to be this short, lower LeafCertTTL.` }
+    yield { ...expiring, severity: 'critical', text, advice: `If it is meant to be this short, lower LeafCertTTL. ${advice}` }
   } else if (ca.isSupplied && nowMs > ca.lastThirdMs) yield { ...expiring, text: `${subject} expires in ${shortTime(leftMs)}.` }
   if (anchor && nowMs < anchor.notAfterMs && anchor.notAfterMs - nowMs < (anchor.notAfterMs - anchor.notBeforeMs) / 3) {
     const text = `The anchor of the CA expires in ${shortTime(anchor.notAfterMs - nowMs)}.`
@@ -42,7 +42,7 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
     yield {
       kind: 'certificate-source',
       text,
-      advice: 'Fix that; the leading server retries by itself, and isthmus connect ca rotate at once.',
+      advice: 'Fix that; the leading server retries by itself. To retry now: isthmus connect ca rotate',
     }
   }
   if (awaited.length > 0) {

@@ -139,10 +139,10 @@ function* ofEntrance(tables: Tables, gateways: Gateway[], who: string, namesServ
   else if (!certificate && namesServer(`*.${domain}`))
     yield unserved(`the CA issues no certificate for *.${domain}, because it would match a server`, `Choose another domain: ${setDomain}`)
   if (tables.gateways().value.length === 0)
-    yield { ...unserved('no mesh gateway is registered', 'Start one: isthmus gateway'), kind: 'gateway-down' }
+    yield { ...unserved('no mesh gateway is registered', 'Start one: isthmus gateway --address HOST:PORT'), kind: 'gateway-down' }
   const severity = gateways.every(each => each.isEnvoy || each.isEarlier) ? 'critical' : 'warning'
   for (const [some, what, advice] of [
-    [gateways.filter(each => each.isEnvoy), 'is an Envoy', 'Replace it with: isthmus gateway'],
+    [gateways.filter(each => each.isEnvoy), 'is an Envoy', 'Replace it with: isthmus gateway --address HOST:PORT'],
     [gateways.filter(each => each.isEarlier), 'or its client agent runs an earlier release', 'Upgrade and restart both.'],
   ] as const)
     if (some.length > 0) yield { ...unserved(`the mesh gateway on ${nodesOf(some)} ${what}, which serves no guests`, advice), severity }

@@ -71,7 +71,8 @@ export function expiresSoon({ certificateSeconds }: ProxyCondition): boolean {
 function* ofCluster({ lacksGateway }: ClusterFacts): Generator<Found> {
   if (lacksGateway) {
     const text = 'No mesh gateway is registered, so peers cannot call the exported services.'
-    yield { kind: 'gateway-down', severity: 'critical', text, advice: 'Start one: isthmus gateway. If one runs, see isthmus acl report.' }
+    const advice = 'Start one: isthmus gateway --address HOST:PORT; if one runs, see isthmus acl report.'
+    yield { kind: 'gateway-down', severity: 'critical', text, advice }
   }
 }
 

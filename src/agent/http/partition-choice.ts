@@ -155,7 +155,7 @@ function isOfOwnNode({ path }: Route): boolean {
 
 function notHere(partition: string, { config }: AgentParts): MeshError {
   return badRequest(
-    `this agent is in the partition ${config.partition}; the services of ${partition} run at its own client agents, or on a node of their own: give sidecar, gateway or run this server as --http-addr`,
+    `this agent is in the partition ${config.partition}; the services of ${partition} run at its own client agents, or on a node of their own: give sidecar, gateway or run this server as --http-addr, and a gateway on this host also --node NAME`,
   )
 }
 

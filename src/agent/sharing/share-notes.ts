@@ -41,7 +41,8 @@ export function shareNotes({ services, callers, members }: Shared, view: Sharing
         `the guest ${peer} has no caller ${name}; add it with: isthmus guest update ${peer} --caller ${shellWord(`${name}=@FILE`)}`,
       )
   }
-  if (tables.gateways().value.length === 0) notes.push('peers call through a mesh gateway, and none is registered: start "isthmus gateway"')
+  if (tables.gateways().value.length === 0)
+    notes.push('peers call through a mesh gateway, and none is registered; start one: isthmus gateway --address HOST:PORT')
   return [...new Set(notes)]
 }
 

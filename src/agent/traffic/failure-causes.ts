@@ -27,7 +27,7 @@ export function explainUnreached(reason: string, target: Target, tables: Tables,
   const lacksOwn = reason === 'no-gateway' && tables.gateways().value.length === 0
   if (throughGateways && (!hasGateway || lacksOwn)) {
     const lacking = hasGateway ? tables.partitionName : partition
-    const advice = `Its operator starts one with: isthmus gateway --partition ${shellWord(lacking)}`
+    const advice = `Its operator starts one with: isthmus gateway --partition ${shellWord(lacking)} --address HOST:PORT`
     return { cause: `partition ${lacking} has no healthy mesh gateway`, advice }
   }
   const { healthy, lost } = servingInstances(foreign.connectInstances(service).value)

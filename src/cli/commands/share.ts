@@ -148,7 +148,7 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   else if (Diff.length > 0) say(context, [...Diff, ...(flags.dryRun ? ['Dry run: nothing was changed.'] : [])].join('\n'))
   else if (method === 'PUT') say(context, 'Already shared on these terms. To see them: isthmus share. To discard them, add --replace.')
   if (format !== 'json') for (const url of result.URLs ?? []) say(context, `URL: ${url}`)
-  for (const warning of Warnings) context.stderr.write(`Warning: ${warning}\n`)
+  for (const warning of Warnings) context.stderr.write(`Warning: ${withFlags(warning, call.sameAgent)}\n`)
   if (result.Access) printAccess(call, [result.Access])
   if (method === 'DELETE') return demandRevoked(call, Services, result)
   if (result.Access?.IsEnforced === false && result.ReplacesTerms)
@@ -184,7 +184,7 @@ async function demandRevoked(
   )
 }
 
-async function list({ client, flags, args, context }: AgentCall<Flags>): Promise<void> {
+async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags>): Promise<void> {
   const all = await doing('listing shares', client.json<ShareRow[]>('GET', sharesPath))
   const chosen = all.filter(row => args.length === 0 || row.Service === '*' || args.some(each => isSameName(each, row.Service)))
   if (client.wasFiltered) printNotes(context, ['the token may not read all intentions, so callers are missing'])
@@ -211,7 +211,7 @@ async function list({ client, flags, args, context }: AgentCall<Flags>): Promise
     ...(HostHeader ? [`Host header of ${Service}: ${HostHeader}`] : []),
   ])
   for (const line of new Set(details)) say(context, line)
-  for (const note of new Set(rows.flatMap(row => row.Notes ?? []))) context.stderr.write(`Warning: ${note}\n`)
+  for (const note of new Set(rows.flatMap(row => row.Notes ?? []))) context.stderr.write(`Warning: ${withFlags(note, sameAgent)}\n`)
   const early = rows.filter(row => row.ExpiredEarly)
   printNotes(
     context,

@@ -23,7 +23,10 @@ export function publicDetail({ reason, detail }: { reason: string; detail: strin
 
 /** Explanations for an upstream that is called through a mesh gateway of the caller's own cluster or partition. */
 const ownGatewayCauses: ReadonlyMap<string, Explained> = new Map<FailureReason, Explained>([
-  ['no-gateway', { cause: 'they need a local mesh gateway, and none is registered', advice: 'Start one: isthmus gateway' }],
+  [
+    'no-gateway',
+    { cause: 'they need a local mesh gateway, and none is registered', advice: 'Start one: isthmus gateway --address HOST:PORT' },
+  ],
   ['gateway-unreachable', { cause: 'the local mesh gateway cannot be reached', advice: checkNetwork }],
   [
     'endpoint-unreachable',

@@ -118,6 +118,6 @@ function gatewayStep(plan: UpstreamPlan, scene: WhyScene): WhyStep {
     }
   }
   const lacking = hasGateway() ? scene.partition : partition
-  const next = `start one: isthmus gateway --partition ${shellWord(lacking)}; or call directly, with the mesh gateway mode none (a mode in the registration of the caller's upstream or proxy wins over service-defaults and proxy-defaults)`
+  const next = `start one: isthmus gateway --partition ${shellWord(lacking)} --address HOST:PORT; or call directly, with the mesh gateway mode none (a mode in the registration of the caller's upstream or proxy wins over service-defaults and proxy-defaults)`
   return { step: 'gateway', state: 'failed', code: 'no-gateway', text: `the partition ${lacking} has no healthy mesh gateway`, next }
 }

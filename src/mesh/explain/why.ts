@@ -144,7 +144,7 @@ class Explanation {
       })
     } else if (isDown) {
       const next = edge
-        ? 'start it: isthmus gateway'
+        ? 'start it: isthmus gateway --kind KIND --name NAME --address HOST:PORT'
         : `start it on the host of the app: isthmus sidecar --for ${shellWord(source.service)}`
       const critical = `${text}, which is critical: it does not run, or its check does not reach it`
       this.#add({ step: 'source', state: 'warning', code: 'sidecar-down', text: critical, from, next })
@@ -420,7 +420,7 @@ class Explanation {
     const sni = externalSni(destination.service, source.peer, this.#scene.trustDomain, this.#scene.partition)
     const gateways = this.#scene.gateways()
     const next =
-      'start one with isthmus gateway, on an address that the peer can reach; any address will do if the peering was established here'
+      'start one with isthmus gateway --address HOST:PORT, on an address that the peer can reach; any address will do if the peering was established here'
     if (gateways.length === 0) {
       this.#add({ step: 'gateway', state: 'failed', code: 'no-gateway', text: 'this cluster has no mesh gateway', next })
       return this.#passedThrough(undefined)
@@ -428,7 +428,7 @@ class Explanation {
     const serving = gateways.find(each => !each.isDown)
     if (serving === undefined) {
       const text = 'no mesh gateway of this cluster is healthy'
-      const next = 'start one with isthmus gateway; if one is running, look at its health checks'
+      const next = 'start one with isthmus gateway --address HOST:PORT; if one is running, look at its health checks'
       this.#add({ step: 'gateway', state: 'failed', code: 'no-gateway', text, next })
       return this.#passedThrough(undefined)
     }

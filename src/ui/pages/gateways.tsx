@@ -28,7 +28,7 @@ export function GatewaysPage() {
               search={row => `${row.id} ${row.kind} ${row.ports.join(' ')}`}
               empty={
                 <Empty title="No gateways">
-                  Start one with <code>isthmus gateway</code>
+                  Start one with <code>isthmus gateway --address HOST:PORT</code>
                 </Empty>
               }
               columns={[

@@ -19,28 +19,28 @@ const kinds = {
     token-refused upstream-failover upstream-refusing upstream-slow`),
 }
 
-const startsProcess = { notRun: "starts a process on the host's own address" }
+const inError = { notRun: 'is in the error of a refused request, not in a problem or an access report' }
 const mention = { notRun: 'names a command without its arguments' }
 
 /** For each file and command: text from the end-to-end test that runs it, or why none does. */
 const advised: Record<string, Record<string, string | { notRun: string }>> = {
-  'backup-problems': { 'snapshot restore': { notRun: 'needs an interrupted restore' }, 'snapshot save': { notRun: 'needs two users' } },
-  'ca-problems': { 'connect ca rotate': { notRun: 'needs Vault' }, 'connect ca set-config': 'a supplied CA that expires' },
+  'backup-problems': { 'snapshot restore': 'an interrupted restore', 'snapshot save': 'a partial backup' },
+  'ca-problems': { 'connect ca rotate': 'an issuer that Vault does not renew', 'connect ca set-config': 'a supplied CA that expires' },
   'dormant-entries': { 'config write': 'entry-dormant' },
   'guest-problems': {
-    gateway: startsProcess,
+    gateway: 'a missing mesh gateway',
     'guest configure': 'without a domain',
     'guest update': 'without the caller',
     unshare: 'guest-unserved, for TCP',
   },
   'left-sidecars': { 'force-leave': 'a node that has left' },
   'orphaned-access': { unshare: 'access-orphaned' },
-  problems: { 'force-leave': 'agent-lost', gateway: startsProcess, 'peering limit': mention },
-  'server-problems': { 'force-leave': { notRun: 'needs etcd' } },
+  problems: { 'force-leave': 'agent-lost', gateway: 'a missing mesh gateway', 'peering limit': mention },
+  'server-problems': { 'force-leave': 'removes the lost server' },
   'share-command': { share: 'host-rejected' },
   'unenforced-problems': { 'connect redirect-traffic': mention },
-  'closed-upstreams': { unimport: { notRun: 'needs a host of isthmus up' } },
-  'failure-causes': { gateway: startsProcess },
+  'closed-upstreams': { unimport: 'a port for a share that has ended' },
+  'failure-causes': { gateway: 'starts the gateway of a partition' },
   credentials: {
     'acl mode': 'ACLs that are not enforced',
     evict: 'a stray workload is named',
@@ -54,11 +54,30 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   restore: { 'guest configure': 'restored guest settings' },
   roots: {
     'join-token create': 'returns with the advised token',
-    'peering generate-token': { notRun: 'needs a step of the peer' },
+    'peering generate-token': 'the advised peering token',
     'snapshot save': 'no backup',
   },
   'open-access': { unshare: 'the other shares of a peer' },
   'route-notes': { share: 'a route to a service that is not shared' },
+  evict: {
+    'acl mode': mention,
+    evict: 'while the workload has a way back',
+    'join-token revoke': 'with which a host can return',
+    leave: mention,
+    'services deregister': 'whose service stays registered',
+  },
+  operator: { leave: inError },
+  backup: { 'snapshot restore': 'an interrupted restore' },
+  'guest-notes': { 'guest convert': 'a conversion that a restore has undone', 'guest update': 'a restored certificate of a guest' },
+  'restore-plan': {
+    'acl mode': 'with another ACL mode',
+    evict: 'a restored token',
+    'peering offboard': 'a restored peering',
+    'snapshot restore': 'a restore without the cluster key',
+  },
+  'share-notes': { gateway: 'a missing mesh gateway', 'guest update': 'an unknown caller of a guest' },
+  'share-request': { intention: mention },
+  effects: { share: { notRun: 'only lists the shares' } },
   checks: {
     share: 'a share that expires',
     'snapshot save': 'no backup',
@@ -67,18 +86,19 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   },
 }
 
-const folders = ['agent/diagnostics', 'agent/traffic', 'agent/http/access', 'mesh/access', 'cli/commands/check']
-const command = /(?<!of )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
-const changesNothing = /\b(?:check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
+const folders = words(`
+  agent/backup agent/diagnostics agent/http/access agent/http/endpoints/operator agent/sharing agent/traffic cli/commands/check mesh/access`)
+const testFiles = words(`
+  e2e/advice e2e/advice-for-servers e2e/access-reports e2e/eviction e2e/roots agent/traffic/lost-servers agent/traffic/targets`)
+const command = /(?<!of |this )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
+const changesNothing = /\b(?:catalog|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
 
 t.test('each kind of problem is classified', async t => {
   t.same(Object.values(kinds).flat().sort(), problemKinds.toSorted())
 })
 
 t.test('each advised command has a test, or a reason for having none', async t => {
-  const tests = words('advice advice-for-servers access-reports eviction roots').map(name =>
-    readFileSync(`test/e2e/${name}.test.ts`, 'utf8'),
-  )
+  const tests = testFiles.map(name => readFileSync(`test/${name}.test.ts`, 'utf8'))
   for (const folder of folders)
     for (const file of readdirSync(`src/${folder}`).filter(each => each.endsWith('.ts'))) {
       const code = readFileSync(`src/${folder}/${file}`, 'utf8').replaceAll(/^\s*(?:\/?\*|\/\/).*/gm, '')

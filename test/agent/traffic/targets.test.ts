@@ -6,8 +6,10 @@ import { startSidecar } from '../../../src/index.ts'
 import { createLogger, parseLogLine, silentLogger } from '../../../src/lib/log.ts'
 import { viewsPath, type TopologyView, type TrafficView } from '../../../src/wire/ui-views.ts'
 import { isthmus } from '../../cli/harness.ts'
+import { advised } from '../../support/advised.ts'
+import { onlyDeep } from '../../support/deep.ts'
 import { freePorts } from '../../support/free-ports.ts'
-import { call, until } from '../../support/processes.ts'
+import { call, cliPath, start as spawn, until } from '../../support/processes.ts'
 import { twoTeams } from '../../support/two-teams.ts'
 
 const { url, a, b, ask } = await twoTeams(t)
@@ -145,4 +147,21 @@ t.test('a proxy without an agent that has ended does not ask for an agent', asyn
   await register(a, 'own', proxyOf('job'), { NodeMeta: { 'isthmus-proxy-node': '' }, Check })
   const { Problems } = await shows([], [/agent-lost: The process with the sidecar of job on own has ended/])
   t.notMatch(JSON.stringify(Problems), /Start the agent/)
+})
+
+t.test('the advised command starts the gateway of a partition', { skip: onlyDeep }, async t => {
+  await ask(b, '/v1/catalog/deregister', { Node: 'n1', ServiceID: 'gateway' })
+  const { Problems } = await shows(['pay'], [/team-b has no healthy mesh gateway/])
+  const command = advised(Problems.map(each => each.Advice).join('\n'), /starts one/, {
+    'HOST:PORT': `127.0.0.1:${(await freePorts(1))[0]}`,
+  })
+  // A gateway on another host than the server's registers its own node without --node.
+  const gateway = spawn(process.execPath, [cliPath, ...command.split(' '), '--node', 'edge'], {
+    ISTHMUS_HTTP_ADDR: url,
+    ISTHMUS_HTTP_TOKEN: b,
+  })
+  t.teardown(() => gateway.stop('SIGKILL'))
+  await write(b, 'service-intentions', 'pay', { Sources: [{ Name: 'web', Partition: 'team-a', Action: 'allow' }] })
+  await start(b, 'pay')
+  t.ok(await until('the call works', async () => (await call(local['pay']!, '/')).status === 200))
 })

@@ -12,6 +12,7 @@ import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { filterInSlices, forEachInSlices, mapInSlices } from '../../lib/time/slices.ts'
 import { inTime } from '../../lib/time/abort.ts'
+import { keyInPartition } from '../store/partition-store.ts'
 import { batches } from '../store/batches.ts'
 import { addToKeyFile, parseKeys } from '../store/cluster-key.ts'
 import { firstFormat, latestFormat, migrated, stepsFrom, type Migration } from '../store/migration.ts'
@@ -292,7 +293,8 @@ export class Backup {
       if (!wanted.has(key) && replaces(key)) opsFor(key).push({ op: 'delete', key })
     })
     await forEachInSlices(wanted, ([key, value]) => {
-      if (!value.equals(present.get(key)?.value ?? Buffer.alloc(0))) opsFor(key).push({ op: 'put', key, value })
+      if (!value.equals(present.get(key)?.value ?? Buffer.alloc(0)))
+        opsFor(key).push({ op: 'put', key, value: withoutImportDigest(key, value) })
     })
     const former = [saved.find(({ key }) => key === keys.generation()), present.get(keys.generation())].map(generationIn)
     const generation = Buffer.from(String(nextGeneration(former, clock.nowMs())))
@@ -320,6 +322,15 @@ export class Backup {
 
 function statusOp(key: string, status: object | false): Op {
   return status ? { op: 'put', key, value: Buffer.from(JSON.stringify(status)) } : { op: 'delete', key }
+}
+
+/**
+ * A peer may update an imported instance during the restore, which would then pair it with the backup's digest, and it would never be
+ * corrected. Without a digest, the service is written anew when the peer next sends it.
+ */
+function withoutImportDigest(key: string, value: Buffer): Buffer {
+  if (!keyInPartition(key).startsWith('imported/')) return value
+  return Buffer.from(JSON.stringify({ ...(JSON.parse(value.toString()) as object), digest: '' }))
 }
 
 async function* digested(archive: AsyncIterable<Buffer> | Iterable<Buffer>, digest: Hash, kept: Buffer[]): AsyncGenerator<Buffer> {

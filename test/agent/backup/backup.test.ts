@@ -8,6 +8,7 @@ import t from 'tap'
 import { buffer } from 'node:stream/consumers'
 import * as archives from '../../../src/agent/backup/archive.ts'
 import type { Backup } from '../../../src/agent/backup/backup.ts'
+import { Imports } from '../../../src/agent/catalog/imports.ts'
 import { addToKeyFile, readKeyFile } from '../../../src/agent/store/cluster-key.ts'
 import { Seal } from '../../../src/agent/store/seal.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
@@ -35,6 +36,28 @@ const withKeyOf = (agent: TestAgent, archive: Buffer) => ({
 })
 
 const save = async (backup: Backup) => buffer((await backup.save()).archive)
+
+t.test('an import that changes during a restore is corrected when the peer sends it again', async t => {
+  const agent = await agentParts()
+  t.teardown(() => agent.close())
+  const { store, parts } = agent
+  const { backup, catalog, tables } = parts
+  await catalog.register({ node: 'far', address: '10.0.0.1', service: { service: 'api' } })
+  const [instance] = tables.instances('api').value
+  const imports = new Imports({ store, tables, virtualIps: undefined as never })
+  let nowMs = 0
+  const receive = (port: number) => imports.replace('east', 'api', [{ ...instance!, service: { ...instance!.service, port } }], ++nowMs)
+  await receive(1)
+  const archive = await save(backup)
+  for (const port of [2, 1]) await receive(port)
+  const list = store.list.bind(store)
+  store.list = (prefix, ...rest) => list(prefix, ...rest).finally(() => prefix === '' && receive(2))
+  await backup.restore([archive])
+  store.list = list
+  t.equal(tables.instances('api', 'east').value[0]!.service.port, 2, 'the update has overtaken the restore')
+  await receive(1)
+  t.equal(tables.instances('api', 'east').value[0]!.service.port, 1, "the peer's next update applies")
+})
 
 t.test('a snapshot puts everything back as it was, and leaves what the agent was asked to run', async t => {
   const agent = await agentParts()

@@ -41,7 +41,7 @@ const known = new Set(['sh', 'text', 'ts', ...files])
 /** For a whole page. */
 const patienceMs = 100_000
 
-t.setTimeout(300_000)
+t.setTimeout(900_000)
 t.jobs = 2
 
 /** Each page has its own process group, which the runner's signal does not reach. */

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the README's scenario from the packed tarball on two containers that boot systemd, one of them behind NAT: power cuts, a new DHCP
+# Runs the first tutorial from the packed tarball on two containers that boot systemd, one of them behind NAT: power cuts, a new DHCP
 # address, an upgrade under load, and `down --purge`. Then it follows examples/systemd. The containers reach only each other.
 # Needs root, podman, debootstrap and nftables. Usage: scripts/systemd-hosts.sh [DIRECTORY that keeps the Debian system between runs]
 set -euo pipefail
@@ -107,8 +107,8 @@ is_clean() {
 }
 pids() { on "$1" 'systemctl show --value -p MainPID isthmus-{agent,gateway,sidecars} | grep .'; }
 
-step "The README's commands, first with a blocked port"
-mapfile -t commands < <(grep -Em 9 '^isthmus (up|invite|share|import) ' README.md | sed s/203.0.113.5/vendor.example/)
+step "The tutorial's commands, first with a blocked port"
+mapfile -t commands < <(grep -Em 9 '^isthmus (up|invite|share|import) ' docs/first-share.md | sed s/203.0.113.5/vendor.example/)
 refused vendor "runuser -u nobody -- ${commands[0]}" 'add --foreground'
 for line in "${commands[@]:0:5}"; do shown vendor "$line"; done
 cp "$work"/{vendor,acme}/srv/acme.invite

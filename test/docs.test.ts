@@ -70,6 +70,15 @@ t.test('messages, comments and examples name pages and headings that exist', t =
   t.end()
 })
 
+t.test('the program, the UI and the deploy files spell out each link, so that the previous test finds it', t => {
+  const computedOrBare = /\bdocs\/[\w-]*(?:\.md#?[\w-]*)?(?:\$\{|\{\{)|(?<![\w/-])[a-z][\w-]*\.md\b/g
+  const found = files
+    .filter(path => /^(?:src|deploy)\//.test(path) && !path.endsWith('.md'))
+    .flatMap(file => (readFileSync(file, 'utf8').match(computedOrBare) ?? []).map(link => `${file}: ${link}`))
+  t.same(found, [])
+  t.end()
+})
+
 t.test('every page of docs/ is in its index', t => {
   const index = readFileSync('docs/README.md', 'utf8')
   t.same(
@@ -108,7 +117,25 @@ t.test('commands can be pasted into an interactive zsh', t => {
 
 t.test("the README's first commands are those that the first tutorial runs", t => {
   const commands = (page: string) => readFileSync(page, 'utf8').match(/^isthmus (?:up|invite|share .*--app|import) .*/gm)
-  t.equal(commands('README.md')?.length, 9, 'the scenario takes nine commands')
-  t.same(commands('README.md'), commands('docs/first-share.md'))
+  t.equal(commands('README.md')?.length, 5, 'five commands share a service')
+  t.same(
+    commands('README.md'),
+    commands('docs/first-share.md')!.filter(line => !/ (?:db|webhook)\b/.test(line)),
+  )
+  t.end()
+})
+
+t.test('the program, the chart and the manual state the version of the package', t => {
+  const { version } = JSON.parse(readFileSync('package.json', 'utf8')) as { version: string }
+  const places = {
+    'package-lock.json': /(?<="name": "isthmus",\s+"version": ")[^"]+/g,
+    'src/lib/version.ts': /(?<=const version = ')[^']+/g,
+    'deploy/helm/isthmus/Chart.yaml': /(?<=^(?:version|appVersion): ).+/gm,
+    'CHANGELOG.md': /(?<=^## )\d\S+/m,
+    'README.md': /(?<=isthmus-)\S+(?=\.tgz)|(?<=current version, )[^,]+/g,
+    'docs/install.md': /(?<=isthmus-)\S+(?=\.tgz)/g,
+    'docs/upgrade.md': /(?<=^isthmus v)\d.+/gm,
+  }
+  for (const [path, pattern] of Object.entries(places)) t.same([...new Set(readFileSync(path, 'utf8').match(pattern))], [version], path)
   t.end()
 })

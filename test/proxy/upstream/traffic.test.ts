@@ -54,7 +54,12 @@ async function start(t: Test, change: Partial<UpstreamResource>, protocol = 'htt
     ['roots', names.localRoots, { trustDomain: eastDomain, peer: '', exportedPartition: '', pems: [eastRoot.certPem] }],
     ['roots', 'west', { trustDomain: westDomain, peer: 'west', exportedPartition: '', pems: [westRoot.certPem] }],
     ['intentions', 'web', { sources: [] }],
-    ['upstream', upstreamName, { ...upstreamOf('api', protocol, apiSni, apiId), ...change }],
+    // Without a policy, the sidecar avoids a gateway that seems far away, which depends on the machine's load.
+    [
+      'upstream',
+      upstreamName,
+      { ...upstreamOf('api', protocol, apiSni, apiId), balance: Balance.parse({ policy: 'round_robin' }), ...change },
+    ],
   ])
   const web = await startSidecar({ proxyId, agent: { url: agent.url }, admin: { host: '127.0.0.1', port: 0 }, logger: silentLogger() })
   await web.ready()
@@ -312,8 +317,12 @@ t.test('all that is under way to a server that dies is tried elsewhere, however 
   const [good, dying] = [await serve(), await serve()]
   dying.answer = () => undefined
   await tell([good.port, dying.port])
-  const all = Array.from({ length: 20 }, () => ask())
-  await until(() => dying.heard.length === 10)
+  // Requests start one at a time. In a burst, slow handshakes are raced, and either server may win.
+  const all: Promise<string>[] = []
+  while (dying.heard.length < 10) {
+    all.push(ask())
+    await until(() => good.heard.length + dying.heard.length === all.length)
+  }
   await dying.close()
   t.same(new Set(await Promise.all(all)), new Set([String(good.port)]))
   t.equal(await metric('retries_total', 'outcome="ok"'), 10)

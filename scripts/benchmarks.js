@@ -4,6 +4,11 @@ const at = (path, what) => ({ commands: [`dist/bench/${path}.js`], what })
 export const benchmarks = {
   production: at('production/main', 'proxies and agents with everything on, beside nginx, HAProxy, Envoy and Consul'),
   path: at('path/main', 'CPU per request or connection of a sidecar pair, beside other proxies'),
+  latency: {
+    // The load generator runs in this process, so its own garbage collections must be rare.
+    commands: ['--expose-gc --min-semi-space-size=64 --max-semi-space-size=64 --no-memory-reducer dist/bench/latency/main.js'],
+    what: 'latency percentiles of newly started proxies at 20 to 2,000 requests/s, beside Envoy and nginx',
+  },
   handshake: at('peers/handshake', 'CPU of a full mutual TLS handshake, beside a bare Node TLS pair'),
   shared: at('shared-sidecar', 'CPU and PSS of 20 new sidecars and of `sidecar --all`, beside nginx and Envoy'),
   neighbour: at('noisy-neighbour', 'latency of a quiet service beside a flooded one; needs wrk and h2load'),

@@ -6,6 +6,7 @@ export interface Latency {
   p50: number
   p90: number
   p99: number
+  p999: number
   max: number
 }
 
@@ -51,7 +52,7 @@ export class Samples {
     const sorted = this.#values.slice(0, this.#count).sort()
     const at = (q: number) => sorted[Math.max(0, Math.ceil(q * sorted.length) - 1)] ?? 0
     const sum = sorted.reduce((total, each) => total + each, 0)
-    return { mean: sorted.length === 0 ? 0 : sum / sorted.length, p50: at(0.5), p90: at(0.9), p99: at(0.99), max: at(1) }
+    return { mean: sorted.length === 0 ? 0 : sum / sorted.length, p50: at(0.5), p90: at(0.9), p99: at(0.99), p999: at(0.999), max: at(1) }
   }
 }
 

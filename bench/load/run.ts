@@ -44,10 +44,10 @@ export async function closedLoop(target: Target, { connections, durationMs }: Wi
   return recorder.report({ mode: 'closed', connections, seconds })
 }
 
-/** `source` provides the due times; tests pass their own. */
+/** With `usesAll`, the connections take turns; otherwise as few as possible are used. `source` provides the due times; tests pass their own. */
 export async function openLoop(
   target: Target,
-  { connections, durationMs, rate }: Wish & { rate: number },
+  { connections, durationMs, rate, usesAll }: Wish & { rate: number; usesAll?: boolean },
   source: typeof arrivals = arrivals,
 ): Promise<LoadReport> {
   const recorder = new Recorder()
@@ -81,7 +81,7 @@ export async function openLoop(
 
   await source({ rate, durationMs }, intendedMs => {
     late.add(nowMs() - intendedMs)
-    const connection = idle.pop()
+    const connection = usesAll ? idle.shift() : idle.pop()
     if (connection) send(connection, intendedMs)
     else waiting.push(intendedMs)
   })

@@ -6,7 +6,7 @@ const width = 760
 const height = 440
 const plot = { left: 64, right: 170, top: 56, bottom: 48 } as const
 /** Colours that colour-blind readers can distinguish; isthmus has the first. */
-const colours = ['#d55e00', '#0072b2', '#009e73', '#cc79a7', '#56b4e9', '#e69f00', '#555555', '#000000']
+export const colours = ['#d55e00', '#0072b2', '#009e73', '#cc79a7', '#56b4e9', '#e69f00', '#555555', '#000000']
 
 interface Line {
   name: string
@@ -73,7 +73,7 @@ function niceTop(value: number): number {
   return [1, 2, 4, 8, 10].map(each => each * power).find(each => each >= value)!
 }
 
-function text(x: number, y: number, words: string, anchor = 'start', size = 12): string {
+export function text(x: number, y: number, words: string, anchor = 'start', size = 12): string {
   const escaped = words.replaceAll('&', '&amp;').replaceAll('<', '&lt;')
   return `<text x="${x}" y="${y}" text-anchor="${anchor}" font-size="${size}" fill="#222">${escaped}</text>`
 }

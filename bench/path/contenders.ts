@@ -42,7 +42,7 @@ export interface Field {
 }
 
 /** The measured variants of isthmus: this build with every Node, and the other builds with this Node. */
-function builds(wish: Wish): { name: string; version: string; build: Build }[] {
+export function builds(wish: Wish): { name: string; version: string; build: Build }[] {
   const nodes = wish.nodes.length > 0 ? wish.nodes : [process.execPath]
   const named = nodes.map(node => ({ node, version: `Node ${versionOf(node, '--version')}` }))
   return [

@@ -73,6 +73,7 @@ type ProxyDefaults = { Config?: object } & Record<string, unknown>
 /** An agent and its proxies. */
 export class Mesh {
   readonly agent: HostAgent
+  readonly adminPorts: number[] = []
   readonly #build: Build
   readonly #directory: string
   readonly #proxies: Running[] = []
@@ -123,6 +124,7 @@ export class Mesh {
     const words = [mainOf(this.#build), command, ...args, '--admin', `127.0.0.1:${admin}`, '--log-level', 'warn']
     const running = startOn(core, this.#build.node, words, await this.environmentOf(command === 'sidecar' ? args[1] : undefined))
     this.#proxies.push(running)
+    this.adminPorts.push(admin)
     await answers(`${command} ${args.join(' ')}`, running, admin, '/ready')
     return running
   }

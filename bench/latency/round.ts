@@ -1,0 +1,53 @@
+/** Measures one contender once: starts new proxies, sends one request, and then applies the load without a warm-up. */
+import { Connection, type Target } from '../load/connection.ts'
+import type { Latency } from '../load/recorder.ts'
+import { openLoop } from '../load/run.ts'
+import { cpuMicros, residentBytes } from '../machine/process.ts'
+import type { Contender, Ground } from '../path/pair.ts'
+import { limitCpu } from './cpu-limit.ts'
+
+export interface Load {
+  name: string
+  rate: number
+  seconds: number
+  /** CPU limit of each proxy. */
+  millicores?: number
+  /** The caller is in a peer, and calls through the mesh gateway. */
+  isPeered?: boolean
+  /** isthmus runs as in daily-life.ts. The other proxies stay undisturbed. */
+  isDaily?: boolean
+}
+
+export interface Round extends Latency {
+  /** CPU of all proxies per request, in microseconds. */
+  cpu: number
+  /** Resident memory of all proxies at the end of the load, in MiB. */
+  rss: number
+}
+
+export function targetAt(port: number): Target {
+  const bytes = Buffer.from('GET /kibibyte HTTP/1.1\r\nhost: api\r\nuser-agent: isthmus-bench\r\naccept: */*\r\n\r\n')
+  return { host: '127.0.0.1', port, method: 'GET', bytes, timeoutMs: 10_000 }
+}
+
+export async function measureRound(contender: Contender, ground: Ground, { rate, seconds, millicores }: Load): Promise<Round> {
+  globalThis.gc?.()
+  const pair = await contender.start(ground)
+  const total = (read: (pid: number) => number) => pair.processes.reduce((sum, { pid }) => sum + read(pid), 0)
+  const removals: (() => void)[] = []
+  try {
+    const target = targetAt(pair.port)
+    const first = new Connection(target)
+    await new Promise(resolve => first.send(resolve))
+    first.close()
+    if (millicores) for (const { pid } of pair.processes) removals.push(limitCpu(pid, millicores))
+    const cpuBefore = total(cpuMicros)
+    const report = await openLoop(target, { connections: 100, usesAll: true, rate, durationMs: seconds * 1000 })
+    if (report.errors > 0)
+      throw new Error(`${contender.name} failed requests: ${JSON.stringify({ ...report.statuses, ...report.failures })}`)
+    return { ...report.latencyMs, cpu: (total(cpuMicros) - cpuBefore) / report.answered, rss: total(residentBytes) / 2 ** 20 }
+  } finally {
+    await pair.stop()
+    for (const remove of removals) remove()
+  }
+}

@@ -24,7 +24,7 @@ import { Script } from 'node:vm'
 import { crc32 } from 'node:zlib'
 
 /** A long-running process writes its cache after this time, when it has run the functions for start-up and the first requests. */
-const startedMs = 3000
+export const startedMs = 3000
 const checksumBytes = 4
 
 /** A bundle consists of one function. Running the file as a script returns that function, and loading it as a module exports it. */

@@ -6,6 +6,7 @@
 import { existsSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
 import { runCached } from './code-cache.ts'
+import { withProxyHeap } from './proxy-heap.ts'
 
 const bundles = new Map([
   ['agent', 'agent'],
@@ -26,4 +27,6 @@ const command = args.find(arg => !arg.startsWith('-')) ?? ''
 const isHelp = !/^[a-z-]+$/.test(command) || args.some(arg => /^--?h(?:elp)?$/.test(arg))
 // If the command is not the first argument, the program loads all commands, and only the agent bundle has them all.
 const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'agent') : 'commands'
-runCached(join(import.meta.dirname, 'program', `${bundle}.cjs`), isHelp ? `help-${bundle}` : command)
+const run = () => runCached(join(import.meta.dirname, 'program', `${bundle}.cjs`), isHelp ? `help-${bundle}` : command)
+if (bundles.get(command) === 'proxy') withProxyHeap(run, { isShared: command === 'sidecar' && args.some(arg => /^--?all$/.test(arg)) })
+else run()

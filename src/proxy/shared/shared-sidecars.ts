@@ -3,7 +3,6 @@
  * admin server. The sidecars share no key, listener, connection pool or quota.
  */
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import { setFlagsFromString } from 'node:v8'
 import { MeshError } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import { createRegistry, Gauge, type MetricsJson } from '../../lib/metrics.ts'
@@ -42,8 +41,6 @@ export class SharedSidecars implements ProcessProxy {
   #state: 'starting' | 'serving' | 'draining' = 'starting'
 
   static async start(options: SharedSidecarsOptions): Promise<SharedSidecars> {
-    // V8 would let the heap grow to four times its live size, which scrapes of many sidecars soon fill.
-    setFlagsFromString('--heap-growing-percent=50')
     const shared = new SharedSidecars(options)
     if (!options.sockets.succeeds) await shared.#openAdmin()
     void shared.#list.follow(shared.#stopping.signal)

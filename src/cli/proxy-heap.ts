@@ -1,0 +1,79 @@
+/**
+ * Keeps full garbage collections out of a new proxy's requests. By default, V8 runs three in a process's first seconds: one at a low
+ * initial heap limit, and two by its memory reducer. Each stalls requests for tens of milliseconds.
+ *
+ * The flags that prevent them work only on Node's command line, which isthmus does not control. Instead, one collection of the still empty
+ * heap sets a higher limit, and keeps the memory reducer from starting. After the next full collection, V8's defaults apply again.
+ *
+ * V8 rejects code caches, including Node's own, that were made with other flags. So no flag stays changed while the program loads.
+ */
+import { createRequire } from 'node:module'
+import { runInNewContext } from 'node:vm'
+import { startedMs } from './code-cache.ts'
+
+const mebibyte = 2 ** 20
+/** The empty heap has 3 to 4 MiB, so the first limit is about 50 MiB. V8 starts to collect up to 16 MiB below it. */
+const firstGrowthPercent = 1400
+/** From Node 24 on, V8 computes the limit again whenever little is allocated. This growth then applies, while the heap is small. */
+const heldGrowthPercent = 700
+const smallHeapBytes = 32 * mebibyte
+const minMemoryLimitBytes = 256 * mebibyte
+/** V8 would let the heap grow to four times its live size, which scrapes of many sidecars soon fill. */
+const sharedGrowthPercent = 50
+/** A proxy is idle if it uses less CPU than this in such a period. */
+const idle = { seconds: 20, cpuMicros: 80_000 } as const
+const userHeapFlags = /--[\w-]*(?:heap.growing|initial.(?:heap|old)|memory.reducer|expose.gc|optimize.for.size|freeze.flags)/
+
+/** The module is loaded on demand, because every command of the program includes this file. */
+const v8 = () => createRequire(process.execPath)('node:v8') as typeof import('node:v8')
+/** Sets the heap limit that follows a full collection, relative to the live size. 0 is V8's default. */
+const setGrowth = (percent: number) => v8().setFlagsFromString(`--heap-growing-percent=${percent}`)
+
+/** Calls `run`, which loads and starts the proxy. Only the program's launcher may call this: an app's process keeps its own settings. */
+export function withProxyHeap(run: () => void, { isShared }: { isShared: boolean }): void {
+  if (userHeapFlags.test([...process.execArgv, process.env['NODE_OPTIONS']].join(' '))) return run()
+  const hasRoom = (process.constrainedMemory() || Infinity) >= minMemoryLimitBytes
+  const postponed = hasRoom ? postponeCollection() : undefined
+  run()
+  // This timer follows that of the code cache, which must be written with unchanged flags.
+  setTimeout(() => {
+    const growthPercent = isShared ? sharedGrowthPercent : 0
+    setGrowth(growthPercent)
+    if (postponed) watchHeap(postponed, growthPercent)
+  }, startedMs).unref()
+}
+
+interface Postponed {
+  collect(): void
+  hasCollected(): boolean
+}
+
+function postponeCollection(): Postponed {
+  v8().setFlagsFromString('--expose-gc')
+  const collect = runInNewContext('gc') as () => void
+  v8().setFlagsFromString('--no-expose-gc')
+  setGrowth(firstGrowthPercent)
+  collect()
+  setGrowth(0)
+  // Only a full collection clears a weak reference.
+  const marker = new WeakRef({})
+  return { collect, hasCollected: () => marker.deref() === undefined }
+}
+
+/** Runs the postponed collection once the proxy is idle. That starts the memory reducer, which returns unused memory to the system. */
+function watchHeap(postponed: Postponed, growthPercent: number): void {
+  const holdLimit = () => {
+    const isSmall = !postponed.hasCollected() && v8().getHeapStatistics().used_heap_size < smallHeapBytes
+    setGrowth(isSmall ? heldGrowthPercent : growthPercent)
+  }
+  const cpuBySecond: number[] = []
+  const timer = setInterval(() => {
+    const { user, system } = process.cpuUsage()
+    const isIdle = cpuBySecond.push(user + system) > idle.seconds && user + system - cpuBySecond.shift()! < idle.cpuMicros
+    if (!isIdle && !postponed.hasCollected()) return holdLimit()
+    clearInterval(timer)
+    setGrowth(growthPercent)
+    if (!postponed.hasCollected()) postponed.collect()
+  }, 1000).unref()
+  holdLimit()
+}

@@ -7,7 +7,7 @@ import { agentCommand, checkFormat, withFormat } from '../command.ts'
 import type { CliContext } from '../context.ts'
 
 export function registerEvict(program: Command, context: CliContext): void {
-  const description = 'Remove a stray workload or host with its tokens, and show until when its certificate is valid'
+  const description = 'Remove a stray workload or host with its tokens, and revoke its certificates'
   const command = agentCommand<{ dryRun?: boolean; format: string }>(program, 'evict', description, context, async call => {
     checkFormat(call.flags.format)
     const body = { Name: call.args[0], DryRun: call.flags.dryRun }

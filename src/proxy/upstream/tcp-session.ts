@@ -12,7 +12,7 @@ import type { MuxStream } from '../mux/stream.ts'
 import { PooledSession } from './mux-connection.ts'
 import type { SiblingConnections } from './sibling-connections.ts'
 
-/** These limits apply through gateways, if the service has several instances. */
+/** Limits that decide when a new stream through a gateway waits for its server's acceptance. They apply to services with several instances. */
 export const acceptanceLimits = {
   /** Up to this round-trip time, each new stream waits for its acceptance. */
   nearMs: 5,

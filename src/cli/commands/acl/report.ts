@@ -72,7 +72,7 @@ export function refusedProxiesText(report: ReportView, nowMs: number): string {
     Request.includes(snapshotPath) && (Resource === 'token' || Access === 'write')
   const proxies = [...new Set(denials.filter(isRefusal).map(({ From }) => From))]
   if (proxies.length === 0) return ''
-  return `Warning: these ran without a sufficient token within the last ${ageText(runningMs)}: ${proxies.join(', ')}. A proxy that is refused enforces no new intention, and fails when its certificate expires. Give them tokens, or go back: isthmus acl mode report\n`
+  return `Warning: these ran without a sufficient token within the last ${ageText(runningMs)}: ${proxies.join(', ')}. A proxy that is refused fails when its certificate expires, and an Envoy or a mesh gateway also ignores changes of access until then. Give them tokens, or go back: isthmus acl mode report\n`
 }
 
 const snapshotPath = '/v1/internal/isthmus/snapshot'

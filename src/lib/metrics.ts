@@ -11,11 +11,14 @@ import {
   type MetricValue,
   type PrometheusContentType,
 } from 'prom-client'
+import { groupBy } from './collections/group-by.ts'
+import { nextSlice } from './time/slices.ts'
 
 export { Counter, Gauge, Histogram, Registry } from 'prom-client'
 
 /** Interval of measuring the event loop's lag. prom-client's default of 10 ms would wake an idle proxy a hundred times a second. */
 const loopLagMs = 250
+const turnMs = 0.5
 /** Metrics whose values include `loopLagMs`, because Node measures the whole time between two runs of its timer. */
 const includesInterval = /^nodejs_eventloop_lag_(?:min|max|mean|p\d+)_seconds$/
 
@@ -29,11 +32,36 @@ export const latencyBuckets = [0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1, 2.5, 10]
 export const metricsType = Registry.PROMETHEUS_CONTENT_TYPE
 
 /** Merges the metrics of several processes into one text. Each metric's `aggregator` decides how; the default is the sum. */
-export function addUp(parts: MetricsJson[]): Promise<string> {
-  return AggregatorRegistry.aggregate(parts).metrics()
+export async function addUp(parts: MetricsJson[], labels: Record<string, string> = {}): Promise<string> {
+  const families = groupBy(parts.flat(), ({ name }) => name).values()
+  const texts = await inTurns(families, family => merged([family], labels).metrics())
+  return texts.filter(text => text !== '\n').join('\n')
 }
 
-/** Like `addUp`, but returns a registry, and adds `labels` to each series. */
+/** Like `getMetricsAsJSON`, but lets requests run in between. `labels` are added to the series that lack them. */
+export function readMetrics(registry: Registry, labels: Record<string, string>): Promise<MetricsJson> {
+  return inTurns(registry.getMetricsAsArray() as unknown as Readable[], async metric => {
+    const single = new Registry()
+    single.setDefaultLabels(labels)
+    single.registerMetric(metric as unknown as Metric)
+    return (await single.getMetricsAsJSON())[0]!
+  })
+}
+
+/** Yields to the event loop after each `turnMs`. Unlike `mapInSlices`, it counts the work that prom-client does in promise callbacks. */
+async function inTurns<T, U>(items: Iterable<T>, map: (item: T) => Promise<U>): Promise<U[]> {
+  const results: U[] = []
+  let endMs = performance.now() + turnMs
+  for (const item of items) {
+    results.push(await map(item))
+    if (performance.now() < endMs) continue
+    await nextSlice()
+    endMs = performance.now() + turnMs
+  }
+  return results
+}
+
+/** Like `addUp`, but returns a registry. Both add `labels` to each series. */
 export function merged(parts: MetricsJson[], labels: Record<string, string>): Registry {
   const registry = AggregatorRegistry.aggregate<PrometheusContentType>(parts)
   registry.setDefaultLabels(labels)
@@ -68,16 +96,18 @@ export interface MetricDescription {
   name: string
   help: string
   labelNames: string[]
+  /** How the values of several workers are combined. Default: their sum. */
+  aggregator?: 'sum' | 'max'
 }
 
 /** A metric whose values are kept elsewhere, and read at each scrape. */
 export function registerCollected(
   registry: Registry,
-  type: 'counter' | 'histogram',
-  { name, help, labelNames }: MetricDescription,
+  type: 'counter' | 'gauge' | 'histogram',
+  { name, help, labelNames, aggregator = 'sum' }: MetricDescription,
   values: () => { labels: object; value: number }[],
 ): void {
-  const about = { name, help, type, aggregator: 'sum' }
+  const about = { name, help, type, aggregator }
   registry.registerMetric({ ...about, labelNames, get: async () => ({ ...about, values: values() }) } as unknown as Metric)
 }
 

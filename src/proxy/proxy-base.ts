@@ -174,7 +174,7 @@ export abstract class ProxyBase implements RunningProxy {
 
   get status(): AdminSource {
     return {
-      metrics: async () => [await this.metrics.registry.getMetricsAsJSON()],
+      metrics: async () => [await this.metrics.read()],
       notReady: () => this.#notReady(),
       plan: () => this.view(),
       certs: () => certsView(this.control),

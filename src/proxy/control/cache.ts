@@ -28,6 +28,10 @@ const SavedSet = z.object({
 })
 const SavedLeaf = z.object({ certPem: z.string(), keyPem: z.string() })
 
+/** The JSON of each resource, after a comma. Requests wait while a snapshot is saved, so only changed resources are encoded again. */
+const encoded = new WeakMap<Resource, Uint8Array>()
+const encoder = new TextEncoder()
+
 export interface SavedResources {
   resources: ReadonlyMap<string, Resource>
   revision: number
@@ -75,8 +79,15 @@ export class ProxyCache {
   }
 
   saveResources(resources: ReadonlyMap<string, Resource>, revision: number): void {
-    const saved = { proxyId: this.#proxyId, by: version, revision, savedAtMs: Date.now(), resources: [...resources.values()] }
-    this.#write('snapshot', JSON.stringify(saved))
+    const head = JSON.stringify({ proxyId: this.#proxyId, by: version, revision, savedAtMs: Date.now() })
+    const parts: Uint8Array[] = [Buffer.from(`${head.slice(0, -1)},"resources":[`)]
+    for (const resource of resources.values()) {
+      let bytes = encoded.get(resource)
+      if (!bytes) encoded.set(resource, (bytes = encoder.encode(`,${JSON.stringify(resource)}`)))
+      parts.push(parts.length === 1 ? bytes.subarray(1) : bytes)
+    }
+    parts.push(Buffer.from(']}'))
+    this.#write('snapshot', Buffer.concat(parts))
   }
 
   saveLeaf({ certPem, keyPem }: ProxyIdentity): void {
@@ -128,7 +139,7 @@ export class ProxyCache {
     return join(this.#dir, `${this.#stem}.${what}.json`)
   }
 
-  #write(what: string, text: string): void {
+  #write(what: string, text: string | Buffer): void {
     try {
       replaceFile(this.#path(what), withChecksum(text), 0o600, { isSecret: true, durable: false })
     } catch (error) {

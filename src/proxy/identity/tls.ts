@@ -46,11 +46,14 @@ export function contextOptions(identity: PresentedCertificate, rootPems: readonl
   }
 }
 
+/** All upstreams of a trust domain have the same list of roots, so it is hashed once. */
+const rootDigests = new WeakMap<readonly string[], string>()
+
 /** Identifies the certificate and the roots of a context, so that an equal one is reused. */
 export function contextKey(identity: PresentedCertificate, rootPems: readonly string[]): string {
-  const hash = createHash('sha256').update(identity.generation)
-  for (const pem of rootPems) hash.update('\0').update(pem)
-  return hash.digest('hex')
+  let digest = rootDigests.get(rootPems)
+  if (digest === undefined) rootDigests.set(rootPems, (digest = createHash('sha256').update(rootPems.join('\0')).digest('hex')))
+  return `${identity.generation} ${digest}`
 }
 
 /** Cached client contexts. Upstreams of the same trust domain share one. */

@@ -149,7 +149,11 @@ export class Outbound {
 
   /** Names of upstreams whose port is not bound. */
   get unbound(): string[] {
-    return [...this.#listeners].filter(([, open]) => !open.isOnDemand && !open.isBound()).map(([name]) => name)
+    const unbound: string[] = []
+    this.#listeners.forEach((open, name) => {
+      if (!open.isOnDemand && !open.isBound()) unbound.push(name)
+    })
+    return unbound
   }
 
   /** The local port of an upstream. */

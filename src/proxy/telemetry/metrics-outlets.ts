@@ -6,7 +6,7 @@ import { createServer, type Server } from 'node:http'
 import { hostPort } from '../../lib/net/address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { merged, metricsType, type MetricsJson } from '../../lib/metrics.ts'
+import { addUp, merged, metricsType, type MetricsJson } from '../../lib/metrics.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { StatsdSink } from '../../lib/output/statsd.ts'
 import { sinkAddress, type MetricsSettings } from '../../mesh/config/metrics-settings.ts'
@@ -86,7 +86,7 @@ export class MetricsOutlets {
   #scrape(): Promise<string> {
     return (this.#text ??= this.#options
       .read()
-      .then(parts => merged(parts, { service: this.#settings!.service }).metrics())
+      .then(parts => addUp(parts, { service: this.#settings!.service }))
       .finally(() => setTimeout(() => (this.#text = undefined), sameTextMs).unref()))
   }
 }

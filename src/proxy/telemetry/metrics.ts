@@ -3,7 +3,7 @@
  * their own limit. A request increments plain counters that were looked up beforehand, and prom-client reads them at each scrape.
  */
 import type { KeyFailure } from '../../wire/key-refresher.ts'
-import { createRegistry, Gauge, registerCounter, Registry } from '../../lib/metrics.ts'
+import { createRegistry, Gauge, readMetrics, registerCollected, registerCounter, Registry, type MetricsJson } from '../../lib/metrics.ts'
 import type { EjectionCause } from '../../mesh/balance/outlier.ts'
 import { isServerError } from '../../mesh/balance/request-attempts.ts'
 import type { WhyCode } from '../../mesh/records/failure-reasons.ts'
@@ -69,7 +69,7 @@ export class ProxyMetrics {
   readonly callers: CallerUsage
   /** The service of the proxy, from its plan. */
   service = ''
-  readonly #labels: { component: string; proxy?: string }
+  #labels: { component: string; proxy?: string }
   /** The number of requests by upstream that took longer than `slowMs` because they were streams, downloads or uploads. */
   readonly transfers = new Map<string, number>()
   /** Counts the outbound TCP connections that got a response, by upstream. */
@@ -125,10 +125,12 @@ export class ProxyMetrics {
         labelNames: ['door', 'upstream', 'service'],
       },
       () =>
-        [...this.durations.values()].map(({ door, upstream, ...counts }) => ({
-          ...counts,
-          labels: { door, upstream, service: this.service },
-        })),
+        [...this.durations.values()]
+          .filter(({ buckets }) => buckets.some(Boolean))
+          .map(({ door, upstream, ...counts }) => ({
+            ...counts,
+            labels: { door, upstream, service: this.service },
+          })),
     )
     this.callers = new CallerUsage(registry)
     this.#counter(
@@ -185,17 +187,9 @@ export class ProxyMetrics {
     gauge('isthmus_proxy_pool_busy_streams', 'Pooled connections in use.', 'sum', () => gauges.pool.busy())
     gauge('isthmus_proxy_mux_sessions', 'Open multiplexed connections, inbound and outbound.', 'sum', () => gauges.pool.sessions())
     const by = (name: string, help: string, label: string, aggregator: 'sum' | 'max', values: ReadonlyMap<string, () => number>) => {
-      const labelled = new Gauge({
-        name,
-        help,
-        labelNames: [label],
-        aggregator,
-        registers: [registry],
-        collect() {
-          labelled.reset()
-          for (const [value, read] of values) labelled.set({ [label]: value }, read())
-        },
-      })
+      registerCollected(registry, 'gauge', { name, help, labelNames: [label], aggregator }, () =>
+        Array.from(values.keys(), key => ({ labels: { [label]: key }, value: values.get(key)!() })),
+      )
     }
     by('isthmus_proxy_connections_open', 'Open connections.', 'door', 'sum', gauges.open)
     by(
@@ -225,7 +219,13 @@ export class ProxyMetrics {
   /** Outside the default partition, every series has the label `partition`. */
   setSelf({ service, partition }: Self): void {
     this.service = service
-    this.registry.setDefaultLabels({ ...this.#labels, ...(this.#labels.proxy && { service }), ...(partition && { partition }) })
+    const { component, proxy } = this.#labels
+    this.#labels = { component, ...(proxy && { proxy, service }), ...(partition && { partition }) }
+    this.registry.setDefaultLabels(this.#labels)
+  }
+
+  read(): Promise<MetricsJson> {
+    return readMetrics(this.registry, this.#labels)
   }
 
   /** `decision` is empty where nothing is authorized: for outbound requests, and for requests refused before authorization. */

@@ -8,6 +8,7 @@ import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, renameSync, 
 import { createServer } from 'node:http'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
+import { compile } from './compile.js'
 
 const root = dirname(import.meta.dirname)
 const output = join(root, '.build', 'release')
@@ -28,9 +29,7 @@ function run(command, args, options = {}) {
 function buildTarball() {
   run('git', ['-c', 'advice.detachedHead=false', 'clone', '--quiet', root, clone])
   const inClone = { cwd: clone, stdio: 'inherit' }
-  run('npm', ['ci'], inClone)
-  run('node', ['scripts/build.js', '--no-types'], inClone)
-  run('node', ['scripts/test.js', 'dist/test/package.test.js', 'dist/test/docs.test.js'], inClone)
+  run('npm', ['ci', '--prefer-offline'], inClone)
   run('npm', ['pack', '--ignore-scripts', '--loglevel=warn', '--pack-destination', staged], inClone)
 }
 
@@ -44,8 +43,9 @@ function buildChart() {
 
 /** Runs the README's five commands with the installed program, each host on a loopback address of its own, and then revokes the share. */
 async function shareService() {
-  const { call, start, until } = await import(join(clone, 'dist/test/support/processes.js'))
-  const { freePorts } = await import(join(clone, 'dist/test/support/free-ports.js'))
+  await compile(root)
+  const { call, start, until } = await import('../dist/test/support/processes.js')
+  const { freePorts } = await import('../dist/test/support/free-ports.js')
   const [appPort, publicPort, importPort] = await freePorts(3)
   const app = createServer((_, response) => response.end('orders'))
   await once(app.listen(appPort, '127.0.0.1').unref(), 'listening')
@@ -81,7 +81,7 @@ async function release() {
   mkdirSync(staged)
   buildTarball()
   buildChart()
-  run('npm', ['install', '--global', '--prefix', prefix, tarball])
+  run('npm', ['install', '--global', '--no-audit', '--prefix', prefix, tarball])
   // The caller's own cluster, tokens and egress proxy must not affect the two hosts.
   for (const name of Object.keys(process.env)) if (/^(?:ISTHMUS|CONSUL|XDG)_|_proxy$/i.test(name)) delete process.env[name]
   const identity = run(program, ['version'])

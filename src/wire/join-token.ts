@@ -8,6 +8,7 @@ import * as z from 'zod'
 import { isLoopbackHost, splitHostPort } from '../lib/net/address.ts'
 import { MeshError } from '../lib/errors.ts'
 import { isObject } from '../lib/shape.ts'
+import { tryParseJson } from '../lib/text/try-parse-json.ts'
 import { partitionNameProblem } from '../mesh/names/partition-name.ts'
 
 export interface JoinToken {
@@ -85,7 +86,7 @@ export function decodeJoinToken(text: string, user: 'agent' | 'workload' = 'agen
   if (!/^[A-Za-z0-9+/]+={0,2}$/.test(packed) || packed.replace(/=+$/, '').length % 4 === 1) {
     throw refused('it is not base64; if it is in a file, write @ before the name of the file')
   }
-  const fields = parsed(Buffer.from(packed, 'base64').toString('utf8'))
+  const fields = tryParseJson(Buffer.from(packed, 'base64').toString('utf8'))
   if (!isObject(fields)) throw refused('a part of it is missing')
   if ('EstablishmentSecret' in fields) {
     throw refused('it is a peering token, which connects two clusters; make one for agents with "isthmus join-token create" on a server')
@@ -118,14 +119,6 @@ export function loopbackAdvice({ addresses, services }: Pick<JoinToken, 'address
 export function containerAdvice({ serverNames }: JoinToken): string | undefined {
   if (!/^[\da-f]{12}$/.test(serverNames?.DNS ?? '')) return undefined
   return `the server is named after its container, ${serverNames!.DNS}, so workloads lose it when that container is re-created; restart it with --node and its DNS name, such as --node server, and create a new file`
-}
-
-function parsed(json: string): unknown {
-  try {
-    return JSON.parse(json)
-  } catch {
-    return undefined
-  }
 }
 
 function isCertificate(pem: string): boolean {

@@ -5,6 +5,7 @@
 import { createPrivateKey, randomInt, X509Certificate, type KeyObject } from 'node:crypto'
 import { addressBytes } from '../../lib/net/address-bytes.ts'
 import { MeshError } from '../../lib/errors.ts'
+import { isIssuedBy } from '../../lib/tls/certificate-chain.ts'
 import { certificate, extension, keyIdentifiers, type Signer, type Validity, writtenName } from './certificate.ts'
 import { bits, boolean, explicit, oid, oids, sequence, tagged } from '../../lib/tls/der.ts'
 import { kindOfKey } from './imported-root.ts'
@@ -65,8 +66,7 @@ export function agentCertificate(options: AgentCertificateOptions): string {
   ]
   const pem = certificate({ serial: newSerial(), subject: commonName, publicKey, signer, validity, extensions })
   const made = new X509Certificate(pem)
-  if (!made.checkIssued(signer.certificate) || !made.verify(signer.certificate.publicKey))
-    throw refused("the new certificate does not verify against the CA's; create a new CA")
+  if (!isIssuedBy(made, signer.certificate)) throw refused("the new certificate does not verify against the CA's; create a new CA")
   return pem
 }
 

@@ -8,6 +8,7 @@ import { once } from 'node:events'
 import { duplexPair } from 'node:stream'
 import { connect, createServer, type TLSSocket } from 'node:tls'
 import { messageOf } from '../../lib/errors.ts'
+import { isIssuedBy } from '../../lib/tls/certificate-chain.ts'
 import { certificateBlocks, joinedPems } from '../../lib/tls/pem.ts'
 import { trustIntermediates, trustOnly } from '../../lib/tls/tls-trust.ts'
 import { peeringServerName } from '../../mesh/names/sni.ts'
@@ -117,7 +118,5 @@ function certificatesOf(text: string, subject: string): X509Certificate[] {
   throw providerError(`the certificate of ${subject} cannot be read; give PEM blocks CERTIFICATE`)
 }
 
-const isIssuedBy = (certificate: X509Certificate, issuer: X509Certificate) =>
-  certificate.checkIssued(issuer) && certificate.verify(issuer.publicKey)
 const pemOf = (certificate: X509Certificate) => joinedPems([certificate.toString()])
 const nameOf = (name: string | undefined) => (name ?? '').replaceAll('\n', ', ')

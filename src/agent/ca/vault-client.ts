@@ -10,6 +10,7 @@ import * as z from 'zod'
 import { egressRequest } from '../../lib/dial/egress-request.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { readLimited } from '../../lib/net/read-limited.ts'
+import { tryParseJson } from '../../lib/text/try-parse-json.ts'
 
 const timeoutMs = 10_000
 const maxResponseBytes = 1024 * 1024
@@ -73,17 +74,9 @@ async function exchange(url: URL, { body, headers: given = {} }: VaultRequest, c
   const request = await egressRequest(url, { method: body ? 'POST' : 'GET', headers, ca, signal, leavesCluster: true })
   try {
     const [response] = (await once(request.end(body && JSON.stringify(body)), 'response')) as [IncomingMessage]
-    const json = parsed(await readLimited(response, maxResponseBytes))
+    const json = tryParseJson(await readLimited(response, maxResponseBytes))
     return { status: response.statusCode!, location: response.headers.location, json }
   } finally {
     request.on('error', () => undefined).destroy()
-  }
-}
-
-function parsed(body: Buffer): unknown {
-  try {
-    return JSON.parse(body.toString())
-  } catch {
-    return undefined
   }
 }

@@ -5,6 +5,7 @@
 import { X509Certificate } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
 import { MeshError } from '../../lib/errors.ts'
+import { isIssuedBy } from '../../lib/tls/certificate-chain.ts'
 import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { guestLimits, isUriName, type Guest, type GuestCaller } from '../../mesh/peering/guest.ts'
@@ -111,7 +112,7 @@ function conversionOf(text: string): string {
 /** Returns the client's own certificate from a chain in any order. A stored pin stays the choice among unrelated certificates. */
 function leafOf(all: readonly X509Certificate[], stored: ReadonlySet<string>, what: string): X509Certificate {
   const distinct = [...new Map(all.map(each => [each.fingerprint256, each])).values()]
-  const ends = distinct.filter(each => !distinct.some(other => other !== each && other.checkIssued(each) && other.verify(each.publicKey)))
+  const ends = distinct.filter(each => !distinct.some(other => other !== each && isIssuedBy(other, each)))
   const leaves = ends.some(each => !each.ca) ? ends.filter(each => !each.ca) : ends
   if (leaves.length === 1 || stored.has(String(leaves[0]))) return leaves[0]!
   throw refused(

@@ -2,6 +2,7 @@
  * Seals (encrypts) and opens the secrets in records. A sealed value is stored as `{"sealed":"..."}`, in place of a whole record or of one
  * field, so that the rest of the record can be read without the key.
  */
+import { tryParseJson } from '../../lib/text/try-parse-json.ts'
 import { keyIdOf, type Seal } from './seal.ts'
 
 /** Returns the secret parts of the record at a key: all of it, the fields at these paths, or none. */
@@ -37,7 +38,7 @@ export interface OpenedRecord {
 export function openRecord(seal: Seal, key: string, value: Uint8Array, secrets: 'all' | readonly string[]): OpenedRecord {
   const bytes = bytesOf(value)
   if (secrets === 'all') {
-    const text = bytes.subarray(0, mark.length).equals(mark) ? sealedText(parsed(bytes)) : undefined
+    const text = bytes.subarray(0, mark.length).equals(mark) ? sealedText(tryParseJson(bytes)) : undefined
     if (text === undefined) return { value, closed: [] }
     const opened = seal.open(text, key)
     return { value: opened, closed: opened ? [] : [keyIdOf(text) ?? ''] }
@@ -63,7 +64,7 @@ export function openRecord(seal: Seal, key: string, value: Uint8Array, secrets: 
 export function keyIdsOf(value: Uint8Array, secrets: 'all' | readonly string[]): string[] {
   const bytes = bytesOf(value)
   if (!bytes.includes(mark)) return []
-  const record = parsed(bytes) as Json
+  const record = tryParseJson(bytes) as Json
   const sealed = secrets === 'all' ? [record] : secrets.map(path => holderOf(record, path)?.[lastOf(path)])
   return sealed.flatMap(each => keyIdOf(sealedText(each) ?? '') ?? [])
 }
@@ -78,15 +79,6 @@ export function hasPlainSecret(value: Uint8Array, secrets: 'all' | readonly stri
     const member = holderOf(record, path)?.[lastOf(path)]
     return !isEmpty(member) && sealedText(member) === undefined
   })
-}
-
-/** Undefined for a value that is not JSON. */
-function parsed(bytes: Buffer): unknown {
-  try {
-    return JSON.parse(bytes.toString())
-  } catch {
-    return undefined
-  }
 }
 
 /** A cheap test for the names of secret fields, which avoids parsing most records. */

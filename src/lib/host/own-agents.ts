@@ -9,6 +9,7 @@ import { join } from 'node:path'
 import { isLoopbackHost } from '../net/address.ts'
 import { tlsConnectionOptions, type ClientTls } from '../tls/client-tls.ts'
 import { nodeCrypto } from '../node-on-demand.ts'
+import { isIssuedBy } from '../tls/certificate-chain.ts'
 import { certificateBlocks } from '../tls/pem.ts'
 import { pidRealm, processExists, startOfProcess } from './process-identity.ts'
 import { replaceFile } from './replace-file.ts'
@@ -108,8 +109,7 @@ export function withCaOfUser(agent: OwnAgent, { caFile, caPath }: Pick<ClientTls
 }
 
 function hasIssued(issuer: X509Certificate, certificate: X509Certificate): boolean {
-  if (issuer.fingerprint256 === certificate.fingerprint256) return false
-  return certificate.checkIssued(issuer) && certificate.verify(issuer.publicKey)
+  return issuer.fingerprint256 !== certificate.fingerprint256 && isIssuedBy(certificate, issuer)
 }
 
 function isVerifiedBy(authorities: X509Certificate[], served: X509Certificate[]): boolean {

@@ -14,8 +14,9 @@ import { defaultPartition, otherPartition } from '../../mesh/names/partition-nam
 import { partitionOfId } from '../../mesh/names/spiffe.ts'
 import { internalApi, SignRequest, SignResponse } from '../../wire/internal-api.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
+import { isTrustedChain } from '../../lib/tls/certificate-chain.ts'
 import { createCsr, createKey } from '../../lib/tls/signing-request.ts'
-import { isRevokedLeaf, isTrustedChain, readBundle, spiffeUriOf } from '../identity/peer-identity.ts'
+import { isRevokedLeaf, readBundle, spiffeUriOf } from '../identity/peer-identity.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import type { Roots } from '../../mesh/snapshot/snapshot.ts'
 

@@ -5,6 +5,7 @@
  */
 import { X509Certificate } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
+import { chainExpiryMs, isTrustedChain } from '../../lib/tls/certificate-chain.ts'
 import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { parseSpiffeId, partitionOfId, realmOf, trustDomainOf, type Identity } from '../../mesh/names/spiffe.ts'
 import { isRevoked, type CertificateRevocation } from '../../mesh/snapshot/revoked-certificates.ts'
@@ -21,9 +22,6 @@ export interface PeerIdentity {
   /** Wall-clock time at which the first certificate of the verified path expires, and with it this identity. */
   validUntilMs: number
 }
-
-/** Maximum number of signature checks for one chain. */
-const maxChecks = 64
 
 /** Parsed CA certificates by PEM block. Every plan contains the same roots again. */
 const parsed = new LRUCache<string, X509Certificate>({ max: 1024 })
@@ -96,7 +94,7 @@ export function authenticate(
   const realm = realmOf(trustDomain, partitionOfId(uri))
   const roots = rootsOf(realm, trustDomain)
   if (!roots) return { ok: false, reason: 'unknown-trust-domain' }
-  const validUntilMs = expiryOf(chain, roots, nowMs)
+  const validUntilMs = chainExpiryMs(chain, roots, nowMs)
   if (validUntilMs === undefined) return { ok: false, reason: 'untrusted' }
   return { ok: true, tlsPeer: { uri, trustDomain, realm, identity: parseSpiffeId(uri), chain, validUntilMs } }
 }
@@ -104,54 +102,6 @@ export function authenticate(
 /** `revoked` must be the revocations of the leaf's own cluster. */
 export function isRevokedLeaf(revoked: readonly CertificateRevocation[] | undefined, leaf: X509Certificate, uri: string): boolean {
   return revoked !== undefined && isRevoked(revoked, leaf.serialNumber, partitionOfId(uri))
-}
-
-/**
- * True if a path from the leaf through the presented intermediates ends in one of `roots`, where every issuer is a CA, every signature is
- * valid, and no certificate is out of date.
- */
-export function isTrustedChain(chain: readonly X509Certificate[], roots: readonly X509Certificate[], nowMs: number): boolean {
-  return expiryOf(chain, roots, nowMs) !== undefined
-}
-
-/**
- * The issuer that last verified each certificate's signature. Without this cache, every handshake and every new plan would repeat the
- * check.
- */
-const signers = new WeakMap<X509Certificate, X509Certificate>()
-
-/** When the first certificate of the trusted path expires. Undefined if there is no trusted path. */
-function expiryOf(chain: readonly X509Certificate[], roots: readonly X509Certificate[], nowMs: number): number | undefined {
-  const leaf = chain[0]
-  if (!leaf || !inDate(leaf, nowMs)) return undefined
-  const issuers = chain.slice(1)
-  const used = new Set<X509Certificate>()
-  let checks = 0
-  const isIssuedBy = (certificate: X509Certificate, issuer: X509Certificate): boolean => {
-    if (!issuer.ca || !inDate(issuer, nowMs) || !certificate.checkIssued(issuer)) return false
-    checks += 1
-    if (checks > maxChecks) return false
-    try {
-      if (signers.get(certificate) !== issuer && certificate.verify(issuer.publicKey)) signers.set(certificate, issuer)
-      return signers.get(certificate) === issuer
-    } catch {
-      // The issuer has a key of an unsupported type. Anyone may send such a certificate along.
-      return false
-    }
-  }
-  const expiryVia = (certificate: X509Certificate): number | undefined => {
-    const ownEnd = Date.parse(certificate.validTo)
-    const root = roots.find(each => isIssuedBy(certificate, each))
-    if (root) return Math.min(ownEnd, Date.parse(root.validTo))
-    for (const issuer of issuers) {
-      if (used.has(issuer) || !isIssuedBy(certificate, issuer)) continue
-      used.add(issuer)
-      const end = expiryVia(issuer)
-      if (end !== undefined) return Math.min(ownEnd, end)
-    }
-    return undefined
-  }
-  return expiryVia(leaf)
 }
 
 /**
@@ -177,8 +127,4 @@ export interface DateFault {
   early: boolean
   /** A phrase with the date, to follow the server's name in an error message. */
   text: string
-}
-
-function inDate(certificate: X509Certificate, nowMs: number): boolean {
-  return Date.parse(certificate.validFrom) <= nowMs && nowMs <= Date.parse(certificate.validTo)
 }

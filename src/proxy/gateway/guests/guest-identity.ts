@@ -6,6 +6,7 @@
  */
 import { generateKeyPairSync, type X509Certificate } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
+import { isIssuedBy } from '../../../lib/tls/certificate-chain.ts'
 import { decode, encode, kindOf, membersOf, pem } from '../../../lib/tls/der.ts'
 import { peerLeaf } from '../../../lib/tls/peer-leaf.ts'
 import { isUriName } from '../../../mesh/peering/guest.ts'
@@ -72,7 +73,7 @@ export class GuestCredentials {
   }
 
   #isRegistered(leaf: X509Certificate, isVerified: boolean): boolean {
-    const isIssued = () => isVerified || this.cas.some(ca => leaf.checkIssued(ca) && leaf.verify(ca.publicKey))
+    const isIssued = () => isVerified || this.cas.some(ca => isIssuedBy(leaf, ca))
     return this.#callers.has(leaf.fingerprint256) || (this.#callersNamedIn(leaf).size > 0 && isIssued())
   }
 

@@ -1,6 +1,7 @@
 /** Serves the access rules of a service to a holder of its certificate, without a token (wire/access-rules.ts). */
 import { hash, verify, X509Certificate } from 'node:crypto'
 import { MeshError } from '../../../../lib/errors.ts'
+import { isTrustedChain } from '../../../../lib/tls/certificate-chain.ts'
 import { certificateBlocks } from '../../../../lib/tls/pem.ts'
 import { parseSpiffeId } from '../../../../mesh/names/spiffe.ts'
 import { resourceKey } from '../../../../mesh/plan/plan.ts'
@@ -19,19 +20,14 @@ const unproven = () =>
 
 /** Throws unless the proof is signed with a current certificate of a local service. */
 function provenBy({ certPem, signature }: AccessRulesRequest['proofs'][number], atMs: number, { agent: { ca } }: Call) {
-  const isCurrent = ({ validFrom, validTo }: X509Certificate) => Date.parse(validFrom) <= Date.now() && Date.now() <= Date.parse(validTo)
-  const signs = (issuer: X509Certificate, each: X509Certificate) => issuer.ca && each.checkIssued(issuer) && each.verify(issuer.publicKey)
   const roots = ca.roots().value.roots.map(each => new X509Certificate(each.rootCert))
-  const isTrusted = ([first, ...issuers]: X509Certificate[]): boolean =>
-    isCurrent(first!) &&
-    (roots.some(root => signs(root, first!)) || (issuers.length > 0 && isTrusted(issuers) && signs(issuers[0]!, first!)))
   try {
     const chain = certificateBlocks(certPem)
       .slice(0, maxChain)
       .map(pem => new X509Certificate(pem))
     const { subjectAltName = '', publicKey, serialNumber } = chain[0]!
     const id = parseSpiffeId(/^(?:[^"]*, )?URI:([^\s",]+)$/.exec(subjectAltName)?.[1] ?? '')
-    const isLocal = id?.kind === 'service' && id.trustDomain === ca.trustDomain && isTrusted(chain)
+    const isLocal = id?.kind === 'service' && id.trustDomain === ca.trustDomain && isTrustedChain(chain, roots, Date.now())
     if (isLocal && verify('sha256', signedText(atMs), publicKey, Buffer.from(signature, 'base64'))) return { ...id, serialNumber }
   } catch {
     // A malformed certificate or signature proves nothing.

@@ -53,7 +53,8 @@ function certificateStep(name: string, caller: string, guest: GuestView | undefi
     ]
   // Without named_curve, the LibreSSL of macOS writes explicit curve parameters, which Go and Java cannot read.
   const request = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -pkeyopt ec_param_enc:named_curve -sha256 -nodes -days 365 -subj /CN=${`${caller}.${name}`.slice(0, 64)}`
-  const command = `${request} -addext extendedKeyUsage=clientAuth -keyout ${caller}.key -out ${caller}.pem`
+  // `req -x509` makes a CA certificate, which Chromium on Linux offers only with nsCertType. OpenSSL 1.1 would add CA:FALSE beside CA:TRUE.
+  const command = `${request} -addext extendedKeyUsage=clientAuth -addext nsCertType=client -keyout ${caller}.key -out ${caller}.pem`
   if (guest === undefined) return [`Make a key and a certificate. Send us ${caller}.pem, and keep ${caller}.key secret.`, command]
   // Print the openssl command commented out, because running it would overwrite the key of the registered certificate.
   return [

@@ -77,6 +77,7 @@ function save(name: string, { cert, key }: Issued): string {
 await scene.must(`guest configure --domain ${domain}`)
 const instructions = (await scene.must('guest instructions acme')).stdout
 await run('sh', '-c', /^openssl .*/m.exec(instructions)![0])
+t.match(await run('openssl', 'x509', '-in', 'client.pem', '-text'), /SSL Client/, 'the certificate has the type that Chromium requires')
 write('ca.pem', /-----BEGIN.*CERTIFICATE-----\n/s.exec(instructions)![0])
 await scene.must(`guest create acme --caller client=@${join(directory, 'client.pem')}`)
 const root = issue('root', { isCa: true })

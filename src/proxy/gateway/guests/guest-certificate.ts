@@ -8,10 +8,10 @@ import { readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { Self } from '../../../mesh/snapshot/snapshot.ts'
 import { guestSettingsKey, reportLimits, type GuestsReport } from '../../../wire/traffic-report.ts'
-import { Certificates, type CertificatesOptions, type KeyPair } from '../../control/certificates.ts'
+import { certificateLimits, Certificates, type CertificatesOptions, type KeyPair } from '../../control/certificates.ts'
 import { readBundle } from '../../identity/peer-identity.ts'
 
-const chains = new WeakMap<KeyPair, { leaf: X509Certificate; hasIssuer: boolean; hasRootBeside?: boolean }>()
+const chains = new WeakMap<KeyPair, { leaf: X509Certificate; hasIssuer: boolean; nextRootReadMs: number }>()
 
 export class GuestCertificate {
   readonly #certificates: Certificates
@@ -66,8 +66,11 @@ export class GuestCertificate {
     if (!this.#coversDomain(configured)) return `does not cover *.${this.#settings?.domain}`
     // Only guests know which roots they trust, so an omitted private root cannot be told from an omitted intermediate.
     const [chain, { certificate }] = [chainOf(configured), this.#settings!]
+    if (certificate.source === 'files' && !chain.hasIssuer && performance.now() >= chain.nextRootReadMs) {
+      chain.nextRootReadMs = performance.now() + certificateLimits.checkEveryMs
+      chain.hasIssuer = hasRootBeside(chain.leaf, certificate.certFile)
+    }
     if (certificate.source === 'mesh' || chain.hasIssuer) return undefined
-    if ((chain.hasRootBeside ??= certificate.source === 'files' && hasRootBeside(chain.leaf, certificate.certFile))) return undefined
     return 'lacks the certificate of its issuer, an intermediate or a private root, which must follow it in the file'
   }
 
@@ -91,7 +94,7 @@ function hasRootBeside(leaf: X509Certificate, certFile: string): boolean {
 function chainOf(pair: KeyPair) {
   if (!chains.has(pair)) {
     const leaf = new X509Certificate(pair.certPem)
-    chains.set(pair, { leaf, hasIssuer: readBundle([pair.certPem]).some(each => leaf.verify(each.publicKey)) })
+    chains.set(pair, { leaf, hasIssuer: readBundle([pair.certPem]).some(each => leaf.verify(each.publicKey)), nextRootReadMs: 0 })
   }
   return chains.get(pair)!
 }

@@ -1,4 +1,6 @@
 // A new anchor, which guests cannot confirm, waits for the operator.
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import t from 'tap'
 import { companyCa, writeIssuer } from '../agent/ca/company-pki.ts'
 import { needsOpenssl } from '../support/needs.ts'
@@ -22,4 +24,8 @@ t.test('an anchor that is renewed unattended waits for guests', { skip: needsOpe
   await t.resolves(until('the guest is awaited', async () => (await configuration()).includes('the guest acme')))
   await west.cli('connect', 'ca', 'set-config', '--force-without-cross-signing')
   t.notMatch(await configuration(), 'StagedRootID', 'the advised command activates it')
+
+  const CAs = [readFileSync(join(dir, 'second-issuer.pem'), 'utf8')]
+  await west.api('PUT', '/v1/isthmus/guests/sister', { CAs, Callers: [{ Name: 'billing', SubjectAltNames: ['billing.example'] }] })
+  t.match((await west.cli('check')).stdout, /has signed a CA of the guest sister/, "a guest's CA below the anchor is reported")
 })

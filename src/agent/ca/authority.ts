@@ -18,6 +18,7 @@ import type { CaConfiguration } from './configuration.ts'
 import { readSigningRequest } from './csr.ts'
 import { ensureRoot } from './first-root.ts'
 import { signerLifeMs } from './issuer-renewal.ts'
+import { whyAnchorIsWide } from './issuer.ts'
 import { LeafCache } from './leaf-cache.ts'
 import { RootKeeper, type RootKeeperOptions } from './root-keeper.ts'
 import { chainOf, signerOf, signingEndMs, validityOf, type SigningRoot } from './root.ts'
@@ -49,7 +50,7 @@ export interface CertificateAuthorityOptions
   random?: () => number
 }
 
-interface Signing extends Pick<CaCondition, 'anchor' | 'isAnchorWide' | 'lastThirdMs'> {
+interface Signing extends Pick<CaCondition, 'anchor' | 'wideAnchor' | 'lastThirdMs'> {
   root: CaRoot
   signer: Signer
   endMs: number
@@ -122,12 +123,12 @@ export class CertificateAuthority {
 
   get condition(): CaCondition {
     const { configuration, settings, active } = this.#state
-    const { anchor, isAnchorWide = false, endMs, lastThirdMs } = this.#signingOf(active)
+    const { anchor, wideAnchor, endMs, lastThirdMs } = this.#signingOf(active)
     return {
       provider: configuration.provider,
       isSupplied: isSupplied(this.#state),
       anchor,
-      isAnchorWide,
+      wideAnchor: this.#keeper.isAnchorDedicated ? undefined : wideAnchor,
       signingEndMs: endMs,
       lastThirdMs,
       leafTtlMs: settings.leafTtlMs,
@@ -338,9 +339,8 @@ export class CertificateAuthority {
     if (known) return known
     const { root } = of
     const anchor = root.issuerChain && validityOf(root.rootCert)
-    const parent = root.issuerChain?.[1]
-    const isAnchorWide = parent !== undefined && parent.trim() !== root.rootCert.trim()
-    const signing = { root, signer: signerOf(of), endMs: signingEndMs(root), lastThirdMs: signerLifeMs(root, 2 / 3), anchor, isAnchorWide }
+    const wideAnchor = whyAnchorIsWide(root)
+    const signing = { root, signer: signerOf(of), endMs: signingEndMs(root), lastThirdMs: signerLifeMs(root, 2 / 3), anchor, wideAnchor }
     this.#signings.set(of, signing)
     return signing
   }

@@ -4,8 +4,11 @@ export interface CaCondition {
   isSupplied: boolean
   /** The validity of the trust anchor. Undefined unless an issuer below the anchor signs the leaves. */
   anchor: { notBeforeMs: number; notAfterMs: number } | undefined
-  /** True if a further CA lies between the anchor and the issuer, so that the anchor is probably the whole company's. */
-  isAnchorWide?: boolean
+  /**
+   * Why the anchor is probably the whole company's: a further CA lies between it and the issuer, or it is a root. Undefined if the operator
+   * has declared it to be dedicated to this cluster.
+   */
+  wideAnchor?: 'indirect' | 'root' | undefined
   /** When the signing certificate, or one above it, expires. `lastThirdMs` is when a third of its lifetime remains. */
   signingEndMs: number
   lastThirdMs: number

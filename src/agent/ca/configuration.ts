@@ -41,11 +41,11 @@ const known = [
   'SkipValidate',
 ]
 /** Consul's keys that are refused, because ignoring them would change whom the server trusts or how it authenticates. */
-export const unsupportedOfVault = ['CAPath', 'CertFile', 'KeyFile', 'TLSServerName', 'TLSSkipVerify']
+export const unsupportedOfVault = ['CAPath', 'TLSSkipVerify']
 /** The configuration keys that each provider accepts in addition to `known`. */
 const providerKeys: Record<string, readonly string[]> = {
   consul: ['PrivateKey', 'RootCert'],
-  files: ['AnchorFile', 'CertFile', 'KeyFile'],
+  files: ['AnchorFile', 'CertFile', 'KeyFile', 'DedicatedAnchor'],
   vault: [
     'Address',
     'RootPKIPath',
@@ -53,8 +53,12 @@ const providerKeys: Record<string, readonly string[]> = {
     'Namespace',
     'RootPKINamespace',
     'CAFile',
+    'CertFile',
+    'KeyFile',
+    'TLSServerName',
     'Token',
     'AuthMethod',
+    'DedicatedAnchor',
     ...unsupportedOfVault,
   ],
 }

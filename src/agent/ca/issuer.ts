@@ -14,6 +14,7 @@ import { trustIntermediates, trustOnly } from '../../lib/tls/tls-trust.ts'
 import { peeringServerName } from '../../mesh/names/sni.ts'
 import { serverId } from '../../mesh/names/spiffe.ts'
 import { leafCertificate, newPrivateKey, privateKeyPem } from './certificate.ts'
+import type { CaCondition } from './condition.ts'
 import { providerError, type CaSettings } from './configuration.ts'
 import { kindOfKey } from './imported-root.ts'
 import { chainOf, rootOf, signerOf, type SigningRoot } from './root.ts'
@@ -65,6 +66,14 @@ export function signingRootOf({ key, chain, anchors, backdatedMs }: Issuer, clus
   if (issuerChain.length > maxIssuerChain)
     throw providerError(`the chain of the issuer has over ${maxIssuerChain} certificates; shorten it`)
   return { root: { ...root, issuerChain, issuerBackdatedMs: backdatedMs }, key }
+}
+
+/** Certificates do not show what else their CA has signed, so only the shape of the chain can tell. */
+export function whyAnchorIsWide({ rootCert, issuerChain }: SigningRoot['root']): CaCondition['wideAnchor'] {
+  if (!issuerChain?.[0]) return undefined
+  const anchor = new X509Certificate(rootCert)
+  if (!isIssuedBy(new X509Certificate(issuerChain[0]), anchor)) return 'indirect'
+  return isIssuedBy(anchor, anchor) ? 'root' : undefined
 }
 
 /** Why a party that trusts only `anchor` would refuse the leaves of this root, as a client or as a server. Undefined if it accepts them. */

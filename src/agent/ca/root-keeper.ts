@@ -91,6 +91,11 @@ export class RootKeeper {
     return this.#state
   }
 
+  /** True if the operator has declared that the anchor signs for no one but this cluster. */
+  get isAnchorDedicated(): boolean {
+    return String((this.#own ?? this.#state).configuration.config['DedicatedAnchor']) === 'true'
+  }
+
   /**
    * Applies a configuration from the API. A new key, root certificate, key type or provider changes the root; new lifetimes apply to the next
    * certificates. A configuration that names the active root certificate keeps that root; one without a root certificate makes the CA create its own.

@@ -38,14 +38,23 @@ export function vaultSource(config: Record<string, unknown>, origin: 'agent' | '
   if (!/^https?:\/\//.test(address) || !URL.canParse(address))
     throw providerError('the provider vault needs an Address such as https://vault.example:8200')
   if (mount === '') throw providerError('the provider vault needs RootPKIPath, the mount of the CA that signs for this cluster')
-  if (refused.length > 0)
-    throw providerError(`${refused.join(', ')}: not supported; verify Vault with CAFile, and log in with Token or AuthMethod`)
+  if (refused.length > 0) throw providerError(`${refused.join(', ')}: not supported; verify Vault with CAFile and TLSServerName`)
   const method = config['AuthMethod'] ? authMethod(config['AuthMethod'], origin) : undefined
   const token = text(config['Token']) || (method ? '' : (env['VAULT_TOKEN'] ?? ''))
   if (token === hiddenValue) throw providerError('give Token again, because Address has changed')
   if ((token === '') === (method === undefined)) throw providerError('the provider vault needs either Token or AuthMethod')
 
-  const server = { address, caFile: text(config['CAFile'] || env['VAULT_CACERT']), caPem: text(env['VAULT_CACERT_BYTES']) }
+  const server = {
+    address,
+    caFile: text(config['CAFile'] || env['VAULT_CACERT']),
+    caPem: text(env['VAULT_CACERT_BYTES']),
+    certFile: text(config['CertFile'] || env['VAULT_CLIENT_CERT']),
+    keyFile: text(config['KeyFile'] || env['VAULT_CLIENT_KEY']),
+    serverName: text(config['TLSServerName'] || env['VAULT_TLS_SERVER_NAME']),
+  }
+  if ((server.certFile === '') !== (server.keyFile === '')) throw providerError('a client certificate needs both CertFile and KeyFile')
+  if (server.keyFile !== '' && origin === 'api')
+    throw providerError("a client certificate can only be named in the agent's connect.ca_config; set the provider there")
   const namespace = text(config['Namespace'] || env['VAULT_NAMESPACE'])
   const expected = <T>(schema: z.ZodType<T>, response: unknown): T => {
     const read = schema.safeParse(response)

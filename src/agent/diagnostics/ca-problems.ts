@@ -2,8 +2,10 @@
 import { X509Certificate } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
 import { listed } from '../../lib/text/listed.ts'
+import { isIssuedBy } from '../../lib/tls/certificate-chain.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { CaCondition } from '../ca/condition.ts'
+import { guestsOf } from '../catalog/guest-list.ts'
 import type { Tables } from '../catalog/tables.ts'
 import type { Found } from './problems.ts'
 
@@ -13,6 +15,11 @@ const adviceOf: Record<string, string> = {
   consul: 'Give the next CA: isthmus connect ca set-config --config-file FILE',
   files: 'Renew the files of connect.ca_config.',
   vault: 'Check Vault, and the expiry of its CA; then run: isthmus connect ca rotate',
+}
+
+const wideAnchors = {
+  indirect: { is: "above the CA that signs this cluster's issuer", remedy: "the issuer's parent" },
+  root: { is: 'a root of your PKI', remedy: 'an intermediate CA for this cluster alone' },
 }
 
 export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
@@ -31,12 +38,16 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
     const text = `The anchor of the CA expires in ${shortTime(anchor.notAfterMs - nowMs)}.`
     yield { ...expiring, text, advice: 'Give the CA a new anchor in time: it becomes active only once every peer has it.' }
   }
-  if (ca.isAnchorWide)
+  // During a return to the built-in CA, the anchor is already being replaced.
+  if (ca.wideAnchor && ca.provider !== 'consul') {
+    const { is, remedy } = wideAnchors[ca.wideAnchor]
+    const setting = ca.provider === 'vault' ? 'root_pki_path' : 'anchor_file, or ca.anchorSecret in the Helm chart'
     yield {
       kind: 'certificate-shared',
-      text: "The anchor of the CA is above the CA that signs this cluster's issuer, so every other CA below it can issue this cluster's identities.",
-      advice: "Make the issuer's parent the anchor: set anchor_file, or ca.anchorSecret in the Helm chart.",
+      text: `The anchor of the CA is ${is}, and every other CA below it can issue this cluster's identities.`,
+      advice: `Make ${remedy} the anchor: set ${setting}. If the anchor serves only this cluster, set dedicated_anchor = true in connect.ca_config instead.`,
     }
+  }
   if (sourceProblem !== undefined) {
     const text = `The issuer of the CA signs for another ${shortTime(Math.max(0, leftMs))}, and cannot be renewed: ${sourceProblem}.`
     yield {
@@ -61,12 +72,15 @@ const publicKeys = new LRUCache<string, string>({
   memoMethod: pem => new X509Certificate(pem).publicKey.export({ type: 'spki', format: 'der' }).toString('base64'),
 })
 
+const certificates = new LRUCache<string, X509Certificate>({ max: 4096, memoMethod: pem => new X509Certificate(pem) })
+
 /**
- * Reports peers that use the same CA anchor (root key) as this cluster. Any issuer below an anchor can issue the identities of all its
- * clusters.
+ * Reports peers that use the same CA anchor (root key) as this cluster, and guests whose CA it has signed. Any issuer below an anchor can
+ * issue the identities of all its clusters.
  */
 export function* sharedAnchorProblems(tables: Tables): Generator<Found> {
-  const own = new Set(tables.caRoots().value.roots.map(root => publicKeys.memo(root.rootCert)))
+  const { roots } = tables.caRoots().value
+  const own = new Set(roots.map(root => publicKeys.memo(root.rootCert)))
   for (const { peer, rootPems } of tables.trustBundles().value) {
     if (!rootPems.some(pem => own.has(publicKeys.memo(pem)))) continue
     yield {
@@ -74,6 +88,16 @@ export function* sharedAnchorProblems(tables: Tables): Generator<Found> {
       peer,
       text: `Peer ${peer} uses the same CA anchor as this cluster, so each can issue the identities of the other.`,
       advice: 'Give each cluster an anchor of its own.',
+    }
+  }
+  const anchors = roots.filter(root => root.issuerChain).map(root => certificates.memo(root.rootCert))
+  for (const { name, guest } of guestsOf(tables)) {
+    if (!anchors.some(anchor => guest.cas.some(pem => isIssuedBy(certificates.memo(pem), anchor)))) continue
+    yield {
+      kind: 'certificate-shared',
+      peer: name,
+      text: `The anchor of the CA has signed a CA of the guest ${name}, which can therefore issue this cluster's identities.`,
+      advice: 'Give this cluster an anchor of its own.',
     }
   }
 }

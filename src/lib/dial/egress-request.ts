@@ -1,6 +1,7 @@
 /** An HTTP request to a server that may be reachable only through a proxy: the egress proxy for https, HTTP_PROXY for http. */
 import type { ClientRequest, OutgoingHttpHeaders } from 'node:http'
 import type { Socket } from 'node:net'
+import type { ConnectionOptions } from 'node:tls'
 import { urlToHttpOptions } from 'node:url'
 import { hostOfUrl } from '../net/address.ts'
 import { systemClock } from '../clock.ts'
@@ -16,15 +17,17 @@ export interface EgressOptions extends Pick<DialTarget, 'leavesCluster' | 'onPro
   headers: OutgoingHttpHeaders
   /** CA certificates to trust, in PEM. Default: the system roots. */
   ca: string | undefined
+  /** A client certificate with its key, and the name to verify instead of the URL's host. Neither applies to a proxy. */
+  tls?: Pick<ConnectionOptions, 'cert' | 'key' | 'servername'>
   signal: AbortSignal
 }
 
 /** Creates the request, and resolves once it is connected. The caller must call `end` on it. */
-export async function egressRequest(url: URL, { method, headers, ca, signal, ...egress }: EgressOptions): Promise<ClientRequest> {
+export async function egressRequest(url: URL, { method, headers, ca, tls, signal, ...egress }: EgressOptions): Promise<ClientRequest> {
   const isTls = url.protocol === 'https:'
   const target = { ...egress, host: hostOfUrl(url), port: Number(url.port || (isTls ? 443 : 80)) }
   const { socket, proxy }: Route = await (isTls ? dialer.connect(target, signal) : connectPlain(target, signal))
-  const secure = (host: string, anchors?: string): Socket => nodeTls().connect(withTrust({ socket, host, ca: anchors }))
+  const secure = (host: string, options?: ConnectionOptions): Socket => nodeTls().connect(withTrust({ ...options, socket, host }))
   try {
     return ownRequest({
       method,
@@ -32,7 +35,7 @@ export async function egressRequest(url: URL, { method, headers, ca, signal, ...
       auth: urlToHttpOptions(url).auth,
       path: `${proxy ? url.origin : ''}${url.pathname}${url.search}`,
       headers: { ...headers, Host: url.host, ...(proxy?.authorization && { 'Proxy-Authorization': proxy.authorization }) },
-      createConnection: () => (isTls ? secure(target.host, ca) : proxy?.isTls ? secure(proxy.host) : socket),
+      createConnection: () => (isTls ? secure(target.host, { ...tls, ca }) : proxy?.isTls ? secure(proxy.host) : socket),
     })
   } catch (error) {
     socket.destroy()

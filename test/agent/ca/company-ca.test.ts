@@ -117,6 +117,15 @@ void t.test('an issuer from files signs, and is renewed without a change of the 
   t.match([...caProblems(ca.condition, Date.now() + 700 * dayMs)].at(-1), { text: /^The anchor of the CA expires in/ }, 'in its last third')
 })
 
+void t.test('an anchor that is a root is reported until it is declared to be dedicated', { skip }, async t => {
+  const { dir, open, corp, problems } = await scene(t)
+  const files = writeIssuer(dir, corp, companyCa(dir, 'one', { parent: corp }))
+  await open({ provider: 'files', initialConfig: files })
+  t.match(problems(), [/^warning: The anchor of the CA is a root of your PKI/], 'it may have signed other CAs')
+  await open({ provider: 'files', initialConfig: { ...files, dedicated_anchor: true } })
+  t.same(problems(), [], 'the advised setting applies after a restart')
+})
+
 void t.test('a renewed issuer waits until it is valid for a peer whose clock is behind', { skip }, async t => {
   const { dir, clock, open, corp, polled, chain } = await scene(t)
   const [one, two] = ['one', 'two'].map(name => companyCa(dir, name, { parent: corp }))

@@ -1,13 +1,18 @@
 // The Vault provider against a stand-in for standby nodes and proxies. test/e2e/vault.test.ts uses a real Vault.
 import { once } from 'node:events'
+import { writeFileSync } from 'node:fs'
 import { createServer, type IncomingMessage } from 'node:http'
+import { createServer as createHttpsServer } from 'node:https'
 import type { AddressInfo } from 'node:net'
+import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { readConfiguration, readSettings } from '../../../src/agent/ca/configuration.ts'
 import { IssuerRenewal } from '../../../src/agent/ca/issuer-renewal.ts'
 import { vaultSource } from '../../../src/agent/ca/vault-source.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
+import { issue as certificate } from '../../support/partner-pki.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 type Answer = [status: number, body?: object, headers?: Record<string, string>]
 const issued: Answer = [200, { auth: { client_token: 'fresh' }, data: { certificate: 'issuer', issuing_ca: 'anchor' } }]
@@ -75,4 +80,20 @@ t.test("only the agent's configuration uses Vault's variables", async t => {
   await t.rejects(vault.issue(), { message: /missing-ca.pem/ })
   await vault.issue('api')
   t.equal(vault.requests.at(-1)!.headers['x-vault-namespace'], undefined)
+})
+
+t.test('a Vault that requires a client certificate is called by its TLS name', async t => {
+  const { cert, key } = certificate('vault', { names: ['vault.example'] })
+  const file = join(temporaryDirectory('vault'), 'pair.pem')
+  writeFileSync(file, cert + key)
+  const server = createHttpsServer({ cert, key, ca: cert, requestCert: true }, (_, response) => void response.end('{}'))
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  t.teardown(() => void server.close())
+  const Address = `https://127.0.0.1:${(server.address() as AddressInfo).port}`
+  const config = { Address, RootPKIPath: 'pki', Token: 'any', CAFile: file, CertFile: file, KeyFile: file, TLSServerName: 'vault.example' }
+  const probe = (changes = {}) => vaultSource({ ...config, ...changes }, 'agent').probe!(false)
+  await t.resolves(probe(), 'the handshake succeeds')
+  await t.rejects(probe({ CertFile: '', KeyFile: '' }), 'the stand-in requires the certificate')
+  await t.rejects(probe({ TLSServerName: 'other.example' }), { message: /other.example/ }, 'the name is verified')
+  t.throws(() => vaultSource(config, 'api'), { message: /only be named in the agent's/ }, "the API cannot use the server's keys")
 })

@@ -5,14 +5,12 @@ import type { InternalClient } from '../../api-client/internal-client.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { mayImport } from '../../mesh/authorization/imports.ts'
-import { resourceKey } from '../../mesh/plan/plan.ts'
+import { resourceKey, type Resources } from '../../mesh/plan/plan.ts'
 import type { Resource, Self } from '../../mesh/snapshot/snapshot.ts'
 import { accessRulesLimits, accessRulesPath, AccessRulesResponse, signedText, type ServiceRules } from '../../wire/access-rules.ts'
 import { decodeResource } from '../../wire/snapshot-reader.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import { selfIn } from './cluster-guard.ts'
-
-type Resources = ReadonlyMap<string, Resource>
 
 const pauseMs = 250
 

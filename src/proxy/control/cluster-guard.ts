@@ -6,12 +6,10 @@
  */
 import type { Logger } from '../../lib/log.ts'
 import { partitionOf } from '../../mesh/names/partition-name.ts'
-import { resourceKey } from '../../mesh/plan/plan.ts'
-import { names, type Resource, type Roots, type Self } from '../../mesh/snapshot/snapshot.ts'
+import { resourceKey, type Resources } from '../../mesh/plan/plan.ts'
+import { names, type Roots, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { heldGenerationHeader } from '../../wire/internal-api.ts'
 import { replacedAdvice } from '../../wire/replaced-server.ts'
-
-type Resources = ReadonlyMap<string, Resource>
 
 export class ClusterGuard {
   readonly #logger: Logger

@@ -4,9 +4,8 @@
  * that the agent updates by itself, so a field that is added later is protected by default.
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
+import type { Resources } from '../../mesh/plan/plan.ts'
 import { hostHealthFields, type Resource, type SyncMarker } from '../../mesh/snapshot/snapshot.ts'
-
-type Resources = ReadonlyMap<string, Resource>
 
 const ofSelf = new Set<string>(hostHealthFields.self)
 const ofEndpoint = new Set<string>(hostHealthFields.endpoint)

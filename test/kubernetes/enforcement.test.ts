@@ -1,5 +1,7 @@
 // A resource says whether the proxies have confirmed it.
 import t from 'tap'
+import { checkedService } from '../../src/agent/catalog/catalog.ts'
+import { ProxyConfig } from '../../src/mesh/catalog/service.ts'
 import type { CustomResource } from '../../src/kubernetes/api/objects.ts'
 import { eventually } from '../support/until.ts'
 import { customPath } from './scene.ts'
@@ -13,6 +15,7 @@ t.test('a resource is not Enforced while a sidecar of its service is cut off', a
     (api.objects.get(customPath('shop', `serviceintentions/${name}`)) as CustomResource).status!.conditions![1]!
   const warnings = () => [...api.objects.values()].filter(each => each['reason'] === 'NotConfirmed')
   const pod = addPod('shop', 'api')
+  await pod.login()
   await pod.register()
 
   t.match(await apply('shop', 'serviceintentions/api', intentions('api', 'allow')), /^True/, 'the write is not delayed')
@@ -37,6 +40,26 @@ t.test('a resource is not Enforced while a sidecar of its service is cut off', a
     eventually(() => enforced('api').status === 'True'),
     'the denial is enforced once the pod is gone',
   )
+})
+
+t.test("a proxy that is down has not confirmed, and only the administrator sees another team's proxy", async t => {
+  const { api, parts, apply } = await startSharingScene(t)
+  const proxy = ProxyConfig.parse({ destinationServiceName: 'payroll' })
+  const service = checkedService({ kind: 'connect-proxy', service: 'payroll-proxy', port: 20_000, proxy })
+  const check = { checkId: 'listening', name: 'listening', serviceId: 'payroll-proxy', status: 'critical' }
+  await parts.catalog.change({ register: [{ node: 'host-1', address: '127.0.0.1', service, check }] })
+  async function enforced(namespace: string, rest: string, spec: object) {
+    await apply(namespace, rest, spec)
+    const read = () => (api.objects.get(customPath(namespace, rest)) as CustomResource).status!.conditions![1]!
+    await eventually(() => read().status !== 'Unknown')
+    return `${read().status} ${read().message}`
+  }
+  t.match(await enforced('isthmus', 'serviceintentions/payroll', intentions('payroll', 'deny')), /^False .* payroll on host-1 is down/)
+
+  const gateway = checkedService({ kind: 'mesh-gateway', service: 'edge', port: 8443 })
+  await parts.catalog.change({ register: [{ node: 'host-1', address: '127.0.0.1', service: gateway }] })
+  await apply('isthmus', 'peerpolicies/west', { shareFrom: ['shop'] })
+  t.match(await enforced('shop', 'shares/api', { with: ['web@west'] }), /^False A proxy or server outside this namespace [^.]+\.[^.]+\.$/)
 })
 
 t.test('deleting ImportedServices warns that it allows every caller', async t => {

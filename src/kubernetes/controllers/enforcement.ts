@@ -3,7 +3,7 @@
  * condition. A write is never delayed. A resource whose confirmation a former leader left open is confirmed by all proxies.
  */
 import type { CommittedChange } from '../../agent/audit/actor.ts'
-import { confirmChange } from '../../agent/http/access/enforcement.ts'
+import { confirmChange, type Unconfirmed } from '../../agent/http/access/enforcement.ts'
 import { allProxies, hasProxies, proxiesOfChange, unionOf, type Concerned } from '../../agent/sharing/enforcing-proxies.ts'
 import { sharingView } from '../../agent/sharing/sharing-view.ts'
 import { managementAuthorizer } from '../../mesh/acl/authorizer.ts'
@@ -88,17 +88,26 @@ export class Enforcement {
       return
     }
     const { unconfirmed } = await confirmChange(parts, write.concerned, managementAuthorizer, this.#stop.signal)
-    const lacking = unconfirmed.filter(each => each.lacking !== 'maybe')
-    const message = lacking
-      .map(each => `${each.Text} ${each.Advice}`)
-      .join(' ')
-      .slice(0, 900)
+    const message = this.#describe(unconfirmed, write.source.split('/')[0]!)
     const former = write.outcome
-    write.outcome = lacking.length > 0 ? { status: 'False', reason: 'NotConfirmed', message } : confirmed
+    write.outcome = unconfirmed.length > 0 ? { status: 'False', reason: 'NotConfirmed', message } : confirmed
     if (former === pending || former.message !== message) this.#onOutcome()
-    if (lacking.length === 0) return
+    if (unconfirmed.length === 0) return
     // A deleted resource has no status, so the event is its only report.
     if (former === pending) await sendResourceEvent(cluster, write.kind, write.source, { type: 'Warning', reason: 'NotConfirmed', message })
-    if (++write.attempts < quickAttempts) throw new Error(message)
+    // A proxy that is down or too old will not confirm within seconds.
+    if (unconfirmed.some(each => each.lacking !== 'maybe') && ++write.attempts < quickAttempts) throw new Error(message)
+  }
+
+  /** A team can read the status and events in its namespace, so they name only the proxies of its own services. */
+  #describe(unconfirmed: readonly Unconfirmed[], namespace: string): string {
+    const { names, settings } = this.#scope.cluster
+    const own = unconfirmed.filter(({ service }) => namespace === settings.namespace || (service && names.owns(service, namespace)))
+    const texts = own.map(each => `${each.Text} ${each.Advice}`)
+    if (own.length < unconfirmed.length)
+      texts.push(
+        "A proxy or server outside this namespace has not confirmed the change. Ask the mesh's administrator to run isthmus check.",
+      )
+    return texts.join(' ').slice(0, 900)
   }
 }

@@ -24,6 +24,7 @@ export interface Unconfirmed extends OpenAccess {
   lacking: 'sidecar' | 'gateway' | 'maybe'
   /** The proxy's description, with which `Text` begins. */
   subject?: string
+  service?: string
 }
 
 type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'down' | 'cutOff' | 'left' | 'detached' | 'stopped'
@@ -214,5 +215,5 @@ function described(
   const at = registered?.address ?? from
   const address = at && at !== tables.node(node).value?.address ? ` (at ${at})` : ''
   const subject = `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node}${address}`
-  return { Text: `${subject} ${text}.`, Advice: advice, lacking, subject }
+  return { Text: `${subject} ${text}.`, Advice: advice, lacking, subject, service }
 }

@@ -17,6 +17,8 @@
 {{- if (.Values.ca).existingSecret }}
 {{- $files := dict "anchor_file" "/etc/isthmus-ca/ca.crt" "cert_file" "/etc/isthmus-ca/tls.crt" "key_file" "/etc/isthmus-ca/tls.key" }}
 {{- $config = merge $config (dict "connect" (dict "ca_provider" "files" "ca_config" $files)) }}
+{{- else if (.Values.ca).anchorSecret }}
+{{- fail "ca.anchorSecret needs ca.existingSecret, the Secret of the issuer; set both, or neither" }}
 {{- end }}
 # The server adds ca.pem and gateway-address.
 apiVersion: v1

@@ -3,8 +3,8 @@
  * reads just the status and Location, because Node's HTTP parser rejects responses that the kubelet accepts, such as bare line feeds.
  */
 import type { IncomingMessage } from 'node:http'
-import { connect, type Socket } from 'node:net'
-import { addAbortSignal } from 'node:stream'
+import { connect } from 'node:net'
+import { addAbortSignal, type Readable } from 'node:stream'
 import { connect as connectTls } from 'node:tls'
 import { hostPort } from '../../lib/net/address.ts'
 import { probeKeyHeader } from '../conventions.ts'
@@ -44,7 +44,7 @@ export async function probeHttp(
 }
 
 /** Skips interim responses, and discards the body. */
-function readHead(connection: Socket): Promise<{ status: number; location: string | undefined }> {
+export function readHead(connection: Readable): Promise<{ status: number; location: string | undefined }> {
   return new Promise((resolve, reject) => {
     let text = ''
     const onData = (chunk: string) => {

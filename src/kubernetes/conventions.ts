@@ -27,6 +27,10 @@ export const paths = { stateDir, stopping: `${stateDir}/stopping`, accountDir: '
 export const authMethod = 'isthmus-pods'
 export const audience = 'isthmus'
 export const probeKeyHeader = 'x-isthmus-probe-key'
+/** In a request for `/drained`: the seconds for which the app's own preStop hook would have slept. */
+export const sleepHeader = 'x-isthmus-sleep'
+/** The longest time for which a terminating pod waits for its callers. */
+export const drainSeconds = 10
 
 /** Returns the catalog node name of a pod. It includes a part of the uid, because a StatefulSet reuses pod names. */
 export function nodeName(service: string, pod: string, uid: string): string {

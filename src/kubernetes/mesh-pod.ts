@@ -28,6 +28,8 @@ export interface MeshPod {
   declaredPorts: number[]
   config: Pick<PodConfig, 'mode' | 'isPortChosen' | 'openPorts' | 'routesByPort' | 'isAdopted'>
   state: 'ready' | 'not ready' | 'terminating'
+  /** True if the pod passes its readiness probes, even while it terminates. */
+  isServing: boolean
 }
 
 /** Returns undefined for a pod that is outside the mesh or has completed. */
@@ -58,5 +60,6 @@ export function meshPodOf(pod: Pod): MeshPod | undefined {
     declaredPorts: tcpPorts(apps),
     config: { mode, isPortChosen, openPorts, routesByPort, isAdopted },
     state,
+    isServing: isReady,
   }
 }

@@ -1,21 +1,15 @@
 // The scene for the guarantees of docs/security.md: a cluster for each kind of proxy, which shares a service with one partner. The test calls the
 // public port itself, with the certificates of the partner's services, so that no calling proxy can hide a fault.
-import { spawnSync } from 'node:child_process'
-import { randomUUID } from 'node:crypto'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { connect, type TLSSocket } from 'node:tls'
 import type { Test } from 'tap'
-import { nodeName, paths, ports } from '../../src/kubernetes/conventions.ts'
-import { podCheck } from '../../src/mesh/catalog/kubernetes.ts'
+import { ports } from '../../src/kubernetes/conventions.ts'
 import { skip as lacksEnvoy, startEnvoy, startHost, type EnvoyHost } from '../envoy/envoy.ts'
 import { Apps } from '../in-process/scene.ts'
+import { lacksMounts, startPodProxy } from '../kubernetes/pod-process.ts'
 import { freePorts } from '../support/free-ports.ts'
-import { cliPath, start, until, type ClusterProcess, type Running } from '../support/processes.ts'
-
-/** A pod's proxy keeps its files under /run. */
-const ownRun = ['--user', '--map-root-user', '--mount', 'sh', '-ec']
-const lacksMounts = spawnSync('unshare', [...ownRun, 'mount -t tmpfs none /run']).status !== 0 && 'it needs a mount namespace'
+import { start, until, type ClusterProcess, type Running } from '../support/processes.ts'
 
 /** The columns of the table, each with the reason why it cannot run here. */
 export const columns = { Sidecar: false, Shared: false, 'In-process': false, Envoy: lacksEnvoy, Kubernetes: lacksMounts } as const
@@ -153,25 +147,7 @@ async function run(t: Test, column: Column, { host, https }: Place, { name, appP
   if (column === 'Sidecar') return terminated(await cluster.proxy(name, 'sidecar', '--service', file, '--drain-time', '1h'))
   if (column === 'Kubernetes') {
     const address = `127.52.${port >> 8}.${port & 255}`
-    const uid = randomUUID()
-    const { Roots } = (await cluster.api('GET', '/v1/agent/connect/ca/roots')).json as any
-    const env = {
-      ISTHMUS_POD: JSON.stringify({ mode: 'transparent', service: name, server: `https://127.0.0.1:${https}`, port: appPort }),
-      ISTHMUS_POD_CA: Roots[0].RootCert,
-      POD_NAME: name,
-      POD_NAMESPACE: 'shop',
-      POD_UID: uid,
-      POD_IPS: address,
-    }
-    // A token from an earlier start of the container replaces the login.
-    const script = `mount -t tmpfs none /run; mkdir -p ${paths.stateDir}; echo none > ${paths.stateDir}/token; exec "$@"`
-    const running = kept(start('unshare', [...ownRun, script, 'sh', process.execPath, cliPath, 'pod-proxy'], env))
-    // In a cluster, the leader reports the pod's readiness.
-    const Node = nodeName(name, name, uid)
-    await until('the pod is registered', async () => (await cluster.api('GET', `/v1/catalog/node/${Node}`)).json !== null)
-    const Check = { CheckID: podCheck.checkId, Name: podCheck.name, Status: 'passing' }
-    await cluster.api('PUT', '/v1/catalog/register', { Node, Address: address, SkipNodeUpdate: true, Check })
-    const preStop = async () => writeFileSync(`/proc/${running.child.pid}/root${paths.stopping}`, '')
+    const { running, preStop } = await startPodProxy(t, cluster, https, { name, appPort, addresses: [address] })
     return { host: address, port: ports.public, running, stop: preStop }
   }
   await cluster.cli('services', 'register', file)

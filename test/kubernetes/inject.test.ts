@@ -4,7 +4,7 @@ import { createServer } from 'node:http'
 import { createServer as createHttp2 } from 'node:http2'
 import type { AddressInfo, Server } from 'node:net'
 import t from 'tap'
-import type { Container, Labels, PodTemplate, ResourceRule } from '../../src/kubernetes/api/objects.ts'
+import type { Container, Handler, Labels, PodTemplate, ResourceRule } from '../../src/kubernetes/api/objects.ts'
 import { fitResources } from '../../src/kubernetes/inject/fit-resources.ts'
 import { injectManifests, parseMeshConfigMap } from '../../src/kubernetes/inject/inject-manifests.ts'
 import { injectPod, serverAliasPatch } from '../../src/kubernetes/inject/inject-pod.ts'
@@ -42,6 +42,8 @@ t.test('a pod that starts without the mesh also starts with it', async t => {
   t.equal(aliases({ dnsPolicy: 'None', hostAliases }), undefined, 'only once')
   t.equal(aliases({}), undefined, 'other pods do not')
   t.same(inject({}, {}, { os: { name: 'windows' } }).patch, [], 'a Windows pod is left alone')
+  const livenessProbe = { tcpSocket: { port: 'undeclared' } }
+  t.has(inject({}, { livenessProbe }).spec.containers[0], { livenessProbe }, 'so is a probe with an unknown port name')
   const settings = { ...mesh.settings, resources: { limits: { memory: '512Mi' } } }
   const spec = { serviceAccountName: 'api', containers: [{ name: 'app' }], resources: { limits: { memory: '256Mi' } } }
   const { patch } = injectPod({ spec }, { ...mesh, settings, namespace: { name: 'shop' }, probeKey: 'key' })
@@ -91,7 +93,6 @@ t.test('a pod that cannot be protected is refused with the reason', t => {
   t.throws(() => inject({ 'connect-service': 'mesh-gateway' }), /reserved/)
   t.throws(() => inject({}, {}, { securityContext: { runAsUser: 5995 } }), /would bypass/)
   t.throws(() => inject({}, { ports: [{ containerPort: 20_000 }] }), /port 20000/)
-  t.throws(() => inject({}, { livenessProbe: { tcpSocket: { port: 'other' } } }), /declare it/)
   t.end()
 })
 
@@ -159,6 +160,30 @@ t.test('a container that another webhook adds gets its probes redirected, and a 
   )
   t.has(podConfigOf({ spec: later })!.probes, [{ port: 8080 }, { port: 8200 }], 'the sidecar knows it')
   t.end()
+})
+
+t.test('a preStop hook that sleeps briefly also waits for the drain', async t => {
+  const hookOf = (preStop: Handler) => inject({}, { lifecycle: { preStop } }).spec.containers[0]!.lifecycle!.preStop!
+  const chained = hookOf({ sleep: { seconds: 9 } })
+  for (const command of [
+    ['sleep', '9'],
+    ['/bin/sh', '-c', '/bin/sleep 9s'],
+  ])
+    t.same(hookOf({ exec: { command } }), chained, `${command.join(' ')} is the same sleep`)
+  for (const own of [{ sleep: { seconds: 25 } }, { exec: { command: ['sh', '-c', 'sleep 5; nginx -s quit'] } }])
+    t.same(hookOf(own), own, 'a long sleep, or a hook that does more, stays')
+
+  const empty = () => Promise.resolve('')
+  const source = { ...inject().config, notReady: empty, metrics: empty, drained: () => Promise.resolve() }
+  const server = await startProbeServer({ host: '127.0.0.1', port: 0 }, source)
+  t.teardown(() => server.close().closeAllConnections())
+  const run = ({ httpGet }: Handler, name: string) =>
+    fetch(`http://127.0.0.1:${(server.address() as AddressInfo).port}${httpGet!.path}`, {
+      headers: Object.fromEntries(httpGet!.httpHeaders!.map(each => [each.name, each.value])),
+    }).then(({ status }) => `${name} ${status}`)
+  const sleeping = run(chained, 'sleeping')
+  await once(server, 'request')
+  t.equal(await Promise.race([sleeping, run(hookOf({ sleep: { seconds: 0 } }), 'later')]), 'later 200', 'the sleep outlasts a quick drain')
 })
 
 t.test('manifests keep their values, and are injected once', t => {

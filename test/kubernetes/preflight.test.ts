@@ -68,15 +68,32 @@ t.test('hostNetwork, UDP, hooks and shared names are warnings', async t => {
   const { code, text } = await preflight(
     deployment('agent', { pod: { hostNetwork: true } }),
     deployment('dns', { container: { ports: [{ containerPort: 53, protocol: 'UDP' }] } }),
-    deployment('hasty', { pod: { serviceAccountName: 'suite' }, container: { lifecycle: { preStop: { sleep: { seconds: 3 } } } } }),
+    deployment('hasty', { pod: { serviceAccountName: 'suite' }, container: { lifecycle: { preStop: { exec: { command: ['quit'] } } } } }),
+    deployment('brief', { container: { lifecycle: { preStop: { sleep: { seconds: 3 } } } } }),
     deployment('calm', {
       pod: { serviceAccountName: 'suite' },
       container: { lifecycle: { preStop: { exec: { command: ['sleep', '15'] } } } },
     }),
   )
   for (const line of ['uses hostNetwork', 'UDP port 53', 'have the mesh name suite']) t.match(text, line)
-  t.equal(text.match(/its own preStop hook/g)?.length, 1, 'only the short hook')
+  t.equal(text.match(/its own preStop hook/g)?.length, 1, 'only the hook that does not sleep')
   t.equal(code, 0)
+})
+
+t.test('the fields of a pod whose effect changes are named', async t => {
+  const changed = { shareProcessNamespace: true, runtimeClassName: 'gvisor', resources: { limits: { cpu: '1' } }, futureField: 1 }
+  const initContainers = [{ name: 'cache', restartPolicy: 'Always', ports: [{ containerPort: 6379 }] }]
+  const pod = { ...changed, hostPID: false, readinessGates: [], hostnameOverride: 'a', serviceAccount: 'legacy', initContainers }
+  const container = {
+    securityContext: { capabilities: { add: ['NET_ADMIN'] } },
+    ports: [{ containerPort: 3868, protocol: 'SCTP' }, { containerPort: 80 }],
+  }
+  const { text } = await preflight(deployment('api', { pod, container }))
+  t.same(text.match(/(?<=warning +)\w+(?=:)/g), Object.keys(changed), 'unset and unaffected fields are not')
+  for (const line of ['joins as legacy', 'SCTP port 3868 is open', 'port 6379 is closed', "api can change the pod's firewall"])
+    t.match(text, line)
+  const explicit = deployment('api', { pod, container, annotations: { 'isthmus.mesh/transparent-proxy': 'false' } })
+  t.same((await preflight(explicit)).text.match(/nftables|firewall|80 without privileges/g), ['80 without privileges'], 'without capture')
 })
 
 t.test('NetworkPolicies must admit the sidecars and reach the servers', async t => {

@@ -100,6 +100,17 @@ t.test('each port of a Service leads to the port and the pods that Kubernetes ha
   await leads(`${all}:80`, ['not captured'], 'an ignored Service leaves the mesh')
 })
 
+t.test('the last pod gets calls while it terminates, even if its EndpointSlice lags', async t => {
+  const { startPod, addService, leads, api } = await start(t)
+  const pod = await startPod('api')
+  const key = `${addService('shop', 'api')}:80`
+  await leads(key, ['api'], 'a ready pod is called by its name')
+  api.put(pod.path, { metadata: { deletionTimestamp: 'now' } })
+  await leads(key, [`8080.pod.api tcp at ${pod.address}:20000`], 'its name has no healthy instance, so it is called by its address')
+  pod.setReady(false)
+  await leads(key, ['api'], 'that ends when its readiness probe fails')
+})
+
 t.test('the fields of a Service choose among its endpoints, unless the operator routes the name', async t => {
   const { startPod, addService, leads, write, caller, planOf } = await start(t)
   const [first, second] = [await startPod('api'), await startPod('api')]

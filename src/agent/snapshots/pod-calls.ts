@@ -6,8 +6,10 @@
 import { isIP } from 'node:net'
 import { hostPort, splitHostPort } from '../../lib/net/address.ts'
 import {
+  podCheck,
   podMeta,
   podSni,
+  stillServing,
   targetAt,
   type ClusterPort,
   type PodRanges,
@@ -109,8 +111,8 @@ export function addServicePort(key: string, port: ServicePort, caller: PodCaller
   const { instance, builder, context } = caller
   const source = context.tables.foreign(port.partition)
   const stored = builder.read(source.read(tables => tables.serviceRoute(port.namespace, port.name, port.port)))
-  if (!stored && !port.instances) return caller.resolve(nameIn(source, port.service, context))
-  const route = stored ?? formerRoute(port, source, builder)
+  const route = stored ?? (port.instances ? formerRoute : terminatingRoute)(port, source, builder)
+  if (!route) return caller.resolve(nameIn(source, port.service, context))
   const groups = new Map<string, RouteEndpoint[]>()
   const byName = new Set(route.whole.filter(service => !route.hasOwnRules || hasRouting(service, source, builder)))
   for (const each of endpointsFor(route, podOf(instance, builder, context.tables))) {
@@ -186,6 +188,23 @@ function endpointsFor({ endpoints, isNodeLocal }: ServiceRoute, caller: PodRecor
   const hinted = (field: 'forNodes' | 'forZones', place = '') =>
     endpoints.every(each => each[field]) ? endpoints.filter(each => each[field]!.includes(place)) : []
   return [hinted('forNodes', caller?.host), hinted('forZones', caller?.zone)].find(each => each.length > 0) ?? endpoints
+}
+
+/**
+ * Returns a route to the terminating pods of a mesh name that has no healthy instance. The controller stores the same route, but follows
+ * EndpointSlices, while health checks follow pods. Without this route, calls would fail between those two writes.
+ */
+function terminatingRoute({ service }: ServicePort, source: ForeignTables, builder: SnapshotBuilder): ServiceRoute | undefined {
+  const endpoints: RouteEndpoint[] = []
+  const instances = builder.read(source.connectInstances(service))
+  if (instances.some(({ checks }) => checks.every(each => each.status === 'passing'))) return undefined
+  for (const { checks } of instances) {
+    const address = checks.find(each => each.checkId === podCheck.checkId && each.output === stillServing)?.notes
+    const pod = address ? builder.read(source.read(tables => tables.pod(address))) : undefined
+    const port = pod?.names.find(each => each.service === service)?.port
+    if (pod && port) endpoints.push({ address: pod.address, port, target: targetAt(pod, port), isTerminating: true })
+  }
+  return endpoints.length > 0 ? { endpoints, whole: [service], hasOwnRules: true } : undefined
 }
 
 /** Builds a route from a Service record of data format 5, until the controller has replaced that record. */

@@ -1,14 +1,12 @@
 /** The facts about a pod that diagnoses and the preflight need, beyond those that route calls. */
-import { isObject } from '../../lib/shape.ts'
 import type { Handler, Labels, PodTemplate, Service } from '../api/objects.ts'
+import { drainSeconds } from '../conventions.ts'
 import { Annotations, portOf } from '../inject/annotations.ts'
+import { shortSleepOf } from '../inject/app-containers.ts'
 import { podConfigOf } from '../pod/pod-config.ts'
 import { workloadOf } from '../service-names.ts'
 
 export const openPortsAnnotation = 'transparent-proxy-exclude-inbound-ports'
-
-/** The longest time for which a terminating pod waits for its callers. */
-export const drainSeconds = 10
 
 export interface PodFacts {
   /** The pod's workload in kubectl syntax, such as `deployment/web`. */
@@ -25,6 +23,8 @@ export function podFactsOf(pod: PodTemplate): PodFacts {
   const { containers, initContainers = [] } = pod.spec
   const all = [...containers, ...initContainers]
   const annotations = new Annotations(pod.metadata?.annotations)
+  // Injection takes over a short sleep, but pods of earlier releases still have theirs.
+  const isKept = (hook: Handler) => shortSleepOf(hook) === undefined || podConfigOf(pod) !== undefined
   return {
     owner: ownerOf(pod),
     isNamed: annotations.text('connect-service') !== undefined,
@@ -32,7 +32,7 @@ export function podFactsOf(pod: PodTemplate): PodFacts {
     namedPorts: Object.fromEntries(
       all.flatMap(each => each.ports ?? []).flatMap(each => (each.name ? [[each.name, each.containerPort]] : [])),
     ),
-    hasOwnHook: containers.some(({ lifecycle }) => lifecycle?.preStop && !outlastsDrain(lifecycle.preStop)),
+    hasOwnHook: containers.some(({ lifecycle }) => lifecycle?.preStop && !outlastsDrain(lifecycle.preStop) && isKept(lifecycle.preStop)),
   }
 }
 
@@ -41,7 +41,7 @@ export function podFactsOf(pod: PodTemplate): PodFacts {
  * through the sidecar, which delays it. Any other hook must sleep for at least `drainSeconds`.
  */
 function outlastsDrain({ httpGet, sleep, exec }: Handler): boolean {
-  const seconds = isObject(sleep) ? sleep['seconds'] : /\bsleep\W+(\d+)/.exec(JSON.stringify(exec ?? ''))?.[1]
+  const seconds = sleep?.seconds ?? /\bsleep\W+(\d+)/.exec(JSON.stringify(exec ?? ''))?.[1]
   return httpGet ? !httpGet.host : Number(seconds) >= drainSeconds
 }
 

@@ -31,6 +31,8 @@ export interface Handler {
   httpGet?: { port: number | string; path?: string; host?: string; scheme?: string; httpHeaders?: { name: string; value: string }[] }
   tcpSocket?: { port: number | string; host?: string }
   grpc?: { port: number; service?: string | null }
+  exec?: { command?: string[] }
+  sleep?: { seconds?: number }
   [field: string]: unknown
 }
 
@@ -60,6 +62,9 @@ export interface PodTemplate {
     initContainers?: Container[]
     volumes?: object[]
     serviceAccountName?: string
+    /** The deprecated alias of `serviceAccountName`. */
+    serviceAccount?: string
+    terminationGracePeriodSeconds?: number
     nodeName?: string
     hostNetwork?: boolean
     dnsPolicy?: string

@@ -1,7 +1,15 @@
 /** Keeps the stored record and the health check of each pod up to date. A change of readiness updates only that pod's check. */
 import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
-import { anyPort, podCheck, podNetworkOf, type PodName, type PodRanges, type PodRecord } from '../../mesh/catalog/kubernetes.ts'
+import {
+  anyPort,
+  podCheck,
+  podNetworkOf,
+  stillServing,
+  type PodName,
+  type PodRanges,
+  type PodRecord,
+} from '../../mesh/catalog/kubernetes.ts'
 import { addressesOf } from '../endpoint-index.ts'
 import type { MeshPod } from '../mesh-pod.ts'
 import { podRecordOf } from '../pod-records.ts'
@@ -105,7 +113,8 @@ async function writeCheck(
 /**
  * Returns the status of the pod's check. With `warning`, the sidecar has weight 0 and gets no calls. `name` is undefined for a mesh gateway.
  */
-function healthOf({ state }: MeshPod, name: PodName | undefined): { status: string; output: string } {
+function healthOf({ state, isServing }: MeshPod, name: PodName | undefined): { status: string; output: string } {
+  if (state === 'terminating' && isServing && name?.isSelected) return { status: 'critical', output: stillServing }
   if (state !== 'ready') return { status: 'critical', output: `The pod is ${state}` }
   if (name && name.port === undefined) return { status: 'warning', output: 'The pod declares no port, so it only makes calls' }
   if (name?.isSelected === false)

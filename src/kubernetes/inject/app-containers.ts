@@ -1,7 +1,6 @@
 /** Adapts an app's container to the sidecar. The app's ports are closed to the kubelet, so its probes and hooks go to the sidecar's probe port. */
-import { MeshError } from '../../lib/errors.ts'
 import type { Container, Handler } from '../api/objects.ts'
-import { ports, probeKeyHeader } from '../conventions.ts'
+import { drainSeconds, ports, probeKeyHeader, sleepHeader } from '../conventions.ts'
 import type { AppProbe, PodConfig } from '../pod/pod-config.ts'
 import { portOf } from './annotations.ts'
 
@@ -26,16 +25,31 @@ function probeOf({ httpGet, tcpSocket, grpc }: Handler, container: Container): A
   const action = httpGet ?? tcpSocket ?? grpc
   if (!action || (httpGet ?? tcpSocket)?.host) return undefined
   const port = portOf(action.port, [container])
-  if (port === undefined)
-    throw new MeshError('invalid', `a probe or hook of the container ${container.name} uses the port ${action.port}; declare it in ports`)
+  // The kubelet cannot resolve this port name either, but runs the pod anyway.
+  if (port === undefined) return undefined
   if (httpGet) return { protocol: httpGet.scheme === 'HTTPS' ? 'https' : 'http', port, path: (httpGet.path ?? '').replace(/^\/?/, '/') }
   return { protocol: grpc ? 'grpc' : 'tcp', port, path: grpc?.service ?? '' }
 }
 
-/** Adds a preStop hook, unless the container has one, so that the app gets SIGTERM only after its callers have disconnected. */
+/**
+ * Adds a preStop hook, so that the app gets SIGTERM only after its callers have disconnected. A container can have only one such hook, so
+ * the sidecar takes over a short sleep. Any other hook of the app stays.
+ */
 export function awaitDrain(container: Container, { probeKey }: PodConfig): void {
-  const httpGet = { port: ports.probes, path: '/drained', httpHeaders: [{ name: probeKeyHeader, value: probeKey! }] }
-  container.lifecycle = { ...container.lifecycle, preStop: container.lifecycle?.preStop ?? { httpGet } }
+  const own = container.lifecycle?.preStop
+  const seconds = own && shortSleepOf(own)
+  if (own && seconds === undefined) return
+  const httpHeaders = [{ name: probeKeyHeader, value: probeKey! }, ...(seconds ? [{ name: sleepHeader, value: String(seconds) }] : [])]
+  container.lifecycle = { ...container.lifecycle, preStop: { httpGet: { port: ports.probes, path: '/drained', httpHeaders } } }
+}
+
+/** Returns the seconds of a hook that only sleeps, and that may end before the drain does. */
+export function shortSleepOf({ sleep, exec }: Handler): number | undefined {
+  const command = [exec?.command].flat().join(' ').trim()
+  const seconds = Number(
+    sleep?.seconds ?? /^(?:(?:(?:\/usr)?\/bin\/)?(?:ba)?sh -c )?(?:(?:\/usr)?\/bin\/)?sleep (\d+)s?$/.exec(command)?.[1],
+  )
+  return seconds < drainSeconds ? seconds : undefined
 }
 
 /**

@@ -94,7 +94,8 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
   const variableWarnings = apps.flatMap(each => addVariables(each, config))
   if (config.port !== undefined || config.isAdopted) for (const each of containers) awaitDrain(each, config)
   const shared = sharedFields(options.settings, annotations, options.resourceRules, pod.spec.resources)
-  const udpPorts = apps.flatMap(each => each.ports ?? []).flatMap(each => (each.protocol === 'UDP' ? each.containerPort : []))
+  const otherPorts = apps.flatMap(each => each.ports ?? []).filter(each => (each.protocol ?? 'TCP') !== 'TCP')
+  const udpPorts = otherPorts.flatMap(each => (each.protocol === 'UDP' ? each.containerPort : []))
   const open = { tcp: openPorts, udp: [...new Set([...udpPorts, ...openPorts])] }
   const added = [
     isTransparent ? captureContainer(shared, config, annotations, open) : [],
@@ -109,7 +110,9 @@ export function injectPod(pod: PodTemplate, options: InjectOptions): Injection {
       ...(config.notice ? [config.notice] : []),
       ...variableWarnings,
       ...portWarnings(config, closedPorts),
-      ...udpPorts.map(port => `UDP port ${port} is open without mTLS or intentions; restrict it with a NetworkPolicy`),
+      ...otherPorts.map(
+        each => `${each.protocol} port ${each.containerPort} is open without mTLS or intentions; restrict it with a NetworkPolicy`,
+      ),
       ...annotations.unused.map(key => `the annotation ${key} has no effect`),
       ...labelWarnings(pod),
     ],

@@ -46,7 +46,7 @@ export const PodConfig = z.object({
   isAdopted: z.boolean().optional(),
   /** The address from which the sidecar connects to the app, if an annotation sets it. */
   sourceAddress: z.string().optional(),
-  /** True if the app has its own preStop hook other than an HTTP one. That hook keeps the app running, independently of the sidecar. */
+  /** True if the app was written with a preStop hook other than an HTTP one, and so expects calls after its termination has begun. */
   hasOwnHook: z.boolean().optional(),
   tags: z.array(z.string()).default([]),
   meta: z.record(z.string(), z.string()).default({}),

@@ -44,6 +44,7 @@ type Environment = Record<string, string | undefined>
 
 interface OwnPod extends Record<'ca' | 'name' | 'namespace' | 'uid' | 'address', string> {
   config: PodConfig
+  isDualStack: boolean
   wanAddress: string | undefined
 }
 
@@ -70,7 +71,7 @@ export async function startPodProxy(env: Environment, signal: AbortSignal): Prom
   const refuse = (from: string | undefined, port: number) => running[0]?.reporter.plaintext(from, port, true)
   for (const host of addresses) for (const port of config.reservedPorts) await reserve(host, port, refuse)
   rmSync(paths.stopping, { force: true })
-  const pod = { config, ca, name, namespace, uid, address, wanAddress: env['ISTHMUS_POD_WAN_ADDRESS'] }
+  const pod = { config, ca, name, namespace, uid, address, isDualStack: addresses.length > 1, wanAddress: env['ISTHMUS_POD_WAN_ADDRESS'] }
   for (const each of namesOf(config)) running.push(await startNamedProxy(pod, each, logger, signal))
   // Without transparent proxying, the sidecar binds the app's ports on the pod's address, so the app is only on loopback.
   const appHosts = config.mode === 'transparent' ? [address, '127.0.0.1'] : ['127.0.0.1']
@@ -79,23 +80,23 @@ export async function startPodProxy(env: Environment, signal: AbortSignal): Prom
   )
   const problemOf = async ({ proxy, registration }: NamedProxy) =>
     (await proxy.status.notReady()).join('; ') || (await registration.problem())
+  // A draining sidecar stays ready. Otherwise Kubernetes would stop using the last pod of a Service while its app still serves.
+  const isDraining = () => drains.length > 0 && existsSync(paths.stopping)
 
-  const probes = await startProbeServer(
-    { host: address, port: ports.probes },
-    {
-      ...config,
-      notReady: async () => (await Promise.all(running.map(problemOf))).filter(Boolean).join('; '),
-      metrics: async () => addUp((await Promise.all(running.map(each => each.proxy.status.metrics()))).flat()),
-      drained: drains.length > 0 ? drainOnPreStop(drains) : () => Promise.resolve(),
-    },
-  )
+  const source = {
+    ...config,
+    notReady: async () => (isDraining() ? '' : (await Promise.all(running.map(problemOf))).filter(Boolean).join('; ')),
+    metrics: async () => addUp((await Promise.all(running.map(each => each.proxy.status.metrics()))).flat()),
+    drained: drains.length > 0 ? drainOnPreStop(drains) : () => Promise.resolve(),
+  }
+  const probes = await Promise.all(addresses.map(host => startProbeServer({ host, port: ports.probes }, source)))
   const stop = async ({ proxy, sidecar, registration, reporter }: NamedProxy) => {
     await reporter.close()
     await registration.end()
     await proxy.drain(sidecar ? flushMs : drainTimes.drainMs)
     await proxy.close()
   }
-  return { stop: () => Promise.all(running.map(stop)).then(() => probes.close().closeAllConnections()) }
+  return { stop: () => Promise.all(running.map(stop)).then(() => probes.forEach(each => each.close().closeAllConnections())) }
 }
 
 /** Starts the proxy for one mesh name. Each name has its own token, node and certificate, so that intentions and exports apply to it alone. */
@@ -106,7 +107,7 @@ async function startNamedProxy(pod: OwnPod, own: OwnName, logger: Logger, signal
   await credentials.start(logger, signal)
 
   const meta = { ...config.meta, [podMeta.name]: name, [podMeta.namespace]: namespace, [podMeta.uid]: uid }
-  const fields = config.mode === 'gateway' ? gatewayFields(config, address, pod.wanAddress) : sidecarFields(config, own, isFirst)
+  const fields = config.mode === 'gateway' ? gatewayFields(config, address, pod.wanAddress) : sidecarFields(pod, own, isFirst)
   const registration = new NodeRegistration({
     definition: ServiceDefinition.parse({ name: own.service, port: own.port, tags: config.tags, meta, ...fields }),
     server: credentials.server,
@@ -133,13 +134,17 @@ async function startNamedProxy(pod: OwnPod, own: OwnName, logger: Logger, signal
 }
 
 /** The warning weight is 0 because the server gives a pod without a port the status warning, and such a pod must get no calls. */
-function sidecarFields({ mode, upstreams, isAdopted, sourceAddress }: PodConfig, { sidecarPort }: OwnName, isFirst: boolean): object {
+function sidecarFields({ config, isDualStack }: OwnPod, { sidecarPort }: OwnName, isFirst: boolean): object {
+  const { mode, upstreams, isAdopted, sourceAddress } = config
   const proxy = {
     mode: isFirst && mode === 'transparent' ? mode : 'direct',
     upstreams: isFirst ? upstreams : [],
-    // Set the source address in the registration. Otherwise the app would see its callers as 127.0.0.1 until a server has stored the pod's
-    // record.
-    ...((sourceAddress || isAdopted) && { config: { [sourceAddressKey]: sourceAddress ?? podSourceAddress } }),
+    config: {
+      // Without a registered source address, the app would see its callers as 127.0.0.1 until a server has stored the pod's record.
+      ...((sourceAddress || isAdopted) && { [sourceAddressKey]: sourceAddress ?? podSourceAddress }),
+      // Callers may use either address of a dual-stack pod.
+      ...(isDualStack && { bind_address: '::' }),
+    },
   }
   return { connect: { sidecarService: { port: sidecarPort, weights: { passing: 1, warning: 0 }, proxy } } }
 }

@@ -5,12 +5,13 @@
 import { hash } from 'node:crypto'
 import { once } from 'node:events'
 import { createServer, type IncomingMessage, type Server } from 'node:http'
+import { setTimeout as delay } from 'node:timers/promises'
 import { checkGrpc } from '../../checks/http2.ts'
 import { checkTcp } from '../../checks/tcp.ts'
 import { hostPort, type HostPort } from '../../lib/net/address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { metricsType } from '../../lib/metrics.ts'
-import { probeKeyHeader } from '../conventions.ts'
+import { probeKeyHeader, sleepHeader } from '../conventions.ts'
 import { probeHttp } from './http-probe.ts'
 import type { AppProbe, PodConfig } from './pod-config.ts'
 
@@ -48,7 +49,10 @@ async function reply(request: IncomingMessage, source: ProbeSource, signal: Abor
   if (url === '/ready') return source.notReady().then(problem => [problem ? 503 : 200, problem])
   if (!source.probeKey || hash('sha256', String(headers[probeKeyHeader])) !== hash('sha256', source.probeKey))
     return [403, 'only /ready, /live and /metrics are public']
-  if (url === '/drained') return source.drained().then(() => [200, ''])
+  if (url === '/drained') {
+    await Promise.all([source.drained(), delay(Number(headers[sleepHeader] ?? 0) * 1000, undefined, { signal })])
+    return [200, '']
+  }
   const probe = source.probes.find((_, i) => url === `/probes/${i}`)
   if (!probe) return [404, 'the pod declares no such probe']
   if (probe.isPreStop) await source.drained()

@@ -5,11 +5,11 @@
 import * as z from 'zod'
 import { messageOf } from '../../lib/errors.ts'
 import { drainFix, shownWorkload } from '../adoption/fixes.ts'
-import { drainSeconds, openPortsAnnotation, selects, targetsOf } from '../adoption/pod-facts.ts'
+import { openPortsAnnotation, selects, targetsOf } from '../adoption/pod-facts.ts'
 import { sharedNames } from '../adoption/shared-names.ts'
 import { tcpPorts, type Container, type ResourceRule, type Service } from '../api/objects.ts'
-import { apiGroup, labels, proxyContainer } from '../conventions.ts'
-import { amountOf, type Resources } from '../inject/fit-resources.ts'
+import { apiGroup, drainSeconds, labels, proxyContainer } from '../conventions.ts'
+import type { Resources } from '../inject/fit-resources.ts'
 import { injectPod, type Injection, type WantedName } from '../inject/inject-pod.ts'
 import { isFollowed } from '../pod-records.ts'
 import { podConfigOf, type PodConfig } from '../pod/pod-config.ts'
@@ -17,6 +17,7 @@ import { nameProblem, plainName, qualifiedName } from '../service-names.ts'
 import { partitionOfNamespace, Settings } from '../settings.ts'
 import type { Manifests } from './manifests.ts'
 import { outsideCallers } from './outside-callers.ts'
+import { fieldRemarks } from './pod-fields.ts'
 import { LimitRange, networkRemarks, quotaRemarks, ResourceQuota } from './policies.ts'
 import { workloadsOf, type Remark, type Workload } from './workloads.ts'
 
@@ -87,7 +88,7 @@ export function preflight(manifests: Manifests, settings: Settings): Map<string,
     const sidecar = podConfigOf(template) ? {} : (initContainers.find(each => each.name === proxyContainer)!['resources'] as Resources)
     joined.push({ ...workload, service, sidecar })
     add(subject, ...portRemarks(joined.at(-1)!, config, servicesIn(namespace), manifests), ...warned)
-    add(subject, ...qosRemarks(template, initContainers), ...networkRemarks(workload, manifests, settings.namespace))
+    add(subject, ...fieldRemarks(template, config, initContainers), ...networkRemarks(workload, manifests, settings.namespace))
   }
   for (const { pods, text, advice } of sharedNames(joined, servicesIn))
     add(`namespace ${pods[0]!.namespace}`, { State: 'warning', Text: text, Next: advice })
@@ -117,30 +118,10 @@ function nameAmong(owners: Map<string, string>, { name }: WantedName, namespace:
   }
 }
 
-/** Warns if the injected containers end the QoS class Guaranteed. A pod-level budget decides the class alone. */
-function qosRemarks({ spec }: Workload['template'], initContainers: readonly Container[]): Remark[] {
-  const isGuaranteed = ({ resources = {} }: Container) => {
-    const { requests, limits } = resources as Resources
-    return ['cpu', 'memory'].every(name => limits?.[name] && amountOf(requests?.[name] ?? limits[name]) === amountOf(limits[name]))
-  }
-  if (spec.resources || ![...spec.containers, ...(spec.initContainers ?? [])].every(isGuaranteed) || initContainers.every(isGuaranteed))
-    return []
-  const Next = `give the sidecar equal requests and limits, with the pod annotations ${apiGroup}/sidecar-proxy-cpu-request, -cpu-limit, -memory-request and -memory-limit`
-  return [
-    {
-      State: 'warning',
-      Text: 'its QoS class changes from Guaranteed to Burstable, so it is evicted earlier, and gets no exclusive CPUs',
-      Next,
-    },
-  ]
-}
-
 function portRemarks(workload: Joined, config: PodConfig, services: readonly Service[], manifests: Manifests): Remark[] {
   const { service, labels: own, facts, template } = workload
-  const { containers, terminationGracePeriodSeconds: grace = 30 } = template.spec as Workload['template']['spec'] & {
-    terminationGracePeriodSeconds?: number
-  }
-  const declared = tcpPorts(containers)
+  const { containers, initContainers = [], terminationGracePeriodSeconds: grace = 30 } = template.spec
+  const declared = tcpPorts([...containers, ...initContainers].filter(each => each.name !== proxyContainer))
   // Choose the ports as the server does in pod-records.ts, but from the Services, because manifests have no EndpointSlices.
   const isHeadless = (each: Service) => 'clusterIP' in each.spec && each.spec.clusterIP === 'None' && selects(each, own)
   const targets = (some: readonly Service[]) =>

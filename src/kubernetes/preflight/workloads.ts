@@ -42,6 +42,7 @@ export function workloadsOf(manifests: Manifests): Workload[] {
       manifests.skip(manifest, error)
       continue
     }
+    template.spec.serviceAccountName ||= template.spec.serviceAccount
     const facts = podFactsOf(template)
     if (kind !== 'Pod') facts.owner = `${kind.toLowerCase()}/${metadata.name}`
     const name = kind === 'Pod' ? workloadOf(template)! : metadata.name

@@ -15,6 +15,9 @@ export const podStatusPort = 20_200
  */
 export const podCheck = { checkId: 'kubernetes-pod', name: 'Kubernetes Pod', status: 'critical', output: 'The pod is not ready' } as const
 
+/** The output of `podCheck` for a terminating pod that still passes its readiness probes. */
+export const stillServing = 'The pod is terminating, and still serves'
+
 /** A Kubernetes Service of the type ExternalName. `domain` is the DNS domain of the Kubernetes cluster. */
 export interface ExternalName {
   namespace: string

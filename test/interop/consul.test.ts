@@ -167,6 +167,18 @@ async function changesArrive(scene: Scene): Promise<void> {
   }
 }
 
+/** Needs the wildcard export of `changesArrive`. */
+async function multiPortArrives(t: Test, { isthmus, consul }: Scene): Promise<void> {
+  const Ports = [
+    { Name: 'metrics', Port: 9090 },
+    { Name: 'http', Port: 8080, Default: true },
+  ]
+  const { text } = await consul.cluster.api('PUT', '/v1/agent/service/register', { Name: 'multi', Ports }, true)
+  if (text.includes('unknown field')) return void t.pass('multi-port services', { skip: 'this Consul is older than 1.22' })
+  await arrives(isthmus, 'service', 'multi', 'passing')
+  t.match(await imported(isthmus, 'service', 'multi'), [{ Service: { Port: 8080 } }], 'it has its default port')
+}
+
 /** Something new crosses each way. */
 async function flows(scene: Scene): Promise<void> {
   for (const [exporter, importer] of sidesOf(scene)) {
@@ -282,6 +294,7 @@ for (const dialer of ['Consul', 'isthmus'] as const) {
     await t.test('one token makes both sides ACTIVE', () => peer(scene))
     await t.test('exports arrive both ways and read the same', t => exportsArrive(t, scene))
     await t.test('health, un-export and the wildcard arrive both ways', () => changesArrive(scene))
+    await t.test('a multi-port service of Consul is imported', t => multiPortArrives(t, scene))
     await t.test('a rotated root arrives both ways', t => rotatedRootsArrive(t, scene))
     await t.test('each side may stop or be killed', t => breaksHeal(t, scene))
     await t.test('each side may delete, and both peer again', t => deletionsArrive(t, scene))

@@ -77,7 +77,6 @@ function save(name: string, { cert, key }: Issued): string {
 await scene.must(`guest configure --domain ${domain}`)
 const instructions = (await scene.must('guest instructions acme')).stdout
 await run('sh', '-c', /^openssl .*/m.exec(instructions)![0])
-t.match(await run('openssl', 'x509', '-in', 'client.pem', '-text'), /SSL Client/, 'the certificate has the type that Chromium requires')
 write('ca.pem', /-----BEGIN.*CERTIFICATE-----\n/s.exec(instructions)![0])
 await scene.must(`guest create acme --caller client=@${join(directory, 'client.pem')}`)
 const root = issue('root', { isCa: true })
@@ -193,4 +192,8 @@ await t.test('after a rotation of the root, clients that trust only the former r
   await until('the gateway presents a certificate of the new root', async () => (await presentedIssuer()) !== before)
   for (const { name, call, skip } of clients)
     for (const caller of skip ? [] : [pinned, named]) t.equal((await call(caller)).trim(), caller.name, `${name}: ${caller.what}`)
+})
+
+await t.test('the certificate of the instructions has the type that Chromium requires', async t => {
+  t.match(await run('openssl', 'x509', '-in', 'client.pem', '-text'), /SSL Client/)
 })

@@ -21,9 +21,9 @@ export function digest(content: string | Buffer): string {
 /** Returns whether any process was started or replaced. */
 export async function converge(host: Host, runner: Runner, stopped?: AbortSignal): Promise<boolean> {
   const { applied } = host.settings
-  const of = (role: Role) => digest(host.agentUrl + host.configuration(role) + runner.definition(role))
+  const of = (role: Role, more = '') => digest(host.agentUrl + host.configuration(role) + runner.definition(role) + more)
   const program = `${process.version} ${digest(readFileSync(join(dirname(programPath()), 'program', 'agent.cjs')))}`
-  const wanted = { agent: of('agent'), gateway: of('gateway'), sidecars: of('sidecars'), program }
+  const wanted = { agent: of('agent', host.ownConfiguration()), gateway: of('gateway'), sidecars: of('sidecars'), program }
   const stale = roles.filter(role => !runner.isRunning(role) || applied?.[role] !== wanted[role])
   const isUpgrade = applied?.program !== program
   // The digests of stale processes are dropped first, so that the next run restarts them if this one fails.

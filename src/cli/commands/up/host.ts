@@ -2,7 +2,7 @@
  * The data directory of `isthmus up`: the host's settings, and the files and command lines of its three processes, which are derived from
  * them. It stores no address that the operator has not given.
  */
-import { chmodSync, existsSync, mkdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs'
+import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, rmdirSync, rmSync, statSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { AgentClient } from '../../../api-client/client.ts'
 import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
@@ -134,6 +134,13 @@ export class Host {
     if (role === 'agent') return ['agent', '--config-dir', this.path('agent.d'), '--data-dir', this.path(role), ...pidFile]
     const command = role === 'gateway' ? ['gateway', '--service', this.path('gateway.json')] : ['sidecar', '--all']
     return [...command, '--token-file', this.path(`${role}.token`), '--cache-dir', this.path(role), ...pidFile]
+  }
+
+  /** Returns the names and contents of the operator's own files in agent.d. */
+  ownConfiguration(): string {
+    const names = existsSync(this.path('agent.d')) ? readdirSync(this.path('agent.d')).sort() : []
+    const own = names.filter(name => /\.(?:hcl|json)$/.test(name) && name !== '00-up.json').map(name => join('agent.d', name))
+    return own.map(name => (statSync(this.path(name), { throwIfNoEntry: false })?.isFile() ? name + this.read(name) : '')).join('')
   }
 
   configuration(role: Role): string {

@@ -28,6 +28,15 @@ t.test('the Services decide about the ports', async t => {
   t.notMatch((await preflight(deployment('api'), service('api', 'api', ports, { clusterIP: 'None' }))).text, 'closed', 'a headless Service')
 })
 
+t.test('an undeclared UDP port and a loop that waits for a port are named', async t => {
+  const statsd = service('api', 'api', [{ port: 8125, protocol: 'UDP' }])
+  const pod = { initContainers: [{ name: 'wait', command: ['sh', '-c', 'until nc -w 2 -vz db 5432; do sleep 1; done'] }] }
+  const { text } = await preflight(deployment('api', { pod }), statsd)
+  for (const line of ['UDP port 8125, which is closed', 'the container wait seems to wait for a port']) t.match(text, line)
+  const container = { ports: [{ containerPort: 8125, protocol: 'UDP' }] }
+  t.notMatch((await preflight(deployment('api', { container }), statsd)).text, 'is closed', 'the advice works')
+})
+
 t.test('a quoted containerPort is named', async t => {
   const { text } = await preflight(deployment('api', { container: { ports: [{ containerPort: '8080' }] } }), deployment('web'))
   t.match(text, 'Deployment api is not valid at spec.containers.0.ports.0.containerPort')

@@ -59,10 +59,10 @@ export function selects({ spec: { selector = {} } }: Service, labels: Labels): b
 }
 
 /** Returns the pod's TCP ports that the Service targets, or none if the Service does not select the pod. */
-export function targetsOf(service: Service, labels: Labels, { namedPorts }: Pick<PodFacts, 'namedPorts'>): number[] {
+export function targetsOf(service: Service, labels: Labels, { namedPorts }: Pick<PodFacts, 'namedPorts'>, wanted = 'TCP'): number[] {
   return (selects(service, labels) ? (service.spec.ports ?? []) : []).flatMap(({ port, targetPort = port, protocol = 'TCP' }) => {
     const target = typeof targetPort === 'number' ? targetPort : Object.hasOwn(namedPorts, targetPort) && namedPorts[targetPort]
-    return protocol === 'TCP' && target ? [target] : []
+    return protocol === wanted && target ? [target] : []
   })
 }
 

@@ -38,6 +38,8 @@ const changes = new Map<string, Change>([
 ])
 const unknown: Change = ['isthmus does not know this field, and leaves it as it is', 'check its spelling, and try one pod first']
 
+const portWait = /\bnc (?:\S+ ){0,3}-\w{0,4}z|\bwait-for-it\b|\/dev\/tcp\//
+
 const warning = (Text: string, Next: string): Remark => ({ State: 'warning', Text, Next })
 const isSet = (value: unknown) => Boolean(value) && (typeof value !== 'object' || Object.keys(value!).length > 0)
 
@@ -60,7 +62,15 @@ export function fieldRemarks(template: PodTemplate, config: PodConfig, initConta
   const ofPorts = config.reservedPorts
     .filter(port => port < 1024)
     .map(port => warning(`the sidecar must bind port ${port} without privileges, which some runtimes refuse`, 'use a port above 1023'))
-  return [...qosRemarks(template, initContainers), ...ofFields, ...ofPrivileges, ...ofPorts]
+  const ofWaits = [...template.spec.containers, ...initContainers]
+    .filter(each => isCaptured && portWait.test([each['command'], each['args']].flat().join(' ')))
+    .map(({ name }) =>
+      warning(
+        `the container ${name} seems to wait for a port, which passes at once because the sidecar accepts every connection`,
+        'wait for a response instead, as pg_isready or curl --fail do',
+      ),
+    )
+  return [...qosRemarks(template, initContainers), ...ofFields, ...ofPrivileges, ...ofPorts, ...ofWaits]
 }
 
 function managesNetwork({ securityContext }: Container): boolean {

@@ -153,6 +153,15 @@ function portRemarks(workload: Joined, config: PodConfig, services: readonly Ser
       Text: `under enforce, port ${each} is closed, because no Service targets it`,
       Next: 'if pods call it, add it to a Service',
     })
+  const declaredUdp = [...containers, ...initContainers].flatMap(each => each.ports ?? []).filter(each => each.protocol === 'UDP')
+  const openUdp = new Set([...facts.openPorts, ...declaredUdp.map(each => each.containerPort)])
+  for (const each of new Set(services.flatMap(other => targetsOf(other, own, facts, 'UDP'))))
+    if (config.mode === 'transparent' && !openUdp.has(each))
+      remarks.push({
+        State: 'warning',
+        Text: `a Service targets UDP port ${each}, which is closed because no container declares it`,
+        Next: `add containerPort: ${each} with protocol: UDP`,
+      })
   if (port !== undefined && facts.hasOwnHook)
     remarks.push({ State: 'warning', Text: 'its own preStop hook replaces the wait for its callers to leave', Next: drainFix(true) })
   else if (port !== undefined && grace < drainSeconds)

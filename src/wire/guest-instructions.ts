@@ -27,9 +27,12 @@ export function guestInstructions(name: string, settings: GuestList, rows: reado
   const calls = urls.flatMap(([service, url]) => sharesOf(service, guest!, rows).flatMap(each => callLines(curl(each.Caller), url, each)))
   // Node and Python accept a chain only if it ends at a self-issued certificate.
   const anchors = certificateBlocks(roots).map(each => selfIssued(each).trim())
+  const forJava = anchors.length > 1 ? ["#    Trust each of these certificates. Java's keytool imports only the first of a file."] : []
   const steps = [
     certificateStep(name, caller, guest),
-    ...(caFile ? [[`Save our CA certificate. Trust it for these calls only.`, `cat > ${caFile} <<'END'`, ...anchors, 'END']] : []),
+    ...(caFile
+      ? [[`Save our CA certificate. Trust it for these calls only.`, `cat > ${caFile} <<'END'`, ...anchors, 'END', ...forJava]]
+      : []),
     callStep(curl(caller), name, calls, settings),
   ]
   const text = steps.map(([title, ...commands], i) => `# ${i + 1}. ${title}\n${commands.join('\n')}`)

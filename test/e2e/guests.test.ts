@@ -208,6 +208,9 @@ await t.test("callers are identified by the partner's CA and one exact name", as
   const slow = await stalledHandshake(connect({ port: scene.port, host: '127.0.0.1', noDelay: true }), ofOtherCa, 30)
   t.match(await slow.finish(), /200 OK/, 'a pin of another CA works, also if its TLS records arrive one by one')
 
+  const chain = file(`${named(id).cert}\n${root.cert}`)
+  t.match((await cli(`guest update initech --remove @${chain}`)).stderr, /remove the name/, "a client's chain does not remove its CA")
+
   const next = issue('next root', { isCa: true })
   await must(`guest update initech --ca @${file(next.cert)}`)
   const [old, renewed] = [await hold('api--initech', named(id)), await hold('api--initech', issue('leaf', { issuer: next, names: [id] }))]

@@ -57,18 +57,30 @@ export async function editedCredentials(
 
 /** Returns the fingerprints or the name that a value of `--remove` stands for. */
 async function credentialsIn(value: string, guest: Pick<GuestView, 'CAs' | 'Callers'>, context: CliContext): Promise<string[]> {
-  const certificates = [...guest.CAs, ...guest.Callers.flatMap(each => each.Certificates)]
   const plain = (text: string) => text.replaceAll(/[:\s]/g, '').toLowerCase()
-  const blocks = value.startsWith('@') ? certificateBlocks(await readPem(value, context)).map(plain) : []
+  const pems = value.startsWith('@') ? certificateBlocks(await readPem(value, context)) : []
+  const blocks = pems.map(plain)
+  // A client's chain stands for its own certificate only, because other callers may depend on its CAs.
+  const isOfClient = pems.some(isLeaf)
+  const certificates = [...(isOfClient ? [] : guest.CAs), ...guest.Callers.flatMap(each => each.Certificates)]
   const found = [
     ...certificates
       .filter(each => plain(each.Fingerprint) === plain(value) || blocks.includes(plain(each.PEM)))
       .map(each => each.Fingerprint),
     ...guest.Callers.flatMap(each => each.SubjectAltNames).filter(name => name === value || name === value.toLowerCase()),
   ]
-  if (found.length === 0)
-    throw new UserError(`The guest does not have ${value}, so nothing was changed; "isthmus guest read" lists what it has`)
-  return found
+  if (found.length > 0) return found
+  const byName =
+    isOfClient && guest.CAs.length > 0 ? '. To refuse a certificate from one of its CAs, remove the name in that certificate' : ''
+  throw new UserError(`The guest does not have ${value}, so nothing was changed; "isthmus guest read" lists what it has${byName}`)
+}
+
+function isLeaf(pem: string): boolean {
+  try {
+    return !new X509Certificate(pem).ca
+  } catch {
+    return false
+  }
 }
 
 const mayHoldKey = " with the partner's private key, ask for the certificate of a new key. Otherwise"

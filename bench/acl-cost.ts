@@ -7,8 +7,8 @@ import { createSocket } from 'node:dgram'
 import { Agent, get } from 'node:http'
 import { fileURLToPath } from 'node:url'
 import { digQuery } from '../test/agent/dns/client.ts'
-import { agentWithHttp } from '../test/support/agent-parts.ts'
-import { dnsServerOf } from '../test/support/dns-server.ts'
+import { agentWithHttp } from '../test/support/scenes/agent-parts.ts'
+import { dnsServerOf } from '../test/support/network/dns-server.ts'
 
 interface Servers {
   http: number[]

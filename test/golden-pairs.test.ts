@@ -13,7 +13,7 @@ import { configEntryName, normaliseConfigEntry } from '../src/mesh/validation/co
 import { chooseSplit, compileRouting, rewritten, route, type ResolverPlan } from '../src/mesh/routing/routing.ts'
 import { statuses } from '../src/agent/http/errors.ts'
 import { chainEntries, entryOf } from './support/chain-entries.ts'
-import { catalogScene, type CatalogScene } from './support/catalog-scene.ts'
+import { catalogScene, type CatalogScene } from './support/scenes/catalog-scene.ts'
 
 interface Pair {
   note?: string

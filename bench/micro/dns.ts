@@ -11,7 +11,7 @@ import { Registry } from '../../src/lib/metrics.ts'
 import { nodeApi } from '../../src/wire/node-link.ts'
 import { digQuery } from '../../test/agent/dns/client.ts'
 import { startScene } from '../../test/agent/dns/golden-catalog.ts'
-import { TestLink } from '../../test/support/server-link.ts'
+import { TestLink } from '../../test/support/network/server-link.ts'
 import type { Case } from './measure.ts'
 
 const services = 20

@@ -1,5 +1,5 @@
 // Runs the example as README.md tells it up to step 5, each part a process of its own, and checks what comes out. What step 6 says takes
-// ten seconds of waiting, and test/e2e/routing-story.test.ts shows it.
+// ten seconds of waiting, and test/e2e/proxies/routing-story.test.ts shows it.
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -13,7 +13,7 @@ import { ConcernedProxies, Confirmation, OfPartition, OpenTaps, serverApi, Serve
 import type { Resolver } from './acl/resolver.ts'
 import type { CertificateAuthority } from './ca/authority.ts'
 import type { Catalog } from './catalog/catalog.ts'
-import type { Tables } from './catalog/tables.ts'
+import type { Tables } from './catalog/tables/tables.ts'
 import type { AgentConfig } from './config/load.ts'
 import { NameService, type NameServiceOptions } from './dns/name-service.ts'
 import type { OtherServers } from './http/other-servers.ts'

@@ -10,7 +10,7 @@ import type { Clock } from '../lib/clock.ts'
 import { messageOf, MeshError } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import { serverApi } from '../wire/server-link.ts'
-import type { Tables } from './catalog/tables.ts'
+import type { Tables } from './catalog/tables/tables.ts'
 import { forwarded, hasToken } from './client/relay/relay.ts'
 import {
   askedNodeHeader,

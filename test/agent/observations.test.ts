@@ -5,7 +5,7 @@ import { ProxyConfig } from '../../src/mesh/catalog/service.ts'
 import { serviceId } from '../../src/mesh/names/spiffe.ts'
 import { internalApi } from '../../src/wire/internal-api.ts'
 import { against } from '../cli/harness.ts'
-import { agentParts, agentWithHttp } from '../support/agent-parts.ts'
+import { agentParts, agentWithHttp } from '../support/scenes/agent-parts.ts'
 
 const call = (caller: string, isRefused = false): Observation => ({ kind: 'call', caller, isRefused, hasIntention: false, lastMs: 1 })
 

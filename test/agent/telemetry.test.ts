@@ -2,7 +2,7 @@
 import t from 'tap'
 import { startAgent } from '../../src/agent/agent.ts'
 import { silentLogger } from '../../src/lib/log.ts'
-import { agentParts } from '../support/agent-parts.ts'
+import { agentParts } from '../support/scenes/agent-parts.ts'
 import { call } from '../support/processes.ts'
 import { statsdSink } from '../support/statsd-sink.ts'
 import { eventually } from '../support/until.ts'

@@ -1,7 +1,7 @@
 // Usual mistakes of a first day end with what to do.
 import t from 'tap'
 import { withNextStep } from '../../src/api-client/next-steps.ts'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { against } from '../cli/harness.ts'
 
 void t.test('an error in the words of Consul is followed by the next step', async t => {

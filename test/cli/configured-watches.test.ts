@@ -5,7 +5,7 @@ import t from 'tap'
 import { ConfiguredWatches } from '../../src/cli/commands/agent/configured-watches.ts'
 import { processContext } from '../../src/cli/context.ts'
 import { createLogger } from '../../src/lib/log.ts'
-import { severalServers } from '../support/several-servers.ts'
+import { severalServers } from '../support/scenes/several-servers.ts'
 import { eventually } from '../support/until.ts'
 
 async function messagesOf(watch: Record<string, unknown>, env: Record<string, string> = {}): Promise<string[]> {

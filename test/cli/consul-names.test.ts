@@ -6,7 +6,7 @@ import t from 'tap'
 import { loadConfig } from '../../src/agent/config/load.ts'
 import { settingsOf, withSettingFlags } from '../../src/cli/commands/agent/flags.ts'
 import { normaliseArguments } from '../../src/cli/arguments.ts'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { against } from './harness.ts'
 
 const agent = await agentWithHttp()

@@ -4,7 +4,7 @@ import { readdirSync, readFileSync, statSync, symlinkSync, writeFileSync } from 
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import t from 'tap'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 
 const program = fileURLToPath(new URL('../../bin/isthmus.js', import.meta.url))
 const skip = process.platform === 'linux' ? false : 'the limit on file sizes is made by a Linux shell'

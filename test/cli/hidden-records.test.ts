@@ -1,6 +1,6 @@
 // An empty list of a cluster with ACLs says that its records may be hidden, and one that is really empty does not.
 import t from 'tap'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { against } from './harness.ts'
 
 const root = '5f3c7f1e-2f0b-4b58-9f4a-0b0e5f6d7a11'

@@ -1,6 +1,6 @@
 // Who may call where no intention decides: said beside the intentions, and not in the output that scripts read.
 import t from 'tap'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { against } from './harness.ts'
 
 void t.test('a list of intentions is followed by the default on standard error', async t => {

@@ -2,7 +2,7 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { signingKey } from '../support/key-server.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { against, isthmus } from './harness.ts'

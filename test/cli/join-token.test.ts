@@ -4,7 +4,7 @@ import { join } from '../../src/agent/client/link/joining.ts'
 import { systemClock } from '../../src/lib/clock.ts'
 import { createKey } from '../../src/lib/tls/signing-request.ts'
 import { decodeJoinToken } from '../../src/wire/join-token.ts'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { against } from './harness.ts'
 
 t.test('a join token is created, listed and revoked', async t => {

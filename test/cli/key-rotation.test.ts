@@ -5,7 +5,7 @@ import { join, relative } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
 import { keyFileOf, readKeyFile, writeKeyFile } from '../../src/agent/store/cluster-key.ts'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { cliPath } from '../support/processes.ts'
 import { isthmus } from './harness.ts'
 

@@ -1,6 +1,6 @@
 // What a token needs for `isthmus maint`, as docs/hosts.md says.
 import t from 'tap'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { against } from './harness.ts'
 
 const root = '5f3c7f1e-2f0b-4b58-9f4a-0b0e5f6d7a11'

@@ -3,7 +3,7 @@ import { chmodSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import t from 'tap'
 import { Child } from '../../src/cli/process/child.ts'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, until } from '../support/processes.ts'
 import { against } from './harness.ts'
@@ -12,7 +12,7 @@ t.test('with an agent that has web and api, and the peering east', async t => {
   const [closed, ...ports] = (await freePorts(4)) as [number, ...number[]]
   const agent = await agentWithHttp({ sidecarPorts: { min: ports[0]!, max: ports.at(-1)! } })
   t.teardown(() => agent.close())
-  // No sidecar runs here, which every change of access reports (test/e2e/access-reports.test.ts).
+  // No sidecar runs here, which every change of access reports (test/e2e/sharing/access-reports.test.ts).
   const cli = async (line: string, stdin?: object) => {
     const result = await against(agent.url)(line.split(' '), JSON.stringify(stdin ?? ''))
     return { ...result, stderr: result.stderr.replace(/^Not confirmed: the sidecar of .*\n/gm, '') }

@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
-import { twoTeams } from '../support/two-teams.ts'
+import { twoTeams } from '../support/scenes/two-teams.ts'
 import { against, isthmus } from './harness.ts'
 
 const { url, root, a, b, register } = await twoTeams(t)

@@ -5,7 +5,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
-import { lastWords, startSink } from '../support/byte-sink.ts'
+import { lastWords, startSink } from '../support/network/byte-sink.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 

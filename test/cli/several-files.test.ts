@@ -1,7 +1,7 @@
 // Commands that take several files judge all of them before they change anything.
 import { join } from 'node:path'
 import t from 'tap'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { against } from './harness.ts'
 
 const running = await agentWithHttp()

@@ -5,7 +5,7 @@ import t from 'tap'
 import { urlForLog } from '../../src/agent/http/request-log.ts'
 import { createLogger, logText, parseLogLine } from '../../src/lib/log.ts'
 import { shellWord } from '../../src/lib/text/shell-word.ts'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { loudly } from '../support/go-program.ts'
 import { cliPath } from '../support/processes.ts'
 

@@ -2,7 +2,7 @@
 import t from 'tap'
 import type { Logger } from '../../src/lib/log.ts'
 import { silentLogger } from '../../src/lib/log.ts'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { until } from '../support/processes.ts'
 import { against } from './harness.ts'
 

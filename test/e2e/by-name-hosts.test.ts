@@ -2,7 +2,7 @@
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, until } from '../support/processes.ts'
-import { restartAgent, startThreeHosts } from '../support/three-hosts.ts'
+import { restartAgent, startThreeHosts } from '../support/scenes/three-hosts.ts'
 
 const scene = await startThreeHosts()
 t.teardown(() => scene.stop())

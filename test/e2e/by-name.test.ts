@@ -9,7 +9,7 @@ import { text } from 'node:stream/consumers'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, start, until, type Call } from '../support/processes.ts'
-import { exchange, startTwoClusters } from '../support/two-clusters.ts'
+import { exchange, startTwoClusters } from '../support/scenes/two-clusters.ts'
 
 const [proxyPort, localPort, closedPort] = (await freePorts(3)) as [number, number, number]
 const scene = await startTwoClusters()

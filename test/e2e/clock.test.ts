@@ -4,7 +4,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { fakeClockLibrary, withFakeClock } from '../support/fake-clock-library.ts'
-import { startOneCluster } from '../support/one-cluster.ts'
+import { startOneCluster } from '../support/scenes/one-cluster.ts'
 import { call, until } from '../support/processes.ts'
 
 t.test('clocks that jump', fakeClockLibrary === undefined ? { skip: 'libfaketime is not installed' } : {}, async t => {

@@ -2,7 +2,7 @@
 // forwarded requests of a peer, and invalid tokens.
 import t from 'tap'
 import { until } from '../support/processes.ts'
-import { eastName, startTwoClusters, westName } from '../support/two-clusters.ts'
+import { eastName, startTwoClusters, westName } from '../support/scenes/two-clusters.ts'
 
 t.test('the constraints have clear errors', async t => {
   const scene = await startTwoClusters({ controlPlaneOnly: true })

@@ -1,7 +1,7 @@
 // Reloads, replaces, restarts and kills services while web's sidecar sends requests to api's at a constant rate; none may fail. Under systemd:
 // systemd.test.ts.
 import t from 'tap'
-import { startOneCluster } from '../support/one-cluster.ts'
+import { startOneCluster } from '../support/scenes/one-cluster.ts'
 import { fullPace, halfPace, PacedTraffic, type TrafficReport } from '../support/paced-traffic.ts'
 import { isAlive, until } from '../support/processes.ts'
 

@@ -3,7 +3,7 @@
 import { spawnSync } from 'node:child_process'
 import t from 'tap'
 import { call, ClusterProcess, start, until } from '../support/processes.ts'
-import { peeringActive, startTwoClusters } from '../support/two-clusters.ts'
+import { peeringActive, startTwoClusters } from '../support/scenes/two-clusters.ts'
 import { eventually } from '../support/until.ts'
 
 t.test('both agents are killed while writing', async t => {

@@ -1,7 +1,7 @@
 // Files of a client agent and a server are lost, and the operator follows the manual.
 import { existsSync, rmSync, writeFileSync } from 'node:fs'
 import t from 'tap'
-import { startCaMesh } from '../support/ca-mesh.ts'
+import { startCaMesh } from '../support/scenes/ca-mesh.ts'
 
 t.setTimeout(600_000)
 

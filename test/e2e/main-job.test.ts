@@ -6,7 +6,7 @@ import { promisify } from 'node:util'
 import t from 'tap'
 import { which } from '../../bench/machine/programs.ts'
 import { call, until, within } from '../support/processes.ts'
-import { eastName, exchange, startTwoClusters, type Seen } from '../support/two-clusters.ts'
+import { eastName, exchange, startTwoClusters, type Seen } from '../support/scenes/two-clusters.ts'
 import { targetMs } from '../support/speed.ts'
 
 const run = promisify(execFile)

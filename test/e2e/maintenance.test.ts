@@ -2,7 +2,7 @@
 import { connect } from 'node:net'
 import t from 'tap'
 import { until, within } from '../support/processes.ts'
-import { exchange, startTwoClusters } from '../support/two-clusters.ts'
+import { exchange, startTwoClusters } from '../support/scenes/two-clusters.ts'
 
 t.test('a connection that is open stays during maintenance, and new ones are refused', async t => {
   const scene = await startTwoClusters()

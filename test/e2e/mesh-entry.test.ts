@@ -8,7 +8,7 @@ import { externalSni, internalSni } from '../../src/mesh/names/sni.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, until, type ClusterProcess } from '../support/processes.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
-import { eastName, exchange, registerWeb, startTwoClusters, westName, type Seen } from '../support/two-clusters.ts'
+import { eastName, exchange, registerWeb, startTwoClusters, westName, type Seen } from '../support/scenes/two-clusters.ts'
 
 t.setTimeout(300_000)
 const scene = await startTwoClusters()

@@ -6,7 +6,7 @@ import t, { type Test } from 'tap'
 import { createLogger, startAgent, startSidecar, type Agent } from '../../src/index.ts'
 import { against } from '../cli/harness.ts'
 import { freePorts } from '../support/free-ports.ts'
-import { registerPair, startApp } from '../support/one-cluster.ts'
+import { registerPair, startApp } from '../support/scenes/one-cluster.ts'
 import { call, until } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 

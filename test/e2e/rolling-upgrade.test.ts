@@ -8,7 +8,7 @@ import t from 'tap'
 import { messageOf } from '../../src/lib/errors.ts'
 import { call, cliPath, until, within } from '../support/processes.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
-import { exchange, peeringActive, startTwoClusters } from '../support/two-clusters.ts'
+import { exchange, peeringActive, startTwoClusters } from '../support/scenes/two-clusters.ts'
 
 const released = process.env['RELEASED_BIN']
 const skip = !released && 'set RELEASED_BIN to the dist/bin/isthmus.js of an earlier build'

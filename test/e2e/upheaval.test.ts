@@ -4,7 +4,7 @@ import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { fullPace, halfPace, PacedTraffic, type TrafficReport } from '../support/paced-traffic.ts'
 import { call, until, type ClusterProcess } from '../support/processes.ts'
-import { eastName, startTwoClusters, westName, type Seen } from '../support/two-clusters.ts'
+import { eastName, startTwoClusters, westName, type Seen } from '../support/scenes/two-clusters.ts'
 
 t.setTimeout(300_000)
 const deep = process.env['ISTHMUS_DEEP'] === '1'

@@ -9,7 +9,7 @@ import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
 import { call, until } from '../support/processes.ts'
-import { eastName, startTwoClusters, westName } from '../support/two-clusters.ts'
+import { eastName, startTwoClusters, westName } from '../support/scenes/two-clusters.ts'
 import { plainHost, skip, startBrowser } from '../ui/browser.ts'
 
 const { WebSocketServer } = createRequire(import.meta.url)('ws') as { WebSocketServer: new (options: object) => EventEmitter }

@@ -11,8 +11,8 @@ import { freePorts } from '../support/free-ports.ts'
 import { keySet, signingKey, startKeyServer } from '../support/key-server.ts'
 import { Mint } from '../support/mint.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
-import { exchange, registerWeb } from '../support/two-clusters.ts'
-import { startZoneServer } from '../support/zone-server.ts'
+import { exchange, registerWeb } from '../support/scenes/two-clusters.ts'
+import { startZoneServer } from '../support/network/zone-server.ts'
 import { ask1 } from './scene.ts'
 
 t.setTimeout(300_000)

@@ -4,7 +4,7 @@
 import { execSync } from 'node:child_process'
 import { Namespace, Site, upstreams } from '../nat/site.ts'
 import { Network } from '../servers/network.ts'
-import { startConnectProxy, type ConnectProxy } from '../support/connect-proxy.ts'
+import { startConnectProxy, type ConnectProxy } from '../support/network/connect-proxy.ts'
 import { until } from '../support/until.ts'
 
 const [proxyAddress] = new Network().own

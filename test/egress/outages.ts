@@ -9,7 +9,7 @@ import { dialPlain } from '../../src/proxy/upstream/dial.ts'
 import { Network } from '../servers/network.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { until } from '../support/until.ts'
-import { startZoneServer } from '../support/zone-server.ts'
+import { startZoneServer } from '../support/network/zone-server.ts'
 
 const [address] = new Network().own
 const cwd = temporaryDirectory('outages')

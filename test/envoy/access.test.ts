@@ -13,7 +13,7 @@ import { echo } from '../edge/scene.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
-import { restartAgent } from '../support/three-hosts.ts'
+import { restartAgent } from '../support/scenes/three-hosts.ts'
 import { envoyBin, skip, startEnvoy, startHost } from './envoy.ts'
 
 t.setTimeout(600_000)

@@ -5,7 +5,7 @@ import type { AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, until } from '../support/processes.ts'
-import { registerWeb } from '../support/two-clusters.ts'
+import { registerWeb } from '../support/scenes/two-clusters.ts'
 import { skip, startEnvoy, startHost } from './envoy.ts'
 
 for (const isEnvoy of [false, true]) {

@@ -11,7 +11,7 @@ import { freePorts } from '../support/free-ports.ts'
 import { keySet, signingKey } from '../support/key-server.ts'
 import { Mint } from '../support/mint.ts'
 import { call, until } from '../support/processes.ts'
-import { exchange } from '../support/two-clusters.ts'
+import { exchange } from '../support/scenes/two-clusters.ts'
 import { skip, startEnvoy, startHost } from './envoy.ts'
 
 t.setTimeout(600_000)

@@ -8,12 +8,12 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { text as textOf } from 'node:stream/consumers'
 import t, { type Test } from 'tap'
-import { startConnectProxy } from '../support/connect-proxy.ts'
+import { startConnectProxy } from '../support/network/connect-proxy.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { cliPath, ClusterProcess, until } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
-import { eastName, peer, westName } from '../support/two-clusters.ts'
+import { eastName, peer, westName } from '../support/scenes/two-clusters.ts'
 
 t.setTimeout(900_000)
 const directory = temporaryDirectory('xds-client')

@@ -4,10 +4,10 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
-import { domain, startGuestScene } from '../support/guest-scene.ts'
+import { domain, startGuestScene } from '../support/scenes/guest-scene.ts'
 import { issue } from '../support/partner-pki.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
-import { eastName, peer, westName } from '../support/two-clusters.ts'
+import { eastName, peer, westName } from '../support/scenes/two-clusters.ts'
 import { skip, startEnvoy } from './envoy.ts'
 
 t.setTimeout(600_000)

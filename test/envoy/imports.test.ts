@@ -4,7 +4,7 @@ import { connect } from 'node:net'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, until, within } from '../support/processes.ts'
-import { exchange, peer, startTwoClusters } from '../support/two-clusters.ts'
+import { exchange, peer, startTwoClusters } from '../support/scenes/two-clusters.ts'
 import { skip, startEnvoy, startHost } from './envoy.ts'
 
 t.setTimeout(600_000)

@@ -9,7 +9,7 @@ import { echo, upperCaseServer, type Seen } from '../edge/scene.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { keySet, signingKey, startKeyServer } from '../support/key-server.ts'
 import { call, until } from '../support/processes.ts'
-import { eastName, exchange, peer, westName } from '../support/two-clusters.ts'
+import { eastName, exchange, peer, westName } from '../support/scenes/two-clusters.ts'
 import { skip, startEnvoy, startHost } from './envoy.ts'
 
 t.setTimeout(600_000)

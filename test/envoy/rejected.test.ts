@@ -2,9 +2,9 @@
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
-import { startApp } from '../support/one-cluster.ts'
+import { startApp } from '../support/scenes/one-cluster.ts'
 import { call, until } from '../support/processes.ts'
-import { registerWeb } from '../support/two-clusters.ts'
+import { registerWeb } from '../support/scenes/two-clusters.ts'
 import { skip, startEnvoy, startHost } from './envoy.ts'
 
 t.setTimeout(300_000)

@@ -9,7 +9,7 @@ import t, { type Test } from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint } from '../support/mint.ts'
 import { call, cliPath, start, until } from '../support/processes.ts'
-import { eastName, peer } from '../support/two-clusters.ts'
+import { eastName, peer } from '../support/scenes/two-clusters.ts'
 import { envoyBin, skip, startEnvoy, startHost, type Envoy, type EnvoyHost } from './envoy.ts'
 
 t.setTimeout(600_000)

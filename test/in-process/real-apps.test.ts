@@ -8,7 +8,7 @@ import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { loudly } from '../support/go-program.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
-import { eastName, peer, westName } from '../support/two-clusters.ts'
+import { eastName, peer, westName } from '../support/scenes/two-clusters.ts'
 import { Apps, passing, root, says, type App } from './scene.ts'
 
 const run = promisify(execFile)

@@ -1,7 +1,7 @@
 // Which permission each endpoint needs: a real Consul and we are asked the same without a token, with one whose policy is too small, and with
 // the right one. CONSUL_BIN names the binary.
 import t from 'tap'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { call, type Answer } from '../support/processes.ts'
 import { until } from '../support/until.ts'
 import { seeded } from '../support/seeded.ts'

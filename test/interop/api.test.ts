@@ -8,7 +8,7 @@ import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import Consul from 'consul'
 import t from 'tap'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 

@@ -5,7 +5,7 @@
 import { spawn } from 'node:child_process'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { call, until } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'

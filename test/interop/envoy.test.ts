@@ -25,7 +25,7 @@ import {
   webId,
   westGatewayId,
   type Scene,
-} from '../support/proxy-scene.ts'
+} from '../support/scenes/proxy-scene.ts'
 import { gatewayConfig, sidecarConfig, startStatic, type StaticEnvoy } from './envoy-static.ts'
 
 const envoy = findEnvoy()

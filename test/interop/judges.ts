@@ -18,7 +18,7 @@ import { InboundAuthorizer } from '../../src/proxy/inbound/inbound-authorizer.ts
 import { readBundle, type PeerIdentity } from '../../src/proxy/identity/peer-identity.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { Mint, type Minted } from '../support/mint.ts'
-import { sidecarSelf } from '../support/proxy-scene.ts'
+import { sidecarSelf } from '../support/scenes/proxy-scene.ts'
 import { extension, at, startStatic, type StaticEnvoy } from './envoy-static.ts'
 import { rbacOf, type Action, type RbacContext } from './intention-rbac.ts'
 import { ownDomain, peers, tlsPeers, type Question, type TlsPeer, type TokenKind } from './judge-cases.ts'

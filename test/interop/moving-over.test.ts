@@ -3,7 +3,7 @@ import { execFile, spawnSync } from 'node:child_process'
 import { generateKeyPairSync, randomUUID, sign } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import t from 'tap'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { call, cliPath } from '../support/processes.ts'
 import { consulBin, ConsulProcess } from './consul-process.ts'
 

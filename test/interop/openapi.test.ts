@@ -9,7 +9,7 @@ import { promisify } from 'node:util'
 import { pino } from 'pino'
 import t from 'tap'
 import { routes } from '../../src/agent/http/routes.ts'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { ask } from '../support/golden-http.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 

@@ -9,7 +9,7 @@ import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { loudly } from '../support/go-program.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
-import { admit, peer, reach, reachesState, Tenant, upstreamsTo, type WithApi } from '../support/tenant.ts'
+import { admit, peer, reach, reachesState, Tenant, upstreamsTo, type WithApi } from '../support/scenes/tenant.ts'
 import { consulBin, ConsulProcess } from './consul-process.ts'
 import { envoyBin, EnvoyProcess } from './live/envoy-process.ts'
 

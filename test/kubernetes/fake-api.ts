@@ -11,7 +11,7 @@ import { KubeClient } from '../../src/kubernetes/api/client.ts'
 import type { KubeObject } from '../../src/kubernetes/api/objects.ts'
 import type { Closing } from '../../src/lib/closing.ts'
 import { isObject } from '../../src/lib/shape.ts'
-import type { TestAgent } from '../support/agent-parts.ts'
+import type { TestAgent } from '../support/scenes/agent-parts.ts'
 
 type Stored = KubeObject & Record<string, unknown>
 

@@ -7,7 +7,7 @@ import { Reporter } from '../../src/kubernetes/pod/reporter.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { startSidecar } from '../../src/proxy/sidecar.ts'
 import type { Sighting } from '../../src/wire/observed.ts'
-import { endpointAt, hasEndpoint, startScene, webId } from '../support/proxy-scene.ts'
+import { endpointAt, hasEndpoint, startScene, webId } from '../support/scenes/proxy-scene.ts'
 
 /** `web` holds a connection to `db`, whose pod then terminates. */
 async function terminate(t: Test) {

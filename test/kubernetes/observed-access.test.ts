@@ -3,7 +3,7 @@ import t from 'tap'
 import { putRecord } from '../../src/agent/catalog/commit.ts'
 import { keys } from '../../src/agent/catalog/keys.ts'
 import { accessHeader } from '../../src/wire/access-report.ts'
-import { agentWithHttp } from '../support/agent-parts.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 
 const agent = await agentWithHttp({ defaultAction: 'deny' })
 t.teardown(() => agent.close())

@@ -6,7 +6,7 @@ import { json } from 'node:stream/consumers'
 import { Closing } from '../../src/lib/closing.ts'
 import { accessText } from '../../src/mesh/sharing/shares.ts'
 import { against } from '../cli/harness.ts'
-import { rootToken } from '../support/team-scene.ts'
+import { rootToken } from '../support/scenes/team-scene.ts'
 import { eventually } from '../support/until.ts'
 import { customPath, startScene } from './scene.ts'
 

@@ -7,7 +7,7 @@ import t from 'tap'
 import { DirectWriter } from '../../src/lib/node-internals/direct-writer.ts'
 import { readDirectly, useSharedBuffer } from '../../src/lib/node-internals/socket-reads.ts'
 import { resetSocket } from '../../src/lib/node-internals/socket-reset.ts'
-import { tlsPair } from '../support/socket-pair.ts'
+import { tlsPair } from '../support/network/socket-pair.ts'
 import { until } from '../support/until.ts'
 
 /** More than the system takes at once. */

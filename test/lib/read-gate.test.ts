@@ -13,7 +13,7 @@ import { resetSocket } from '../../src/lib/node-internals/socket-reset.ts'
 import { streamBinding } from '../../src/lib/node-internals/stream-binding.ts'
 import { FairScheduler, schedulerLimits } from '../../src/lib/time/fair-scheduler.ts'
 import { seeded } from '../support/seeded.ts'
-import { tcpPair, tlsPair } from '../support/socket-pair.ts'
+import { tcpPair, tlsPair } from '../support/network/socket-pair.ts'
 import { issue } from '../support/partner-pki.ts'
 import { eventually, within } from '../support/until.ts'
 

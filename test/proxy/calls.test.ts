@@ -18,7 +18,7 @@ import {
   webId,
   westResources,
   type Scene,
-} from '../support/proxy-scene.ts'
+} from '../support/scenes/proxy-scene.ts'
 
 const denied = { status: 403, body: 'RBAC: access denied', type: 'text/plain' }
 const summary = (answer: Awaited<ReturnType<typeof call>>) => ({

@@ -2,7 +2,7 @@
 import { Agent, createServer } from 'node:http'
 import type { Socket } from 'node:net'
 import t from 'tap'
-import { call, endAtGateway, metricOf, sidecarSelf, startScene, until } from '../support/proxy-scene.ts'
+import { call, endAtGateway, metricOf, sidecarSelf, startScene, until } from '../support/scenes/proxy-scene.ts'
 import { listen } from './http1/harness.ts'
 
 const logins = new Map<Socket, string>()

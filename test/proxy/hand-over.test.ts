@@ -6,7 +6,7 @@ import type { AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
 import type { RunningProxy } from '../../src/proxy/proxy-base.ts'
 import { freePorts } from '../support/free-ports.ts'
-import { apiId, apiSni, call, metricOf, sidecarSelf, startScene, until, upstreamOf } from '../support/proxy-scene.ts'
+import { apiId, apiSni, call, metricOf, sidecarSelf, startScene, until, upstreamOf } from '../support/scenes/proxy-scene.ts'
 
 const upstream = 'api?peer=west'
 

@@ -1,7 +1,7 @@
 // Every setting for upstreams does the same for http, http2 and grpc: one table, and each row is tried over each protocol.
 import t, { type Test } from 'tap'
-import { protocols, startProtocolScene, type Protocol, type ProtocolScene } from '../support/protocol-scene.ts'
-import { until } from '../support/proxy-scene.ts'
+import { protocols, startProtocolScene, type Protocol, type ProtocolScene } from '../support/scenes/protocol-scene.ts'
+import { until } from '../support/scenes/proxy-scene.ts'
 import { holdTimers } from '../support/timers.ts'
 
 interface Row {

@@ -26,7 +26,7 @@ import {
   webId,
   westDomain,
   type Scene,
-} from '../support/proxy-scene.ts'
+} from '../support/scenes/proxy-scene.ts'
 import { startReverse } from './gateway/reverse/scene.ts'
 
 const inWest = (service: string, partition: string) => serviceId(westDomain, 'west', service, partition)

@@ -24,7 +24,7 @@ import {
   webId,
   westDomain,
   westResources,
-} from '../support/proxy-scene.ts'
+} from '../support/scenes/proxy-scene.ts'
 
 const withoutPodAddresses = await needsLoopback('127.0.0.2', '127.0.0.6')
 

@@ -11,7 +11,7 @@ import { maxHandshakes } from '../../src/proxy/inbound/inbound.ts'
 import { Expose } from '../../src/proxy/inbound/expose.ts'
 import { Listener } from '../../src/proxy/sockets/listener.ts'
 import { freePorts } from '../support/free-ports.ts'
-import { apiSni, call, converse, dbSni, endpointAt, sidecarSelf, startScene, until, webId } from '../support/proxy-scene.ts'
+import { apiSni, call, converse, dbSni, endpointAt, sidecarSelf, startScene, until, webId } from '../support/scenes/proxy-scene.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const logger = silentLogger()

@@ -18,7 +18,7 @@ import {
   upstreamOf,
   westDomain,
   westResources,
-} from '../support/proxy-scene.ts'
+} from '../support/scenes/proxy-scene.ts'
 import { spawnSidecar } from '../support/sidecar-process.ts'
 import { mebibyte, readSlowly, skip } from './slow-reader-cases.ts'
 

@@ -5,7 +5,7 @@ import { connect, createServer, type AddressInfo, type Socket } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import t from 'tap'
 import { readAfterFailedWrite } from '../../src/proxy/io/write-failure.ts'
-import { converse, sidecarSelf, startScene, webId } from '../support/proxy-scene.ts'
+import { converse, sidecarSelf, startScene, webId } from '../support/scenes/proxy-scene.ts'
 import { eventually } from '../support/until.ts'
 
 /** What a socket receives, and how it ends. */

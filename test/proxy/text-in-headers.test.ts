@@ -1,7 +1,7 @@
 /** A deny that names text in a header, or a host, holds in HTTP/1.1 and HTTP/2 alike, over real sockets. */
 import t from 'tap'
 import { byteString } from '../../src/mesh/match/path.ts'
-import { call, source, startScene, until } from '../support/proxy-scene.ts'
+import { call, source, startScene, until } from '../support/scenes/proxy-scene.ts'
 import { ask, openSession, startApp, startHttp2Scene } from './http2/scene.ts'
 
 const permissions = [

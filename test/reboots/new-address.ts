@@ -5,7 +5,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { Network } from '../servers/network.ts'
 import { call, cliPath, ClusterProcess, until } from '../support/processes.ts'
-import { registerWeb } from '../support/two-clusters.ts'
+import { registerWeb } from '../support/scenes/two-clusters.ts'
 
 const network = new Network()
 const [own] = network.own

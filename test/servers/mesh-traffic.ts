@@ -2,7 +2,7 @@
 import { Agent } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { freePorts } from '../support/free-ports.ts'
-import { startApp } from '../support/one-cluster.ts'
+import { startApp } from '../support/scenes/one-cluster.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 import type { Cluster } from './clusters.ts'
 import { repeat } from './load.ts'

@@ -17,7 +17,7 @@ import { AgentStandIn } from './agent-stand-in.ts'
 import { freePorts } from './free-ports.ts'
 import { Mint, type Minted } from './mint.ts'
 import { start, type Running } from './processes.ts'
-import { eastDomain, endpointAt, sidecarSelf, source, upstreamOf, webId, westDomain, westResources } from './proxy-scene.ts'
+import { eastDomain, endpointAt, sidecarSelf, source, upstreamOf, webId, westDomain, westResources } from './scenes/proxy-scene.ts'
 import { temporaryDirectory } from './temporary-directory.ts'
 
 /** Denied by the intentions of all backends; other paths are allowed. */

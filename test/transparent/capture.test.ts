@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import t from 'tap'
 import { captureAddress } from '../../src/mesh/plan/transparent.ts'
 import { call, cliPath, start, until } from '../support/processes.ts'
-import { eastName, startTwoClusters } from '../support/two-clusters.ts'
+import { eastName, startTwoClusters } from '../support/scenes/two-clusters.ts'
 import { asUser, enterNetwork, makePod, router, run } from './network.ts'
 
 if (enterNetwork()) {

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import t from 'tap'
 import { captureAddress, capturePorts } from '../../src/mesh/plan/transparent.ts'
 import { start, until } from '../support/processes.ts'
-import { startTwoClusters } from '../support/two-clusters.ts'
+import { startTwoClusters } from '../support/scenes/two-clusters.ts'
 import { asUser, enterNetwork, makePod, run } from './network.ts'
 
 if (enterNetwork()) {

@@ -2,7 +2,7 @@
 import t from 'tap'
 import { skip, startEnvoy, startHost } from '../envoy/envoy.ts'
 import { start, until } from '../support/processes.ts'
-import { eastName, peer } from '../support/two-clusters.ts'
+import { eastName, peer } from '../support/scenes/two-clusters.ts'
 import { asUser, enterNetwork, makePod, router, run } from './network.ts'
 
 if (skip) t.pass('a transparent Envoy', { skip })

@@ -5,7 +5,7 @@ import { createServer } from 'node:http'
 import type { Test } from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
-import { registerWeb } from '../support/two-clusters.ts'
+import { registerWeb } from '../support/scenes/two-clusters.ts'
 import { enterNetwork, router } from './network.ts'
 
 async function run(t: Test): Promise<void> {

@@ -6,7 +6,7 @@ import { silentLogger } from '../../src/lib/log.ts'
 import { names, outsideMesh } from '../../src/mesh/snapshot/snapshot.ts'
 import { AgentStandIn } from '../support/agent-stand-in.ts'
 import { Mint } from '../support/mint.ts'
-import { eastDomain, sidecarSelf } from '../support/proxy-scene.ts'
+import { eastDomain, sidecarSelf } from '../support/scenes/proxy-scene.ts'
 import { startSidecar } from '../support/sidecars.ts'
 import { asUser, enterNetwork, router, run } from './network.ts'
 

@@ -10,7 +10,7 @@ import { against } from '../cli/harness.ts'
 import { ask1 } from '../edge/scene.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { until } from '../support/processes.ts'
-import { eastName, peer } from '../support/two-clusters.ts'
+import { eastName, peer } from '../support/scenes/two-clusters.ts'
 import { dialogOf, field, follow, inspect, newProfile, press, seen, skip, startBrowser, uiUrl } from './browser.ts'
 import { startMeshScene } from './mesh-scene.ts'
 

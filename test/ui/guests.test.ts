@@ -1,6 +1,6 @@
 // A guest is created, renewed and deleted in the browser, and real calls follow.
 import t from 'tap'
-import { domain, startGuestScene } from '../support/guest-scene.ts'
+import { domain, startGuestScene } from '../support/scenes/guest-scene.ts'
 import { dayMs, issue } from '../support/partner-pki.ts'
 import { until } from '../support/processes.ts'
 import { dialogOf, field, follow, inspect, newProfile, press, save, seen, skip, startBrowser, uiSettings, uiUrl } from './browser.ts'

@@ -1,6 +1,6 @@
 // Five incidents appear on the first page, which is open already, without a click.
 import t from 'tap'
-import { eastName, peer } from '../support/two-clusters.ts'
+import { eastName, peer } from '../support/scenes/two-clusters.ts'
 import { inspect, newProfile, seen, skip, startBrowser, uiUrl } from './browser.ts'
 import { startMeshScene } from './mesh-scene.ts'
 

@@ -6,7 +6,7 @@ import type { AddressInfo } from 'node:net'
 import { silentLogger, startGateway, startSidecar } from '../../src/index.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, ClusterProcess } from '../support/processes.ts'
-import { registerWeb } from '../support/two-clusters.ts'
+import { registerWeb } from '../support/scenes/two-clusters.ts'
 import { uiSettings } from './browser.ts'
 
 export async function startMeshScene(teardown: (end: () => unknown) => void) {

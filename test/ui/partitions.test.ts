@@ -1,7 +1,7 @@
 // The web UI in admin partitions: the chooser, tabs that show different ones, and forms that name another one.
 import type { Page } from 'playwright-core'
 import t from 'tap'
-import { twoTeams } from '../support/two-teams.ts'
+import { twoTeams } from '../support/scenes/two-teams.ts'
 import { dialogOf, field, follow, inspect, newProfile, press, save, seen, skip, startBrowser, uiSettings, uiUrl } from './browser.ts'
 
 t.setTimeout(300_000)

@@ -6,7 +6,7 @@ import t from 'tap'
 import { silentLogger, startAgent } from '../../src/index.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { ClusterProcess } from '../support/processes.ts'
-import { startRelay } from '../support/relay.ts'
+import { startRelay } from '../support/network/relay.ts'
 import { dialogOf, field, follow, newProfile, press, save, seen, skip, startBrowser, uiSettings, uiUrl } from './browser.ts'
 
 t.setTimeout(900_000)

@@ -7,10 +7,10 @@ import * as z from 'zod'
 import { AclPolicy, AclRole, AclToken, AuthMethod, BindingRule } from '../../mesh/acl/records.ts'
 import type { DefaultPolicy } from '../../mesh/acl/compile-rules.ts'
 import { aclModes, type AclMode } from '../../mesh/acl/settings.ts'
-import { RecordTable } from '../catalog/record-table.ts'
+import { RecordTable } from '../catalog/tables/record-table.ts'
 import type { Change } from '../catalog/records.ts'
-import type { PrivateTable } from '../catalog/tables.ts'
-import type { Topics } from '../catalog/topics.ts'
+import type { PrivateTable } from '../catalog/tables/tables.ts'
+import type { Topics } from '../catalog/tables/topics.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
 
 /** The digest in the key of a secret's record, which ensures that no two tokens have the same secret. */

@@ -23,7 +23,7 @@ import type { Asking, Denials } from './denials.ts'
 import type { Resolved, Resolver } from './resolver.ts'
 import { recoverySource, RuleCompiler, ruleSource, type RuleSource } from './rule-compiler.ts'
 import { isAbout, rulesIn, rulesText } from '../../mesh/acl/partition-rules.ts'
-import { foreignTopic } from '../catalog/topics.ts'
+import { foreignTopic } from '../catalog/tables/topics.ts'
 import { templateRules } from '../../mesh/acl/templates.ts'
 
 export interface TokenResolverOptions {

@@ -10,7 +10,7 @@ import type { Op, Store } from '../store/store.ts'
 import { putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Holder } from '../catalog/records.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 
 const deletionsAtOnce = 50
 const upkeepMs = 60_000

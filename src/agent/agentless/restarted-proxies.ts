@@ -1,7 +1,7 @@
 /** Recognizes an agentless proxy that has restarted before the server noticed its end, as after a short power cut. */
 import type { NodeService } from '../../mesh/catalog/service.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { accessorOfNode } from './lost-proxies.ts'
 
 export function portsOf(services: readonly NodeService[]): string {

@@ -3,7 +3,7 @@
  * So it skips ahead in the sequence, by reserving a later address for no name.
  */
 import { keys } from '../catalog/keys.ts'
-import { addressOf, maxOffset, offsetOf } from '../catalog/reservation-table.ts'
+import { addressOf, maxOffset, offsetOf } from '../catalog/tables/reservation-table.ts'
 import { keyInPartition } from '../store/partition-store.ts'
 
 const skippedAddresses = 65_536

@@ -29,7 +29,7 @@ import { isCa, isPartition, planRestore, type RestorePlan } from './restore-plan
 import { addAddressGaps } from './address-gap.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
 import { clusterKeyIn, openState, sealedMark } from './sealed-state.ts'
-import { Tables } from '../catalog/tables.ts'
+import { Tables } from '../catalog/tables/tables.ts'
 
 export interface BackupOptions {
   store: SealedStore

@@ -7,7 +7,7 @@ import { floorPrefix, floorValue, type Store } from '../store/store.ts'
 import { baseFloor } from '../catalog/floors.ts'
 import { keys } from '../catalog/keys.ts'
 import { lockDelays } from '../catalog/lock-delays.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { keyInPartition } from '../store/partition-store.ts'
 import { maxRestoredRevision } from '../store/record.ts'
 

@@ -3,7 +3,7 @@ import { randomUUID } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { keys } from '../catalog/keys.ts'
-import type { CaRoot } from '../catalog/tables.ts'
+import type { CaRoot } from '../catalog/tables/tables.ts'
 import type { Store } from '../store/store.ts'
 import {
   configurationWith,

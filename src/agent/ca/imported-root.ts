@@ -3,7 +3,7 @@
  * cluster signs with a pair that its proxies would refuse. Errors name the field and the next step, and never contain the key.
  */
 import { createPrivateKey, X509Certificate, type KeyObject } from 'node:crypto'
-import type { CaRoot } from '../catalog/tables.ts'
+import type { CaRoot } from '../catalog/tables/tables.ts'
 import { type KeyKind, writtenName } from './certificate.ts'
 import { providerError } from './configuration.ts'
 

@@ -8,7 +8,7 @@ import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { actingAs } from '../audit/actor.ts'
-import type { CaRoot } from '../catalog/tables.ts'
+import type { CaRoot } from '../catalog/tables/tables.ts'
 import type { IssuerSource } from './issuer.ts'
 import { signerCertificate, signingEndMs, validityOf } from './root.ts'
 

@@ -3,7 +3,7 @@
  * it is staged: it joins the trust bundle first, and signs only when all peers, hosts and proxies have it.
  */
 import { MeshError } from '../../lib/errors.ts'
-import type { CaRoot } from '../catalog/tables.ts'
+import type { CaRoot } from '../catalog/tables/tables.ts'
 import type { Op } from '../store/store.ts'
 import { deleteRoot, isSupplied, putKey, putRoot, type CaState, type SerialNumbers } from './ca-records.ts'
 import { providerError } from './configuration.ts'

@@ -6,7 +6,7 @@ import type { Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { absenceLimitMs, backdateMs } from '../../lib/time/validity.ts'
 import { keys } from '../catalog/keys.ts'
-import type { CaRoot, Tables } from '../catalog/tables.ts'
+import type { CaRoot, Tables } from '../catalog/tables/tables.ts'
 import type { Op, Store, Watch } from '../store/store.ts'
 import {
   configurationWith,

@@ -1,7 +1,7 @@
 /** Creates roots, cross-signs them, and selects the certificates that are sent with a leaf. */
 import { createPublicKey, X509Certificate, type KeyObject } from 'node:crypto'
 import { backdateMs } from '../../lib/time/validity.ts'
-import type { CaRoot } from '../catalog/tables.ts'
+import type { CaRoot } from '../catalog/tables/tables.ts'
 import {
   caCertificate,
   caCommonName,

@@ -13,12 +13,12 @@ import type { CheckServiceNode, NodeService } from '../../mesh/catalog/service.t
 import { batches } from '../store/batches.ts'
 import type { Compare, Op, Store } from '../store/store.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './commit.ts'
-import { Imports } from './imports.ts'
-import { meshTarget } from './instances-table.ts'
+import { Imports } from './imports/imports.ts'
+import { meshTarget } from './tables/instances-table.ts'
 import { keys } from './keys.ts'
-import type { Tables } from './tables.ts'
+import type { Tables } from './tables/tables.ts'
 import { virtualAddressTag, VirtualIps, withVirtualAddress } from './virtual-ips.ts'
-import { refuseMisreadService } from './newer-fields.ts'
+import { refuseMisreadService } from './entries/newer-fields.ts'
 
 /** The decoded body of PUT /v1/catalog/register. */
 export interface RegisterRequest {

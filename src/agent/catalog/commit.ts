@@ -10,7 +10,7 @@ import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { Compare, Op, Store } from '../store/store.ts'
 import { withinLimit } from './conditions.ts'
 import { rememberRecord } from '../store/large-records.ts'
-import type { Tables } from './tables.ts'
+import type { Tables } from './tables/tables.ts'
 import { WriteGate } from './write-gate.ts'
 
 const maxAttempts = 20

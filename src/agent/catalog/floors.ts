@@ -8,7 +8,7 @@
 import { nameKey } from '../../mesh/names/service-name.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
 import { baseFloor, floorPrefix, floorValue, type Compare, type FloorRule, type Op, type ValueChange } from '../store/store.ts'
-import { meshTarget } from './instances-table.ts'
+import { meshTarget } from './tables/instances-table.ts'
 import { keys } from './keys.ts'
 import { placeOf, storedKey } from '../store/partition-store.ts'
 

@@ -5,7 +5,7 @@
 import { listed } from '../../lib/text/listed.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'
 import { hasEnded, type StoredPeering } from '../../mesh/peering/peering.ts'
-import type { Tables } from './tables.ts'
+import type { Tables } from './tables/tables.ts'
 
 export type GuestPeering = StoredPeering & { guest: Guest }
 

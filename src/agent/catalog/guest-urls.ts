@@ -2,8 +2,8 @@
 import { wanAddress } from '../../mesh/catalog/service.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { guestHost, guestHostProblem } from '../../mesh/names/guest-names.ts'
-import type { Tables } from './tables.ts'
-import { namesLeadingTo } from './chains.ts'
+import type { Tables } from './tables/tables.ts'
+import { namesLeadingTo } from './entries/chains.ts'
 
 /** The default port of a mesh gateway, for a URL that is asked for before one is registered. */
 const defaultPort = 8443

@@ -5,7 +5,7 @@
 import { compareText } from '../../lib/collections/order.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
-import { meshTarget } from './instances-table.ts'
+import { meshTarget } from './tables/instances-table.ts'
 
 export interface NameOwner {
   /** The owner's spelling of the name; undefined without instances. */

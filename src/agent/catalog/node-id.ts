@@ -1,7 +1,7 @@
 /** An agent recognizes its node by the node id, so a catalog registration on that node must not remove or replace the id. */
 import { MeshError } from '../../lib/errors.ts'
 import { livenessId } from './liveness-check.ts'
-import type { Tables } from './tables.ts'
+import type { Tables } from './tables/tables.ts'
 
 /**
  * Returns the id that a node has after a registration with the id `given`, or with none. Throws if a running agent owns the node under

@@ -4,8 +4,8 @@
  */
 import type { Observed } from '../../mesh/catalog/kubernetes.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
-import { ReadSet } from './read-set.ts'
-import type { Tables } from './tables.ts'
+import { ReadSet } from './tables/read-set.ts'
+import type { Tables } from './tables/tables.ts'
 
 export function observedServices(tables: Pick<Tables, 'pods' | 'configEntries'>): Observed {
   const pods = tables.pods().value.filter(each => each.mode === 'observe')

@@ -8,10 +8,10 @@ import type { ChainTarget, DiscoveryChain } from '../../mesh/routing/discovery-c
 import { exportsToPartitions, partitionConsumersIn, withinPartition } from '../../mesh/routing/exported.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
-import { namesLeadingTo, readChain, type ChainTables } from './chains.ts'
-import { readTogether } from './read-set.ts'
-import type { Tables } from './tables.ts'
-import type { Reading } from './topics.ts'
+import { namesLeadingTo, readChain, type ChainTables } from './entries/chains.ts'
+import { readTogether } from './tables/read-set.ts'
+import type { Tables } from './tables/tables.ts'
+import type { Reading } from './tables/topics.ts'
 
 export type Cluster = Pick<ChainRequest, 'datacenter' | 'trustDomain'>
 

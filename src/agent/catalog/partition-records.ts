@@ -10,7 +10,7 @@ import { deletionOf, existenceKey, storedKey } from '../store/partition-store.ts
 import { baseFloor, floorPrefix, floorValue, type Op, type Store } from '../store/store.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './commit.ts'
 import { keys } from './keys.ts'
-import type { Reading, Tables } from './tables.ts'
+import type { Reading, Tables } from './tables/tables.ts'
 
 export interface PartitionRecordsOptions {
   store: Store

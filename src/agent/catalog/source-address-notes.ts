@@ -4,7 +4,7 @@ import { isLoopbackHost } from '../../lib/net/address.ts'
 import { podSourceAddress } from '../../mesh/catalog/kubernetes.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { hostSource, sidecarSourceAddress, sourceAddressKey, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
-import type { Tables } from './tables.ts'
+import type { Tables } from './tables/tables.ts'
 
 const sidecarAdvice = `On Linux, start its sidecar with --source-address host (Proxy.Config.${sourceAddressKey})`
 const podAdvice = 'Give its pods the annotation isthmus.mesh/source-address: host'

@@ -9,8 +9,8 @@ import type { UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import type { Compare, Op } from '../store/store.ts'
 import { putRecord, type Proposal } from './commit.ts'
 import { keys } from './keys.ts'
-import { addressOf, maxOffset, offsetOf } from './reservation-table.ts'
-import type { Tables } from './tables.ts'
+import { addressOf, maxOffset, offsetOf } from './tables/reservation-table.ts'
+import type { Tables } from './tables/tables.ts'
 
 export const virtualAddressTag = 'consul-virtual'
 

@@ -6,7 +6,7 @@ import { isIssuedBy } from '../../lib/tls/certificate-chain.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { CaCondition } from '../ca/condition.ts'
 import { guestsOf } from '../catalog/guest-list.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Found } from './problems.ts'
 
 const maxNamed = 5

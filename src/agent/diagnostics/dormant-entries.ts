@@ -8,7 +8,7 @@ import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { configEntryName } from '../../mesh/validation/config-entry-check.ts'
 import { lanAddress } from '../../mesh/catalog/service.ts'
 import { hasVerifiedAddress, isDialedDirectly, isDormant } from '../../mesh/plan/transparent.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Found } from './problems.ts'
 
 export function* dormantProblems(tables: Tables, by: Authorizer): Generator<Found> {

@@ -7,7 +7,7 @@ import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { memberNamesOf, membersOf } from '../../mesh/sharing/share-members.ts'
 import { consumersIn, isExportedToPeer } from '../../mesh/routing/exported.ts'
 import { memberMeta } from '../../mesh/names/service-name.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { nodesOf, type Found } from './problems.ts'
 import { shareAgain } from './share-command.ts'
 

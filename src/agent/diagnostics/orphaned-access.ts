@@ -5,7 +5,7 @@ import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { grantsAccess } from '../../mesh/sharing/shares.ts'
 import { groupBy } from '../../lib/collections/group-by.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Found } from './problems.ts'
 import { callerText } from '../../mesh/access/access-text.ts'
 

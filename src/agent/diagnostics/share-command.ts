@@ -3,7 +3,7 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { isExportedToPeer } from '../../mesh/routing/exported.ts'
 import { grantsAccess } from '../../mesh/sharing/shares.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 
 /**
  * Returns a command that repeats an existing share for each of `peers`, or for any one peer. Undefined if there is none: naming a caller

@@ -15,7 +15,7 @@ import { TrafficSummary, type Problem, type ServiceTraffic } from '../../mesh/re
 import { serverApi, type ConcernedProxies, type ProxyStreams } from '../../wire/server-link.ts'
 import { HeardProxies, trafficWindowMs } from '../../wire/traffic-report.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Servers } from '../servers/servers.ts'
 import { backupProblems } from './backup-problems.ts'
 import { clockProblems, peerClockProblems } from './clock-problems.ts'

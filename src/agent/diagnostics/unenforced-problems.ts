@@ -10,7 +10,7 @@ import { unenforcedOfProxy } from '../../mesh/catalog/unenforced-extension.ts'
 import type { Unenforced } from '../../mesh/config/entry-problems.ts'
 import { unboundGuard, unenforcedSetting } from '../../mesh/validation/unenforced.ts'
 import { captureSettings } from '../../mesh/plan/transparent.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Found } from './problems.ts'
 
 /** Caches the result for each entry, so that the regexes of routes are not compiled again for each summary. */

@@ -4,7 +4,7 @@
  * random choice of addresses. For other answers with a random order, up to 8 orders are cached.
  */
 import { LRUCache } from 'lru-cache'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { AddressPool } from './hosts.ts'
 
 /** The catalog's current revision, and the last revision that changed any of the given topics. */

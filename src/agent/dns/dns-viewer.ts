@@ -5,7 +5,7 @@ import type { Permission } from '../../mesh/acl/permission.ts'
 import type { AclMode } from '../../mesh/acl/settings.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { unrestricted, type Resolved, type Resolver } from '../acl/resolver.ts'
-import { mayReadInstance, missingFor, needsOfInstance, type Viewer } from '../catalog/visible-tables.ts'
+import { mayReadInstance, missingFor, needsOfInstance, type Viewer } from '../catalog/tables/visible-tables.ts'
 
 const unknownToken = { authorizer: denyAllAuthorizer, accessorId: '' }
 

@@ -5,8 +5,8 @@
 import { hash } from 'node:crypto'
 import { selectedTags } from '../../mesh/catalog/tagged-addresses.ts'
 import { type NameAnswer, type NamedInstance, type NamedNode, type NameKind, type NameSubject } from '../../wire/dns/remote-names.ts'
-import type { Tables } from '../catalog/tables.ts'
-import type { ReadTables } from '../catalog/visible-tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
+import type { ReadTables } from '../catalog/tables/visible-tables.ts'
 import { readInstances } from './catalog-names.ts'
 import type { Names } from './names.ts'
 

@@ -5,7 +5,7 @@
 import { isIP } from 'node:net'
 import { addressBytes, addressText } from '../../lib/net/address-bytes.ts'
 import type { Node } from '../../mesh/catalog/node.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 
 /** A node or a service that has a given address. */
 export type Owner = { node: string } | { service: string }

@@ -3,7 +3,7 @@
  * so unrelated writes do not wake it. When the wait time is over, the current result is returned.
  */
 import { parseDuration } from '../../lib/duration.ts'
-import type { Reading } from '../catalog/tables.ts'
+import type { Reading } from '../catalog/tables/tables.ts'
 import { badRequest } from './errors.ts'
 import type { Call } from './route.ts'
 

@@ -16,7 +16,7 @@ import type { AclMode } from '../../mesh/acl/settings.ts'
 import { aclModeTopic } from '../acl/acl-tables.ts'
 import type { Asking } from '../acl/denials.ts'
 import { unrestricted, type Resolved, type Resolver } from '../acl/resolver.ts'
-import { maxNamed, type Viewer } from '../catalog/visible-tables.ts'
+import { maxNamed, type Viewer } from '../catalog/tables/visible-tables.ts'
 
 /** Stands in for a token that does not exist, in the ACL mode `report`, which records denials without enforcing them. */
 const unknownToken = { authorizer: denyAllAuthorizer, accessorId: '', topics: [aclModeTopic] }

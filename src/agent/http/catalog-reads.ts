@@ -1,5 +1,5 @@
 /** Shared by the catalog and health endpoints: response headers of a read, and filters by tag and node metadata. */
-import type { Reading } from '../catalog/tables.ts'
+import type { Reading } from '../catalog/tables/tables.ts'
 import { metaHeaders } from './reply.ts'
 import type { Call } from './route.ts'
 

@@ -5,8 +5,8 @@
  */
 import { MeshError } from '../../lib/errors.ts'
 import { isPause } from '../../lib/time/process-pause.ts'
-import { cutOffMs } from '../catalog/table-feed.ts'
-import type { Tables } from '../catalog/tables.ts'
+import { cutOffMs } from '../catalog/tables/table-feed.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Servers } from '../servers/servers.ts'
 import { noLeader } from './other-servers.ts'
 import type { Reply } from './reply.ts'

@@ -6,7 +6,7 @@ import { pipeline, type Readable } from 'node:stream'
 import { createGzip, gzip } from 'node:zlib'
 import { endAnswer } from '../../lib/net/whole-request.ts'
 import { nextSlice } from '../../lib/time/slices.ts'
-import type { Reading } from '../catalog/tables.ts'
+import type { Reading } from '../catalog/tables/tables.ts'
 import { EncodedJson, jsonChunks } from './json-text.ts'
 import { httpLimits } from './limits.ts'
 

@@ -4,7 +4,7 @@
  */
 import type { IncomingMessage } from 'node:http'
 import type { Origin } from '../../lib/net/origin.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Caller } from './caller.ts'
 import type { Query, ReadOptions } from './request.ts'
 import type { Call, Method } from './route.ts'

@@ -1,8 +1,8 @@
 /** A row of the route table, and the request that its handler gets. The documentation and tests are made from the table too. */
 import type * as z from 'zod'
 import type { Origin } from '../../lib/net/origin.ts'
-import type { ReadTables } from '../catalog/visible-tables.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { ReadTables } from '../catalog/tables/visible-tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Caller } from './caller.ts'
 import type { Asked, Needs } from './needs.ts'
 import type { ParameterName } from './parameters.ts'

@@ -7,7 +7,7 @@ import type { Op, Store } from '../store/store.ts'
 import { commit, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import { notDelayed } from '../catalog/lock-delays.ts'
-import type { KvRecord, Tables } from '../catalog/tables.ts'
+import type { KvRecord, Tables } from '../catalog/tables/tables.ts'
 
 /** A record without its key and revisions. */
 export type KvDraft = Pick<KvRecord, 'value' | 'flags' | 'lockIndex' | 'session'>

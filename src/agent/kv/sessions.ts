@@ -14,8 +14,8 @@ import { commit, putRecord, unchanged, type Proposal } from '../catalog/commit.t
 import { keys } from '../catalog/keys.ts'
 import { leaseDelays, startDelay } from '../catalog/lock-delays.ts'
 import type { SessionLocks } from '../catalog/records.ts'
-import type { KvRecord, Tables } from '../catalog/tables.ts'
-import { everyOf, type Changed } from '../catalog/topics.ts'
+import type { KvRecord, Tables } from '../catalog/tables/tables.ts'
+import { everyOf, type Changed } from '../catalog/tables/topics.ts'
 
 export interface SessionsOptions {
   store: Store

@@ -6,7 +6,7 @@ import type { Node } from '../../mesh/catalog/node.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
 import type { Catalog } from '../catalog/catalog.ts'
 import { livenessCheck, livenessId } from '../catalog/liveness-check.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { LocalChecks } from './local-checks.ts'
 
 export interface CatalogSyncOptions {

@@ -41,7 +41,7 @@ import type { ApiPrograms } from './script-proofs.ts'
 import { SidecarPorts, type PortHistory } from './sidecar-ports.ts'
 import { atCurrentAddress, expandSidecar, isSidecarOf, type Sidecar } from '../../mesh/catalog/sidecar-service.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { RegistrationTokens } from './registration-tokens.ts'
 import { ExposedChecks } from './exposed-checks.ts'
 

@@ -13,7 +13,7 @@ import { nameKey } from '../../mesh/names/service-name.ts'
 import { keys } from '../catalog/keys.ts'
 import type { LocalRecords, StoredCheck } from './local-records.ts'
 import type { ScriptProofs } from './script-proofs.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { compareText } from '../../lib/collections/order.ts'
 
 const retryMs = 5000

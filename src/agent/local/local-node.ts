@@ -7,7 +7,7 @@ import { randomUUID } from 'node:crypto'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { keys } from '../catalog/keys.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Store } from '../store/store.ts'
 
 export interface LocalNode {

@@ -10,7 +10,7 @@ import type { CheckDefinition } from '../../mesh/catalog/check.ts'
 import type { NodeService, ServiceDefinition } from '../../mesh/catalog/service.ts'
 import { sidecarId } from '../../mesh/names/service-name.ts'
 import type { Catalog, CatalogChange, RegisterRequest } from '../catalog/catalog.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 
 export interface TokenCatalogOptions {
   catalog: Catalog

@@ -7,7 +7,7 @@ import type { Clock } from '../../lib/clock.ts'
 import { isSameRecord, unchanged } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import { maxConditions } from '../catalog/conditions.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Store } from '../store/store.ts'
 import { putMember, type Member, type MemberTable } from './members.ts'
 

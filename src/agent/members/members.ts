@@ -7,10 +7,10 @@ import * as z from 'zod'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { isSameRecord, putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
-import { RecordTable } from '../catalog/record-table.ts'
+import { RecordTable } from '../catalog/tables/record-table.ts'
 import type { Change } from '../catalog/records.ts'
-import type { PrivateTable } from '../catalog/tables.ts'
-import type { Reading, Topics } from '../catalog/topics.ts'
+import type { PrivateTable } from '../catalog/tables/tables.ts'
+import type { Reading, Topics } from '../catalog/tables/topics.ts'
 import type { Op } from '../store/store.ts'
 
 export const memberStates = ['alive', 'left', 'failed'] as const

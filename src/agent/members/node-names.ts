@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../../lib/errors.ts'
 import { livenessId } from '../catalog/liveness-check.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 
 /**
  * Returns why the node `id` may not use `name`; undefined if it may. The name of a lost node is free, and its new holder replaces the

@@ -13,7 +13,7 @@ import type { NodeSet } from '../../wire/node-link.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { Catalog, RegisterRequest } from '../catalog/catalog.ts'
 import { livenessCheck, livenessId } from '../catalog/liveness-check.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { isText } from './node-names.ts'
 
 export interface SetDifferenceOptions {

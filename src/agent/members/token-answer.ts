@@ -10,7 +10,7 @@ import { nodeApi } from '../../wire/node-link.ts'
 import { type ClusterAcl, DeniedRequests, type TokenAnswer, TokenQuestion, type TokenRules } from '../../wire/token-rules.ts'
 import type { AccessControl } from '../acl/access-control.ts'
 import { aclModeTopic } from '../acl/acl-tables.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { asJson, parsed } from './call-body.ts'
 import type { NodeCall } from './joined-node.ts'
 

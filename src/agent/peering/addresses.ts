@@ -1,6 +1,6 @@
 /** Addresses of this cluster's peering servers, and the gateways through which it dials other clusters. */
 import { lanAddress, wanAddress, type CheckServiceNode, type ServiceAddress } from '../../mesh/catalog/service.ts'
-import type { Reading, Tables } from '../catalog/tables.ts'
+import type { Reading, Tables } from '../catalog/tables/tables.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import type { ServerRecord } from '../servers/server-table.ts'
 import type { Servers } from '../servers/servers.ts'

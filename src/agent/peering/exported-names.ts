@@ -4,9 +4,9 @@
  */
 import { isSameName, sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { isTypical, type CheckServiceNode } from '../../mesh/catalog/service.ts'
-import { chainNames } from '../catalog/chains.ts'
+import { chainNames } from '../catalog/entries/chains.ts'
 import { distinctNames } from '../catalog/name-owner.ts'
-import type { Reading, Tables } from '../catalog/tables.ts'
+import type { Reading, Tables } from '../catalog/tables/tables.ts'
 
 /** The service of the servers themselves is never exported. */
 export const neverExported = 'consul'

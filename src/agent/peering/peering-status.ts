@@ -4,7 +4,7 @@ import { unknownFreshness, type Freshness, type FreshnessFacts } from '../../mes
 import { hasEnded, type PeerClock, type Peering, type StoredPeering, type StreamStatus } from '../../mesh/peering/peering.ts'
 import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { PeeringTrustBundle } from '../../wire/gen/peering.ts'
-import type { Reading, Tables } from '../catalog/tables.ts'
+import type { Reading, Tables } from '../catalog/tables/tables.ts'
 import { factsOf, importedFreshness, peeringFreshness, setFreshness, summarize, toldFreshness } from './peering-freshness.ts'
 import { streamStatusOf, type PeeringRuntime } from './peering-runtime.ts'
 import type { PeeringCondition } from './metrics.ts'

@@ -6,7 +6,7 @@ import type { StoredPeering, TrustBundle } from '../../mesh/peering/peering.ts'
 import { actingAs } from '../audit/actor.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { Op, Store } from '../store/store.ts'
 import { PeeringSecrets } from './secrets.ts'
 

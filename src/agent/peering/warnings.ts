@@ -2,7 +2,7 @@
 import { listed } from '../../lib/text/listed.ts'
 import type { Peering, PeeringFreshness } from '../../mesh/peering/peering.ts'
 import { messageLimits } from '../../wire/peer-stream.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { SessionStatus } from './session-state.ts'
 
 /** The next step, for errors that only an operator can resolve. */

@@ -8,7 +8,7 @@ import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { allowsReverse, maxReverseGateways, type GatewayOffer, type PeerWay } from '../../mesh/peering/peer-way.ts'
 import type { Peering, StoredPeering } from '../../mesh/peering/peering.ts'
 import { wanAddress } from '../../mesh/catalog/service.ts'
-import type { Reading, Tables } from '../catalog/tables.ts'
+import type { Reading, Tables } from '../catalog/tables/tables.ts'
 import type { PeeringRecords } from './records.ts'
 
 export interface WayReport {

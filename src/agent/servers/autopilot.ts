@@ -7,7 +7,7 @@ import { duration } from '../../lib/shape.ts'
 import { commit, putRecord, unchanged } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Change } from '../catalog/records.ts'
-import type { PrivateTable, Tables } from '../catalog/tables.ts'
+import type { PrivateTable, Tables } from '../catalog/tables/tables.ts'
 import type { Store } from '../store/store.ts'
 
 export const AutopilotSettings = z.object({

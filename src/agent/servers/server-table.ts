@@ -4,10 +4,10 @@
  */
 import * as z from 'zod'
 import { keys } from '../catalog/keys.ts'
-import { RecordTable } from '../catalog/record-table.ts'
+import { RecordTable } from '../catalog/tables/record-table.ts'
 import type { Change } from '../catalog/records.ts'
-import type { PrivateTable } from '../catalog/tables.ts'
-import type { Reading, Topics } from '../catalog/topics.ts'
+import type { PrivateTable } from '../catalog/tables/tables.ts'
+import type { Reading, Topics } from '../catalog/tables/topics.ts'
 
 /** The record that a server publishes about itself. */
 export const ServerRecord = z.object({

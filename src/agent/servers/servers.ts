@@ -1,5 +1,5 @@
 /** The servers of this cluster, and which of them is the leader. A server with its own store is alone, and always leads. */
-import type { Reading } from '../catalog/topics.ts'
+import type { Reading } from '../catalog/tables/topics.ts'
 import type { Store, StoreMember } from '../store/store.ts'
 import { sharedLeaseMs, type LeaderElection } from '../store/leader-election.ts'
 import type { ElectionTable, ServerRecord, ServerTable } from './server-table.ts'

@@ -5,7 +5,7 @@ import { providersOf } from '../../mesh/config/intention-entry.ts'
 import { hasConsumer, passthroughTargets } from '../../mesh/routing/exported.ts'
 import type { ConcernedProxies } from '../../wire/server-link.ts'
 import type { CommittedChange } from '../audit/actor.ts'
-import { namesLeadingTo } from '../catalog/chains.ts'
+import { namesLeadingTo } from '../catalog/entries/chains.ts'
 import type { SharingView } from './sharing-view.ts'
 
 export type Concerned = Omit<ConcernedProxies, 'revision'>

@@ -1,8 +1,8 @@
 /** Carries out `unshare`: expands the request into services and callers, stores the revocation, and finds the callers that still pass. */
-import { type ChangeView, changeView } from '../catalog/change-view.ts'
-import { ConfigEntries, type ShareChange } from '../catalog/config-entries.ts'
-import { entriesTo } from '../catalog/intention-entries.ts'
-import { Tables } from '../catalog/tables.ts'
+import { type ChangeView, changeView } from '../catalog/entries/change-view.ts'
+import { ConfigEntries, type ShareChange } from '../catalog/entries/config-entries.ts'
+import { entriesTo } from '../catalog/entries/intention-entries.ts'
+import { Tables } from '../catalog/tables/tables.ts'
 import { diffOf } from './share-diff.ts'
 import { distinct } from './share-request.ts'
 import type { SharingView } from './sharing-view.ts'

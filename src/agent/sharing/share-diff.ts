@@ -1,5 +1,5 @@
 /** Describes a change of shares as the lines that it removes from and adds to config entries. */
-import type { ShareChange } from '../catalog/config-entries.ts'
+import type { ShareChange } from '../catalog/entries/config-entries.ts'
 import { changedRules, rulesOf } from '../../mesh/access/open-access.ts'
 import { isInAuditMode } from '../../mesh/authorization/intention-sources.ts'
 import { withChangedPeers } from '../../mesh/config/changed-peers.ts'

@@ -12,8 +12,8 @@ import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import { hasLostTerms, type ShareEntries } from '../../mesh/sharing/shares.ts'
 import { actingAs } from '../audit/actor.ts'
 import { withRecordedTerms, type RecordedChange } from './recorded-terms.ts'
-import type { ConfigEntries } from '../catalog/config-entries.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { ConfigEntries } from '../catalog/entries/config-entries.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { expire } from '../../mesh/access/unshare.ts'
 
 /** Delay before a failed write is retried. */

@@ -1,6 +1,6 @@
 /** The warnings for a share. The share command and the Kubernetes Share resource both use them. */
 import { sourceAddressNotes } from '../catalog/source-address-notes.ts'
-import { Tables } from '../catalog/tables.ts'
+import { Tables } from '../catalog/tables/tables.ts'
 import type { Shared } from './share-request.ts'
 import type { SharingView } from './sharing-view.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'

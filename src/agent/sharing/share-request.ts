@@ -9,7 +9,7 @@ import { isHostHeader } from '../../mesh/match/host-rewrite.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { guestHostProblem } from '../../mesh/names/guest-names.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { guestNamesOf } from '../catalog/guest-urls.ts'
 
 /** Sharing a member (an instance that peers call by its own name) needs up to five writes, and etcd allows 128 in a transaction. */

@@ -3,8 +3,8 @@
  * exported name through the intentions of a route's target. For a call, the most specific row applies.
  */
 import { compareText } from '../../lib/collections/order.ts'
-import { chainNames } from '../catalog/chains.ts'
-import { Tables } from '../catalog/tables.ts'
+import { chainNames } from '../catalog/entries/chains.ts'
+import { Tables } from '../catalog/tables/tables.ts'
 import type { SharingView } from './sharing-view.ts'
 import { isReadable, passingText } from '../../mesh/access/access-text.ts'
 import { type NameAccess, isNamed } from '../../mesh/access/partner-access.ts'

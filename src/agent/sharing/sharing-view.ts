@@ -4,7 +4,7 @@ import type { NoteContext } from '../../mesh/access/route-notes.ts'
 import { isExportedToPeer, terminatesTls } from '../../mesh/routing/exported.ts'
 import type { EntrySet } from '../../mesh/validation/entry-set.ts'
 import type { ProxyStream } from '../../wire/server-link.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { CheckServiceNode } from '../../mesh/catalog/service.ts'
 
 export interface SharingSource {

@@ -5,7 +5,7 @@
 import { decidingIntention } from '../../mesh/config/intention.ts'
 import { auditMeta } from '../../mesh/authorization/intention-sources.ts'
 import { names } from '../../mesh/snapshot/snapshot.ts'
-import { readChain } from '../catalog/chains.ts'
+import { readChain } from '../catalog/entries/chains.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
 export function callableNames(caller: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {

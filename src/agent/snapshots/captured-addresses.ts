@@ -11,7 +11,7 @@ import { lanAddress, type CheckServiceNode } from '../../mesh/catalog/service.ts
 import { destinationSni, internalSni } from '../../mesh/names/sni.ts'
 import { serviceId } from '../../mesh/names/spiffe.ts'
 import { destinationOf, hasVerifiedAddress, isDialedDirectly } from '../../mesh/plan/transparent.ts'
-import { isTerminating, linkOf } from '../catalog/linked-services.ts'
+import { isTerminating, linkOf } from '../catalog/entries/linked-services.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { isDown, lanEndpoints, servingStatus } from './endpoints.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'

@@ -6,7 +6,7 @@
 import type { ChainNode, ChainTarget, DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
 import { names, type ChainResource, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import { serviceId } from '../../mesh/names/spiffe.ts'
-import { readChain } from '../catalog/chains.ts'
+import { readChain } from '../catalog/entries/chains.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { subsetEndpoints, targetEndpoints } from './endpoints.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'

@@ -1,7 +1,7 @@
 /** Warns, when a router, splitter or resolver is written, that it sends calls to a subset without instances. */
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
 import type { CompiledChain } from '../../mesh/routing/discovery-chain-compiler.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { subsetEndpoints } from './endpoints.ts'
 
 const maxNotes = 5

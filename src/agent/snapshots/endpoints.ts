@@ -10,7 +10,7 @@ import { CheckServiceNode, lanAddress, wanAddress, type ServiceAddress } from '.
 import { restartsOf } from '../../mesh/catalog/gateway-restarts.ts'
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
 import { names, type Endpoint, type Endpoints } from '../../mesh/snapshot/snapshot.ts'
-import { isTerminating } from '../catalog/linked-services.ts'
+import { isTerminating } from '../catalog/entries/linked-services.ts'
 import { isNodeLost, isOfLostAgent } from '../catalog/liveness-check.ts'
 import { snapshotLimits } from './snapshot-builder.ts'
 

@@ -14,7 +14,7 @@ import {
   passthroughTargets,
 } from '../../mesh/routing/exported.ts'
 import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
-import { chainNames, namesLeadingTo, passedThrough, readChain } from '../catalog/chains.ts'
+import { chainNames, namesLeadingTo, passedThrough, readChain } from '../catalog/entries/chains.ts'
 import { distinctNames } from '../catalog/name-owner.ts'
 import { versionOf, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { compileSources } from '../../mesh/authorization/intention-sources.ts'

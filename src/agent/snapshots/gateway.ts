@@ -16,7 +16,7 @@ import { listenAddress, wanAddress, type CheckServiceNode } from '../../mesh/cat
 import { externalSni, internalSni } from '../../mesh/names/sni.ts'
 import { names, type Self, type SniRoute } from '../../mesh/snapshot/snapshot.ts'
 import { meshGatewayId } from '../../mesh/names/spiffe.ts'
-import { readChain } from '../catalog/chains.ts'
+import { readChain } from '../catalog/entries/chains.ts'
 import { distinctNames, nameOwner, unreachableBy } from '../catalog/name-owner.ts'
 import { addChain } from './chains.ts'
 import { allDown, lanEndpoints, wanEndpoints } from './endpoints.ts'

@@ -9,7 +9,7 @@ import { importedHosts } from '../../mesh/authorization/imports.ts'
 import { podMeta, type ExternalName } from '../../mesh/catalog/kubernetes.ts'
 import { parseMeshName, type HostNames } from '../../mesh/plan/mesh-names.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
-import type { ReadSet } from '../catalog/read-set.ts'
+import type { ReadSet } from '../catalog/tables/read-set.ts'
 import type { SnapshotTables } from './snapshot-builder.ts'
 
 type Source = Pick<SnapshotTables, 'configEntries' | 'clusterIps' | 'externalNames'>

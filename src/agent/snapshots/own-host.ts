@@ -7,7 +7,7 @@ import { aggregateStatus, type AggregateStatus } from '../../mesh/catalog/check.
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import type { Endpoint, Endpoints, hostHealthFields, Self } from '../../mesh/snapshot/snapshot.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { isDown } from './endpoints.ts'
 import { appOf, isDraining } from './sidecar.ts'
 import { SnapshotBuilder, versionOf } from './snapshot-builder.ts'

@@ -7,7 +7,7 @@ import { podMeta, podSourceAddress, type PodRecord } from '../../mesh/catalog/ku
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { gatewayNames } from '../catalog/observed-services.ts'
-import type { ReadSet } from '../catalog/read-set.ts'
+import type { ReadSet } from '../catalog/tables/read-set.ts'
 import type { SnapshotTables } from './snapshot-builder.ts'
 
 /** Returns the record of the sidecar's pod; undefined outside Kubernetes, and until a server has seen the pod's address. */

@@ -11,9 +11,9 @@ import { isSameJson } from '../../lib/collections/same-json.ts'
 import { resourceKey } from '../../mesh/plan/plan.ts'
 import type { Intentions, Resource, ResourceKind, ResourceValue, UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import type { NameChange } from '../../wire/name-subscriptions.ts'
-import { ReadSet } from '../catalog/read-set.ts'
-import type { Tables } from '../catalog/tables.ts'
-import type { Reading } from '../catalog/topics.ts'
+import { ReadSet } from '../catalog/tables/read-set.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
+import type { Reading } from '../catalog/tables/topics.ts'
 
 /** The tables that a snapshot is built from. */
 export type SnapshotTables = Pick<

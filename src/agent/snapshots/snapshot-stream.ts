@@ -17,8 +17,8 @@ import {
 import { nextHeartbeatMs } from '../../wire/internal-api.ts'
 import { applyNameChange, type NameChange } from '../../wire/name-subscriptions.ts'
 import { snapshotDigest } from '../../wire/snapshot-digest.ts'
-import type { Tables } from '../catalog/tables.ts'
-import type { Changed, Reading, Subscription } from '../catalog/topics.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
+import type { Changed, Reading, Subscription } from '../catalog/tables/topics.ts'
 import type { Amendment } from './snapshot-builder.ts'
 
 /** Changes within this time are sent as one set, so that a flapping check causes few updates in a proxy. */

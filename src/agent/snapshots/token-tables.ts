@@ -6,8 +6,8 @@ import { managementAuthorizer, type Authorizer } from '../../mesh/acl/authorizer
 import type { Permission } from '../../mesh/acl/permission.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
-import type { Reading } from '../catalog/topics.ts'
-import { mayReadInstance, missingFor, needsOfInstance } from '../catalog/visible-tables.ts'
+import type { Reading } from '../catalog/tables/topics.ts'
+import { mayReadInstance, missingFor, needsOfInstance } from '../catalog/tables/visible-tables.ts'
 import type { SnapshotTables } from './snapshot-builder.ts'
 
 /** The present permissions of a token, and the topics that they depend on. */

@@ -9,8 +9,8 @@ import type { CertificateFit, EdgeFacts } from '../../mesh/explain/why-edge.ts'
 import type { WhyCertificate } from '../../mesh/explain/why-report.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import { JwtVerifier } from '../../wire/jwt-verifier.ts'
-import { edgeSources } from '../catalog/edge-sources.ts'
-import { ReadSet } from '../catalog/read-set.ts'
+import { edgeSources } from '../catalog/entries/edge-sources.ts'
+import { ReadSet } from '../catalog/tables/read-set.ts'
 import type { SnapshotContext } from './snapshot-builder.ts'
 
 export function edgeFacts({ self, listeners, jwtProviders }: SidecarPlan, { tables }: SnapshotContext): EdgeFacts {

@@ -10,7 +10,7 @@ import { endAdvice, endedShareOf, endText } from '../../mesh/sharing/terms.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { leadsToService, type CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { holdPortKey, hostService } from '../../mesh/catalog/single-host.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { gatewaysOf, isProxyDown } from './registered-proxies.ts'
 
 export interface ClosedUpstream {

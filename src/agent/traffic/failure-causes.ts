@@ -4,7 +4,7 @@ import type { Explained, FailureReason } from '../../mesh/records/failure-reason
 import type { Target } from '../../wire/traffic-report.ts'
 import { servingInstances } from '../catalog/liveness-check.ts'
 import { callingPartitions } from '../catalog/partition-exports.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import type { ClosedUpstream } from './closed-upstreams.ts'
 
 const unreached: ReadonlySet<string> = new Set<FailureReason>(['no-endpoint', 'no-healthy-endpoint', 'no-gateway', 'endpoint-unreachable'])

@@ -6,7 +6,7 @@ import type { Peering } from '../../mesh/peering/peering.ts'
 import type { CheckServiceNode, NodeService } from '../../mesh/catalog/service.ts'
 import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { otherListenerIn } from '../../lib/dial/other-listener.ts'
 
 export function registeredProxies(tables: Pick<Tables, 'services' | 'instances'>): CheckServiceNode[] {

@@ -28,7 +28,7 @@ import {
   type TrafficReport,
 } from '../../wire/traffic-report.ts'
 import { isProxyNode, livenessId } from '../catalog/liveness-check.ts'
-import type { Tables } from '../catalog/tables.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
 import { callerRows, historySum, usageRates, type ReportedUsage } from './caller-rows.ts'
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
 import { explainUnreached } from './failure-causes.ts'

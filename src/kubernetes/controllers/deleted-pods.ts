@@ -3,7 +3,7 @@
  * it. A deletion event cleans up only that pod's records, and a periodic pass over all records catches missed events.
  */
 import { isProxyNode } from '../../agent/catalog/liveness-check.ts'
-import { everyOf } from '../../agent/catalog/topics.ts'
+import { everyOf } from '../../agent/catalog/tables/topics.ts'
 import { podCheck, podMeta } from '../../mesh/catalog/kubernetes.ts'
 import { authMethod } from '../conventions.ts'
 import type { MeshPod } from '../mesh-pod.ts'

@@ -3,8 +3,8 @@
  * PeerPolicy the namespaces that may share with a peer or import from it. A suspension, which `isthmus unshare --peer` creates to revoke a
  * peer's access, overrides all resources.
  */
-import { namesLeadingTo } from '../../agent/catalog/chains.ts'
-import type { ChangeView } from '../../agent/catalog/change-view.ts'
+import { namesLeadingTo } from '../../agent/catalog/entries/chains.ts'
+import type { ChangeView } from '../../agent/catalog/entries/change-view.ts'
 import { claimsOf, isOfCommand, resourcesOfItem } from '../../mesh/sharing/claims.ts'
 import { itemKey, itemText, peerOfItem, type Item } from '../../mesh/sharing/entry-items.ts'
 import type { IntentionSource } from '../../mesh/config/intention-entry.ts'

@@ -1,8 +1,8 @@
 // What tokens must not be shown, by the ways in which access control has leaked elsewhere.
 import t from 'tap'
 import { AclTables } from '../../../src/agent/acl/acl-tables.ts'
-import { Topics } from '../../../src/agent/catalog/topics.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { Topics } from '../../../src/agent/catalog/tables/topics.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { call } from '../../support/processes.ts'
 import { root, withTokens } from '../../support/test-tokens.ts'
 

@@ -6,7 +6,7 @@ import t, { type Test } from 'tap'
 import { addToKeyFile, readKeyFile } from '../../../src/agent/store/cluster-key.ts'
 import { Seal } from '../../../src/agent/store/seal.ts'
 import { createLogger } from '../../../src/lib/log.ts'
-import { agentWithHttp, type AgentPartsOptions, type HttpTestAgent } from '../../support/agent-parts.ts'
+import { agentWithHttp, type AgentPartsOptions, type HttpTestAgent } from '../../support/scenes/agent-parts.ts'
 import { call, type Answer } from '../../support/processes.ts'
 import { eventually } from '../../support/until.ts'
 

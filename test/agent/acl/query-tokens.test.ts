@@ -1,6 +1,6 @@
 /** The token of a prepared query is shown to callers who may read the secrets of all tokens, and to no others. */
 import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { call } from '../../support/processes.ts'
 
 const [root, writer] = ['1', '2'].map(each => `${each}1111111-2222-3333-4444-555555555555`) as [string, string]

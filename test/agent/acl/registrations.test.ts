@@ -1,6 +1,6 @@
 // Services and checks of configuration files are registered with their tokens, or with those that the agent has for them.
 import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { call } from '../../support/processes.ts'
 
 const root = '11111111-2222-3333-4444-555555555555'

@@ -1,6 +1,6 @@
 // The mode `report` over requests to every route: it changes no answer, names each denial of `enforce`, and the rules that it prints allow all of them.
 import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { call } from '../../support/processes.ts'
 import { visibleCases, type VisibleCase } from '../http/visible-cases.ts'
 import { visibleScene } from '../http/visible-scene.ts'

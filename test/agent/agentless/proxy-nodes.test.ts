@@ -6,7 +6,7 @@ import { checkedCheck, checkedNode, checkedService } from '../../../src/agent/ca
 import { servingStatus } from '../../../src/agent/snapshots/endpoints.ts'
 import { aggregateStatus } from '../../../src/mesh/catalog/check.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { agentParts } from '../../support/agent-parts.ts'
+import { agentParts } from '../../support/scenes/agent-parts.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { until } from '../../support/until.ts'
 

@@ -2,7 +2,7 @@
 import t, { type Test } from 'tap'
 import { checkedNode, checkedService } from '../../../src/agent/catalog/catalog.ts'
 import { proxyNodeLimits } from '../../../src/agent/agentless/proxy-nodes.ts'
-import { severalServers, type OneOfSeveral } from '../../support/several-servers.ts'
+import { severalServers, type OneOfSeveral } from '../../support/scenes/several-servers.ts'
 import { tickingClock } from '../../support/ticking-clock.ts'
 import { eventually } from '../../support/until.ts'
 

@@ -8,9 +8,9 @@ import { SealedStore } from '../../../src/agent/store/sealed-store.ts'
 import { AclToken } from '../../../src/mesh/acl/records.ts'
 import { auditPath, changeLines, type AuditRecord } from '../../../src/wire/audit.ts'
 import { isthmus } from '../../cli/harness.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { call, until } from '../../support/processes.ts'
-import { rootToken } from '../../support/team-scene.ts'
+import { rootToken } from '../../support/scenes/team-scene.ts'
 
 async function scene(t: Test) {
   const agent = await agentWithHttp({ acl: { tokens: { initialManagement: rootToken } } })

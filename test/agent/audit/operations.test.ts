@@ -12,11 +12,11 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { actorText, auditPath, type AuditRecord } from '../../../src/wire/audit.ts'
 import { decodeJoinToken } from '../../../src/wire/join-token.ts'
 import { against } from '../../cli/harness.ts'
-import { agentWithHttp, type AgentPartsOptions } from '../../support/agent-parts.ts'
+import { agentWithHttp, type AgentPartsOptions } from '../../support/scenes/agent-parts.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, until } from '../../support/processes.ts'
-import { rootToken } from '../../support/team-scene.ts'
+import { rootToken } from '../../support/scenes/team-scene.ts'
 
 const root = 'token (Initial Management Token)'
 const dayMs = 86_400_000

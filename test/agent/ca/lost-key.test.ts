@@ -2,7 +2,7 @@
 import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { agentParts } from '../../support/agent-parts.ts'
+import { agentParts } from '../../support/scenes/agent-parts.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 t.test('a lost cluster key costs the root and the secrets of peerings, and nothing else', async t => {

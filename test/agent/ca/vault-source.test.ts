@@ -1,4 +1,4 @@
-// The Vault provider against a stand-in for standby nodes and proxies. test/e2e/vault.test.ts uses a real Vault.
+// The Vault provider against a stand-in for standby nodes and proxies. test/e2e/security/vault.test.ts uses a real Vault.
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { createServer, type IncomingMessage } from 'node:http'

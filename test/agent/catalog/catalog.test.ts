@@ -1,8 +1,8 @@
 /** Registrations and what readers see of them: values, indexes, topics. */
 import t from 'tap'
 import type { RegisterRequest } from '../../../src/agent/catalog/catalog.ts'
-import type { Reading } from '../../../src/agent/catalog/tables.ts'
-import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
+import type { Reading } from '../../../src/agent/catalog/tables/tables.ts'
+import { catalogScene, type CatalogScene } from '../../support/scenes/catalog-scene.ts'
 
 async function scene(t: import('tap').Test): Promise<CatalogScene> {
   const made = await catalogScene()

@@ -4,7 +4,7 @@ import { maxConditions, withinLimit } from '../../../src/agent/catalog/condition
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import type { Operation } from '../../../src/agent/kv/transactions.ts'
 import type { Compare, Op } from '../../../src/agent/store/store.ts'
-import { catalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 import { seeded } from '../../support/seeded.ts'
 
 const seed = Number(process.env['ISTHMUS_SEED'] ?? 11)

@@ -2,7 +2,7 @@
 import t from 'tap'
 import { parseConfigEntry, type ConfigEntry } from '../../../src/mesh/config/config-entry.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene, type CatalogScene } from '../../support/scenes/catalog-scene.ts'
 
 async function scene(t: import('tap').Test): Promise<CatalogScene> {
   const made = await catalogScene()

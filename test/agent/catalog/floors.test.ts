@@ -4,10 +4,10 @@ import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { openStore } from '../../../src/agent/catalog/open-store.ts'
-import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { Tables } from '../../../src/agent/catalog/tables/tables.ts'
 import type { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { catalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 async function opened(t: Test, dir: string) {

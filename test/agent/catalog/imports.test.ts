@@ -5,13 +5,13 @@ import t from 'tap'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { catalogFloors } from '../../../src/agent/catalog/floors.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { Tables } from '../../../src/agent/catalog/tables/tables.ts'
 import { VirtualIps } from '../../../src/agent/catalog/virtual-ips.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { CheckServiceNode, NodeService } from '../../../src/mesh/catalog/service.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { MemoryDisk, MemoryStore } from '../store/memory-store.ts'
-import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene, type CatalogScene } from '../../support/scenes/catalog-scene.ts'
 
 async function scene(t: import('tap').Test): Promise<CatalogScene> {
   const made = await catalogScene()

@@ -1,11 +1,11 @@
 // During a rolling update, no entry is stored that a server of an earlier release would misread.
 import t from 'tap'
-import { ConfigEntries } from '../../../src/agent/catalog/config-entries.ts'
-import { newerFieldProblem } from '../../../src/agent/catalog/newer-fields.ts'
+import { ConfigEntries } from '../../../src/agent/catalog/entries/config-entries.ts'
+import { newerFieldProblem } from '../../../src/agent/catalog/entries/newer-fields.ts'
 import { parseConfigEntry, ServiceDefaults } from '../../../src/mesh/config/config-entry.ts'
 import { ImportedServices } from '../../../src/mesh/config/imported-services.ts'
 import { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
-import { catalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { NodeService } from '../../../src/mesh/catalog/service.ts'
 

@@ -2,7 +2,7 @@
 import t, { type Test } from 'tap'
 import { Queries } from '../../../src/agent/catalog/queries.ts'
 import { PreparedQuery } from '../../../src/mesh/catalog/prepared-query.ts'
-import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene, type CatalogScene } from '../../support/scenes/catalog-scene.ts'
 import { ownNow } from '../../support/own-time.ts'
 
 async function scene(t: Test): Promise<CatalogScene & { queries: Queries }> {

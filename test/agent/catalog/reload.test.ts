@@ -1,8 +1,8 @@
 /** The tables reload when the store has dropped the history that their watch needs. */
 import t from 'tap'
-import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { Tables } from '../../../src/agent/catalog/tables/tables.ts'
 import type { Store, WatchHandler } from '../../../src/agent/store/store.ts'
-import { catalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 
 t.test('after a compaction the tables read everything again, and whoever waits is woken', async t => {
   const scene = await catalogScene()

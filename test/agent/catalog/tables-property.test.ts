@@ -3,10 +3,10 @@
  * index decreases; after a restart, and for every other reader of the store, each index is the same. Finds missed wake-ups and lost records.
  */
 import t from 'tap'
-import { Tables, type Reading } from '../../../src/agent/catalog/tables.ts'
+import { Tables, type Reading } from '../../../src/agent/catalog/tables/tables.ts'
 import type { Operation } from '../../../src/agent/kv/transactions.ts'
 import type { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
-import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene, type CatalogScene } from '../../support/scenes/catalog-scene.ts'
 import * as fc from '../../support/fast-check.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 500 : 25

@@ -7,7 +7,7 @@ import { systemClock } from '../../../src/lib/clock.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { createCsr, createKey } from '../../../src/lib/tls/signing-request.ts'
 import { nodeId } from '../../../src/mesh/names/spiffe.ts'
-import type { TestAgent } from '../../support/agent-parts.ts'
+import type { TestAgent } from '../../support/scenes/agent-parts.ts'
 import { eventually } from '../../support/until.ts'
 import { accessScene } from './access-scene.ts'
 

@@ -9,7 +9,7 @@ import { systemClock } from '../../../src/lib/clock.ts'
 import type { Logger } from '../../../src/lib/log.ts'
 import { Registry } from '../../../src/lib/metrics.ts'
 import { nodeApi } from '../../../src/wire/node-link.ts'
-import { TestLink } from '../../support/server-link.ts'
+import { TestLink } from '../../support/network/server-link.ts'
 import type { DnsScene } from '../dns/golden-catalog.ts'
 
 export interface ClientScene {

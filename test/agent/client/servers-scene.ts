@@ -4,7 +4,7 @@ import { Connection } from '../../../src/agent/client/link/connection.ts'
 import { Membership } from '../../../src/agent/client/link/membership.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
-import { severalServers, type OneOfSeveral } from '../../support/several-servers.ts'
+import { severalServers, type OneOfSeveral } from '../../support/scenes/several-servers.ts'
 import { eventually } from '../../support/until.ts'
 
 export const addressOf = ({ parts }: OneOfSeveral) => `127.0.0.1:${parts.nodes.port}`

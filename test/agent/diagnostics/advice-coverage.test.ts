@@ -1,4 +1,4 @@
-// Fails for a kind of problem, or a command in printed advice, that nobody has classified. Add a case to test/e2e/advice.test.ts for it.
+// Fails for a kind of problem, or a command in printed advice, that nobody has classified. Add a case to test/e2e/diagnostics/advice.test.ts for it.
 import { readdirSync, readFileSync } from 'node:fs'
 import t from 'tap'
 import { problemKinds } from '../../../src/mesh/records/problem-kinds.ts'
@@ -89,7 +89,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
 const folders = words(`
   agent/backup agent/diagnostics agent/http/access agent/http/endpoints/operator agent/sharing agent/traffic cli/commands/check mesh/access`)
 const testFiles = words(`
-  e2e/advice e2e/advice-for-servers e2e/access-reports e2e/eviction e2e/roots agent/traffic/lost-servers agent/traffic/targets`)
+  e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/traffic/lost-servers agent/traffic/targets`)
 const command = /(?<!of |this )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
 const changesNothing = /\b(?:catalog|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
 

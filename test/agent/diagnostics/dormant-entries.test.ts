@@ -7,7 +7,7 @@ import { managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { Mesh, ProxyDefaults } from '../../../src/mesh/config/config-entry.ts'
 import { ProxyConfig } from '../../../src/mesh/catalog/service.ts'
 import { captureSettings } from '../../../src/mesh/plan/transparent.ts'
-import { catalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 
 t.test('an entry of an earlier release opens nothing, and is reported until it is written again', async t => {
   const { store, tables, configEntries, close } = await catalogScene()

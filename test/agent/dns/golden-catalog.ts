@@ -3,7 +3,7 @@
 import { openResolver } from '../../../src/agent/acl/resolver.ts'
 import { Catalog, type RegisterRequest } from '../../../src/agent/catalog/catalog.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { Tables } from '../../../src/agent/catalog/tables/tables.ts'
 import { loadConfig, type AgentConfig } from '../../../src/agent/config/load.ts'
 import type { QueryResult } from '../../../src/agent/dns/catalog-names.ts'
 import { startDnsServer, type DnsServer, type DnsServerOptions } from '../../../src/agent/dns/server.ts'

@@ -1,7 +1,7 @@
 // Ways in which tokens let somebody in, or lock everybody out, that have been seen elsewhere: each tried against a whole agent.
 import t, { type Test } from 'tap'
 import { createLogger } from '../../../src/lib/log.ts'
-import { agentWithHttp, type AgentPartsOptions, type HttpTestAgent } from '../../support/agent-parts.ts'
+import { agentWithHttp, type AgentPartsOptions, type HttpTestAgent } from '../../support/scenes/agent-parts.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 const root = 'root'

@@ -1,6 +1,6 @@
 // The recordings of an agent whose access control lists are on, in their order: of their own endpoints, and of what others refuse.
 import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { recording, recordings, Replay } from '../../support/golden-http.ts'
 
 /** Recorded of an agent without access control lists: replayed with all others of its kind. */

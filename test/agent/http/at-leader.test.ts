@@ -1,7 +1,7 @@
 /** Requests that only the leading server can answer work with every server of the cluster. */
 import t from 'tap'
 import { eventually } from '../../support/until.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 
 const sleep = (ms: number) => new Promise(resolve => setTimeout(resolve, ms))
 

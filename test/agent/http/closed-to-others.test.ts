@@ -1,7 +1,7 @@
 /** A client agent that listens beyond loopback refuses other hosts while nothing else keeps them out. */
 import { createServer, type AddressInfo } from 'node:net'
 import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
 
 t.test('other hosts are refused with the reason, and this host is not', async t => {

@@ -5,8 +5,8 @@ import { connect, type AddressInfo } from 'node:net'
 import { text } from 'node:stream/consumers'
 import t from 'tap'
 import { Relay } from '../../../src/agent/client/relay/relay.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
-import { TestLink } from '../../support/server-link.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
+import { TestLink } from '../../support/network/server-link.ts'
 
 const bodyBytes = 8 * 1024 * 1024
 

@@ -1,6 +1,6 @@
 // Writing a route to a subset without an instance is allowed, and says so.
 import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { call } from '../../support/processes.ts'
 
 t.test('a note names each subset that gets calls and has no instance', async t => {

@@ -1,6 +1,6 @@
 /** An event is for the nodes and services that exist when it is fired. */
 import t from 'tap'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 
 t.test('a later node or service does not get earlier events', async t => {
   const cluster = await severalServers()

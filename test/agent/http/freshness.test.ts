@@ -1,7 +1,7 @@
 /** What is written through one server is seen through every other one at once, although these hear of it late; and what a server answers that is cut off. */
 import t from 'tap'
 import { eventually } from '../../support/until.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 
 /** Longer than a test takes. */
 const lateMs = 30_000

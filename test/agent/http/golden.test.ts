@@ -4,7 +4,7 @@
  */
 import t from 'tap'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
-import { agentWithHttp, type HttpTestAgent } from '../../support/agent-parts.ts'
+import { agentWithHttp, type HttpTestAgent } from '../../support/scenes/agent-parts.ts'
 import { recording, Replay, type ReplayAgent } from '../../support/golden-http.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { areas, differences, orders, replayed, type Step, unordered } from './golden-cases.ts'

@@ -2,7 +2,7 @@
 import { connect } from 'node:net'
 import t from 'tap'
 import { routes } from '../../../src/agent/http/routes.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
 import * as fc from '../../support/fast-check.ts'
 

@@ -1,6 +1,6 @@
 /** Metadata of one intention: it comes with entries of Consul's older API, and is kept for intentions that have an id. */
 import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 
 const agent = await agentWithHttp()
 t.teardown(() => agent.close())

@@ -6,7 +6,7 @@ import t from 'tap'
 import type { SnapshotLine } from '../../../src/mesh/snapshot/snapshot.ts'
 import { internalApi } from '../../../src/wire/internal-api.ts'
 import { createCsr } from '../../../src/lib/tls/signing-request.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
 import { until } from '../../support/processes.ts'
 

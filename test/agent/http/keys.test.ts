@@ -1,7 +1,7 @@
 /** Who gets a private key: only a holder of the service's own token a leaf's, and no caller a key of the CA. */
 import t from 'tap'
 import { formatKeys, readKeyFile } from '../../../src/agent/store/cluster-key.ts'
-import { agentWithHttp, type HttpTestAgent } from '../../support/agent-parts.ts'
+import { agentWithHttp, type HttpTestAgent } from '../../support/scenes/agent-parts.ts'
 import { root, withTokens } from '../../support/test-tokens.ts'
 import { visibleCases } from './visible-cases.ts'
 

@@ -5,7 +5,7 @@ import { putRecord } from '../../../src/agent/catalog/commit.ts'
 import { EncodedJson, jsonChunks, LazyList } from '../../../src/agent/http/json-text.ts'
 import { batches } from '../../../src/agent/store/batches.ts'
 import { SortedKeys } from '../../../src/agent/lib/sorted-keys.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import * as fc from '../../support/fast-check.ts'
 
 const names = Array.from({ length: 8000 }, (_, i) => `app/${i}`).sort()

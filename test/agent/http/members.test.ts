@@ -1,7 +1,7 @@
 /** The ports that the API tells of this server: something must listen there. */
 import { connect } from 'node:net'
 import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
 
 const agent = await agentWithHttp()

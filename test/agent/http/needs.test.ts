@@ -1,7 +1,7 @@
 // Which permissions the routes need: each says it, and a token that may do nothing gets nothing from any of them.
 import t from 'tap'
 import { routes } from '../../../src/agent/http/routes.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { withTokens } from '../../support/test-tokens.ts'
 
 t.test('every route says what it needs, or why it needs nothing', t => {

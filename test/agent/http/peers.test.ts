@@ -1,6 +1,6 @@
 /** Two agents joined by one token, all of it through their HTTP APIs: what a peer may see, and where. */
 import t from 'tap'
-import { agentWithHttp, type HttpTestAgent } from '../../support/agent-parts.ts'
+import { agentWithHttp, type HttpTestAgent } from '../../support/scenes/agent-parts.ts'
 import { ask, type RawAnswer } from '../../support/golden-http.ts'
 import { until } from '../../support/until.ts'
 

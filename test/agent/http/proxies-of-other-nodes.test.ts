@@ -5,7 +5,7 @@ import { refusalOfOrigin } from '../../../src/agent/http/guard.ts'
 import { createCsr } from '../../../src/lib/tls/signing-request.ts'
 import type { SnapshotLine } from '../../../src/mesh/snapshot/snapshot.ts'
 import { internalApi, proxyNode } from '../../../src/wire/internal-api.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { call } from '../../support/processes.ts'
 import { withTokens } from '../../support/test-tokens.ts'
 

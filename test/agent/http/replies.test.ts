@@ -3,7 +3,7 @@ import { gunzipSync } from 'node:zlib'
 import t from 'tap'
 import { errorReply } from '../../../src/agent/http/errors.ts'
 import { httpLimits } from '../../../src/agent/http/limits.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
 
 const agent = await agentWithHttp()

@@ -2,7 +2,7 @@
 // never stands.
 import t from 'tap'
 import { createLogger } from '../../../src/lib/log.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { call } from '../../support/processes.ts'
 import { root, withTokens } from '../../support/test-tokens.ts'
 

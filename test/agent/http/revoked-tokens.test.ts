@@ -1,6 +1,6 @@
 // What goes on for long with a token: it ends when the token is revoked, and sees more or less as soon as its policies say so.
 import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { call } from '../../support/processes.ts'
 import { withTokens } from '../../support/test-tokens.ts'
 import { until } from '../../support/until.ts'

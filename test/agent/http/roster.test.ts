@@ -1,7 +1,7 @@
 /** Nodes of other hosts in the list of members, and how an operator removes them. */
 import t, { type Test } from 'tap'
 import { Member, putMember } from '../../../src/agent/members/members.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
 
 const ids = { lost: '11111111-2222-4333-8444-555555555551', gone: '11111111-2222-4333-8444-555555555552' }

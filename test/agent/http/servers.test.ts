@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import t from 'tap'
 import { eventually } from '../../support/until.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 
 async function get<T>(url: string): Promise<T> {
   return (await (await fetch(url)).json()) as T

@@ -3,7 +3,7 @@ import { randomBytes } from 'node:crypto'
 import http from 'node:http'
 import { buffer, text } from 'node:stream/consumers'
 import t, { type Test } from 'tap'
-import { agentWithHttp, type AgentPartsOptions } from '../../support/agent-parts.ts'
+import { agentWithHttp, type AgentPartsOptions } from '../../support/scenes/agent-parts.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { readArchive } from '../../../src/agent/backup/archive-with-key.ts'
 

@@ -6,7 +6,7 @@ import t from 'tap'
 import { loadConfig } from '../../../src/agent/config/load.ts'
 import { startHttpServer } from '../../../src/agent/http/server.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 t.test('the socket gets its mode and owner, or else stays private', async t => {

@@ -1,6 +1,6 @@
 /** Flags of keys have 64 bits, and the locks of Consul's clients use 62 of them. */
 import t from 'tap'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 
 t.test('a transaction stores flags exactly, and refuses what is no uint64', async t => {
   const cluster = await severalServers()

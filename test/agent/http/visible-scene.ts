@@ -1,6 +1,6 @@
 /** What the requests of `visible-cases.ts` are about: a catalog, keys, a session and the rest, and the requests themselves. */
 import { PreparedQuery } from '../../../src/mesh/catalog/prepared-query.ts'
-import type { HttpTestAgent } from '../../support/agent-parts.ts'
+import type { HttpTestAgent } from '../../support/scenes/agent-parts.ts'
 import { call, type Answer } from '../../support/processes.ts'
 import type { VisibleCase } from './visible-cases.ts'
 

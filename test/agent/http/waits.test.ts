@@ -4,7 +4,7 @@
  */
 import t from 'tap'
 import { routes } from '../../../src/agent/http/routes.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
 
 const agent = await agentWithHttp({ grpc: false })

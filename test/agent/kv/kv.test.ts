@@ -1,9 +1,9 @@
 /** The key-value store: values, compare-and-set, and which blocking queries wake. */
 import t from 'tap'
-import { KvTable } from '../../../src/agent/catalog/kv-table.ts'
+import { KvTable } from '../../../src/agent/catalog/tables/kv-table.ts'
 import { compareUtf8 } from '../../../src/lib/collections/order.ts'
-import { Topics } from '../../../src/agent/catalog/topics.ts'
-import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
+import { Topics } from '../../../src/agent/catalog/tables/topics.ts'
+import { catalogScene, type CatalogScene } from '../../support/scenes/catalog-scene.ts'
 import { ownNow } from '../../support/own-time.ts'
 import * as fc from '../../support/fast-check.ts'
 

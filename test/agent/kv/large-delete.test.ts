@@ -4,13 +4,13 @@ import { fileURLToPath } from 'node:url'
 import t, { type Test } from 'tap'
 import { putRecord } from '../../../src/agent/catalog/commit.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { KvTable } from '../../../src/agent/catalog/kv-table.ts'
+import { KvTable } from '../../../src/agent/catalog/tables/kv-table.ts'
 import type { Operation } from '../../../src/agent/kv/transactions.ts'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { deletionOf } from '../../../src/agent/store/partition-store.ts'
 import type { Store, Txn } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { catalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 
 const count = 5000
 const draft = { value: null, flags: '0', lockIndex: 0 }

@@ -8,7 +8,7 @@ import type { Operation } from '../../../src/agent/kv/transactions.ts'
 import type { Txn } from '../../../src/agent/store/store.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { PreparedQuery } from '../../../src/mesh/catalog/prepared-query.ts'
-import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene, type CatalogScene } from '../../support/scenes/catalog-scene.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { eventually } from '../../support/until.ts'
 

@@ -6,7 +6,7 @@ import { Transactions, type KvOperation, type Operation } from '../../../src/age
 import { systemClock } from '../../../src/lib/clock.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { NodeService } from '../../../src/mesh/catalog/service.ts'
-import { catalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 import * as fc from '../../support/fast-check.ts'
 
 const scene = await catalogScene()

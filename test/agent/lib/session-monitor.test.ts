@@ -5,7 +5,7 @@ import type { AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
 import { receiveWindow, SessionMonitor } from '../../../src/agent/lib/session-monitor.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
-import { startSlowLink } from '../../support/slow-link.ts'
+import { startSlowLink } from '../../support/network/slow-link.ts'
 
 async function scene(t: Test) {
   const clock = new FakeClock()

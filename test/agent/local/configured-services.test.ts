@@ -3,7 +3,7 @@ import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { ConfiguredServices } from '../../../src/agent/local/configured-services.ts'
-import { agentParts, type TestAgent } from '../../support/agent-parts.ts'
+import { agentParts, type TestAgent } from '../../support/scenes/agent-parts.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually } from '../../support/until.ts'
 

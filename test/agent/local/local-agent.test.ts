@@ -6,7 +6,7 @@ import { ConfiguredServices } from '../../../src/agent/local/configured-services
 import { LocalAgent } from '../../../src/agent/local/local-agent.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { CheckDefinition } from '../../../src/mesh/catalog/check.ts'
-import { catalogScene, type CatalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene, type CatalogScene } from '../../support/scenes/catalog-scene.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
 import { eventually } from '../../support/until.ts'
 

@@ -8,7 +8,7 @@ import type { Txn } from '../../../src/agent/store/store.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { compareText } from '../../../src/lib/collections/order.ts'
-import { catalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 
 const full = new MeshError('unavailable', 'the store cannot write: its disk is full')

@@ -2,7 +2,7 @@
 import { cpSync, existsSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
-import { agentWithHttp, type HttpTestAgent } from '../../support/agent-parts.ts'
+import { agentWithHttp, type HttpTestAgent } from '../../support/scenes/agent-parts.ts'
 import { call } from '../../support/processes.ts'
 import { eventually, until } from '../../support/until.ts'
 

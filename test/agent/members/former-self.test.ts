@@ -6,7 +6,7 @@ import { Member, putMember } from '../../../src/agent/members/members.ts'
 import { serverView } from '../../../src/agent/members/server-view.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
-import { memberScene } from '../../support/member-scene.ts'
+import { memberScene } from '../../support/scenes/member-scene.ts'
 import { eventually } from '../../support/until.ts'
 
 t.test('a server that is alone again is no lost member of its own cluster', async t => {

@@ -11,7 +11,7 @@ import { startNodePort, type NodePort, type NodePortOptions } from '../../../src
 import { systemClock } from '../../../src/lib/clock.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { createRegistry } from '../../../src/lib/metrics.ts'
-import type { Topics } from '../../../src/agent/catalog/topics.ts'
+import type { Topics } from '../../../src/agent/catalog/tables/topics.ts'
 import { authorizerOf } from '../../support/test-tokens.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { openCa, type Scene } from '../ca/scene.ts'

@@ -3,7 +3,7 @@ import t, { type Test } from 'tap'
 import { Liveness } from '../../../src/agent/members/liveness.ts'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
-import { memberScene, nodeSet } from '../../support/member-scene.ts'
+import { memberScene, nodeSet } from '../../support/scenes/member-scene.ts'
 import { eventually } from '../../support/until.ts'
 
 async function scene(t: Test) {

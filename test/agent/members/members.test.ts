@@ -1,9 +1,9 @@
 /** The table of members, fed by the store. */
 import t from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { Tables } from '../../../src/agent/catalog/tables/tables.ts'
 import { Member, MemberTable, membersTopic, putMember } from '../../../src/agent/members/members.ts'
-import { catalogScene } from '../../support/catalog-scene.ts'
+import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 
 async function scene(t: import('tap').Test) {
   const { store, close } = await catalogScene()

@@ -1,7 +1,7 @@
 /** When the port for agents of other hosts is open. */
 import t from 'tap'
 import { openResolver } from '../../../src/agent/acl/resolver.ts'
-import type { Topics } from '../../../src/agent/catalog/topics.ts'
+import type { Topics } from '../../../src/agent/catalog/tables/topics.ts'
 import { Member, MemberTable, putMember } from '../../../src/agent/members/members.ts'
 import { NodeAccess } from '../../../src/agent/members/node-access.ts'
 import { silentLogger } from '../../../src/lib/log.ts'

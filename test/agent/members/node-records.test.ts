@@ -9,7 +9,7 @@ import { compileRules } from '../../../src/mesh/acl/compile-rules.ts'
 import { parseRules, type PolicyRules } from '../../../src/mesh/acl/rules.ts'
 import type { AclMode } from '../../../src/mesh/acl/settings.ts'
 import type { NodeSet } from '../../../src/wire/node-link.ts'
-import { memberScene, nodeSet, type MemberScene, type Runs } from '../../support/member-scene.ts'
+import { memberScene, nodeSet, type MemberScene, type Runs } from '../../support/scenes/member-scene.ts'
 import { runSeed as seed, seeded } from '../../support/seeded.ts'
 
 async function scene(t: Test, options?: Parameters<typeof memberScene>[0]): Promise<MemberScene> {

@@ -4,7 +4,7 @@ import { Liveness } from '../../../src/agent/members/liveness.ts'
 import { Roster } from '../../../src/agent/members/roster.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
-import { memberScene } from '../../support/member-scene.ts'
+import { memberScene } from '../../support/scenes/member-scene.ts'
 
 t.test('a connected node stays, unless it is removed by its id', async t => {
   const clock = new FakeClock()

@@ -3,7 +3,7 @@ import t, { type Test } from 'tap'
 import { clusterHealth } from '../../../src/agent/http/endpoints/operator/autopilot.ts'
 import { eventually } from '../../support/until.ts'
 import { tickingClock } from '../../support/ticking-clock.ts'
-import { severalServers, type OneOfSeveral } from '../../support/several-servers.ts'
+import { severalServers, type OneOfSeveral } from '../../support/scenes/several-servers.ts'
 
 const healthOf = ({ parts }: OneOfSeveral, node: string) => parts.tables.checkOf(node, 'serfHealth')?.status
 const rosterOf = ({ parts }: OneOfSeveral) => parts.roster.list().map(({ name, state, isServer }) => `${name} ${state} ${isServer}`)

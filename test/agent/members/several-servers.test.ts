@@ -1,8 +1,8 @@
 /** Nodes whose agents are connected to different servers of one cluster: which server declares which node lost, and what each one says of it. */
 import t from 'tap'
 import type { JoinedNode } from '../../../src/agent/members/joined-node.ts'
-import { nodeSet } from '../../support/member-scene.ts'
-import { memberServers, type MemberServer, type MemberServers } from '../../support/member-servers.ts'
+import { nodeSet } from '../../support/scenes/member-scene.ts'
+import { memberServers, type MemberServer, type MemberServers } from '../../support/scenes/member-servers.ts'
 import { runSeed as seed, seeded } from '../../support/seeded.ts'
 import { eventually } from '../../support/until.ts'
 

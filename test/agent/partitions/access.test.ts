@@ -1,7 +1,7 @@
 // Which partition serves a request, and what tokens of each may do there.
 import { pino } from 'pino'
 import t from 'tap'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { client, enforced, fill, must, newTeam, root } from './teams.ts'
 
 const logged: { msg: string }[] = []

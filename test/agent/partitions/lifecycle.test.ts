@@ -1,8 +1,8 @@
 // A partition from its creation to its deletion: over restarts, backups and several servers.
 import t from 'tap'
 import { migrations } from '../../../src/agent/catalog/open-store.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 import { eventually } from '../../support/until.ts'
 import { client, enforced, fill, must, newTeam, root } from './teams.ts'
 

@@ -4,8 +4,8 @@
  */
 import { CertificateAuthority } from '../../../src/agent/ca/authority.ts'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
-import { ConfigEntries } from '../../../src/agent/catalog/config-entries.ts'
-import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { ConfigEntries } from '../../../src/agent/catalog/entries/config-entries.ts'
+import { Tables } from '../../../src/agent/catalog/tables/tables.ts'
 import { startEnvoyPort } from '../../../src/agent/grpc/envoy-port.ts'
 import { startGrpcServer, type GrpcServer } from '../../../src/agent/grpc/server.ts'
 import { Peerings, type PeeringsOptions } from '../../../src/agent/peering/peerings.ts'

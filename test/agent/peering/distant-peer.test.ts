@@ -1,7 +1,7 @@
 /** Two clusters with a long link between them. */
 import t, { type Test } from 'tap'
-import { startRelay } from '../../support/relay.ts'
-import { startSlowLink } from '../../support/slow-link.ts'
+import { startRelay } from '../../support/network/relay.ts'
+import { startSlowLink } from '../../support/network/slow-link.ts'
 import { Cluster, until } from './cluster.ts'
 
 t.setTimeout(600_000)

@@ -1,6 +1,6 @@
 /** Known bugs of other peering implementations, by name: the HTTP API. Two agents over their HTTP servers. */
 import t from 'tap'
-import { agentWithHttp, type HttpTestAgent } from '../../support/agent-parts.ts'
+import { agentWithHttp, type HttpTestAgent } from '../../support/scenes/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
 
 const [west, east] = await Promise.all([

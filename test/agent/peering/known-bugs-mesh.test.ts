@@ -2,7 +2,7 @@
 import t from 'tap'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, until } from '../../support/processes.ts'
-import { startTwoClusters } from '../../support/two-clusters.ts'
+import { startTwoClusters } from '../../support/scenes/two-clusters.ts'
 
 t.test('host-name WAN address: a gateway that is known by name is dialled, and found anew', async t => {
   const [port] = (await freePorts(1)) as [number]

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
-import { agentWithHttp, type HttpTestAgent } from '../../support/agent-parts.ts'
+import { agentWithHttp, type HttpTestAgent } from '../../support/scenes/agent-parts.ts'
 import { ask } from '../../support/golden-http.ts'
 
 const golden = (name: string): unknown => JSON.parse(readFileSync(join('test', 'golden', 'peering', name), 'utf8'))

@@ -5,7 +5,7 @@ import { grpcTransport } from '../../../src/agent/peering/transport.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { decodeToken, encodeToken } from '../../../src/mesh/peering/peering-token.ts'
 import { peeringServerName } from '../../../src/mesh/names/sni.ts'
-import { severalServers, type OneOfSeveral, type SeveralServers } from '../../support/several-servers.ts'
+import { severalServers, type OneOfSeveral, type SeveralServers } from '../../support/scenes/several-servers.ts'
 import { eventually } from '../../support/until.ts'
 
 /** Three servers of one cluster. */

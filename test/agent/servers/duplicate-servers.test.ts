@@ -3,7 +3,7 @@ import t from 'tap'
 import { awaitOwnPlace } from '../../../src/agent/servers/duplicate-servers.ts'
 import { ServerRecord } from '../../../src/agent/servers/server-table.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 import { tickingClock } from '../../support/ticking-clock.ts'
 
 t.test('a server with the name of a running one does not start, and changes nothing', async t => {

@@ -6,7 +6,7 @@ import { latestFormat, type Migration, type StoredValue } from '../../../src/age
 import type { Store } from '../../../src/agent/store/store.ts'
 import { verified } from '../../../src/lib/text/checked-json.ts'
 import { FakeClock, passTime } from '../../support/fake-clock.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 import { eventually } from '../../support/until.ts'
 
 const format = latestFormat(migrations) + 1

@@ -1,7 +1,7 @@
 /** What a server answers while the store or another server is away. */
 import type { IncomingMessage } from 'node:http'
 import t from 'tap'
-import type { Subscription } from '../../../src/agent/catalog/topics.ts'
+import type { Subscription } from '../../../src/agent/catalog/tables/topics.ts'
 import { ServerRelay } from '../../../src/agent/server-relay.ts'
 import type { ServerLink } from '../../../src/agent/server-links.ts'
 import { ServerRecord } from '../../../src/agent/servers/server-table.ts'
@@ -11,7 +11,7 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { TunnelAgent } from '../../../src/agent/client/relay/relay.ts'
 import { getEventListeners } from 'node:events'
 import { FakeClock } from '../../support/fake-clock.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 import { eventually } from '../../support/until.ts'
 
 t.test('a report of a TTL check counts while the store is away, and is written when it is back', async t => {

@@ -4,8 +4,8 @@ import { buffer } from 'node:stream/consumers'
 import t from 'tap'
 import { addToKeyFile, readKeyFile } from '../../../src/agent/store/cluster-key.ts'
 import { Seal } from '../../../src/agent/store/seal.ts'
-import { agentParts } from '../../support/agent-parts.ts'
-import { severalServers, type OneOfSeveral } from '../../support/several-servers.ts'
+import { agentParts } from '../../support/scenes/agent-parts.ts'
+import { severalServers, type OneOfSeveral } from '../../support/scenes/several-servers.ts'
 import { eventually } from '../../support/until.ts'
 
 const servicesOf = ({ parts }: OneOfSeveral) => [...parts.localAgent.services().keys()].sort()

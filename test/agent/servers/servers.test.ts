@@ -2,7 +2,7 @@
 import t from 'tap'
 import { FakeClock, passTime } from '../../support/fake-clock.ts'
 import { eventually } from '../../support/until.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 
 t.test('one of three servers leads; when it ends, another one does', async t => {
   const cluster = await severalServers()

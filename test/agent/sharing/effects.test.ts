@@ -1,8 +1,8 @@
 // The warnings and reports of sharing that the model test does not reach: texts, spellings, ACLs, limits, and other kinds of entries.
 import t, { type Test } from 'tap'
-import { ConfigEntries } from '../../../src/agent/catalog/config-entries.ts'
+import { ConfigEntries } from '../../../src/agent/catalog/entries/config-entries.ts'
 import { calls, modelScene } from './model-scene.ts'
-import { changeView } from '../../../src/agent/catalog/change-view.ts'
+import { changeView } from '../../../src/agent/catalog/entries/change-view.ts'
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../../src/agent/sharing/effects.ts'
 import { revoke, stillPassing } from '../../../src/agent/sharing/revocation.ts'
 import { inheritanceNotes, shareNotes } from '../../../src/agent/sharing/share-notes.ts'

@@ -1,5 +1,5 @@
 // A cluster for the model test of sharing: a real store, and the plans that its gateway and sidecars would get. No socket is opened.
-import { ConfigEntries } from '../../../src/agent/catalog/config-entries.ts'
+import { ConfigEntries } from '../../../src/agent/catalog/entries/config-entries.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { addGateway } from '../../../src/agent/snapshots/gateway.ts'
 import { addSidecar } from '../../../src/agent/snapshots/sidecar.ts'

@@ -3,7 +3,7 @@
  * left out.
  */
 import t from 'tap'
-import { readChain, readChainOnce } from '../../../src/agent/catalog/chains.ts'
+import { readChain, readChainOnce } from '../../../src/agent/catalog/entries/chains.ts'
 import { resourcesFor } from '../../../src/agent/snapshots/snapshots.ts'
 import { compile, resourceKey } from '../../../src/mesh/plan/plan.ts'
 import { externalSni } from '../../../src/mesh/names/sni.ts'

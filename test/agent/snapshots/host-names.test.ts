@@ -1,6 +1,6 @@
 // Which imported hosts the sidecar of a pod resolves, beside the Services of its own Kubernetes cluster.
 import t from 'tap'
-import { ReadSet } from '../../../src/agent/catalog/read-set.ts'
+import { ReadSet } from '../../../src/agent/catalog/tables/read-set.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { hostNamesOf } from '../../../src/agent/snapshots/host-names.ts'
 import { ImportedServices } from '../../../src/mesh/config/imported-services.ts'

@@ -11,7 +11,7 @@ import { Sidecar } from '../../../src/proxy/sidecar.ts'
 import { internalApi } from '../../../src/wire/internal-api.ts'
 import { nameLimits } from '../../../src/wire/name-subscriptions.ts'
 import { call, until } from '../../support/processes.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 
 // A busy machine must not turn a slow answer into a missing one.
 resolverLimits.timeoutMs = 60_000

@@ -9,7 +9,7 @@ import type { Resource, ResourceKind, ResourceValue } from '../../../src/mesh/sn
 import { externalSni } from '../../../src/mesh/names/sni.ts'
 import { meshGatewayId, serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'
-import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { Tables } from '../../../src/agent/catalog/tables/tables.ts'
 import type { SnapshotContext } from '../../../src/agent/snapshots/snapshot-builder.ts'
 import { openStore } from '../../../src/agent/catalog/open-store.ts'
 import type { Op, Store } from '../../../src/agent/store/store.ts'

@@ -10,7 +10,7 @@ import { TrafficSummary } from '../../../src/mesh/records/traffic-summary.ts'
 import { startSidecar } from '../../../src/proxy/sidecar.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, until } from '../../support/processes.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 
 const portOf = (url: string) => Number(new URL(url).port)
 const put = (url: string, path: string, body: unknown) => call(portOf(url), path, { method: 'PUT', body })

@@ -5,10 +5,10 @@ import { proxyNodeLimits } from '../../../src/agent/agentless/proxy-nodes.ts'
 import { confirmationLimits, Confirmations } from '../../../src/agent/traffic/confirmations.ts'
 import { silentLogger, startSidecar } from '../../../src/index.ts'
 import { accessHeader, readAccessHeader } from '../../../src/wire/access-report.ts'
-import { agentWithHttp } from '../../support/agent-parts.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { freePorts } from '../../support/free-ports.ts'
-import { severalServers } from '../../support/several-servers.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 import { until, within } from '../../support/until.ts'
 
 const proxy = {

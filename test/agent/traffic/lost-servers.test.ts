@@ -1,7 +1,7 @@
 // What `isthmus top` says when a member of a real etcd and a server are killed.
 import t from 'tap'
 import { against } from '../../cli/harness.ts'
-import { advised } from '../../support/advised.ts'
+import { advised } from '../../support/scenes/advised.ts'
 import { onlyDeep } from '../../support/deep.ts'
 import { skipWithoutEtcd, startEtcd } from '../../support/etcd.ts'
 import { ClusterProcess, until } from '../../support/processes.ts'

@@ -3,7 +3,7 @@ import t from 'tap'
 import { trafficReportPath } from '../../../src/wire/traffic-report.ts'
 import type { TrafficView } from '../../../src/wire/ui-views.ts'
 import { isthmus } from '../../cli/harness.ts'
-import { twoTeams } from '../../support/two-teams.ts'
+import { twoTeams } from '../../support/scenes/two-teams.ts'
 import { eventually } from '../../support/until.ts'
 
 const { url, root, a, b, ask, register } = await twoTeams(t)

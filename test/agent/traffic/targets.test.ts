@@ -6,11 +6,11 @@ import { startSidecar } from '../../../src/index.ts'
 import { createLogger, parseLogLine, silentLogger } from '../../../src/lib/log.ts'
 import { viewsPath, type TopologyView, type TrafficView } from '../../../src/wire/ui-views.ts'
 import { isthmus } from '../../cli/harness.ts'
-import { advised } from '../../support/advised.ts'
+import { advised } from '../../support/scenes/advised.ts'
 import { onlyDeep } from '../../support/deep.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, cliPath, start as spawn, until } from '../../support/processes.ts'
-import { twoTeams } from '../../support/two-teams.ts'
+import { twoTeams } from '../../support/scenes/two-teams.ts'
 
 const { url, a, b, ask } = await twoTeams(t)
 const ports = await freePorts(16)

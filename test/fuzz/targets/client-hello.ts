@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { connect } from 'node:tls'
 import { peekServerName } from '../../../src/proxy/identity/sni-peek.ts'
-import { HandSocket } from '../../support/hand-socket.ts'
+import { HandSocket } from '../../support/network/hand-socket.ts'
 import { eventually } from '../../support/until.ts'
 
 export const covers = ['proxy/identity/sni-peek.ts']

@@ -6,7 +6,7 @@ import { Http2Session, type Head } from '../../../src/proxy/http2/wire/session.t
 import { block, frame, frames, request } from '../../proxy/http2/frames.ts'
 import * as wire from '../../proxy/http2/wire/hand.ts'
 import { settle } from '../../support/fake-clock.ts'
-import { HandSocket } from '../../support/hand-socket.ts'
+import { HandSocket } from '../../support/network/hand-socket.ts'
 import { streamInput, streamSeed, type Role } from '../input.ts'
 
 export const covers = ['proxy/http2/wire']

@@ -7,7 +7,7 @@ import { compile, resourceKey, type GatewayPlan } from '../../../src/mesh/plan/p
 import { names, type Resource, type Self } from '../../../src/mesh/snapshot/snapshot.ts'
 import { externalSni, internalSni } from '../../../src/mesh/names/sni.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
-import { eastDomain, gatewaySelf, sidecarSelf, upstreamOf, westDomain } from '../../support/proxy-scene.ts'
+import { eastDomain, gatewaySelf, sidecarSelf, upstreamOf, westDomain } from '../../support/scenes/proxy-scene.ts'
 
 type Row = [kind: string, name: string, value: object]
 const roots = (peer: string, exportedPartition: string, pems = ['pem'], trustDomain = eastDomain): Row => [

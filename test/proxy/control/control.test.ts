@@ -22,7 +22,7 @@ import {
   webId,
   westDomain,
   westResources,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { connect as connectTls } from 'node:tls'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { holdTimers } from '../../support/timers.ts'

@@ -3,7 +3,7 @@
 import { X509Certificate } from 'node:crypto'
 import t from 'tap'
 import { CertificateAuthority } from '../../../src/agent/ca/authority.ts'
-import { Tables } from '../../../src/agent/catalog/tables.ts'
+import { Tables } from '../../../src/agent/catalog/tables/tables.ts'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { encode } from '../../../src/lib/shape.ts'

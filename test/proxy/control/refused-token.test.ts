@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import t from 'tap'
 import { createLogger } from '../../../src/lib/log.ts'
 import { startSidecar } from '../../support/sidecars.ts'
-import { until } from '../../support/proxy-scene.ts'
+import { until } from '../../support/scenes/proxy-scene.ts'
 
 t.test('a proxy without a plan says that it serves nothing, and takes the next token from its file', async t => {
   const seen: (string | undefined)[] = []

@@ -10,7 +10,7 @@ import { Gateway, type GatewayLimits } from '../../../src/proxy/gateway/gateway.
 import { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { needsLoopback } from '../../support/needs.ts'
-import { apiSni, dbSni, endpointAt, gatewaySelf, until, westDomain } from '../../support/proxy-scene.ts'
+import { apiSni, dbSni, endpointAt, gatewaySelf, until, westDomain } from '../../support/scenes/proxy-scene.ts'
 import { Recorder } from '../../../src/proxy/telemetry/recorder.ts'
 
 const withoutSecondAddress = await needsLoopback('127.0.0.2')

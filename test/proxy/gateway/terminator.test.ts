@@ -30,7 +30,7 @@ import {
   westDomain,
   westGatewayId,
   type Scene,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { ask, openSession, startApp, startHttp2Scene } from '../http2/scene.ts'
 import { holdTimers } from '../../support/timers.ts'
 import { within } from '../../support/until.ts'

@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import { constants, type ClientHttp2Session, type ServerOptions } from 'node:http2'
 import t, { type Test } from 'tap'
-import { call } from '../../support/proxy-scene.ts'
+import { call } from '../../support/scenes/proxy-scene.ts'
 import { eventually } from '../../support/until.ts'
 import { ask, openSession, startApp, startHttp2Scene } from './scene.ts'
 

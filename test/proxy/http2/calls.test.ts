@@ -1,7 +1,7 @@
 /** HTTP/2 calls from app to app through a sidecar pair, over real sockets: what is passed on, and what is not. */
 import { constants, type IncomingHttpHeaders } from 'node:http2'
 import t from 'tap'
-import { apiId, source, until, webId } from '../../support/proxy-scene.ts'
+import { apiId, source, until, webId } from '../../support/scenes/proxy-scene.ts'
 import { block, endHeaders, frame, frames, RawClient, request } from './frames.ts'
 import { ask, openSession, startApp, startHttp2Scene } from './scene.ts'
 

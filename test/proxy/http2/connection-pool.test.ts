@@ -11,10 +11,10 @@ import { ConnectionPool } from '../../../src/proxy/upstream/connection-pool.ts'
 import type { PoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { errorCode } from '../../../src/proxy/http2/wire/frames.ts'
 import type { Http2Stream, StreamOwner } from '../../../src/proxy/http2/wire/stream.ts'
-import { endpointAt, until } from '../../support/proxy-scene.ts'
+import { endpointAt, until } from '../../support/scenes/proxy-scene.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
 import { setLimits } from '../../support/limits.ts'
-import { startRelay } from '../../support/relay.ts'
+import { startRelay } from '../../support/network/relay.ts'
 import { startApp } from './scene.ts'
 
 type Pool = ConnectionPool<Channel, Socket>

@@ -11,7 +11,7 @@ import { Channel } from '../../../src/proxy/http2/channel.ts'
 import { serveHttp2 } from '../../../src/proxy/http2/connection.ts'
 import { defaultHttp2Limits, upstreamChannelLimits } from '../../../src/proxy/http2/limits.ts'
 import { ConnectionPool } from '../../../src/proxy/upstream/connection-pool.ts'
-import { endpointAt } from '../../support/proxy-scene.ts'
+import { endpointAt } from '../../support/scenes/proxy-scene.ts'
 import { seeded } from '../../support/seeded.ts'
 
 const limitKib = 4_000_000

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import t from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { startSidecar } from '../../support/sidecars.ts'
-import { apiSni, dbId, sidecarSelf, source, until, upstreamOf, westResources } from '../../support/proxy-scene.ts'
+import { apiSni, dbId, sidecarSelf, source, until, upstreamOf, westResources } from '../../support/scenes/proxy-scene.ts'
 import { ask, openSession, startApp, startHttp2Scene, type Answer } from './scene.ts'
 
 t.test('endings', async t => {

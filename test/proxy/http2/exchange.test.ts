@@ -8,8 +8,8 @@ import type { Http2RequestHandler } from '../../../src/proxy/http2/request-handl
 import { defaultHttp2Limits } from '../../../src/proxy/http2/limits.ts'
 import { preface } from '../../../src/proxy/http2/wire/frames.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
-import { HandSocket } from '../../support/hand-socket.ts'
-import { until } from '../../support/proxy-scene.ts'
+import { HandSocket } from '../../support/network/hand-socket.ts'
+import { until } from '../../support/scenes/proxy-scene.ts'
 import { endHeaders, endStream, frame, frames, request } from './frames.ts'
 
 const refusing: Http2RequestHandler = {

@@ -12,7 +12,7 @@ import {
   type ServiceError,
 } from '@grpc/grpc-js'
 import t from 'tap'
-import { source, until } from '../../support/proxy-scene.ts'
+import { source, until } from '../../support/scenes/proxy-scene.ts'
 import { startHttp2Scene, type Http2Scene } from './scene.ts'
 
 const bytes = (value: Buffer) => value

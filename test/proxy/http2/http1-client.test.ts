@@ -1,8 +1,8 @@
 // A client of HTTP/1.1 calls a service that speaks HTTP/2 only: its messages are written anew for either side, and the settings of the upstream hold.
 import { connect } from 'node:net'
 import t from 'tap'
-import { call, metricOf, until } from '../../support/proxy-scene.ts'
-import { startProtocolScene } from '../../support/protocol-scene.ts'
+import { call, metricOf, until } from '../../support/scenes/proxy-scene.ts'
+import { startProtocolScene } from '../../support/scenes/protocol-scene.ts'
 import { RawClient } from '../http1/harness.ts'
 import { startApp, startHttp2Scene } from './scene.ts'
 

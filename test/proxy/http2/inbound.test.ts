@@ -8,7 +8,7 @@ import type { Minted } from '../../support/mint.ts'
 import { noTlsLimits } from '../../../src/mesh/config/mesh-tls.ts'
 import { planWait } from '../../../src/proxy/inbound/inbound-authorizer.ts'
 import { setLimits } from '../../support/limits.ts'
-import { apiId, source, until, webId, westDomain, westGatewayId } from '../../support/proxy-scene.ts'
+import { apiId, source, until, webId, westDomain, westGatewayId } from '../../support/scenes/proxy-scene.ts'
 import { ask, startApp, startHttp2Scene } from './scene.ts'
 
 t.test('the door', async t => {

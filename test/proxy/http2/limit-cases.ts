@@ -5,7 +5,7 @@ import type { Socket } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Test } from 'tap'
 import { defaultHttp2Limits } from '../../../src/proxy/http2/limits.ts'
-import { until } from '../../support/proxy-scene.ts'
+import { until } from '../../support/scenes/proxy-scene.ts'
 import { block, endHeaders, endStream, frame, frames, RawClient, request, u32 } from './frames.ts'
 import { ask } from './scene.ts'
 

@@ -1,7 +1,7 @@
 /** The floods of limit-cases.ts at a pair of sidecars. */
 import { connect } from 'node:net'
 import t from 'tap'
-import { until } from '../../support/proxy-scene.ts'
+import { until } from '../../support/scenes/proxy-scene.ts'
 import { RawClient } from './frames.ts'
 import { caseLimits, FloodedApp, floodHttp2 } from './limit-cases.ts'
 import { openSession, startApp, startHttp2Scene } from './scene.ts'

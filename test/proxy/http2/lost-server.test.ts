@@ -1,7 +1,7 @@
 // What a caller is told when its server ends a call in another way than by its last frame.
 import { constants } from 'node:http2'
 import t from 'tap'
-import { until } from '../../support/proxy-scene.ts'
+import { until } from '../../support/scenes/proxy-scene.ts'
 import { ask, openSession, startApp, startHttp2Scene } from './scene.ts'
 
 const grpc = { ':method': 'POST', ':path': '/pkg.Svc/Watch', 'content-type': 'application/grpc', te: 'trailers' }

@@ -3,7 +3,7 @@ import t from 'tap'
 import { names } from '../../../src/mesh/snapshot/snapshot.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { chainOf } from '../../support/chain-entries.ts'
-import { apiId, apiSni, eastDomain, endpointAt, until, upstreamOf } from '../../support/proxy-scene.ts'
+import { apiId, apiSni, eastDomain, endpointAt, until, upstreamOf } from '../../support/scenes/proxy-scene.ts'
 import { ask, openSession, startApp, startHttp2Scene } from './scene.ts'
 
 t.test('a call takes its route, is edited by it, and goes on to the peer when nobody nearer can be reached', async t => {

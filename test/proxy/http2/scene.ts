@@ -28,7 +28,7 @@ import {
   upstreamOf,
   westDomain,
   westResources,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 
 type Source = Omit<ReturnType<typeof source>, 'action'> & { action?: string | undefined; permissions?: unknown }
 

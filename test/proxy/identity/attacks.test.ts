@@ -20,7 +20,7 @@ import {
   westDomain,
   westResources,
   webId,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { startGateway } from '../../../src/proxy/mesh-gateway.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { names } from '../../../src/mesh/snapshot/snapshot.ts'

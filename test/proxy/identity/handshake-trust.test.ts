@@ -6,7 +6,7 @@ import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { muxProtocol } from '../../../src/proxy/identity/tls.ts'
 import type { Minted } from '../../support/mint.ts'
 import { needsOpenssl } from '../../support/needs.ts'
-import { apiInternalSni, apiSni, endAtGateway, sidecarSelf, source, startScene, until } from '../../support/proxy-scene.ts'
+import { apiInternalSni, apiSni, endAtGateway, sidecarSelf, source, startScene, until } from '../../support/scenes/proxy-scene.ts'
 
 const skip = needsOpenssl()
 

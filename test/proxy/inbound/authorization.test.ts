@@ -17,7 +17,7 @@ import {
   westDomain,
   westResources,
   type Scene,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { startSidecar } from '../../support/sidecars.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { checkSpeed } from '../../support/speed.ts'

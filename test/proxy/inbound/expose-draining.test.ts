@@ -10,7 +10,7 @@ import { Expose } from '../../../src/proxy/inbound/expose.ts'
 import { retireLimits } from '../../../src/proxy/io/retire.ts'
 import { ask1, ask2 } from '../../edge/scene.ts'
 import { freePorts } from '../../support/free-ports.ts'
-import { sidecarSelf, until } from '../../support/proxy-scene.ts'
+import { sidecarSelf, until } from '../../support/scenes/proxy-scene.ts'
 
 retireLimits.connectionMs = 20
 

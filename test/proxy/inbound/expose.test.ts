@@ -6,7 +6,7 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { Expose } from '../../../src/proxy/inbound/expose.ts'
 import { CpuBudget } from '../../../src/proxy/io/cpu-budget.ts'
 import { freePorts } from '../../support/free-ports.ts'
-import { call, converse, sidecarSelf, startHttpApp, until } from '../../support/proxy-scene.ts'
+import { call, converse, sidecarSelf, startHttpApp, until } from '../../support/scenes/proxy-scene.ts'
 
 async function start(t: Test, appPort: number, { path = '/health', headersMs = 5000 } = {}, cpuBudget?: CpuBudget) {
   const expose = new Expose(silentLogger(), undefined, { headersMs, checkMs: 10 }, cpuBudget)

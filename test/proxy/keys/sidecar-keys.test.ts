@@ -7,7 +7,7 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { refreshTimes } from '../../../src/wire/key-refresher.ts'
 import { setLimits } from '../../support/limits.ts'
 import { keySet, providerWith, signingKey, startKeyServer, type SigningKey } from '../../support/key-server.ts'
-import { call, sidecarSelf, source, startScene, until, westResources } from '../../support/proxy-scene.ts'
+import { call, sidecarSelf, source, startScene, until, westResources } from '../../support/scenes/proxy-scene.ts'
 import { startSidecar } from '../../support/sidecars.ts'
 
 const scene = await startScene()

@@ -8,7 +8,7 @@ import t from 'tap'
 import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
 import { MuxSession } from '../../../src/proxy/mux/session.ts'
 import type { MuxStream } from '../../../src/proxy/mux/stream.ts'
-import { Cutter, expected, isExpected, sizeOf, startRelay, under, type Random } from '../../support/cutter.ts'
+import { Cutter, expected, isExpected, sizeOf, startRelay, under, type Random } from '../../support/network/cutter.ts'
 import { Mint, type Minted } from '../../support/mint.ts'
 import { runSeed as seed, seeded } from '../../support/seeded.ts'
 

@@ -5,7 +5,7 @@ import { flag, frame, headerBytes, writeHeader } from '../../../src/proxy/mux/fr
 import { MuxSession, type MuxOptions } from '../../../src/proxy/mux/session.ts'
 import type { MuxStream } from '../../../src/proxy/mux/stream.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
-import { HandSocket } from '../../support/hand-socket.ts'
+import { HandSocket } from '../../support/network/hand-socket.ts'
 
 export const { syn, ack, fin, rst } = flag
 

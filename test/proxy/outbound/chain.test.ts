@@ -18,7 +18,7 @@ import { failoverLimits } from '../../../src/mesh/balance/failover.ts'
 import { internalSni } from '../../../src/mesh/names/sni.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { chainOf } from '../../support/chain-entries.ts'
-import { listening, shopId, startChainScene, subsets } from '../../support/chain-scene.ts'
+import { listening, shopId, startChainScene, subsets } from '../../support/scenes/chain-scene.ts'
 import {
   call,
   converse,
@@ -31,7 +31,7 @@ import {
   startScene,
   until,
   upstreamOf,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { Recorder } from '../../../src/proxy/telemetry/recorder.ts'
 import { Socket } from 'node:net'
 import { within } from '../../support/until.ts'

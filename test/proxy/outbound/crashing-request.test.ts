@@ -3,7 +3,7 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { call, sidecarSelf, source, until, westResources } from '../../support/proxy-scene.ts'
+import { call, sidecarSelf, source, until, westResources } from '../../support/scenes/proxy-scene.ts'
 import { startSidecar } from '../../support/sidecars.ts'
 import { startApp, startHttp2Scene } from '../http2/scene.ts'
 

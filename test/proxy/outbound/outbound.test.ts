@@ -22,7 +22,7 @@ import {
   webId,
   westDomain,
   westGatewayId,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 
 interface Met {
   servername: string | false | undefined

@@ -10,9 +10,19 @@ import t from 'tap'
 import { MuxSession } from '../../../src/proxy/mux/session.ts'
 import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { muxProtocol } from '../../../src/proxy/identity/tls.ts'
-import { listening, startChainScene, subsets, type ChainScene } from '../../support/chain-scene.ts'
-import { call, endAtGateway, endpointAt, Load, metricOf, startInstance, startScene, until, webId } from '../../support/proxy-scene.ts'
-import { startRelay } from '../../support/relay.ts'
+import { listening, startChainScene, subsets, type ChainScene } from '../../support/scenes/chain-scene.ts'
+import {
+  call,
+  endAtGateway,
+  endpointAt,
+  Load,
+  metricOf,
+  startInstance,
+  startScene,
+  until,
+  webId,
+} from '../../support/scenes/proxy-scene.ts'
+import { startRelay } from '../../support/network/relay.ts'
 import { holdTimers, pauseInTurns } from '../../support/timers.ts'
 
 const mark = 'x-isthmus-app-unreached'

@@ -5,8 +5,8 @@ import { byNameLimits } from '../../../src/proxy/outbound/upstreams.ts'
 import type { Sidecar } from '../../../src/proxy/sidecar.ts'
 import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { setLimits } from '../../support/limits.ts'
-import { apiId, apiSni, call, endpointAt, startScene, until, upstreamOf } from '../../support/proxy-scene.ts'
-import { startRelay } from '../../support/relay.ts'
+import { apiId, apiSni, call, endpointAt, startScene, until, upstreamOf } from '../../support/scenes/proxy-scene.ts'
+import { startRelay } from '../../support/network/relay.ts'
 
 t.test('beyond the limit, an idle name closes its connections, but a listed upstream does not', async t => {
   setLimits(t, poolLimits, { idleMultiplexedMs: 0 })

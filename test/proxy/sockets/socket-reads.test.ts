@@ -6,7 +6,7 @@ import t from 'tap'
 import { isSharedBuffer, type SharedBufferReader } from '../../../src/lib/node-internals/read-buffer.ts'
 import { useSharedBuffer, socketOptions } from '../../../src/lib/node-internals/socket-reads.ts'
 import { Mint } from '../../support/mint.ts'
-import { until } from '../../support/proxy-scene.ts'
+import { until } from '../../support/scenes/proxy-scene.ts'
 
 /** Both ends of a connection, each read in the way under test. */
 async function pair(): Promise<{ accepted: Socket; dialled: Socket; close: () => void }> {

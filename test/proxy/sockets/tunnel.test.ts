@@ -2,7 +2,7 @@
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net'
 import t, { type Test } from 'tap'
 import { openTunnel } from '../../../src/proxy/sockets/tunnel.ts'
-import { until } from '../../support/proxy-scene.ts'
+import { until } from '../../support/scenes/proxy-scene.ts'
 
 /** A pair of connected sockets: ours, and the one at its far end. */
 async function pair(t: Test): Promise<[near: Socket, far: Socket]> {

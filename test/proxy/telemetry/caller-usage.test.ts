@@ -8,7 +8,18 @@ import { TrafficHistory } from '../../../src/proxy/control/traffic-history.ts'
 import { countedBetween, takeSample } from '../../../src/proxy/control/traffic-sample.ts'
 import { callerLimits } from '../../../src/proxy/telemetry/caller-usage.ts'
 import { ProxyMetrics, recordRequest } from '../../../src/proxy/telemetry/metrics.ts'
-import { call, converse, endAtGateway, Load, metricOf, source, startInstance, startScene, until, webId } from '../../support/proxy-scene.ts'
+import {
+  call,
+  converse,
+  endAtGateway,
+  Load,
+  metricOf,
+  source,
+  startInstance,
+  startScene,
+  until,
+  webId,
+} from '../../support/scenes/proxy-scene.ts'
 
 const ofWeb = (name: string, more = '') => `isthmus_proxy_caller_${name}\\{service="\\w+",caller="web",peer="partner-east",${more}[^}]*\\}`
 const [received, sent] = [ofWeb('bytes_total', 'direction="received"'), ofWeb('bytes_total', 'direction="sent"')]

@@ -2,7 +2,7 @@
 import t from 'tap'
 import { addUp } from '../../../src/lib/metrics.ts'
 import { maxDenialSeries, ProxyMetrics, recordRequest } from '../../../src/proxy/telemetry/metrics.ts'
-import { call, converse, endAtGateway, metricOf, source, startScene, until } from '../../support/proxy-scene.ts'
+import { call, converse, endAtGateway, metricOf, source, startScene, until } from '../../support/scenes/proxy-scene.ts'
 
 const ok = { status: 200, grpcStatus: -1, durationMs: 0, upgradeMs: 0 }
 

@@ -19,7 +19,7 @@ import {
   source,
   startScene,
   upstreamOf,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { eventually, until } from '../../support/until.ts'
 import { RawClient } from '../http1/harness.ts'

@@ -8,7 +8,7 @@ import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
 import { ConnectionPool } from '../../../src/proxy/upstream/connection-pool.ts'
 import { Http1Connection } from '../../../src/proxy/upstream/http1-connection.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
-import { endpointAt } from '../../support/proxy-scene.ts'
+import { endpointAt } from '../../support/scenes/proxy-scene.ts'
 
 const [one, two] = [endpointAt(1), endpointAt(2)]
 const limits = { maxIdle: 2, idleMs: 40, maxAgeMs: 10_000 }

@@ -4,7 +4,7 @@ import { connect } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import t from 'tap'
 import { freePorts } from '../../support/free-ports.ts'
-import { call, endpointAt, metricOf, startScene, until } from '../../support/proxy-scene.ts'
+import { call, endpointAt, metricOf, startScene, until } from '../../support/scenes/proxy-scene.ts'
 
 const scene = await startScene()
 t.teardown(() => scene.close())

@@ -5,7 +5,7 @@ import t, { type Test } from 'tap'
 import { systemClock } from '../../../src/lib/clock.ts'
 import type { Endpoint } from '../../../src/mesh/snapshot/snapshot.ts'
 import { poolLimits, type PoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
-import { endpointAt, Load, metricOf, sidecarSelf, startInstance, startScene, until } from '../../support/proxy-scene.ts'
+import { endpointAt, Load, metricOf, sidecarSelf, startInstance, startScene, until } from '../../support/scenes/proxy-scene.ts'
 import { targetMs } from '../../support/speed.ts'
 
 const count = 10

@@ -20,9 +20,9 @@ import {
   upstreamOf,
   westDomain,
   westResources,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { setLimits } from '../../support/limits.ts'
-import { startRelay } from '../../support/relay.ts'
+import { startRelay } from '../../support/network/relay.ts'
 import { startSidecar } from '../../support/sidecars.ts'
 
 t.setTimeout(600_000)

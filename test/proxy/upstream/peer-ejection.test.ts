@@ -13,7 +13,7 @@ import {
   startScene,
   until,
   upstreamOf,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { listen } from '../http1/harness.ts'
 
 for (const protocol of ['http', 'http2']) {

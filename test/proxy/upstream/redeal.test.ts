@@ -2,7 +2,7 @@
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
-import { call, endpointAt, Load, metricOf, startInstance, startScene, until } from '../../support/proxy-scene.ts'
+import { call, endpointAt, Load, metricOf, startInstance, startScene, until } from '../../support/scenes/proxy-scene.ts'
 import { targetMs } from '../../support/speed.ts'
 
 t.setTimeout(600_000)

@@ -32,10 +32,10 @@ import {
   westDomain,
   westResources,
   type Scene,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
 import { setLimits } from '../../support/limits.ts'
-import { startRelay } from '../../support/relay.ts'
+import { startRelay } from '../../support/network/relay.ts'
 import { within } from '../../support/until.ts'
 
 t.setTimeout(600_000)

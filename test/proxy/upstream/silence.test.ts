@@ -15,9 +15,9 @@ import {
   until,
   upstreamOf,
   westResources,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { ownNow } from '../../support/own-time.ts'
-import { startRelay, type Relay } from '../../support/relay.ts'
+import { startRelay, type Relay } from '../../support/network/relay.ts'
 import { SiblingConnections } from '../../../src/proxy/upstream/sibling-connections.ts'
 import { UpstreamDialer } from '../../../src/proxy/upstream/upstream-dialer.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'

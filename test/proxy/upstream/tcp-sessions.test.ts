@@ -17,11 +17,11 @@ import {
   startScene,
   until,
   upstreamOf,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
 import { acceptanceLimits } from '../../../src/proxy/upstream/tcp-session.ts'
 import { setLimits } from '../../support/limits.ts'
-import { startRelay } from '../../support/relay.ts'
+import { startRelay } from '../../support/network/relay.ts'
 
 t.setTimeout(600_000)
 

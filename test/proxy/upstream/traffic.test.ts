@@ -22,7 +22,7 @@ import {
   until,
   upstreamOf,
   westDomain,
-} from '../../support/proxy-scene.ts'
+} from '../../support/scenes/proxy-scene.ts'
 import { Circuit } from '../../../src/mesh/balance/circuit.ts'
 
 const upstreamName = 'api?peer=west'

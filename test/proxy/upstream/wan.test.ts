@@ -24,8 +24,8 @@ import {
   startScene,
   until,
   upstreamOf,
-} from '../../support/proxy-scene.ts'
-import { startRelay, type Relay } from '../../support/relay.ts'
+} from '../../support/scenes/proxy-scene.ts'
+import { startRelay, type Relay } from '../../support/network/relay.ts'
 import { ask, openSession } from '../http2/scene.ts'
 
 t.setTimeout(400_000)

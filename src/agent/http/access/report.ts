@@ -34,7 +34,7 @@ import {
   type OpenAccess,
 } from '../../../mesh/access/open-access.ts'
 import { originKey } from '../../../mesh/authorization/effective-access.ts'
-import { namesLeadingTo } from '../../catalog/chains.ts'
+import { namesLeadingTo } from '../../catalog/entries/chains.ts'
 import { sharingSource, sourceWithProxies, viewerOf, partsOf } from './sharing.ts'
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../sharing/effects.ts'
 import { hasProxies, proxiesOfName, proxiesOfSettings, unionOf, type Concerned } from '../../sharing/enforcing-proxies.ts'

@@ -3,8 +3,8 @@
  * all nodes.
  */
 import type { HealthCheck } from '../../../mesh/catalog/check.ts'
-import type { ReadSet } from '../../catalog/read-set.ts'
-import type { Reading } from '../../catalog/tables.ts'
+import type { ReadSet } from '../../catalog/tables/read-set.ts'
+import type { Reading } from '../../catalog/tables/tables.ts'
 import { readRegistrations } from './registrations.ts'
 import type { ViewCall } from './view.ts'
 

@@ -3,8 +3,8 @@ import type { ServiceName } from '../../../mesh/explain/why-report.ts'
 import { otherPartition } from '../../../mesh/names/partition-name.ts'
 import { nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { leadsToService, type NodeService } from '../../../mesh/catalog/service.ts'
-import { readTogether } from '../../catalog/read-set.ts'
-import type { Reading, Tables } from '../../catalog/tables.ts'
+import { readTogether } from '../../catalog/tables/read-set.ts'
+import type { Reading, Tables } from '../../catalog/tables/tables.ts'
 
 class Registrations {
   /** Services other than sidecars, by `nameKey`. */

@@ -4,7 +4,7 @@
  */
 import { hash } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { readTogether } from '../../catalog/read-set.ts'
+import { readTogether } from '../../catalog/tables/read-set.ts'
 import { RowsState, ValueState, type ViewState } from './view-state.ts'
 import type { View, ViewCall } from './view.ts'
 

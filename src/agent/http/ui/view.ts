@@ -1,6 +1,6 @@
 /** How a view of the web UI is defined. */
 import type { Permission } from '../../../mesh/acl/permission.ts'
-import type { ReadSet } from '../../catalog/read-set.ts'
+import type { ReadSet } from '../../catalog/tables/read-set.ts'
 import type { Query } from '../request.ts'
 import type { Call } from '../route.ts'
 

@@ -10,7 +10,7 @@ import { isConfigEntryKind, type ConfigEntry, type ConfigEntryKind } from '../..
 import { defaultPartition, otherPartition } from '../../../mesh/names/partition-name.ts'
 import { listedResources, type Entry, type PolicyJson, type TokenJson, type ViewName, type Views } from '../../../wire/ui-views.ts'
 import { aclModeTopic } from '../../acl/acl-tables.ts'
-import { readChain } from '../../catalog/chains.ts'
+import { readChain } from '../../catalog/entries/chains.ts'
 import { partitionAcl } from '../endpoints/acl/acl-access.ts'
 import { encodeConfigEntry } from '../../../wire/config-entry-json.ts'
 import { auditKinds, auditRecords, readsAudit } from '../endpoints/operator/audit.ts'

@@ -5,7 +5,7 @@ import t, { type Test } from 'tap'
 import { maxUnderWay, Relay } from '../../../../src/agent/client/relay/relay.ts'
 import { nodePortLimits } from '../../../../src/agent/members/node-port-limits.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
-import { TestLink } from '../../../support/server-link.ts'
+import { TestLink } from '../../../support/network/server-link.ts'
 import { eventually } from '../../../support/until.ts'
 
 async function listen(t: Test, handle: (request: IncomingMessage, response: ServerResponse) => void): Promise<number> {

@@ -14,7 +14,7 @@ import { createRegistry } from '../../../../src/lib/metrics.ts'
 import { NodeService } from '../../../../src/mesh/catalog/service.ts'
 import { heldSnapshotHeader, snapshotDigest } from '../../../../src/wire/snapshot-digest.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
-import { TestLink } from '../../../support/server-link.ts'
+import { TestLink } from '../../../support/network/server-link.ts'
 import { eventually } from '../../../support/until.ts'
 import { ClusterClock } from '../../../../src/lib/time/cluster-clock.ts'
 

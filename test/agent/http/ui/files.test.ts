@@ -3,7 +3,7 @@ import { readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { viewsPath } from '../../../../src/wire/ui-views.ts'
-import { agentWithHttp } from '../../../support/agent-parts.ts'
+import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 import { call, cliPath } from '../../../support/processes.ts'
 
 async function agentWith(t: Test, config: Record<string, unknown>, dev = false) {

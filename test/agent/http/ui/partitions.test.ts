@@ -6,7 +6,7 @@ import { views } from '../../../../src/agent/http/ui/views.ts'
 import type { WhyReport } from '../../../../src/mesh/explain/why-report.ts'
 import { viewsPath, type ServiceRow, type ViewsAnswer, type WhatIfAnswer } from '../../../../src/wire/ui-views.ts'
 import { call } from '../../../support/processes.ts'
-import { twoTeams } from '../../../support/two-teams.ts'
+import { twoTeams } from '../../../support/scenes/two-teams.ts'
 
 const { port, root, a, b, ask, register } = await twoTeams(t)
 const send = (token: string, method: string, path: string, body?: object) =>

@@ -3,7 +3,7 @@ import t from 'tap'
 import { statusPath, type Status } from '../../../../src/wire/status.ts'
 import { viewsPath, type MeshView, type ServiceRow, type ViewsAnswer, type WhatIfAnswer } from '../../../../src/wire/ui-views.ts'
 import { call } from '../../../support/processes.ts'
-import { severalServers } from '../../../support/several-servers.ts'
+import { severalServers } from '../../../support/scenes/several-servers.ts'
 import { paymentIntentions, rootToken, startShop } from '../../../ui/shop-scene.ts'
 
 const { agent, api, register, tokenWith } = await startShop()

@@ -4,7 +4,7 @@
  */
 import { aggregateStatus } from '../../../../src/mesh/catalog/check.ts'
 import { isTypical, type CheckServiceNode } from '../../../../src/mesh/catalog/service.ts'
-import type { Tables } from '../../../../src/agent/catalog/tables.ts'
+import type { Tables } from '../../../../src/agent/catalog/tables/tables.ts'
 import { trustDomainFor } from './cluster.ts'
 
 /** Instances of each service as text, by lower-case name. Services without instances are left out. */

@@ -15,7 +15,7 @@ import { messageOf } from '../../../../src/lib/errors.ts'
 import { createLogger, silentLogger } from '../../../../src/lib/log.ts'
 import { etcdApi } from '../../../../src/wire/etcd-api.ts'
 import { quickElection, skipWithoutEtcd, startEtcd } from '../../../support/etcd.ts'
-import { startRelay } from '../../../support/relay.ts'
+import { startRelay } from '../../../support/network/relay.ts'
 import { eventually, until } from '../../../support/until.ts'
 
 t.jobs = 6

@@ -9,7 +9,7 @@ import { systemClock } from '../../../../src/lib/clock.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
 import { etcdApi } from '../../../../src/wire/etcd-api.ts'
 import { skipWithoutEtcd, startEtcd } from '../../../support/etcd.ts'
-import { startRelay } from '../../../support/relay.ts'
+import { startRelay } from '../../../support/network/relay.ts'
 import { eventually } from '../../../support/until.ts'
 
 t.jobs = 3

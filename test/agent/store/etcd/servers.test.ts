@@ -1,7 +1,7 @@
 /** Several servers with one store on etcd: each sees what the others write, whatever happens to its connection. */
 import { cpSync, renameSync, rmSync } from 'node:fs'
 import t, { type Test } from 'tap'
-import { Tables } from '../../../../src/agent/catalog/tables.ts'
+import { Tables } from '../../../../src/agent/catalog/tables/tables.ts'
 import { Connection } from '../../../../src/agent/store/etcd/connection.ts'
 import { openEtcdStore, type EtcdStoreOptions } from '../../../../src/agent/store/etcd/etcd-store.ts'
 import { storeLimits, type FloorRule, type Op, type Store, type WatchEvent } from '../../../../src/agent/store/store.ts'
@@ -9,7 +9,7 @@ import { systemClock } from '../../../../src/lib/clock.ts'
 import { createLogger, silentLogger } from '../../../../src/lib/log.ts'
 import { etcdApi } from '../../../../src/wire/etcd-api.ts'
 import { skipWithoutEtcd, startEtcd } from '../../../support/etcd.ts'
-import { startRelay } from '../../../support/relay.ts'
+import { startRelay } from '../../../support/network/relay.ts'
 import { eventually } from '../../../support/until.ts'
 import { collect } from '../compliance.ts'
 

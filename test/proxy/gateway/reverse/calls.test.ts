@@ -17,8 +17,8 @@ import {
   until,
   webId,
   westDomain,
-} from '../../../support/proxy-scene.ts'
-import { startRelay } from '../../../support/relay.ts'
+} from '../../../support/scenes/proxy-scene.ts'
+import { startRelay } from '../../../support/network/relay.ts'
 import { at, eastGatewayId, startReverse } from './scene.ts'
 
 Object.assign(reverseLimits, { probeEveryMs: 100, awaitMs: 30_000, plannedMs: 30_000 })

@@ -3,7 +3,7 @@ import t from 'tap'
 import { meshGatewayId } from '../../../../src/mesh/names/spiffe.ts'
 import { AcceptedSessions } from '../../../../src/proxy/gateway/reverse/accepted-sessions.ts'
 import { clusterTag, reverseServerName } from '../../../../src/proxy/gateway/reverse/handshake.ts'
-import { eastDomain, metricOf, until, westDomain } from '../../../support/proxy-scene.ts'
+import { eastDomain, metricOf, until, westDomain } from '../../../support/scenes/proxy-scene.ts'
 import { northDomain, startReverse } from './scene.ts'
 
 t.test('a gateway announces its cluster', async t => {

@@ -24,7 +24,7 @@ import {
   webId,
   westDomain,
   westGatewayId,
-} from '../../../support/proxy-scene.ts'
+} from '../../../support/scenes/proxy-scene.ts'
 import { patienceMs } from '../../../support/until.ts'
 import { eastGatewayId, northDomain, startReverse } from './scene.ts'
 

@@ -20,7 +20,7 @@ import {
   startScene,
   until,
   westDomain,
-} from '../../../support/proxy-scene.ts'
+} from '../../../support/scenes/proxy-scene.ts'
 
 export const northDomain = 'cccccccc-0000-0000-0000-000000000003.consul'
 export const eastGatewayId = meshGatewayId(eastDomain, 'east')

@@ -4,7 +4,7 @@ import { HpackDecoder } from '../../../../src/proxy/http2/wire/hpack-decoder.ts'
 import { Http2Session, type Head } from '../../../../src/proxy/http2/wire/session.ts'
 import type { EndedBy, Http2Stream, StreamOwner } from '../../../../src/proxy/http2/wire/stream.ts'
 import { settle } from '../../../support/fake-clock.ts'
-import { HandSocket } from '../../../support/hand-socket.ts'
+import { HandSocket } from '../../../support/network/hand-socket.ts'
 import { frame, frames, u32, type Heard } from '../frames.ts'
 
 export const prefaceText = Buffer.from('PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n')

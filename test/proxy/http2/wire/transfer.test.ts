@@ -19,7 +19,7 @@ import { defaultHttp2Limits, type Http2Limits } from '../../../../src/proxy/http
 import { errorCode, setting } from '../../../../src/proxy/http2/wire/frames.ts'
 import { Http2Session, type Head, type SessionOwner } from '../../../../src/proxy/http2/wire/session.ts'
 import type { EndedBy, Http2Stream, StreamOwner } from '../../../../src/proxy/http2/wire/stream.ts'
-import { Cutter, expected, isExpected, sizeOf, startRelay, under, type Random } from '../../../support/cutter.ts'
+import { Cutter, expected, isExpected, sizeOf, startRelay, under, type Random } from '../../../support/network/cutter.ts'
 import { runSeed as seed, seeded } from '../../../support/seeded.ts'
 import { eventually } from '../../../support/until.ts'
 import { inside } from './hand.ts'

@@ -2,7 +2,7 @@
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { AclPolicy, AclRole } from '../../../../mesh/acl/records.ts'
-import type { Reading } from '../../../catalog/tables.ts'
+import type { Reading } from '../../../catalog/tables/tables.ts'
 import { badRequest } from '../../errors.ts'
 import { blockingRead } from '../../blocking.ts'
 import { LazyList } from '../../json-text.ts'

@@ -1,11 +1,11 @@
 /** Lists the services of an ingress or terminating gateway from its config entry, with `*` expanded to the services that it matches. */
 import { compareText } from '../../../../lib/collections/order.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
-import { isInWildcard } from '../../../catalog/ingress-gateways.ts'
-import { plainInstances } from '../../../catalog/linked-services.ts'
-import type { ReadTables } from '../../../catalog/visible-tables.ts'
+import { isInWildcard } from '../../../catalog/entries/ingress-gateways.ts'
+import { plainInstances } from '../../../catalog/entries/linked-services.ts'
+import type { ReadTables } from '../../../catalog/tables/visible-tables.ts'
 import { neverExported } from '../../../peering/exported-names.ts'
-import type { ReadSet } from '../../../catalog/read-set.ts'
+import type { ReadSet } from '../../../catalog/tables/read-set.ts'
 
 export interface GatewayService {
   gateway: string

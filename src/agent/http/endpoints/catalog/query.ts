@@ -1,7 +1,7 @@
 /** /v1/query: stores and executes prepared queries. Only callers who may read the secrets of all tokens get the token of a query. */
 import type { Authorizer } from '../../../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../../../mesh/acl/permission.ts'
-import { mayReadInstance } from '../../../catalog/visible-tables.ts'
+import { mayReadInstance } from '../../../catalog/tables/visible-tables.ts'
 import type { Caller } from '../../caller.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'

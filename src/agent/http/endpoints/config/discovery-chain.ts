@@ -2,7 +2,7 @@
 import { MeshError } from '../../../../lib/errors.ts'
 import { decode, encode } from '../../../../lib/shape.ts'
 import { ChainAnswer, ChainOverrides } from '../../../../mesh/routing/discovery-chain.ts'
-import { readChain, readChainOnce } from '../../../catalog/chains.ts'
+import { readChain, readChainOnce } from '../../../catalog/entries/chains.ts'
 import type { CompiledChain } from '../../../../mesh/routing/discovery-chain-compiler.ts'
 import { readHeaders } from '../../catalog-reads.ts'
 import { blockingRead } from '../../blocking.ts'

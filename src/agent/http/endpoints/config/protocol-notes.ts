@@ -1,7 +1,7 @@
 /** Warns when a config entry changes a service's protocol, because its proxies then drain their open connections. */
 import type { ConfigEntry, ProxyDefaults, ServiceDefaults } from '../../../../mesh/config/config-entry.ts'
 import { chainProtocol, protocolOf } from '../../../../mesh/config/protocol.ts'
-import type { Tables } from '../../../catalog/tables.ts'
+import type { Tables } from '../../../catalog/tables/tables.ts'
 import { readRegistrations } from '../../ui/registrations.ts'
 
 /**

@@ -6,7 +6,7 @@
 import * as z from 'zod'
 import { decidingFor, intentionsOf, isPlainAllow, withPartitions, type Intention } from '../../../../mesh/config/intention.ts'
 import { parseSpiffeId } from '../../../../mesh/names/spiffe.ts'
-import { entriesTo } from '../../../catalog/intention-entries.ts'
+import { entriesTo } from '../../../catalog/entries/intention-entries.ts'
 import { badRequest } from '../../errors.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'

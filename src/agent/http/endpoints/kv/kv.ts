@@ -1,6 +1,6 @@
 /** /v1/kv: the key-value store of this cluster. `?peer=` is refused. */
 import type { Permission } from '../../../../mesh/acl/permission.ts'
-import type { KvRecord, Reading } from '../../../catalog/tables.ts'
+import type { KvRecord, Reading } from '../../../catalog/tables/tables.ts'
 import { blockingRead } from '../../blocking.ts'
 import { encodeKvRecord } from '../../encoding.ts'
 import { badRequest } from '../../errors.ts'

@@ -6,7 +6,7 @@ import type { Permission } from '../../../../mesh/acl/permission.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import type { NodeService } from '../../../../mesh/catalog/service.ts'
 import type { Operation, Outcome } from '../../../kv/transactions.ts'
-import type { Tables } from '../../../catalog/tables.ts'
+import type { Tables } from '../../../catalog/tables/tables.ts'
 import type { Caller } from '../../caller.ts'
 import { catalogServicePermissions, checkPermissions, deregisterPermissions, writeNode } from '../catalog/registration-permissions.ts'
 

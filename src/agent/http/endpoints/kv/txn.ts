@@ -16,7 +16,7 @@ import { json, type Reply } from '../../reply.ts'
 import { decodeBody, refusePeer } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { handlerDemands } from '../../needs.ts'
-import { refuseMisreadService } from '../../../catalog/newer-fields.ts'
+import { refuseMisreadService } from '../../../catalog/entries/newer-fields.ts'
 
 const KvOp = z.object({
   verb: z.string().default(''),

@@ -1,7 +1,7 @@
 /** /v1/status: the leader and the servers. */
 import { hostPort } from '../../../../lib/net/address.ts'
 import type { ServerRecord } from '../../../servers/server-table.ts'
-import { cutOffMs } from '../../../catalog/table-feed.ts'
+import { cutOffMs } from '../../../catalog/tables/table-feed.ts'
 import { json } from '../../reply.ts'
 import type { Call, Route } from '../../route.ts'
 import { needsNothing } from '../../needs.ts'

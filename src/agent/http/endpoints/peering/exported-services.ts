@@ -1,6 +1,6 @@
 /** /v1/exported-services: the exported-services entry by service, with `*` expanded. */
 import { consumersIn, partitionConsumersIn } from '../../../../mesh/routing/exported.ts'
-import { readTogether } from '../../../catalog/read-set.ts'
+import { readTogether } from '../../../catalog/tables/read-set.ts'
 import { exportable, exportedNames } from '../../../peering/exported-names.ts'
 import { blockingRead } from '../../blocking.ts'
 import { permissions } from '../../needs.ts'

@@ -7,7 +7,7 @@ import { resumeAdvice, suspensionText, type Suspension } from '../../../../mesh/
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult } from '../../../../wire/shares.ts'
 import { refineActor } from '../../../audit/actor.ts'
-import type { ShareChange } from '../../../catalog/config-entries.ts'
+import type { ShareChange } from '../../../catalog/entries/config-entries.ts'
 import { reportAccess } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'

@@ -8,9 +8,9 @@ import { forEachInSlices } from '../../../../lib/time/slices.ts'
 import { HealthCheck } from '../../../../mesh/catalog/check.ts'
 import type { Node } from '../../../../mesh/catalog/node.ts'
 import type { CheckServiceNode, NodeService } from '../../../../mesh/catalog/service.ts'
-import type { ReadTables } from '../../../catalog/visible-tables.ts'
+import type { ReadTables } from '../../../catalog/tables/visible-tables.ts'
 import { encodeService } from '../../encoding.ts'
-import type { ReadSet } from '../../../catalog/read-set.ts'
+import type { ReadSet } from '../../../catalog/tables/read-set.ts'
 import { tagless } from '../kv/txn.ts'
 
 export interface Summary {

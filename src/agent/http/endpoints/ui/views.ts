@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../../../../lib/errors.ts'
 import { blockedViews, maxViews, parseAsked, viewsPath, type ViewName } from '../../../../wire/ui-views.ts'
-import type { Tables } from '../../../catalog/tables.ts'
+import type { Tables } from '../../../catalog/tables/tables.ts'
 import { waitParams } from '../../blocking.ts'
 import { badRequest, errorReply } from '../../errors.ts'
 import { handlerDemands } from '../../needs.ts'

@@ -59,13 +59,13 @@ export async function editedCredentials(
 async function credentialsIn(value: string, guest: Pick<GuestView, 'CAs' | 'Callers'>, context: CliContext): Promise<string[]> {
   const plain = (text: string) => text.replaceAll(/[:\s]/g, '').toLowerCase()
   const pems = value.startsWith('@') ? certificateBlocks(await readPem(value, context)) : []
-  const blocks = pems.map(plain)
+  const blocks = new Set(pems.map(plain))
   // A client's chain stands for its own certificate only, because other callers may depend on its CAs.
   const isOfClient = pems.some(isLeaf)
   const certificates = [...(isOfClient ? [] : guest.CAs), ...guest.Callers.flatMap(each => each.Certificates)]
   const found = [
     ...certificates
-      .filter(each => plain(each.Fingerprint) === plain(value) || blocks.includes(plain(each.PEM)))
+      .filter(each => plain(each.Fingerprint) === plain(value) || blocks.has(plain(each.PEM)))
       .map(each => each.Fingerprint),
     ...guest.Callers.flatMap(each => each.SubjectAltNames).filter(name => name === value || name === value.toLowerCase()),
   ]

@@ -1,7 +1,7 @@
 // `check` and `why` call nothing healthy that they do not know to be, and report what only running proxies know.
 import { once } from 'node:events'
 import { rmSync, writeFileSync } from 'node:fs'
-import { connect, createServer } from 'node:net'
+import { connect, createServer, type Socket } from 'node:net'
 import t from 'tap'
 import { InternalClient } from '../../../src/api-client/internal-client.ts'
 import { internalApi } from '../../../src/wire/internal-api.ts'
@@ -15,6 +15,9 @@ import { onlyDeep } from '../../support/deep.ts'
 import { wanBindKey } from '../../../src/mesh/catalog/single-host.ts'
 
 t.setTimeout(180_000)
+// A call can reach its app after its case has ended, so these are closed last. The sidecar would wait for the hung app to close its end.
+const appSockets: Socket[] = []
+t.teardown(() => appSockets.forEach(each => each.destroy()))
 const { west, east, appPort, gateway, guestCall } = await startAdviceScene(t, ({ url }, response) => {
   if (url === '/') return void response.end()
   response.setHeader('content-type', 'text/event-stream')
@@ -70,7 +73,7 @@ await t.test('TCP calls that fail after a half-close are reported', async t => {
       await listen(
         app.on('connection', socket => {
           socket.on('error', () => {}).resume()
-          t.teardown(() => void socket.destroy())
+          appSockets.push(socket)
         }),
       ),
     )

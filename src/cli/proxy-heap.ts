@@ -4,6 +4,7 @@
  *
  * The flags that prevent them work only on Node's command line, which isthmus does not control. Instead, one collection of the still empty
  * heap sets a higher limit, and keeps the memory reducer from starting. After the next full collection, V8's defaults apply again.
+ * A Node without a start-up snapshot may have started its memory reducer already.
  *
  * V8 rejects code caches, including Node's own, that were made with other flags. So no flag stays changed while the program loads.
  */

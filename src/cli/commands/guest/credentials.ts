@@ -64,9 +64,7 @@ async function credentialsIn(value: string, guest: Pick<GuestView, 'CAs' | 'Call
   const isOfClient = pems.some(isLeaf)
   const certificates = [...(isOfClient ? [] : guest.CAs), ...guest.Callers.flatMap(each => each.Certificates)]
   const found = [
-    ...certificates
-      .filter(each => plain(each.Fingerprint) === plain(value) || blocks.has(plain(each.PEM)))
-      .map(each => each.Fingerprint),
+    ...certificates.filter(each => plain(each.Fingerprint) === plain(value) || blocks.has(plain(each.PEM))).map(each => each.Fingerprint),
     ...guest.Callers.flatMap(each => each.SubjectAltNames).filter(name => name === value || name === value.toLowerCase()),
   ]
   if (found.length > 0) return found

@@ -40,7 +40,7 @@ export function readConfigPath(path: string, format: ConfigFormat | undefined, w
   }
 }
 
-function namedFormat(name: string): ConfigFormat | undefined {
+export function namedFormat(name: string): ConfigFormat | undefined {
   return formats[extname(name).toLowerCase()]
 }
 

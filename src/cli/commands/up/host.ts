@@ -4,6 +4,7 @@
  */
 import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, rmdirSync, rmSync, statSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
+import { namedFormat } from '../../../agent/config/files.ts'
 import { AgentClient } from '../../../api-client/client.ts'
 import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
 import { replaceFile } from '../../../lib/host/replace-file.ts'
@@ -139,7 +140,7 @@ export class Host {
   /** Returns the names and contents of the operator's own files in agent.d. */
   ownConfiguration(): string {
     const names = existsSync(this.path('agent.d')) ? readdirSync(this.path('agent.d')).sort() : []
-    const own = names.filter(name => /\.(?:hcl|json)$/.test(name) && name !== '00-up.json').map(name => join('agent.d', name))
+    const own = names.filter(name => namedFormat(name) && name !== '00-up.json').map(name => join('agent.d', name))
     return own.map(name => (statSync(this.path(name), { throwIfNoEntry: false })?.isFile() ? name + this.read(name) : '')).join('')
   }
 

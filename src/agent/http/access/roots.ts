@@ -138,13 +138,8 @@ export async function reportRoots(cluster: AgentParts, isDrop: boolean, nowMs: n
     Advice: adviceFor(party),
     lacking: party.isAwaited ? 'gateway' : 'maybe',
   }))
-  const when = isStaged
-    ? 'when it becomes active'
-    : until
-      ? `on ${until}`
-      : isDrop
-        ? 'now'
-        : 'within minutes, when the gateways renew their certificates'
+  const withoutCrossSigning = isDrop ? 'now' : 'within minutes, when the gateways renew their certificates'
+  const when = isStaged ? 'when it becomes active' : until ? `on ${until}` : withoutCrossSigning
   const guests = guestsOf(cluster).map(({ name, command }) => ({
     Text: `${name} may trust only ${isDrop ? 'a dropped' : 'a former'} root.`,
     Advice: `Without the new root, calls stop working ${when}. Send it to each guest: ${command}`,

@@ -145,9 +145,6 @@ t.test('of two instances behind a gateway one has lost its app: the gateway stay
 })
 
 t.test('nor is a gateway left out for one of two where nothing is open yet, or where the other one is slow', async t => {
-  const { avoidMs } = poolLimits
-  Object.assign(poolLimits, { avoidMs: 400 })
-  t.teardown(() => Object.assign(poolLimits, { avoidMs }))
   const scene = await startScene()
   t.teardown(() => scene.close())
   let waitMs = 0
@@ -159,16 +156,16 @@ t.test('nor is a gateway left out for one of two where nothing is open yet, or w
   scene.apiApp.close()
   const ports = [scene.api, second].map(each => endpointAt(each.port('public')!))
   scene.west.tell('gateway', [['endpoints', 'api', { endpoints: ports }]])
-  scene.east.tell('web-sidecar-proxy', [
-    ['endpoints', 'api-endpoints', { endpoints: [endpointAt((await startRelay(t, scene.gateway.port('wan')!, 15)).port)], instances: 2 }],
-  ])
+  const relay = endpointAt((await startRelay(t, scene.gateway.port('wan')!, 15)).port)
+  scene.east.tell('web-sidecar-proxy', [['endpoints', 'api-endpoints', { endpoints: [relay], instances: 2 }]])
   const port = scene.web.port('api?peer=west')!
+  await until(async () => (await call(scene.web.admin!.port, '/plan')).body.includes(`"${relay.id}"`))
   t.equal((await call(port, '/', post('a'))).body, 'second', 'the first request of all')
   const told = await metricOf(scene.api, 'isthmus_proxy_requests_total\\{door="inbound",[^}]*class="5xx"[^}]*\\}')
   t.ok(told <= 1, 'does not go the same way again')
   for (let i = 0; i < 10; i += 1) await call(port, '/', post('a'))
   waitMs = 200
-  await pauseInTurns(500)
+  await pauseInTurns(poolLimits.avoidMs + 100)
   const answers = await Promise.all(Array.from({ length: 40 }, () => call(port, '/', post('a'))))
   t.strictSame(new Set(answers.map(({ status, body }) => `${status} ${body}`)), new Set(['200 second']), 'many at once')
   t.equal(await metricOf(scene.web, 'isthmus_proxy_ejections_total\\{upstream="[^"]*",cause="app-unreached"[^}]*\\}'), 0)

@@ -14,18 +14,22 @@ import { systemClock, type Clock } from '../../../../src/lib/clock.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
 import { etcdApi } from '../../../../src/wire/etcd-api.ts'
 import { Event } from '../../../../src/wire/gen/etcd.ts'
+import { isDeep } from '../../../support/deep.ts'
 import { skipWithoutEtcd, startEtcd } from '../../../support/etcd.ts'
 
 const put = (key: string): Op => ({ op: 'put', key, value: Buffer.alloc(0) })
 
-t.test('the deletion of 60,000 records at once reaches every server, and writes go on', { skip: skipWithoutEtcd }, async t => {
+// Either deletion exceeds gRPC's default limit of 4 MiB. On a busy machine, that of 60,000 records can outlast a write's deadline.
+const [records, keyBytes] = isDeep ? [60_000, 70] : [5000, 1000]
+
+t.test(`the deletion of ${records} records at once reaches every server, and writes go on`, { skip: skipWithoutEtcd }, async t => {
   const etcd = await startEtcd()
   t.teardown(() => etcd.close())
   const open = () => openEtcdStore({ endpoints: etcd.endpoints, prefix: 'large', logger: silentLogger() })
   const [one, two] = [await open(), await open()]
   t.teardown(() => Promise.all([one.close(), two.close()]))
-  for (let from = 0; from < 60_000; from += 1000) {
-    await one.txn({ ops: Array.from({ length: 1000 }, (_, i) => put(`a/rather/long/name/of/a/tree/${from + i}`)) })
+  for (let from = 0; from < records; from += 1000) {
+    await one.txn({ ops: Array.from({ length: 1000 }, (_, i) => put(`a/${from + i}`.padEnd(keyBytes, 'x'))) })
   }
   t.equal((await one.txn({ ops: [{ op: 'delete-prefix', prefix: 'a/' }] })).ok, true)
   t.equal((await two.txn({ ops: [put('after')] })).ok, true)

@@ -96,13 +96,14 @@ async function runAll() {
   // Without this step, the tests of Envoy would be skipped unnoticed.
   const envoy = await runJobs(step('an Envoy for the tests', 'node dist/test/support/envoy-binary.js'))
   const rest = await runJobs([
-    ...step('test:kubernetes', kubernetes, {
+    // The scenario `store` repeats `services` with a whole application.
+    ...step('test:kubernetes', `${kubernetes} two-clusters services ports disruptions`, {
       needs: ['Kubernetes (see test/README.md)'],
       timeoutS: 2700,
       isVerbose: true,
     }),
-    // The other recipes download Kafka, MongoDB and more.
-    ...step('test:apps', 'examples/apps/run.sh git django vite postgresql redis', {
+    // One recipe for HTTP and one for TCP. `npm run test:apps` runs all.
+    ...step('test:apps', 'examples/apps/run.sh django postgresql', {
       needs: ['root and tun devices'],
       timeoutS: 1800,
       isVerbose: true,

@@ -4,7 +4,7 @@ import { cpus } from 'node:os'
 import { setTimeout as delay } from 'node:timers/promises'
 import { printResult } from './report.js'
 
-const lanes = { fixed: 4, fillers: 4, idleShare: 0.15, everyMs: 300 }
+const lanes = { fixed: 3, fillers: 4, idleShare: 0.15, everyMs: 300 }
 
 async function idleShare() {
   const idleMs = () => cpus().reduce((sum, { times }, _, all) => sum + times.idle / all.length, 0)

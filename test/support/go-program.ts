@@ -3,8 +3,11 @@
 import { execFile } from 'node:child_process'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
+import { isDeep } from './deep.ts'
 
 const run = promisify(execFile)
+/** Except in a deep run, building a program takes far longer than running it, so it gets no optimizations and no debug information. */
+const flags = isDeep ? [] : ['-gcflags=all=-N -l -dwarf=false', '-ldflags=-s -w']
 
 /** Builds test/interop/`name`. Returns why that is impossible; undefined on success. */
 export async function buildGoProgram(name: string, program: string, nothing: string): Promise<string | undefined> {
@@ -15,7 +18,7 @@ export async function buildGoProgram(name: string, program: string, nothing: str
     const missing = (error as NodeJS.ErrnoException).code === 'ENOENT'
     return `${missing ? 'there is no go command' : 'go cannot download its modules'}: ${nothing}`
   }
-  await run('go', ['build', '-o', program, '.'], { cwd: source })
+  await run('go', ['build', ...flags, '-o', program, '.'], { cwd: source })
   return undefined
 }
 

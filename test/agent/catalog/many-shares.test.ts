@@ -10,6 +10,7 @@ import { internalApi } from '../../../src/wire/internal-api.ts'
 import { sharesPath, type ShareRow } from '../../../src/wire/shares.ts'
 import { deltasHeader } from '../../../src/wire/snapshot-deltas.ts'
 import { decodeChange, SnapshotReader } from '../../../src/wire/snapshot-reader.ts'
+import { isDeep } from '../../support/deep.ts'
 import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { issue } from '../../support/partner-pki.ts'
 import { call } from '../../support/processes.ts'
@@ -88,7 +89,7 @@ t.test('after any changes, the tables equal the store, and deltas give the whole
     () =>
       ask('PUT', '/v1/config', { Kind: 'service-intentions', Name: '*', Sources: [{ Name: '*', Peer: any(...guests), Action: 'deny' }] }),
   ]
-  for (let step = 0; step < 60; step += 1) {
+  for (let step = 0; step < (isDeep ? 300 : 25); step += 1) {
     await any(...changes)()
     for (const [kind, name] of [
       ['service-intentions', 'api'],

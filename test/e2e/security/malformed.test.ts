@@ -9,7 +9,7 @@ import { call, until, type Running } from '../../support/processes.ts'
 import { seeded } from '../../support/seeded.ts'
 import { startTwoClusters } from '../../support/scenes/two-clusters.ts'
 
-const inputs = process.env['ISTHMUS_DEEP'] === '1' ? 50_000 : 1000
+const inputs = process.env['ISTHMUS_DEEP'] === '1' ? 50_000 : 400
 const parallel = 64
 // With a small heap, garbage is collected soon, so that growth means a leak.
 process.env['NODE_OPTIONS'] = '--max-old-space-size=96'

@@ -106,6 +106,11 @@ interface ListenerPlan {
   isOnDemand: boolean
 }
 
+interface UpstreamServer {
+  serve(socket: ClientSocket): ServedConnection
+  http1(client: ClientSocket): ClientHandler
+}
+
 const anyLocalPort = { address: '127.0.0.1', port: 0 }
 
 export class Outbound {
@@ -139,7 +144,7 @@ export class Outbound {
   }
 
   get upstreams(): Upstream[] {
-    return this.#upstreams.all
+    return this.#upstreams.created
   }
 
   /** The ports of all upstreams, including those that are not bound. */
@@ -147,8 +152,9 @@ export class Outbound {
     return this.#listeners.values()
   }
 
-  /** Names of upstreams whose port is not bound. */
+  /** Names of upstreams whose port cannot be bound. */
   get unbound(): string[] {
+    if (this.#options.sockets.failures.length === 0) return []
     const unbound: string[] = []
     this.#listeners.forEach((open, name) => {
       if (!open.isOnDemand && !open.isBound()) unbound.push(name)
@@ -283,14 +289,16 @@ export class Outbound {
     const { name, protocol, listen } = planned
     const connections = this.#options.connections.group<ClientSocket>('outbound')
     const http2 = isHttp2(protocol)
-    const { serve, http1 } = this.#serverFor(planned, () => open.router)
+    // Every sample visits the counters of a server, so an unused upstream gets none.
+    let created: UpstreamServer | undefined
+    const server = () => (created ??= this.#serverFor(planned, () => open.router))
     const accept = (socket: ClientSocket, via: Via, address?: string) => {
       this.#accepted.count += 1
       countConnection?.(via)
       keepAlive(socket)
       socket.on('error', () => {})
       const serveBy = (router: () => Router) => this.#serverFor(planned, router).serve(socket)
-      connections.add(socket, address === undefined ? serve(socket) : this.#addressClients.add(socket, address, open, serveBy))
+      connections.add(socket, address === undefined ? server().serve(socket) : this.#addressClients.add(socket, address, open, serveBy))
     }
     const onConnection = (socket: ClientSocket) => accept(socket, 'socket')
     const common = { logger, sockets, plain: protocol === 'http' ? ('raw' as const) : !http2, onConnection }
@@ -305,7 +313,7 @@ export class Outbound {
     }
     const open: OpenListener = {
       ...planned,
-      http1,
+      http1: client => server().http1(client),
       refusal: () => (isHttpLike(protocol) ? undefined : refusedTunnel(open.router)),
       reaches: () => reachesTarget(open.router),
       key: keyOf(planned),
@@ -331,10 +339,7 @@ export class Outbound {
   }
 
   /** Returns the functions that serve an upstream, by its protocol. */
-  #serverFor(
-    { name, protocol, isOnDemand }: ListenerPlan,
-    router: () => Router,
-  ): { serve: (socket: ClientSocket) => ServedConnection; http1: (client: ClientSocket) => ClientHandler } {
+  #serverFor({ name, protocol, isOnDemand }: ListenerPlan, router: () => Router): UpstreamServer {
     const { logger, metrics, recorder } = this.#options
     const recorded = (socket: ClientSocket) => recorder.connection('outbound', name, socket)
     const clientOf = (socket: ClientSocket): Client => ({

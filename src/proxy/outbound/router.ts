@@ -37,22 +37,22 @@ export const noRouter: Router = { maxRequests: 0, route: () => onlyRoute, target
 
 /** Routes to a single upstream, for names without a discovery chain. */
 export class SingleRoute implements Router {
-  readonly #upstream: Upstream
+  readonly #upstream: { use(): Upstream | undefined }
 
-  constructor(upstream: Upstream) {
+  constructor(upstream: { use(): Upstream | undefined }) {
     this.#upstream = upstream
   }
 
   get maxRequests(): number {
-    return maxRequestsOf(this.#upstream)
+    return maxRequestsOf(this.#upstream.use())
   }
 
   route(): Routed {
     return onlyRoute
   }
 
-  target(): Upstream {
-    return this.#upstream
+  target(): Upstream | undefined {
+    return this.#upstream.use()
   }
 
   failover(): undefined {

@@ -13,7 +13,8 @@ import type { Http2Limits } from '../http2/limits.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
 import { Upstream } from '../upstream/upstream.ts'
-import { ChainRouter, SingleRoute, type Router } from './router.ts'
+import { HeldUpstream } from './held-upstream.ts'
+import { ChainRouter, type Router } from './router.ts'
 import { retireLimits } from '../io/retire.ts'
 
 export interface RoutedPlan {
@@ -29,10 +30,8 @@ export interface RoutedPlan {
 /** Limits how many upstreams without a listener keep idle connections to gateways open, because each costs memory, timers and pings. */
 export const byNameLimits = { warmUpstreams: 32 }
 
-interface Held {
-  upstream: Upstream
-  router: Router
-}
+/** The upstreams of a plan that has at most this many are created at once, so that no request waits for that. */
+const maxEagerUpstreams = 32
 
 /**
  * True if the existing upstream can serve the new plan. Another protocol needs a new upstream. So does a redirect away from a peer's
@@ -48,10 +47,10 @@ export class Upstreams {
   readonly #http2Limits: Http2Limits
   readonly #cpuBudget: CpuBudget | undefined
   readonly #contexts = new ClientContexts()
-  readonly #held = new Map<string, Held>()
+  readonly #held = new Map<string, HeldUpstream>()
   readonly #chains = new Map<string, ChainRouter>()
   /** Upstreams that have left the plan and wait for their requests to end. */
-  readonly #draining = new Map<Held, NodeJS.Timeout>()
+  readonly #draining = new Map<HeldUpstream, NodeJS.Timeout>()
   readonly #recentlyUsed = new RecentMap<true>(byNameLimits.warmUpstreams)
   #outageToleranceMs: number | undefined
   #applied: { plan: RoutedPlan; identity: ProxyIdentity } | undefined
@@ -63,8 +62,11 @@ export class Upstreams {
     this.#http2Limits = http2Limits
   }
 
-  get all(): Upstream[] {
-    return [...this.#held.values()].map(held => held.upstream)
+  /** The upstreams that may have connections. */
+  get created(): Upstream[] {
+    const all: Upstream[] = []
+    this.#held.forEach(({ created }) => created && all.push(created))
+    return all
   }
 
   router(name: string): Router | undefined {
@@ -83,10 +85,10 @@ export class Upstreams {
     // If this update throws, the next one checks every upstream.
     this.#applied = undefined
     const changed = new Set(before ? changedKeys(before.plan.upstreams, plan.upstreams) : [...plan.upstreams.keys(), ...this.#held.keys()])
-    const gone: Held[] = []
+    const gone: HeldUpstream[] = []
     for (const name of changed) {
       const [held, next] = [this.#held.get(name), plan.upstreams.get(name)]
-      if (held === undefined || (next !== undefined && isSameTarget(held.upstream.plan, next))) continue
+      if (held === undefined || (next !== undefined && isSameTarget(held.plan, next))) continue
       this.#held.delete(name)
       // Retire the old upstream before its replacement is created, because both have the same name in the metrics.
       if (next !== undefined) this.#drain(held, plan, identity)
@@ -97,6 +99,7 @@ export class Upstreams {
       const upstream = plan.upstreams.get(name)
       if (upstream) this.#updateUpstream(name, upstream, identity)
     }
+    if (this.#held.size <= maxEagerUpstreams) for (const held of this.#held.values()) held.use()
     this.#updateChains(plan.chains, before?.plan.chains, changed)
     this.#applied = { plan, identity }
     return () => {
@@ -114,15 +117,18 @@ export class Upstreams {
 
   #updateUpstream(name: string, plan: UpstreamPlan, identity: ProxyIdentity): void {
     const known = this.#held.get(name)
-    if (known) return known.upstream.update(plan, identity)
+    if (known) known.update(plan, identity)
+    else this.#held.set(name, new HeldUpstream(plan, identity, (...current) => this.#create(name, ...current)))
+  }
+
+  #create(name: string, plan: UpstreamPlan, identity: ProxyIdentity): Upstream {
     const parts = { contexts: this.#contexts, metrics: this.#metrics, logger: this.#logger, http2Limits: this.#http2Limits }
-    const upstream = new Upstream(plan, identity, {
+    return new Upstream(plan, identity, {
       ...parts,
       cpuBudget: this.#cpuBudget,
       outageToleranceMs: () => this.#outageToleranceMs,
       staysWarm: wasUsed => this.#staysWarm(name, wasUsed),
     })
-    this.#held.set(name, { upstream, router: new SingleRoute(upstream) })
   }
 
   #staysWarm(name: string, wasUsed: boolean): boolean {
@@ -141,7 +147,7 @@ export class Upstreams {
       this.#chains.delete(name)
       chain.close()
     }
-    const upstreams = { get: (name: string) => this.#held.get(name)?.upstream }
+    const upstreams = { get: (name: string) => this.#held.get(name)?.use() }
     for (const [name, plan] of chains) {
       const chain = this.#chains.get(name)
       if (!chain) this.#chains.set(name, new ChainRouter(plan, upstreams, this.#metrics))
@@ -150,8 +156,9 @@ export class Upstreams {
     }
   }
 
-  #drain(held: Held, { roots, self }: RoutedPlan, identity: ProxyIdentity): void {
-    const { upstream } = held
+  #drain(held: HeldUpstream, { roots, self }: RoutedPlan, identity: ProxyIdentity): void {
+    const upstream = held.created
+    if (upstream === undefined) return held.close()
     const trusted = roots.get(upstream.plan.realm)
     const { service, peer } = upstream.plan.resource
     if (trusted === undefined || !mayImport(self.imports ?? [], self.service, service, peer)) return this.#close(held)
@@ -164,9 +171,9 @@ export class Upstreams {
     this.#draining.set(held, setInterval(check, retireLimits.connectionMs).unref())
   }
 
-  #close(held: Held): void {
+  #close(held: HeldUpstream): void {
     clearInterval(this.#draining.get(held))
     this.#draining.delete(held)
-    held.upstream.close()
+    held.close()
   }
 }

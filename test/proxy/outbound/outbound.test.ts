@@ -231,3 +231,24 @@ t.test('a peer whose roots are gone loses its sessions at once', async t => {
   await until(() => met[0]!.socket.destroyed)
   t.equal((await call(port(), '/x')).status, 503)
 })
+
+t.test('among many upstreams, an unused one has no metrics, and its first call follows the current plan', async t => {
+  const { mint, westRoot, agent, proxyId, web, serve } = await start(t)
+  const upstream = upstreamOf('api', 'http', apiSni, apiId)
+  agent.tell(
+    proxyId,
+    Array.from({ length: 40 }, (_, i) => ['upstream', `other${i}`, upstream] as const),
+  )
+  const callOther = async (i: number) => (await call(web.port(`other${i}`)!, '/')).status
+  const measured = async () => [...new Set((await call(web.admin!.port, '/metrics')).body.match(/other\d+/g))]
+  await until(() => web.port('other39') !== undefined)
+  await serve(await mint.leaf(westRoot, { san: `URI:${apiId}` }))
+  t.strictSame(await measured(), [], 'no unused upstream has a series')
+  t.equal(await callOther(1), 200, 'an endpoint that was added meanwhile is used')
+  t.strictSame(await measured(), ['other1'], 'the called upstream has series')
+
+  const pems = [(await mint.root(westDomain)).certPem]
+  agent.tell(proxyId, [['roots', 'west', { trustDomain: westDomain, peer: 'west', exportedPartition: '', pems }]])
+  await until(async () => (await callOther(1)) === 503)
+  t.equal(await callOther(2), 503, 'a root that was removed meanwhile is not trusted')
+})

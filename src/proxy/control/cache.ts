@@ -16,6 +16,7 @@ import { resourceKey } from '../../mesh/plan/plan.ts'
 import type { Resource } from '../../mesh/snapshot/snapshot.ts'
 import { decodeResource, ResourceLine } from '../../wire/snapshot-reader.ts'
 import { identityOf } from './leaf.ts'
+import { replaceInBackground, snapshotChunks } from './snapshot-file.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 
 const SavedSet = z.object({
@@ -28,9 +29,8 @@ const SavedSet = z.object({
 })
 const SavedLeaf = z.object({ certPem: z.string(), keyPem: z.string() })
 
-/** The JSON of each resource, after a comma. Requests wait while a snapshot is saved, so only changed resources are encoded again. */
-const encoded = new WeakMap<Resource, Uint8Array>()
-const encoder = new TextEncoder()
+/** A snapshot with more resources takes milliseconds to write. */
+export const smallSnapshotResources = 256
 
 export interface SavedResources {
   resources: ReadonlyMap<string, Resource>
@@ -63,6 +63,10 @@ export class ProxyCache {
   readonly #proxyId: string
   readonly #stem: string
   readonly #logger: Logger
+  /** The snapshot that waits for a background write, and the one that is being written. */
+  #pending: Iterable<Buffer> | undefined
+  #writing: Iterable<Buffer> | undefined
+  #isBusy = false
 
   /** Creates the directory if it does not exist. */
   constructor(dir: string, proxyId: string, logger: Logger) {
@@ -78,16 +82,41 @@ export class ProxyCache {
     return resolve(this.#path('snapshot'))
   }
 
+  /** Writes the snapshot before it returns, so that a restart cannot undo a revocation that the proxy has confirmed. */
   saveResources(resources: ReadonlyMap<string, Resource>, revision: number): void {
-    const head = JSON.stringify({ proxyId: this.#proxyId, by: version, revision, savedAtMs: Date.now() })
-    const parts: Uint8Array[] = [Buffer.from(`${head.slice(0, -1)},"resources":[`)]
-    for (const resource of resources.values()) {
-      let bytes = encoded.get(resource)
-      if (!bytes) encoded.set(resource, (bytes = encoder.encode(`,${JSON.stringify(resource)}`)))
-      parts.push(parts.length === 1 ? bytes.subarray(1) : bytes)
+    this.cancelPending()
+    this.#write('snapshot', Buffer.concat([...this.#chunks(resources, revision)]))
+  }
+
+  /**
+   * Saves a snapshot in which only endpoints have changed. A large one is written in the background. The write must start at once,
+   * because the successor of a hot restart serves its first requests from the cache.
+   */
+  saveEndpoints(resources: ReadonlyMap<string, Resource>, revision: number): void {
+    if (resources.size <= smallSnapshotResources) return this.saveResources(resources, revision)
+    this.#pending = this.#chunks(resources, revision)
+    if (!this.#isBusy) void this.#writePending()
+  }
+
+  /** Call this when the proxy stops following its agent: a late write could replace the newer rules that its successor has saved. */
+  cancelPending(): void {
+    this.#pending = this.#writing = undefined
+  }
+
+  #chunks(resources: ReadonlyMap<string, Resource>, revision: number): Iterable<Buffer> {
+    return snapshotChunks({ proxyId: this.#proxyId, by: version, revision, savedAtMs: Date.now() }, resources)
+  }
+
+  async #writePending(): Promise<void> {
+    this.#isBusy = true
+    while (this.#pending) {
+      const chunks = (this.#writing = this.#pending)
+      this.#pending = undefined
+      await replaceInBackground(this.#path('snapshot'), chunks, () => this.#writing === chunks).catch((error: unknown) =>
+        this.#logger.warn({ error: messageOf(error) }, 'cannot write to the cache directory; its endpoints are out of date'),
+      )
     }
-    parts.push(Buffer.from(']}'))
-    this.#write('snapshot', Buffer.concat(parts))
+    this.#isBusy = false
   }
 
   saveLeaf({ certPem, keyPem }: ProxyIdentity): void {
@@ -128,6 +157,7 @@ export class ProxyCache {
   }
 
   delete(): void {
+    this.cancelPending()
     try {
       for (const what of ['snapshot', 'leaf', 'clock']) rmSync(this.#path(what), { force: true })
     } catch (error) {

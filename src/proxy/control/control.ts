@@ -278,6 +278,7 @@ export class Control {
 
   close(): void {
     this.#abort.abort()
+    this.#cache?.cancelPending()
     this.#expiring.close()
     this.#client.close()
     this.#rules.stop()
@@ -345,8 +346,8 @@ export class Control {
     if (partition !== this.#plan?.self.partition) logger.info({ partition: partitionOf(partition) }, 'this proxy is in an admin partition')
     warnOfMissingRules(plan.self, this.#plan?.self, logger)
     this.#plan = plan
-    this.#received = received
     if (fromAgent) this.#saveConfirmed(received, revision)
+    this.#received = received
     const problems = plan.problems.join('; ')
     if (problems !== this.#problems && problems !== '') logger.warn({ problems: plan.problems }, 'ignored invalid parts of the snapshot')
     this.#problems = problems
@@ -387,7 +388,12 @@ export class Control {
 
   #saveConfirmed(received: ReadonlyMap<string, Resource>, revision: number): void {
     this.#savedAtMs = undefined
-    this.#cache?.saveResources(received, revision)
+    if (!this.#cache) return
+    const changed = changedResources(this.#received, received)
+    const hasSameRules = changed.length > 0 && changed.every(key => key.startsWith('endpoints/'))
+    // A terminating gateway may not authenticate its endpoints, so an outdated one could lead to another service.
+    if (hasSameRules && !this.#options.linkedIdentities) this.#cache.saveEndpoints(received, revision)
+    else this.#cache.saveResources(received, revision)
   }
 
   #newLeaf(identity: ProxyIdentity): void {

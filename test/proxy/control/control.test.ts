@@ -4,7 +4,8 @@ import { request } from 'node:http'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
-import type { Plan } from '../../../src/mesh/plan/plan.ts'
+import { changedResources, type Plan } from '../../../src/mesh/plan/plan.ts'
+import { smallSnapshotResources, ProxyCache } from '../../../src/proxy/control/cache.ts'
 import { Control } from '../../../src/proxy/control/control.ts'
 import { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
 import { decodeResource, ResourceLine } from '../../../src/wire/snapshot-reader.ts'
@@ -358,4 +359,30 @@ t.test('a sidecar that is draining stops accepting and lets what is open end', a
   t.equal((await greet(port)).heard, 'hello')
   await sidecar.drain(1000)
   t.equal((await converse(port, 'x')).error, 'ECONNREFUSED')
+})
+
+t.test('in a large snapshot, a revocation is cached before it applies, and a change of endpoints later', async t => {
+  const { agent, cacheDir, proxyId } = await start(t)
+  const logger = silentLogger()
+  const endpoints = (i: number): ['endpoints', string, { endpoints: [] }] => ['endpoints', `service${i}`, { endpoints: [] }]
+  agent.tell(
+    proxyId,
+    Array.from({ length: smallSnapshotResources }, (_, i) => endpoints(i)),
+  )
+  let wasCached = false
+  const onChange = (plan: Plan) =>
+    void (wasCached = changedResources(new ProxyCache(cacheDir, proxyId, logger).loadResources()?.resources, plan.resources).length === 0)
+  const metrics = new ProxyMetrics('sidecar')
+  const control = new Control({ proxyId, kind: 'sidecar', agent: { url: agent.url }, cacheDir, logger, metrics, onChange })
+  t.teardown(() => control.close())
+  control.start()
+  await until(() => control.identity !== undefined)
+  const isCachedFirst = async (...changes: Parameters<AgentStandIn['tell']>[1]) => {
+    const { plan } = control
+    agent.tell(proxyId, changes)
+    await until(() => control.plan !== plan)
+    return wasCached
+  }
+  t.equal(await isCachedFirst(endpoints(-1)), false, 'endpoints alone')
+  t.equal(await isCachedFirst(endpoints(-2), ['intentions', 'db', { sources: [] }]), true, 'endpoints with a revocation')
 })

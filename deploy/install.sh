@@ -29,6 +29,8 @@ await has_cache agent
 await has_cache sidecar
 for each in $sidecar $agent; do kill "$each" && wait "$each"; done
 isthmus connect redirect-traffic --proxy-uid 5995 --proxy-inbound-port 20000 --print >/dev/null
-# A pod's proxy runs nearly the same functions of the same bundle.
-for each in "$cache"/sidecar-*; do cp "$each" "$cache/pod-proxy-${each##*/sidecar-}"; done
+# The other proxies run mostly the same functions of the same bundle. Without a cache, each container would stall its requests to write one.
+for each in "$cache"/sidecar-*; do
+  for command in pod-proxy gateway run; do cp "$each" "$cache/$command-${each##*/sidecar-}"; done
+done
 rm -rf "$work"

@@ -15,18 +15,22 @@ export function registerValidate(program: Command, context: CliContext): void {
     .option('--quiet', 'print only errors')
     .action(async (files: string[], flags: { configFormat?: 'hcl' | 'json' | 'yaml'; quiet?: boolean }) => {
       if (files.length === 0) throw new UserError('Must specify at least one config file or directory')
-      // The configuration loader is imported only here, so that other commands start faster.
-      const { judgeConfig } = await import('../../../agent/config/load.ts')
-      let warnings: string[]
-      try {
-        const config = judgeConfig({ files, format: flags.configFormat })
-        readWatches(config.watches)
-        warnings = config.warnings
-      } catch (error) {
-        throw new UserError(`Config validation failed: ${messageOf(error).trimEnd()}`, 1, { cause: error })
-      }
+      const warnings = await validateConfig(files, flags.configFormat)
       if (flags.quiet) return
       for (const warning of warnings) say(context, warning)
       say(context, 'Configuration is valid!')
     })
+}
+
+/** Returns the warnings, or throws if an agent could not start with these files. `advice` follows the error. */
+export async function validateConfig(files: string[], format?: 'hcl' | 'json' | 'yaml', advice = ''): Promise<string[]> {
+  // The configuration loader is imported only here, so that other commands start faster.
+  const { judgeConfig } = await import('../../../agent/config/load.ts')
+  try {
+    const config = judgeConfig({ files, format })
+    readWatches(config.watches)
+    return config.warnings
+  } catch (error) {
+    throw new UserError(`Config validation failed: ${messageOf(error).trimEnd()}${advice}`, 1, { cause: error })
+  }
 }

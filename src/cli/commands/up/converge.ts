@@ -8,6 +8,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { hostService, managedTag } from '../../../mesh/catalog/single-host.ts'
 import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
+import { validateConfig } from '../agent/validate.ts'
 import { accessors, roles, type Host, type Role, type Runner } from './host.ts'
 
 export function programPath(): string {
@@ -29,6 +30,9 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
   // The digests of stale processes are dropped first, so that the next run restarts them if this one fails.
   host.settings.applied = applied && { ...applied, ...Object.fromEntries(stale.map(role => [role, ''])) }
   host.save()
+  // A mistake in the operator's own files must not stop an agent that works.
+  if (runner.isRunning('agent') && host.ownConfiguration() !== '')
+    await validateConfig([host.path('agent.d')], undefined, '\nNothing was restarted. Correct the file, and repeat "isthmus up".')
   runner.install()
   for (const role of roles) {
     stopped?.throwIfAborted()

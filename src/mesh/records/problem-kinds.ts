@@ -39,7 +39,7 @@ const rows = {
   'app-down': { section: 'traffic', explains: ['no-healthy-endpoint'] },
   'plaintext-refused': { section: 'pods' },
   'port-closed': { section: 'pods' },
-  'upstream-closed': { section: 'traffic' },
+  'upstream-closed': { section: 'traffic', affects: 'pair' },
   'intention-missing': { section: 'traffic' },
   'app-slow': { section: 'traffic', affects: 'service' },
   'app-failing': { section: 'traffic', affects: 'service' },

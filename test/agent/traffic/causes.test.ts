@@ -11,6 +11,7 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { decode } from '../../../src/lib/shape.ts'
 import { denyAllAuthorizer, managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import type { NodeService } from '../../../src/mesh/catalog/service.ts'
+import { problemsOfCall } from '../../../src/mesh/records/problem-kinds.ts'
 import { TrafficSummary } from '../../../src/mesh/records/traffic-summary.ts'
 import { startGateway, startSidecar } from '../../../src/index.ts'
 import { proxyKey, trafficWindowMs } from '../../../src/wire/traffic-report.ts'
@@ -123,6 +124,8 @@ t.test('calls across a peering', async t => {
     /^upstream-failing: 100% of the connections from web to cache fail: the caller does not speak the protocol .* Protocol = "tcp"/m,
   ]
   t.ok(await east.shows(atCaller, callAll))
+  const ofTakenPort = problemsOfCall((await east.summary()).problems, { source: 'web', destination: 'other' })
+  t.match(ofTakenPort, [{ text: /cannot bind the port/ }], '`why` is told of a port that another program has')
   const { upstreams } = (await east.summary()).services.find(each => each.service === 'web')!
   t.ok(upstreams.find(each => each.service === 'cache')!.failedConnections > 0, 'its row shows the failures')
   const atServer = [

@@ -5,6 +5,7 @@ import type { StoreLayer } from '../../../src/agent/store/store-layer.ts'
 import { refusalLimits, RefusedProxies } from '../../../src/agent/traffic/refused-proxies.ts'
 import { serverProblems } from '../../../src/agent/diagnostics/server-problems.ts'
 import { WriteFailures } from '../../../src/agent/traffic/write-failures.ts'
+import { doubtForeignAnswer } from '../../../src/cli/commands/why/probe.ts'
 import { Closing } from '../../../src/lib/closing.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
@@ -126,6 +127,8 @@ t.test('calls across a peering', async t => {
   t.ok(await east.shows(atCaller, callAll))
   const ofTakenPort = problemsOfCall((await east.summary()).problems, { source: 'web', destination: 'other' })
   t.match(ofTakenPort, [{ text: /cannot bind the port/ }], '`why` is told of a port that another program has')
+  const live = { sent: 'GET /', outcome: 'answered with 200', verdict: 'allow' as const, agrees: true, differs: '', endpoints: [] }
+  t.match(doubtForeignAnswer(live, ofTakenPort), { verdict: 'unknown', agrees: false }, 'and does not count its answer as a success')
   const { upstreams } = (await east.summary()).services.find(each => each.service === 'web')!
   t.ok(upstreams.find(each => each.service === 'cache')!.failedConnections > 0, 'its row shows the failures')
   const atServer = [

@@ -107,6 +107,12 @@ export async function probe(report: WhyReport, path: string, headers: readonly s
   }
 }
 
+/** A successful test proves nothing while a sidecar of the source reports that it does not serve the upstream's port. */
+export function doubtForeignAnswer(live: ProbeReport, recent: readonly { kind: string }[]): ProbeReport {
+  if (live.verdict !== 'allow' || !recent.some(({ kind }) => kind === 'upstream-closed')) return live
+  return { ...live, verdict: 'unknown', agrees: false, differs: 'another program may have answered on the port of the upstream' }
+}
+
 interface Cause {
   code: WhyCode
   text: string

@@ -12,7 +12,7 @@ import { agentCommand, checkFormat, collectTexts, say, withFormat } from '../../
 import type { CliContext } from '../../context.ts'
 import { warnOfDetached } from '../../detached-proxies.ts'
 import { completeSummary } from '../top/top.ts'
-import { probe } from './probe.ts'
+import { doubtForeignAnswer, probe } from './probe.ts'
 import { probeText, reportText, recentLines } from './text.ts'
 import { problemsOfCall } from '../../../mesh/records/problem-kinds.ts'
 
@@ -37,9 +37,10 @@ export function registerWhy(program: Command, context: CliContext): void {
     if (!decoded.ok)
       throw new UserError(`this version cannot read the response of ${client.address}: unexpected ${decoded.issues[0]!.path}`)
     const path = url ? (parseUrl(url.url)?.target ?? '/') : query.path
-    const [live, recent] = flags.live
+    const [probed, recent] = flags.live
       ? await Promise.all([probe(decoded.value, path, flags.header ?? [], client), recentProblems(client, decoded.value)])
       : []
+    const live = probed && doubtForeignAnswer(probed, recent!)
     const json = live === undefined ? answer : { ...answer, Live: { ...live, recent } }
     say(context, format === 'json' ? JSON.stringify(json, undefined, 2) : reportText(decoded.value, call.sameAgent))
     for (const [name, partition, service] of call.args.slice(0, 2).map(each => /^([\w-]+)\/([\w-]+)$/.exec(each) ?? []))

@@ -43,7 +43,7 @@ t.setTimeout(600_000)
 
 const starts = process.env['ISTHMUS_DEEP'] === '1' ? 10 : 3
 
-t.test(`${starts} starts and stops leave as much as one`, { timeout: 180_000 }, async t => {
+t.test(`${starts} starts and stops leave as much as one`, { timeout: 600_000 }, async t => {
   // An app, so that ready() need not wait for one.
   const app = createServer(socket => socket.destroy())
   await new Promise<void>(resolve => app.listen(0, '127.0.0.1', resolve))

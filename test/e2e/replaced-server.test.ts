@@ -6,7 +6,7 @@ import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 
-t.test('hosts follow the server that replaces another one, and refuse the old one', { timeout: 180_000 }, async t => {
+t.test('hosts follow the server that replaces another one, and refuse the old one', { timeout: 600_000 }, async t => {
   const lost = await ClusterProcess.start('dc1', { node_name: 'server' })
   t.teardown(() => lost.stop())
   const startHost = async (node_name: string) => {

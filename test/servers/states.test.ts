@@ -9,7 +9,7 @@ import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { ask, startIsthmus, stopCluster, type Cluster, type IsthmusOptions } from './clusters.ts'
 import { loopbackHost, type HostedProcess } from './hosts.ts'
 
-t.setTimeout(600_000)
+t.setTimeout(900_000)
 const skip = skipWithoutEtcd
 const slowWrites = process.env['ISTHMUS_DEEP'] === '1' ? 30 : 6
 

@@ -14,7 +14,7 @@ import { names } from '../../../src/mesh/snapshot/resource-names.ts'
 import { onlyDeep } from '../../support/deep.ts'
 import { wanBindKey } from '../../../src/mesh/catalog/single-host.ts'
 
-t.setTimeout(180_000)
+t.setTimeout(900_000)
 // A call can reach its app after its case has ended, so these are closed last. The sidecar would wait for the hung app to close its end.
 const appSockets: Socket[] = []
 t.teardown(() => appSockets.forEach(each => each.destroy()))

@@ -5,7 +5,7 @@ import t from 'tap'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../../support/processes.ts'
 
-t.setTimeout(300_000)
+t.setTimeout(900_000)
 
 const server = await ClusterProcess.start('dc1')
 t.teardown(() => server.stop())

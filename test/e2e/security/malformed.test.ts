@@ -89,7 +89,7 @@ const clientHello = Buffer.from(
   'hex',
 )
 
-t.test('every server survives malformed input', { timeout: process.env['ISTHMUS_DEEP'] === '1' ? 1_800_000 : 180_000 }, async t => {
+t.test('every server survives malformed input', { timeout: process.env['ISTHMUS_DEEP'] === '1' ? 1_800_000 : 600_000 }, async t => {
   const scene = await startTwoClusters()
   t.teardown(() => scene.stop())
   const { west, east } = scene

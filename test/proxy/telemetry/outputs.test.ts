@@ -16,6 +16,8 @@ const outside = temporaryDirectory('log')
 const directory = (process.env['ISTHMUS_ACCESS_LOG_DIRS'] = join(outside, 'logs'))
 mkdirSync(directory)
 t.jobs = 8
+// The collectors share this process, and a repeated export would use up the next prepared response.
+Object.assign(exporterLimits, { timeoutMs: 60_000 })
 
 function newLosses() {
   const said = new Set<string>()

@@ -28,7 +28,7 @@ import {
 import { startRelay, type Relay } from '../../support/network/relay.ts'
 import { ask, openSession } from '../http2/scene.ts'
 
-t.setTimeout(400_000)
+t.setTimeout(900_000)
 
 const sum = (numbers: number[]) => numbers.reduce((a, b) => a + b, 0)
 

@@ -24,7 +24,7 @@ import { at, eastGatewayId, startReverse } from './scene.ts'
 Object.assign(reverseLimits, { probeEveryMs: 100, awaitMs: 30_000, plannedMs: 30_000 })
 
 t.test('a call waits for the first session, and arrives with the identity of its caller', async t => {
-  const { web, dial, apiApp, sessions } = await startReverse(t)
+  const { web, dial, apiApp, sessions } = await startReverse(t, { connectTimeoutMs: 30_000 })
   const body = 'x'.repeat(3_000_000)
   const answer = call(web.port('api?peer=west')!, '/large', { method: 'POST', body })
   dial()

@@ -10,6 +10,7 @@ import { reverseServerName, sessionProtocol } from '../../../../src/proxy/gatewa
 import { startGateway } from '../../../../src/proxy/mesh-gateway.ts'
 import type { Minted } from '../../../support/mint.ts'
 import {
+  apiId,
   apiSni,
   dbSni,
   eastDomain,
@@ -19,6 +20,7 @@ import {
   metricOf,
   startScene,
   until,
+  upstreamOf,
   westDomain,
 } from '../../../support/scenes/proxy-scene.ts'
 
@@ -32,7 +34,7 @@ export const rootsOf = (peer: string, trustDomain: string, root: Minted) => ({
   pems: [root.certPem],
 })
 
-export async function startReverse(t: Test) {
+export async function startReverse(t: Test, apiSettings?: { connectTimeoutMs: number }) {
   const scene = await startScene()
   const { east, west, mint, eastRoot, westRoot } = scene
   const northRoot = await mint.root(northDomain)
@@ -58,6 +60,8 @@ export async function startReverse(t: Test) {
   const port = own.port('lan')!
   const sessions = (peer = 'west') => metricOf(own, `isthmus_proxy_reverse_sessions\\{peer="${peer}"[^}]*\\}`)
   await until(async () => (await metricOf(own, 'isthmus_proxy_leaf_expiry_seconds')) > 0)
+  if (apiSettings)
+    east.tell('web-sidecar-proxy', [['upstream', 'api?peer=west', { ...upstreamOf('api', 'http', apiSni, apiId), ...apiSettings }]])
   east.tell('web-sidecar-proxy', [
     ['endpoints', 'api-endpoints', { endpoints: [endpointAt(port)] }],
     ['endpoints', 'db-endpoints', { endpoints: [endpointAt(port)] }],

@@ -50,7 +50,7 @@ export function latencyChart(measured: Map<Load, Results>): string {
       return `<polyline fill="none" stroke="${colours[names.indexOf(name)]}" stroke-width="2" points="${points}"/>`
     })
     const ticks = Object.values(percentiles).map((name, i) => text(xOf(i), panel.top + panel.height + 16, name, 'middle', 11))
-    return [text(xOf(1.5), panel.top - 12, titleOf(load), 'middle'), ...ticks, ...lines]
+    return [text(xOf(1.5), panel.top - 22, titleOf(load), 'middle'), ...ticks, ...lines]
   })
   return `<svg xmlns="http://www.w3.org/2000/svg" width="${width}" height="${height}" viewBox="0 0 ${width} ${height}" font-family="sans-serif">
 <rect width="100%" height="100%" fill="#fff"/>

@@ -3,6 +3,7 @@
  * for reading input and printing.
  */
 import { Command, CommanderError, InvalidArgumentError } from 'commander'
+import type { ConfigFormat } from '../lib/text/document-format.ts'
 import type { HttpFlags } from '../api-client/settings.ts'
 import { formatDuration, parseDuration, readDuration } from '../lib/duration.ts'
 import { messageOf } from '../lib/errors.ts'
@@ -156,7 +157,7 @@ export function parsePort(text: string): number {
   return Number(text)
 }
 
-export function parseConfigFormat(text: string): 'hcl' | 'json' | 'yaml' {
+export function parseConfigFormat(text: string): ConfigFormat {
   if (text !== 'hcl' && text !== 'json' && text !== 'yaml') throw new InvalidArgumentError('write hcl, json or yaml.')
   return text
 }

@@ -1,6 +1,7 @@
 /** `isthmus agent`: runs an agent until it is stopped. Flags override environment variables, which override configuration files. */
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { settingsOf, withSettingFlags } from './flags.ts'
+import type { ConfigFormat } from '../../../lib/text/document-format.ts'
 import { collectTexts, parseConfigFormat, say, wholeNumber } from '../../command.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { dataPlace } from '../../../agent/config/data-place.ts'
@@ -13,7 +14,7 @@ import { ServiceManager } from '../../process/service-manager.ts'
 
 interface AgentFlags {
   dev?: boolean
-  configFormat?: 'hcl' | 'json' | 'yaml'
+  configFormat?: ConfigFormat
   hcl?: string[]
   nodeMeta?: Record<string, string>
   recursor?: string[]

@@ -13,15 +13,12 @@ const [newline, tab, space] = [0x0a, 0x09, 0x20]
  */
 export function withChecksum(json: string | Uint8Array, boundTo = ''): Buffer {
   const body = typeof json === 'string' ? Buffer.from(json) : json
-  return Buffer.concat([body, checksumLine(crc32(body, crc32(boundTo)))])
-}
-
-/** Returns the line that follows a text with this CRC-32. */
-export function checksumLine(checksum: number): Buffer {
-  const line = Buffer.allocUnsafe(1 + bits)
-  line[0] = newline
-  for (let bit = 0; bit < bits; bit += 1) line[1 + bit] = (checksum >>> bit) & 1 ? tab : space
-  return line
+  const bytes = Buffer.allocUnsafe(body.length + 1 + bits)
+  const checksum = crc32(body, crc32(boundTo))
+  bytes.set(body)
+  bytes[body.length] = newline
+  for (let bit = 0; bit < bits; bit += 1) bytes[body.length + 1 + bit] = (checksum >>> bit) & 1 ? tab : space
+  return bytes
 }
 
 /** Returns the text without its checksum, the argument itself if it has none, and undefined if the checksum does not match. */

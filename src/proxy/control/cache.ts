@@ -3,7 +3,7 @@
  * only if a cache directory is configured. The directory has mode 0700, its files 0600; a used directory that others can read is refused.
  */
 import { createHash, createPrivateKey } from 'node:crypto'
-import { chmodSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
+import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import * as z from 'zod'
 import { verifiedText, withChecksum } from '../../lib/text/checked-json.ts'
@@ -12,11 +12,11 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { replaceFile } from '../../lib/host/replace-file.ts'
 import { version } from '../../lib/version.ts'
-import { resourceKey } from '../../mesh/plan/plan.ts'
+import { changedResources, resourceKey } from '../../mesh/plan/plan.ts'
 import type { Resource } from '../../mesh/snapshot/snapshot.ts'
 import { decodeResource, ResourceLine } from '../../wire/snapshot-reader.ts'
 import { identityOf } from './leaf.ts'
-import { replaceInBackground, snapshotChunks } from './snapshot-file.ts'
+import { encodeSnapshot, revisionOfFile } from './snapshot-file.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 
 const SavedSet = z.object({
@@ -27,10 +27,14 @@ const SavedSet = z.object({
   savedAtMs: z.number(),
   resources: z.array(ResourceLine),
 })
+/** The endpoints that have changed after the revision `since`. They update any snapshot from that revision up to their own. */
+const SavedEndpoints = SavedSet.extend({ since: z.number() })
 const SavedLeaf = z.object({ certPem: z.string(), keyPem: z.string() })
 
 /** A snapshot with more resources takes milliseconds to write. */
 export const smallSnapshotResources = 256
+/** The whole snapshot is written again once this fraction of its resources is in the file of changed endpoints. */
+const maxChangedFraction = 1 / 16
 
 export interface SavedResources {
   resources: ReadonlyMap<string, Resource>
@@ -63,10 +67,8 @@ export class ProxyCache {
   readonly #proxyId: string
   readonly #stem: string
   readonly #logger: Logger
-  /** The snapshot that waits for a background write, and the one that is being written. */
-  #pending: Iterable<Buffer> | undefined
-  #writing: Iterable<Buffer> | undefined
-  #isBusy = false
+  /** The last saved state. `since` is the revision of the last whole snapshot, and `changed` has the keys of the endpoints saved after it. */
+  #saved: { resources: ReadonlyMap<string, Resource>; revision: number; since: number; changed: Set<string> } | undefined
 
   /** Creates the directory if it does not exist. */
   constructor(dir: string, proxyId: string, logger: Logger) {
@@ -84,39 +86,42 @@ export class ProxyCache {
 
   /** Writes the snapshot before it returns, so that a restart cannot undo a revocation that the proxy has confirmed. */
   saveResources(resources: ReadonlyMap<string, Resource>, revision: number): void {
-    this.cancelPending()
-    this.#write('snapshot', Buffer.concat([...this.#chunks(resources, revision)]))
+    const isWritten = this.#write('snapshot', encodeSnapshot(revision, this.#head(), resources.values()))
+    this.#saved = isWritten ? { resources, revision, since: revision, changed: new Set() } : undefined
+    // Delete the previous snapshot, because it may allow what is denied by now.
+    if (!isWritten) this.#discard('snapshot')
+    this.#discard('endpoints')
+  }
+
+  /** Like `saveResources`, but if only endpoints have changed in a large snapshot, it writes just those, to a second file. */
+  saveChanges(resources: ReadonlyMap<string, Resource>, revision: number): void {
+    if (!this.#saveEndpoints(resources, revision)) this.saveResources(resources, revision)
   }
 
   /**
-   * Saves a snapshot in which only endpoints have changed. A large one is written in the background. The write must start at once,
-   * because the successor of a hot restart serves its first requests from the cache.
+   * Saves the snapshot again if another process has replaced it by an older one. Workers and the processes of a hot restart share a cache,
+   * and a slower one may exit before it gets the newer rules. Call this only while the agent confirms the saved snapshot.
    */
-  saveEndpoints(resources: ReadonlyMap<string, Resource>, revision: number): void {
-    if (resources.size <= smallSnapshotResources) return this.saveResources(resources, revision)
-    this.#pending = this.#chunks(resources, revision)
-    if (!this.#isBusy) void this.#writePending()
+  repair(): void {
+    const saved = this.#saved
+    if (saved && (revisionOfFile(this.#path('snapshot')) ?? Infinity) < saved.since) this.saveResources(saved.resources, saved.revision)
   }
 
-  /** Call this when the proxy stops following its agent: a late write could replace the newer rules that its successor has saved. */
-  cancelPending(): void {
-    this.#pending = this.#writing = undefined
+  /** Returns false if the whole snapshot must be written. */
+  #saveEndpoints(resources: ReadonlyMap<string, Resource>, revision: number): boolean {
+    const saved = this.#saved
+    if (!saved || resources.size <= smallSnapshotResources || revision < saved.revision) return false
+    const keys = changedResources(saved.resources, resources)
+    if (keys.some(key => resources.get(key)?.kind !== 'endpoints' || !saved.resources.has(key))) return false
+    const changed = new Set([...saved.changed, ...keys])
+    if (changed.size > resources.size * maxChangedFraction || !existsSync(this.#path('snapshot'))) return false
+    this.#saved = { ...saved, resources, revision, changed }
+    const endpoints = Array.from(changed, key => resources.get(key)!)
+    return this.#write('endpoints', encodeSnapshot(revision, { ...this.#head(), since: saved.since }, endpoints))
   }
 
-  #chunks(resources: ReadonlyMap<string, Resource>, revision: number): Iterable<Buffer> {
-    return snapshotChunks({ proxyId: this.#proxyId, by: version, revision, savedAtMs: Date.now() }, resources)
-  }
-
-  async #writePending(): Promise<void> {
-    this.#isBusy = true
-    while (this.#pending) {
-      const chunks = (this.#writing = this.#pending)
-      this.#pending = undefined
-      await replaceInBackground(this.#path('snapshot'), chunks, () => this.#writing === chunks).catch((error: unknown) =>
-        this.#logger.warn({ error: messageOf(error) }, 'cannot write to the cache directory; its endpoints are out of date'),
-      )
-    }
-    this.#isBusy = false
+  #head(): object {
+    return { proxyId: this.#proxyId, by: version, savedAtMs: Date.now() }
   }
 
   saveLeaf({ certPem, keyPem }: ProxyIdentity): void {
@@ -137,7 +142,9 @@ export class ProxyCache {
       const saved = SavedSet.parse(JSON.parse(text))
       if (saved.proxyId !== this.#proxyId) return undefined
       const resources = new Map<string, Resource>()
-      for (const each of saved.resources) {
+      const later = this.#read('endpoints', json => SavedEndpoints.parse(JSON.parse(json)))
+      const update = later?.by === saved.by && later.since <= saved.revision && saved.revision <= later.revision ? later : undefined
+      for (const each of [...saved.resources, ...(update?.resources ?? [])]) {
         const resource = decodeResource(each)
         if (resource === undefined) continue
         // If another release of isthmus saved the resource, change its version string so that the agent's copy replaces it. This release
@@ -145,7 +152,8 @@ export class ProxyCache {
         if (saved.by !== version) resource.version = `${resource.version} by ${saved.by}`
         resources.set(resourceKey(resource), resource)
       }
-      return { resources, revision: saved.revision, savedAtMs: saved.savedAtMs }
+      const { revision, savedAtMs } = update ?? saved
+      return { resources, revision, savedAtMs }
     })
   }
 
@@ -157,9 +165,9 @@ export class ProxyCache {
   }
 
   delete(): void {
-    this.cancelPending()
+    this.#saved = undefined
     try {
-      for (const what of ['snapshot', 'leaf', 'clock']) rmSync(this.#path(what), { force: true })
+      for (const what of ['snapshot', 'endpoints', 'leaf', 'clock']) rmSync(this.#path(what), { force: true })
     } catch (error) {
       this.#logger.warn({ error: messageOf(error) }, 'cannot delete the cached key of a removed proxy')
     }
@@ -169,16 +177,16 @@ export class ProxyCache {
     return join(this.#dir, `${this.#stem}.${what}.json`)
   }
 
-  #write(what: string, text: string | Buffer): void {
+  #write(what: string, text: string | Buffer): boolean {
     try {
       replaceFile(this.#path(what), withChecksum(text), 0o600, { isSecret: true, durable: false })
+      return true
     } catch (error) {
-      // Delete the previous snapshot, because it may allow what is denied by now.
-      if (what === 'snapshot') this.#discard(what)
       this.#logger.warn(
         { what, error: messageOf(error) },
         'cannot write to the cache directory; after a restart this proxy would need the agent',
       )
+      return false
     }
   }
 

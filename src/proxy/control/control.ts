@@ -128,6 +128,7 @@ export class Control {
       onRefused: followRules,
       onSync: asks => {
         this.#rules.stop()
+        this.#cache?.repair()
         this.#leaf.checkExpiry()
         options.onAsks?.(asks)
         traffic.onSync(asks?.['traffic'])
@@ -278,7 +279,6 @@ export class Control {
 
   close(): void {
     this.#abort.abort()
-    this.#cache?.cancelPending()
     this.#expiring.close()
     this.#client.close()
     this.#rules.stop()
@@ -388,12 +388,9 @@ export class Control {
 
   #saveConfirmed(received: ReadonlyMap<string, Resource>, revision: number): void {
     this.#savedAtMs = undefined
-    if (!this.#cache) return
-    const changed = changedResources(this.#received, received)
-    const hasSameRules = changed.length > 0 && changed.every(key => key.startsWith('endpoints/'))
-    // A terminating gateway may not authenticate its endpoints, so an outdated one could lead to another service.
-    if (hasSameRules && !this.#options.linkedIdentities) this.#cache.saveEndpoints(received, revision)
-    else this.#cache.saveResources(received, revision)
+    // A terminating gateway may not authenticate its endpoints, so a lost update of them could lead to another service.
+    if (this.#options.linkedIdentities) this.#cache?.saveResources(received, revision)
+    else this.#cache?.saveChanges(received, revision)
   }
 
   #newLeaf(identity: ProxyIdentity): void {

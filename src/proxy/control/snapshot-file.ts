@@ -1,51 +1,32 @@
-/** Encodes and writes a proxy's cached snapshot. */
-import { renameSync } from 'node:fs'
-import { open, rm } from 'node:fs/promises'
-import { crc32 } from 'node:zlib'
-import { checksumLine } from '../../lib/text/checked-json.ts'
+/** The format of a proxy's cached snapshot: a JSON object that starts with its revision and ends with its resources. */
+import { closeSync, openSync, readSync } from 'node:fs'
 import type { Resource } from '../../mesh/snapshot/snapshot.ts'
 
 /** The JSON of each resource, after a comma. Only changed resources are encoded again. */
 const encoded = new WeakMap<Resource, Uint8Array>()
 const encoder = new TextEncoder()
-const resourcesPerChunk = 128
 
-/** Yields a JSON object with the members of `head` and the list `resources`. */
-export function* snapshotChunks(head: object, resources: ReadonlyMap<string, Resource>): Generator<Buffer> {
-  const parts: Uint8Array[] = [Buffer.from(`${JSON.stringify(head).slice(0, -1)},"resources":[`)]
-  let count = 0
-  for (const resource of resources.values()) {
+export function encodeSnapshot(revision: number, head: object, resources: Iterable<Resource>): Buffer {
+  const parts: Uint8Array[] = [Buffer.from(`${JSON.stringify({ revision, ...head }).slice(0, -1)},"resources":[`)]
+  for (const resource of resources) {
     let bytes = encoded.get(resource)
     if (!bytes) encoded.set(resource, (bytes = encoder.encode(`,${JSON.stringify(resource)}`)))
-    parts.push(count === 0 ? bytes.subarray(1) : bytes)
-    if (++count % resourcesPerChunk === 0) yield Buffer.concat(parts.splice(0))
+    parts.push(parts.length === 1 ? bytes.subarray(1) : bytes)
   }
-  yield Buffer.concat([...parts, Buffer.from(']}')])
+  return Buffer.concat([...parts, Buffer.from(']}')])
 }
 
-/**
- * Replaces a file with the chunks and their checksum, while requests go on. The file stays as it is unless `isCurrent` still returns true
- * at the end. Calls for one file must not overlap.
- */
-export async function replaceInBackground(path: string, chunks: Iterable<Buffer>, isCurrent: () => boolean): Promise<void> {
-  const temporary = `${path}.${process.pid}.later`
-  // A killed process with the same pid may have left this file behind.
-  await rm(temporary, { force: true })
+/** Reads only the revision of a file. Undefined if the file cannot be read. Earlier releases wrote the revision after the proxy's id. */
+export function revisionOfFile(path: string): number | undefined {
+  let file: number | undefined
   try {
-    const file = await open(temporary, 'wx', 0o600)
-    try {
-      let checksum = 0
-      for (const chunk of chunks) {
-        checksum = crc32(chunk, checksum)
-        await file.writeFile(chunk)
-      }
-      await file.writeFile(checksumLine(checksum))
-    } finally {
-      await file.close()
-    }
-    // The rename is synchronous, so that it cannot overtake a later write that has revoked access.
-    if (isCurrent()) renameSync(temporary, path)
+    file = openSync(path, 'r')
+    const head = Buffer.allocUnsafe(512)
+    const found = /[{,]"revision":(\d+),/.exec(head.toString('latin1', 0, readSync(file, head)))
+    return found ? Number(found[1]) : undefined
+  } catch {
+    return undefined
   } finally {
-    await rm(temporary, { force: true })
+    if (file !== undefined) closeSync(file)
   }
 }

@@ -1,12 +1,10 @@
 // The cache of a proxy never gives it altered or outdated rules.
 import { mkdirSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
-import { basename, dirname, join } from 'node:path'
+import { dirname, join } from 'node:path'
 import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { Resource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { smallSnapshotResources, ProxyCache } from '../../../src/proxy/control/cache.ts'
-import { holdTimers } from '../../support/timers.ts'
-import { until } from '../../support/until.ts'
 
 function saved(t: Test) {
   const dir = join(t.testdir(), 'cache')
@@ -32,35 +30,74 @@ t.test('a snapshot that cannot be replaced is removed', t => {
   t.end()
 })
 
-/** Saves revision 5 in the background, and calls `meanwhile` during that write. Returns what is cached afterwards. */
-async function afterBackgroundWrite(t: Test, meanwhile: (cache: ProxyCache) => void) {
-  const { cache, path } = saved(t)
+/** Returns a large snapshot. Its first `changed` lists of endpoints have `version`. */
+function large(changed = 0, version = '2') {
   const resources = new Map<string, Resource>()
   for (let i = 0; i <= smallSnapshotResources; i++)
-    resources.set(`endpoints/${i}`, { kind: 'endpoints', name: `${i}`, version: '1', value: { endpoints: [] } })
-  let hasBegun = false
-  resources.values = () => {
-    hasBegun = true
-    meanwhile(cache)
-    return Map.prototype.values.call(resources)
-  }
-  holdTimers(t, 1000)
-  cache.saveEndpoints(resources, 5)
-  await until('the write has ended', async () => hasBegun && readdirSync(dirname(path)).every(name => name === basename(path)))
-  return { path, resources: new Map(resources), cached: cache.loadResources() }
+    resources.set(`endpoints/${i}`, { kind: 'endpoints', name: `${i}`, version: i < changed ? version : '1', value: { endpoints: [] } })
+  return resources
 }
 
-t.test('a background write stores the whole snapshot, with a checksum and for its owner only', async t => {
-  const { path, resources, cached } = await afterBackgroundWrite(t, () => {})
-  t.strictSame(cached?.resources, resources, 'all resources are read back')
-  t.match(readFileSync(path, 'utf8'), /\n[ \t]{32}$/, 'the checksum is there')
-  t.equal(statSync(path).mode & 0o777, 0o600, 'the mode is 0600')
+/** Two processes that share a cache, and have both saved `large()` as revision 5. */
+function shared(t: Test) {
+  const { cache, path } = saved(t)
+  const sibling = new ProxyCache(dirname(path), 'web', silentLogger())
+  for (const each of [cache, sibling]) each.saveChanges(large(), 5)
+  const wholeRevision = () => JSON.parse(readFileSync(path, 'utf8')).revision
+  return { cache, sibling, wholeRevision, endpointsPath: path.replace('.snapshot.', '.endpoints.') }
+}
+
+const revoked = new Map(large(1, '3')).set('intentions/web', { kind: 'intentions', name: 'web', version: '1', value: { sources: [] } })
+
+t.test('changes of endpoints are saved without the rest of a large snapshot', async t => {
+  const { cache, wholeRevision, endpointsPath } = shared(t)
+  cache.saveChanges(large(1), 6)
+  cache.saveChanges(large(2), 7)
+  t.equal(wholeRevision(), 5, 'the snapshot is not written again')
+  t.strictSame(cache.loadResources()?.resources, large(2), 'both changes are read back')
+  t.equal(cache.loadResources()?.revision, 7, 'so is their revision')
+  t.equal(statSync(endpointsPath).mode & 0o777, 0o600, 'only the owner can read them')
+  cache.delete()
+  t.strictSame(readdirSync(dirname(endpointsPath)), [], 'they are deleted with the cache')
 })
 
-t.test('a background write does not replace later rules', async t => {
-  t.equal((await afterBackgroundWrite(t, cache => cache.saveResources(new Map(), 6))).cached?.revision, 6)
+for (const [what, resources] of [
+  ['a change of rules', revoked],
+  ['a change of many endpoints', large(100)],
+] as const)
+  t.test(`${what} saves the whole snapshot`, async t => {
+    const { cache, wholeRevision } = shared(t)
+    cache.saveChanges(resources, 6)
+    t.equal(wholeRevision(), 6)
+  })
+
+t.test('the whole snapshot is saved if its endpoints cannot be', async t => {
+  const { cache, wholeRevision, endpointsPath } = shared(t)
+  mkdirSync(`${endpointsPath}.${process.pid}.new`)
+  cache.saveChanges(large(1), 6)
+  t.equal(wholeRevision(), 6)
 })
 
-t.test('a background write does not bring back a deleted cache', async t => {
-  t.equal((await afterBackgroundWrite(t, cache => cache.delete())).cached, undefined)
+t.test('the endpoints of a slower process do not change a later snapshot', async t => {
+  const { cache, sibling } = shared(t)
+  cache.saveChanges(revoked, 7)
+  sibling.saveChanges(large(1), 6)
+  t.strictSame(cache.loadResources()?.resources, revoked)
+})
+
+t.test('later endpoints do not give older rules their revision', async t => {
+  const { cache, sibling } = shared(t)
+  cache.saveResources(large(), 7)
+  sibling.saveResources(large(), 6)
+  cache.saveChanges(large(1), 8)
+  t.equal(cache.loadResources()?.revision, 6)
+})
+
+t.test('a repair restores the rules that a slower process has overwritten, and never older ones', async t => {
+  const { cache, sibling } = shared(t)
+  cache.saveChanges(revoked, 7)
+  sibling.saveResources(large(), 6)
+  cache.repair()
+  sibling.repair()
+  t.strictSame(cache.loadResources()?.resources, revoked)
 })

@@ -1,6 +1,5 @@
 /** A pair of sidecars in a busy cluster: the caller has 1,000 further upstreams, both have a cache, and something happens every second. */
 import { generateKeyPairSync } from 'node:crypto'
-import { setPriority } from 'node:os'
 import { get } from 'node:http'
 import { join } from 'node:path'
 import { freePorts } from '../../test/support/free-ports.ts'
@@ -23,8 +22,6 @@ export async function startDailyLife(build: Build, ground: Ground): Promise<Pair
   const inbound = await start('api')
   await mesh.passes('api')
   const outbound = await start('web')
-  // The agent shares its core with the load generator.
-  setPriority(mesh.agent.pid, 19)
 
   async function happen(second: number): Promise<void> {
     const name = `service-${second % dailyUpstreams}`

@@ -1,6 +1,7 @@
 /** `npm run bench -- latency`: request latency through newly started proxies. The contenders take turns in each round. */
 import { writeFileSync } from 'node:fs'
 import { parseArgs } from 'node:util'
+import { setFlagsFromString } from 'node:v8'
 import { openLoop } from '../load/run.ts'
 import { moveTo } from '../machine/programs.ts'
 import { scratchDirectory } from '../machine/scratch.ts'
@@ -59,6 +60,8 @@ const backend = await startBackend(directory)
 const ground: Ground = { directory, backend, certificates: await mintCertificates(directory), protocol: 'http' }
 // Only the load generator is warmed up.
 await openLoop(targetAt(backend.http), { connections: 100, usesAll: true, rate: 5000, durationMs: 2000 })
+// Each round has a new thread for the arrivals, whose optimization would delay requests.
+setFlagsFromString('--no-turbofan')
 const measured = new Map<Load, Results>()
 for (const each of loads.filter(({ name }) => only.includes(name))) {
   const load = { ...each, seconds: Number(values.seconds ?? each.seconds) }

@@ -1,8 +1,10 @@
 /** Measures one contender once: starts new proxies, sends one request, and then applies the load without a warm-up. */
+import { spawnSync } from 'node:child_process'
 import { Connection, type Target } from '../load/connection.ts'
 import type { Latency } from '../load/recorder.ts'
 import { openLoop } from '../load/run.ts'
 import { cpuMicros, residentBytes } from '../machine/process.ts'
+import { started } from '../machine/programs.ts'
 import type { Contender, Ground } from '../path/pair.ts'
 import { limitCpu } from './cpu-limit.ts'
 
@@ -32,15 +34,19 @@ export function targetAt(port: number): Target {
 
 export async function measureRound(contender: Contender, ground: Ground, { rate, seconds, millicores }: Load): Promise<Round> {
   globalThis.gc?.()
-  const pair = await contender.start(ground)
-  const total = (read: (pid: number) => number) => pair.processes.reduce((sum, { pid }) => sum + read(pid), 0)
   const removals: (() => void)[] = []
+  const agents: number[] = []
+  if (millicores) started.on('measured', pid => removals.push(limitCpu(pid, millicores)))
+  started.on('load', pid => agents.push(pid))
+  const pair = await contender.start(ground).finally(() => started.removeAllListeners())
+  // The agents share a core with the load generator and the app, and must not delay them.
+  for (const pid of agents) spawnSync('chrt', ['--all-tasks', '--idle', '--pid', '0', String(pid)])
+  const total = (read: (pid: number) => number) => pair.processes.reduce((sum, { pid }) => sum + read(pid), 0)
   try {
     const target = targetAt(pair.port)
     const first = new Connection(target)
     await new Promise(resolve => first.send(resolve))
     first.close()
-    if (millicores) for (const { pid } of pair.processes) removals.push(limitCpu(pid, millicores))
     const cpuBefore = total(cpuMicros)
     const report = await openLoop(target, { connections: 100, usesAll: true, rate, durationMs: seconds * 1000 })
     if (report.errors > 0)

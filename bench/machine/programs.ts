@@ -3,6 +3,7 @@
  * or with a single core, nothing is pinned, and the report says so.
  */
 import { spawn, spawnSync } from 'node:child_process'
+import { EventEmitter } from 'node:events'
 import { accessSync, constants, existsSync, readdirSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { delimiter, dirname, join } from 'node:path'
@@ -24,9 +25,14 @@ export function onCore(core: Core, command: string, args: string[]): [string, st
   return pinned ? ['taskset', ['-c', String(cores[core]), command, ...args]] : [command, args]
 }
 
+/** Emits the process id of each program that `startOn` starts, under the name of its core. */
+export const started = new EventEmitter<Record<Core, [pid: number]>>()
+
 /** Starts a program on a core. taskset replaces itself by the program, so the process id is that of the program. */
 export function startOn(core: Core, command: string, args: string[], env: Record<string, string> = {}): Running {
-  return endsWithUs(start(...onCore(core, command, args), env))
+  const running = endsWithUs(start(...onCore(core, command, args), env))
+  started.emit(core, running.child.pid!)
+  return running
 }
 
 /** Moves a running program to a core, with its threads and its children. */

@@ -2,6 +2,7 @@
  * Metrics with prom-client. Each started agent or proxy has its own registry, so that several can run in one process. Metrics are declared
  * in the metrics.ts files (agent/peering, agent/dns, proxy) and named isthmus_<area>_<noun>_<unit>.
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import {
   AggregatorRegistry,
   collectDefaultMetrics,
@@ -12,13 +13,13 @@ import {
   type PrometheusContentType,
 } from 'prom-client'
 import { groupBy } from './collections/group-by.ts'
-import { nextSlice } from './time/slices.ts'
 
 export { Counter, Gauge, Histogram, Registry } from 'prom-client'
 
 /** Interval of measuring the event loop's lag. prom-client's default of 10 ms would wake an idle proxy a hundred times a second. */
 const loopLagMs = 250
 const turnMs = 0.5
+const pauseMs = 2
 /** Metrics whose values include `loopLagMs`, because Node measures the whole time between two runs of its timer. */
 const includesInterval = /^nodejs_eventloop_lag_(?:min|max|mean|p\d+)_seconds$/
 
@@ -48,14 +49,14 @@ export function readMetrics(registry: Registry, labels: Record<string, string>):
   })
 }
 
-/** Yields to the event loop after each `turnMs`. Unlike `mapInSlices`, it counts the work that prom-client does in promise callbacks. */
+/** Sleeps after each `turnMs`. Merely yielding to the event loop would still delay the app or another proxy on the same processor. */
 async function inTurns<T, U>(items: Iterable<T>, map: (item: T) => Promise<U>): Promise<U[]> {
   const results: U[] = []
   let endMs = performance.now() + turnMs
   for (const item of items) {
     results.push(await map(item))
     if (performance.now() < endMs) continue
-    await nextSlice()
+    await delay(pauseMs)
     endMs = performance.now() + turnMs
   }
   return results

@@ -2,6 +2,7 @@
  * A mesh gateway: wires together the control-plane client, the SNI router and the admin server. The gateway has a certificate only if it
  * terminates TLS for some service, for guests, or for reverse sessions.
  */
+import { prepareResets } from '../lib/node-internals/abortive-close.ts'
 import type { GatewayPlan } from '../mesh/plan/plan.ts'
 import type { Self } from '../mesh/snapshot/snapshot.ts'
 import { Gateway, type GatewayLimits } from './gateway/gateway.ts'
@@ -27,6 +28,7 @@ export interface RunningGateway extends RunningProxy {
 }
 
 export async function startGateway(options: GatewayProxyOptions): Promise<RunningGateway> {
+  prepareResets()
   const gateway = new MeshGateway(options)
   await gateway.start()
   return gateway

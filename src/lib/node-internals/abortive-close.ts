@@ -27,6 +27,11 @@ function load(): SystemCalls | null {
   }
 }
 
+/** Loads the system calls now. Otherwise the first connection that needs them blocks the process for tens of milliseconds. */
+export function prepareResets(): void {
+  load()
+}
+
 /** A raw socket has its handle in `handle`. */
 function topHandleOf(stream: object): StreamHandle | undefined {
   return streamHandleOf(stream) ?? (stream as { handle?: StreamHandle }).handle

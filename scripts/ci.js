@@ -63,7 +63,7 @@ function smokeTests() {
   const rawSockets = ['e2e/main-job', 'lib/raw-socket', 'lib/direct-writer', 'proxy/calls']
   const as = (variant, ...names) => names.map(name => `dist/test/${name}.test.js@${variant}`)
   const onNode = (variant, ...more) => {
-    if (existsSync(nodeOf(variant))) return [...as(variant, ...rawSockets, 'lib/read-gate', 'cli/proxy-heap'), ...more]
+    if (existsSync(nodeOf(variant))) return [...as(variant, ...rawSockets, 'lib/read-gate', 'cli/proxy-runtime'), ...more]
     skippedSteps.push(`the smoke tests on ${variant}: needs ${variant.toUpperCase()}_BIN or micromamba`)
     return []
   }

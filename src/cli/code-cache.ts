@@ -39,23 +39,25 @@ interface Folder {
 
 /**
  * Runs the bundle in `file`, which must contain only ASCII. `use` names the cache, usually after the command: each command needs its own,
- * because a cache holds only the functions that have run.
+ * because a cache holds only the functions that have run. Resolves when no cache remains to be written.
  */
-export function runCached(file: string, use: string): void {
+export function runCached(file: string, use: string): Promise<void> {
   const require = createRequire(file)
   const user = process.geteuid?.()
   // Skip the cache if source maps are on, because only Node's own loader reads them. Also skip it on Windows, which has no user IDs to
   // compare, and on Node 21 to 22.1, which have no crc32.
   const isUncached = process.sourceMapsEnabled || process.env['NODE_DISABLE_COMPILE_CACHE'] || user === undefined || !crc32
-  const run = (isUncached ? require(file) : compile(file, use, user).runInThisContext()) as Bundle
+  const compiled = isUncached ? undefined : compile(file, use, user)
+  const run = (compiled ? compiled.script.runInThisContext() : require(file)) as Bundle
   run(require, file)
+  return compiled?.written ?? Promise.resolve()
 }
 
 /**
  * Compiles the bundle without running it. This is a separate function so that the source and cache buffers can be garbage-collected while
  * the bundle runs.
  */
-function compile(file: string, use: string, user: number): Script {
+function compile(file: string, use: string, user: number): { script: Script; written?: Promise<void> } {
   const source = readFileSync(file)
   const sourceSum = crc32(source)
   const folders = foldersFor(file, user)
@@ -66,11 +68,9 @@ function compile(file: string, use: string, user: number): Script {
   let cachedData: Buffer | undefined
   for (const folder of folders) cachedData ??= readCache(folder, name, sourceSum)
   const script = new Script(source.toString('latin1'), { filename: file, cachedData })
-  if (cachedData === undefined || script.cachedDataRejected) {
-    const own = folders.filter(({ owner }) => owner === user)
-    afterStart(() => own.some(folder => writeCache(folder, name, sourceSum, script)))
-  }
-  return script
+  if (cachedData !== undefined && !script.cachedDataRejected) return { script }
+  const own = folders.filter(({ owner }) => owner === user)
+  return { script, written: afterStart(() => own.some(folder => writeCache(folder, name, sourceSum, script))) }
 }
 
 /** Returns the cache folders in the order in which they are read. A new cache goes to the first one that this user owns and can write. */
@@ -139,11 +139,14 @@ function writeCache(folder: Folder, name: string, sourceSum: number, script: Scr
  * Calls `write` once: after `startedMs`, or earlier if the process exits with code 0. A command that failed has run too little of its code
  * to be worth caching.
  */
-function afterStart(write: () => void): void {
+function afterStart(write: () => void): Promise<void> {
   const atExit = (code: number) => code === 0 && write()
   process.once('exit', atExit)
-  setTimeout(() => {
-    process.off('exit', atExit)
-    write()
-  }, startedMs).unref()
+  return new Promise(resolve => {
+    setTimeout(() => {
+      process.off('exit', atExit)
+      write()
+      resolve()
+    }, startedMs).unref()
+  })
 }

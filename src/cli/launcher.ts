@@ -6,7 +6,7 @@
 import { existsSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
 import { runCached } from './code-cache.ts'
-import { withProxyHeap } from './proxy-heap.ts'
+import { runProxy } from './proxy-runtime.ts'
 
 const bundles = new Map([
   ['agent', 'agent'],
@@ -28,5 +28,5 @@ const isHelp = !/^[a-z-]+$/.test(command) || args.some(arg => /^--?h(?:elp)?$/.t
 // If the command is not the first argument, the program loads all commands, and only the agent bundle has them all.
 const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'agent') : 'commands'
 const run = () => runCached(join(import.meta.dirname, 'program', `${bundle}.cjs`), isHelp ? `help-${bundle}` : command)
-if (bundles.get(command) === 'proxy') withProxyHeap(run, { isShared: command === 'sidecar' && args.some(arg => /^--?all$/.test(arg)) })
-else run()
+if (bundles.get(command) === 'proxy') runProxy(run, { isShared: command === 'sidecar' && args.some(arg => /^--?all$/.test(arg)) })
+else void run()

@@ -5,12 +5,10 @@
  * The flags that prevent them work only on Node's command line, which isthmus does not control. Instead, one collection of the still empty
  * heap sets a higher limit, and keeps the memory reducer from starting. After the next full collection, V8's defaults apply again.
  * A Node without a start-up snapshot may have started its memory reducer already.
- *
- * V8 rejects code caches, including Node's own, that were made with other flags. So no flag stays changed while the program loads.
  */
-import { createRequire } from 'node:module'
 import { runInNewContext } from 'node:vm'
 import { startedMs } from './code-cache.ts'
+import { hasUserFlag, v8 } from './v8.ts'
 
 const mebibyte = 2 ** 20
 /** The empty heap has 3 to 4 MiB, so the first limit is about 50 MiB. V8 starts to collect up to 16 MiB below it. */
@@ -23,35 +21,45 @@ const minMemoryLimitBytes = 256 * mebibyte
 const sharedGrowthPercent = 50
 /** A proxy is idle if it uses less CPU than this in such a period. */
 const idle = { seconds: 20, cpuMicros: 80_000 } as const
-const userHeapFlags = /--[\w-]*(?:heap.growing|initial.(?:heap|old)|memory.reducer|expose.gc|optimize.for.size|freeze.flags)/
+const userHeapFlags = /heap.growing|initial.(?:heap|old)|memory.reducer|expose.gc|optimize.for.size/
 
-/** The module is loaded on demand, because every command of the program includes this file. */
-const v8 = () => createRequire(process.execPath)('node:v8') as typeof import('node:v8')
 /** Sets the heap limit that follows a full collection, relative to the live size. 0 is V8's default. */
 const setGrowth = (percent: number) => v8().setFlagsFromString(`--heap-growing-percent=${percent}`)
 
-/** Calls `run`, which loads and starts the proxy. Only the program's launcher may call this: an app's process keeps its own settings. */
-export function withProxyHeap(run: () => void, { isShared }: { isShared: boolean }): void {
-  if (userHeapFlags.test([...process.execArgv, process.env['NODE_OPTIONS']].join(' '))) return run()
+export interface ProxyHeap {
+  /** Moves what start-up has allocated to the old generation. The first two minor collections would otherwise copy it during requests. */
+  promote(): void
+  /** Call this after the program has loaded, so that its timer follows that of the code cache. */
+  watch(): void
+}
+
+/** Call this before the program loads. Returns undefined if the user's own flags apply. */
+export function postponeCollection({ isShared }: { isShared: boolean }): ProxyHeap | undefined {
+  if (hasUserFlag(userHeapFlags)) return undefined
   const hasRoom = (process.constrainedMemory() || Infinity) >= minMemoryLimitBytes
-  const postponed = hasRoom ? postponeCollection() : undefined
-  run()
-  // This timer follows that of the code cache, which must be written with unchanged flags.
-  setTimeout(() => {
-    const growthPercent = isShared ? sharedGrowthPercent : 0
-    setGrowth(growthPercent)
-    if (postponed) watchHeap(postponed, growthPercent)
-  }, startedMs).unref()
+  const postponed = hasRoom ? raiseLimit() : undefined
+  const growthPercent = isShared ? sharedGrowthPercent : 0
+  return {
+    promote() {
+      for (let i = 0; i < 2; i++) postponed?.collect({ type: 'minor' })
+    },
+    watch() {
+      setTimeout(() => {
+        setGrowth(growthPercent)
+        if (postponed) watchHeap(postponed, growthPercent)
+      }, startedMs).unref()
+    },
+  }
 }
 
 interface Postponed {
-  collect(): void
+  collect(options?: { type: 'minor' }): void
   hasCollected(): boolean
 }
 
-function postponeCollection(): Postponed {
+function raiseLimit(): Postponed {
   v8().setFlagsFromString('--expose-gc')
-  const collect = runInNewContext('gc') as () => void
+  const collect = runInNewContext('gc') as Postponed['collect']
   v8().setFlagsFromString('--no-expose-gc')
   setGrowth(firstGrowthPercent)
   collect()

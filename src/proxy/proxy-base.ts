@@ -10,6 +10,7 @@ import type { Plan } from '../mesh/plan/plan.ts'
 import type { TakeReport } from './check-reports.ts'
 import { startAdminServer, type AdminServer, type AdminSource } from './admin.ts'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
+import { readyChannel } from '../lib/ready-channel.ts'
 import { whileAlive } from '../lib/while-alive.ts'
 import { drainTimes } from './drain-times.ts'
 import { Control, type ControlOptions } from './control/control.ts'
@@ -336,6 +337,7 @@ export abstract class ProxyBase implements RunningProxy {
   }
 
   async #becomeReady(): Promise<void> {
+    readyChannel.publish(undefined)
     await this.control.announceReady()
     this.#announced = true
     if (this.sockets.isSuccessor) await this.#openAdmin()

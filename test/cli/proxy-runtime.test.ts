@@ -1,9 +1,10 @@
-// Which full garbage collections a proxy's process runs. The launcher is real, and the bundles are scripts that allocate as a proxy does.
+// How a proxy's process is tuned. The launcher is real, and the bundles are scripts that allocate as a proxy does.
 import { execFile } from 'node:child_process'
 import { cpSync, mkdirSync, readdirSync, statSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
+import { readyChannel } from '../../src/lib/ready-channel.ts'
 import { cliPath } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
@@ -12,14 +13,17 @@ function install(script: string, prelude = '') {
   const root = temporaryDirectory('heap-test')
   mkdirSync(join(root, 'program'))
   for (const name of ['isthmus.js', 'package.json']) cpSync(join(dirname(cliPath), name), join(root, name))
-  for (const name of ['proxy', 'commands']) writeFileSync(join(root, 'program', `${name}.cjs`), `(async function () { ${script} })`)
+  for (const name of ['proxy', 'commands']) writeFileSync(join(root, 'program', `${name}.cjs`), `(async function (require) { ${script} })`)
   writeFileSync(join(root, 'prelude.cjs'), prelude)
+  function output(args: string[], ...flags: string[]) {
+    const words = ['--require', './prelude.cjs', ...flags, 'isthmus.js', ...args]
+    return promisify(execFile)(process.execPath, words, { cwd: root, env: {} })
+  }
   async function run(args: string[], ...flags: string[]): Promise<string[]> {
-    const words = ['--trace-gc', '--require', './prelude.cjs', ...flags, 'isthmus.js', ...args]
-    const { stdout } = await promisify(execFile)(process.execPath, words, { cwd: root, env: {} })
+    const { stdout } = await output(args, '--trace-gc', ...flags)
     return (stdout.match(/Mark-Compact.*/g) ?? []).map(line => (line.includes('testing') ? 'forced' : 'natural'))
   }
-  return { run, caches: join(root, 'program', 'cache') }
+  return { run, output, caches: join(root, 'program', 'cache') }
 }
 
 /** Keeps 14 MB among much garbage. */
@@ -33,6 +37,14 @@ const quickTime = (micros: number) => `
   let user = 0
   process.cpuUsage = () => ({ user: (user += ${micros}), system: 0 })`
 const wait = 'for (let i = 0; i < 100; i++) await new Promise(resolve => setTimeout(resolve))'
+const ready = `require('node:diagnostics_channel').channel('${String(readyChannel.name)}').publish();`
+/** Makes the process see this CPU limit and event loop utilization, and prints the optimizer's flags as they are set. */
+const withQuota = (millicores: number, loop = { utilization: 0.1, active: 0 }) => `${quickTime(20_000)}
+  const [fs, v8] = [require('node:fs'), require('node:v8')], { readFileSync } = fs, { setFlagsFromString } = v8
+  const files = { '/proc/self/cgroup': '0::/', '/proc/self/mountinfo': '1 1 0:1 / /groups rw - cgroup2 none rw', '/groups/cpu.max': '${millicores} 1000' }
+  fs.readFileSync = (path, ...rest) => files[path] ?? readFileSync(path, ...rest)
+  v8.setFlagsFromString = flags => (/heap|gc/.test(flags) || console.log(flags), setFlagsFromString(flags))
+  Object.defineProperty(performance, 'eventLoopUtilization', { value: () => (${JSON.stringify(loop)}) })`
 
 t.test('a proxy collects before it loads, and not while its heap fills', async t => {
   const { run } = install(allocate)
@@ -52,10 +64,38 @@ t.test("the user's heap flags and a low memory limit leave V8 alone", async t =>
 })
 
 t.test('V8 accepts the code cache of a proxy that changes its flags', async t => {
-  const { run, caches } = install(wait, quickTime(20_000))
+  const { run, caches } = install(ready + wait, withQuota(250))
   const writtenAt = () => statSync(join(caches, readdirSync(caches)[0]!)).mtimeMs
   await run(['sidecar', '--all'])
   const first = writtenAt()
   await run(['sidecar', '--all'])
   t.equal(writtenAt(), first, 'the cache is not written again')
+})
+
+t.test('the young generation is emptied when the first proxy of a process becomes ready', async t => {
+  const { stdout } = await install(ready + ready).output(['sidecar'], '--trace-gc')
+  t.equal(stdout.match(/Scavenge.*testing/g)?.length, 2)
+})
+
+t.test('a proxy starts with a grown descriptor table, and keeps none of the descriptors', async t => {
+  const script = `const fs = require('node:fs'); console.log(/FDSize:\\s*(.*)/.exec(fs.readFileSync('/proc/self/status'))[1], fs.openSync('.'))`
+  const [size, next] = (await install(script).output(['sidecar'])).stdout.split(' ').map(Number)
+  t.ok(size! >= 512, `the table has ${size} entries`)
+  t.ok(next! < 64, `the next descriptor is ${next}`)
+})
+
+t.test('the optimizer is paced only under a low CPU limit, and only while the proxy keeps up', async t => {
+  const { stdout: options } = await install('').output([], '--v8-options')
+  /** Returns the last threshold divided by V8's default, or undefined if no flag was set. */
+  async function slowdown(prelude: string, ...flags: string[]) {
+    const { stdout, stderr } = await install(ready + wait, prelude).output(['sidecar'], ...flags)
+    t.equal(stderr, '', 'V8 knows every flag')
+    const [, flag, value] = /(\S+)=(\d+)\n$/.exec(stdout) ?? []
+    return stdout === '' ? undefined : Number(value) / Number(new RegExp(`default: ${flag}=(\\d+)`).exec(options)![1])
+  }
+  t.equal(await slowdown(withQuota(250)), 6, '250 millicores')
+  t.equal(await slowdown(withQuota(250, { utilization: 0.9, active: 0 })), 1, 'a busy proxy')
+  t.equal(await slowdown(withQuota(250, { utilization: 0.1, active: 100_000 })), 1, 'an old proxy')
+  t.equal(await slowdown(withQuota(1000)), undefined, 'a whole processor')
+  t.equal(await slowdown(withQuota(250), '--turbo-inlining'), undefined, "the user's flag")
 })

@@ -11,11 +11,11 @@ import { dirname, join } from 'node:path'
  * get all workers throttled.
  */
 export function usableProcessors(root = '/', processors = availableParallelism()): number {
-  return Math.max(1, Math.min(processors, Math.floor(quotaOf(root))))
+  return Math.max(1, Math.min(processors, Math.floor(cpuQuota(root))))
 }
 
 /** Returns the cgroup's CPU quota as a number of processors, or Infinity if there is no limit. */
-function quotaOf(root: string): number {
+export function cpuQuota(root = '/'): number {
   const groups = read(join(root, 'proc/self/cgroup')) ?? ''
   const mounts = read(join(root, 'proc/self/mountinfo')) ?? ''
   let quota = Infinity

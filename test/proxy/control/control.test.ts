@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
 import { changedResources, type Plan } from '../../../src/mesh/plan/plan.ts'
+import { readyChannel } from '../../../src/lib/ready-channel.ts'
 import { smallSnapshotResources, ProxyCache } from '../../../src/proxy/control/cache.ts'
 import { Control } from '../../../src/proxy/control/control.ts'
 import { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
@@ -361,7 +362,7 @@ t.test('a sidecar that is draining stops accepting and lets what is open end', a
   t.equal((await converse(port, 'x')).error, 'ECONNREFUSED')
 })
 
-t.test('in a large snapshot, a revocation is cached before it applies, and a change of endpoints later', async t => {
+t.test('in a large snapshot, each change is cached before it applies', async t => {
   const { agent, cacheDir, proxyId } = await start(t)
   const logger = silentLogger()
   const endpoints = (i: number): ['endpoints', string, { endpoints: [] }] => ['endpoints', `service${i}`, { endpoints: [] }]
@@ -383,6 +384,27 @@ t.test('in a large snapshot, a revocation is cached before it applies, and a cha
     await until(() => control.plan !== plan)
     return wasCached
   }
-  t.equal(await isCachedFirst(endpoints(-1)), false, 'endpoints alone')
+  t.equal(await isCachedFirst(['endpoints', 'service0', { endpoints: [], instances: 2 }]), true, 'endpoints alone')
   t.equal(await isCachedFirst(endpoints(-2), ['intentions', 'db', { sources: [] }]), true, 'endpoints with a revocation')
+})
+
+t.test('a sidecar saves its rules again after another process has cached older ones', async t => {
+  const { agent, open, cacheDir, proxyId } = await start(t)
+  await (await open({ cacheDir })).ready()
+  const other = new ProxyCache(cacheDir, proxyId, silentLogger())
+  const { resources, revision } = other.loadResources()!
+  other.saveResources(new Map(), revision - 1)
+  agent.tell(proxyId, [])
+  await until(() => other.loadResources()!.revision >= revision)
+  t.strictSame(other.loadResources()!.resources, resources)
+})
+
+t.test('a sidecar tells the launcher before it is ready', async t => {
+  const { open } = await start(t)
+  let messages = 0
+  const count = () => void (messages += 1)
+  readyChannel.subscribe(count)
+  t.teardown(() => readyChannel.unsubscribe(count))
+  await (await open()).ready()
+  t.equal(messages, 1)
 })

@@ -1,0 +1,12 @@
+/** Access to V8's flags. V8 rejects code caches, including Node's own, that were made with other flags, so none may differ during loading. */
+import { createRequire } from 'node:module'
+
+let loaded: typeof import('node:v8') | undefined
+
+/** The module is loaded on demand, because every command of the program includes this file. */
+export const v8 = () => (loaded ??= createRequire(process.execPath)('node:v8') as typeof import('node:v8'))
+
+/** True if the user has passed a flag whose name matches, or has forbidden changes of flags. */
+export function hasUserFlag(names: RegExp): boolean {
+  return new RegExp(`--[\\w-]*(?:${names.source}|freeze.flags)`).test([...process.execArgv, process.env['NODE_OPTIONS']].join(' '))
+}

@@ -38,7 +38,7 @@ export async function withStartingAgent<T>(ask: () => Promise<T>, { cacheDir, sa
 
 function withCacheAdvice(error: UserError, cacheDir: string | undefined): UserError {
   const advice = cacheDir
-    ? `--cache-dir ${cacheDir} has no plan of this proxy yet: its first start needs the agent.`
+    ? `--cache-dir ${cacheDir} has no plan of this proxy yet, or only a damaged one: this start needs the agent.`
     : 'With --cache-dir DIR, a proxy that has run once starts while its agent is down.'
   return new UserError(`${error.message}\n${advice}`, error.exitCode, { cause: error })
 }

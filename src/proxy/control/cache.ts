@@ -35,6 +35,8 @@ const SavedLeaf = z.object({ certPem: z.string(), keyPem: z.string() })
 export const smallSnapshotResources = 256
 /** The whole snapshot is written again once this fraction of its resources is in the file of changed endpoints. */
 const maxChangedFraction = 1 / 16
+/** It is also written after this time, for an earlier release, which ignores that file, and in case that file is lost. */
+const mergeAfterMs = 60_000
 
 export interface SavedResources {
   resources: ReadonlyMap<string, Resource>
@@ -69,6 +71,8 @@ export class ProxyCache {
   readonly #logger: Logger
   /** The last saved state. `since` is the revision of the last whole snapshot, and `changed` has the keys of the endpoints saved after it. */
   #saved: { resources: ReadonlyMap<string, Resource>; revision: number; since: number; changed: Set<string> } | undefined
+  #mergeAtMs = Infinity
+  #identity: ProxyIdentity | undefined
 
   /** Creates the directory if it does not exist. */
   constructor(dir: string, proxyId: string, logger: Logger) {
@@ -91,6 +95,9 @@ export class ProxyCache {
     // Delete the previous snapshot, because it may allow what is denied by now.
     if (!isWritten) this.#discard('snapshot')
     this.#discard('endpoints')
+    this.#mergeAtMs = Infinity
+    // The directory may have been emptied.
+    if (isWritten && this.#identity && !existsSync(this.#path('leaf'))) this.saveLeaf(this.#identity)
   }
 
   /** Like `saveResources`, but if only endpoints have changed in a large snapshot, it writes just those, to a second file. */
@@ -100,11 +107,21 @@ export class ProxyCache {
 
   /**
    * Saves the snapshot again if another process has replaced it by an older one. Workers and the processes of a hot restart share a cache,
-   * and a slower one may exit before it gets the newer rules. Call this only while the agent confirms the saved snapshot.
+   * and a slower one may exit before it gets the newer rules. Also merges the changed endpoints when that is due. Call this only while the
+   * agent confirms the saved snapshot.
    */
   repair(): void {
     const saved = this.#saved
     if (saved && (revisionOfFile(this.#path('snapshot')) ?? Infinity) < saved.since) this.saveResources(saved.resources, saved.revision)
+    else if (performance.now() >= this.#mergeAtMs) this.merge()
+  }
+
+  /** Moves the changed endpoints into the snapshot's file, unless another process has saved something newer or deleted the cache. */
+  merge(): void {
+    const saved = this.#saved
+    if (!saved?.changed.size) return
+    const newest = Math.max(revisionOfFile(this.#path('snapshot')) ?? Infinity, revisionOfFile(this.#path('endpoints')) ?? 0)
+    if (newest <= saved.revision) this.saveResources(saved.resources, saved.revision)
   }
 
   /** Returns false if the whole snapshot must be written. */
@@ -116,6 +133,7 @@ export class ProxyCache {
     const changed = new Set([...saved.changed, ...keys])
     if (changed.size > resources.size * maxChangedFraction || !existsSync(this.#path('snapshot'))) return false
     this.#saved = { ...saved, resources, revision, changed }
+    this.#mergeAtMs = Math.min(this.#mergeAtMs, performance.now() + mergeAfterMs)
     const endpoints = Array.from(changed, key => resources.get(key)!)
     return this.#write('endpoints', encodeSnapshot(revision, { ...this.#head(), since: saved.since }, endpoints))
   }
@@ -124,7 +142,8 @@ export class ProxyCache {
     return { proxyId: this.#proxyId, by: version, savedAtMs: Date.now() }
   }
 
-  saveLeaf({ certPem, keyPem }: ProxyIdentity): void {
+  saveLeaf(identity: ProxyIdentity): void {
+    const { certPem, keyPem } = (this.#identity = identity)
     this.#write('leaf', JSON.stringify({ certPem, keyPem }))
   }
 
@@ -165,7 +184,7 @@ export class ProxyCache {
   }
 
   delete(): void {
-    this.#saved = undefined
+    this.#saved = this.#identity = undefined
     try {
       for (const what of ['snapshot', 'endpoints', 'leaf', 'clock']) rmSync(this.#path(what), { force: true })
     } catch (error) {

@@ -279,6 +279,7 @@ export class Control {
 
   close(): void {
     this.#abort.abort()
+    this.#cache?.merge()
     this.#expiring.close()
     this.#client.close()
     this.#rules.stop()

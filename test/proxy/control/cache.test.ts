@@ -101,3 +101,26 @@ t.test('a repair restores the rules that a slower process has overwritten, and n
   sibling.repair()
   t.strictSame(cache.loadResources()?.resources, revoked)
 })
+
+t.test('changed endpoints reach the file that earlier releases read within a minute', async t => {
+  const { cache, wholeRevision } = shared(t)
+  cache.saveChanges(large(1), 6)
+  cache.repair()
+  t.equal(wholeRevision(), 5, 'not at once')
+  const laterMs = performance.now() + 60_000
+  const { restore } = t.capture(performance, 'now', () => laterMs)
+  cache.repair()
+  restore()
+  t.equal(wholeRevision(), 6, 'after a minute')
+})
+
+t.test('a process that stops does not merge its endpoints over later changes', async t => {
+  const { cache, sibling } = shared(t)
+  sibling.saveChanges(large(1), 6)
+  cache.saveChanges(large(2), 7)
+  sibling.merge()
+  t.equal(cache.loadResources()?.revision, 7, 'later endpoints stay')
+  cache.saveChanges(revoked, 8)
+  sibling.merge()
+  t.equal(cache.loadResources()?.revision, 8, 'later rules stay')
+})

@@ -386,6 +386,19 @@ t.test('in a large snapshot, each change is cached before it applies', async t =
   }
   t.equal(await isCachedFirst(['endpoints', 'service0', { endpoints: [], instances: 2 }]), true, 'endpoints alone')
   t.equal(await isCachedFirst(endpoints(-2), ['intentions', 'db', { sources: [] }]), true, 'endpoints with a revocation')
+  await isCachedFirst(['endpoints', 'service0', { endpoints: [], instances: 3 }])
+  control.close()
+  t.match(readFileSync(new ProxyCache(cacheDir, proxyId, logger).snapshotFile, 'utf8'), '"instances":3', 'a stop saves the whole snapshot')
+})
+
+t.test('an emptied cache gets the certificate back with the next snapshot', async t => {
+  const { agent, open, cacheDir, proxyId } = await start(t)
+  await (await open({ cacheDir })).ready()
+  const cache = new ProxyCache(cacheDir, proxyId, silentLogger())
+  cache.delete()
+  agent.tell(proxyId, [['intentions', 'db', { sources: [] }]])
+  await until(() => cache.loadResources() !== undefined)
+  t.ok(cache.loadLeaf())
 })
 
 t.test('a sidecar saves its rules again after another process has cached older ones', async t => {

@@ -35,7 +35,7 @@ const SavedLeaf = z.object({ certPem: z.string(), keyPem: z.string() })
 export const smallSnapshotResources = 256
 /** The whole snapshot is written again once this fraction of its resources is in the file of changed endpoints. */
 const maxChangedFraction = 1 / 16
-/** It is also written after this time, for an earlier release, which ignores that file, and in case that file is lost. */
+/** Changed endpoints are merged into the snapshot after this time, because their own file may be lost, and earlier releases ignore it. */
 const mergeAfterMs = 60_000
 
 export interface SavedResources {
@@ -72,6 +72,7 @@ export class ProxyCache {
   /** The last saved state. `since` is the revision of the last whole snapshot, and `changed` has the keys of the endpoints saved after it. */
   #saved: { resources: ReadonlyMap<string, Resource>; revision: number; since: number; changed: Set<string> } | undefined
   #mergeAtMs = Infinity
+  /** The last saved certificate, which is written again if its file is deleted. */
   #identity: ProxyIdentity | undefined
 
   /** Creates the directory if it does not exist. */

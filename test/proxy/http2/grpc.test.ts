@@ -171,7 +171,8 @@ t.test('gRPC', async t => {
     )
     const metrics = await (await fetch(`http://127.0.0.1:${scene.api.admin!.port}/metrics`)).text()
     const connections = Number(/isthmus_proxy_connections_total\{[^}]*door="inbound"[^}]*\} (\d+)/.exec(metrics)?.[1])
-    t.ok(connections >= 1 && connections <= 4, `${connections} connections`)
+    // The pool opens four. Both proxies share this thread, so the burst can delay their pings, and the pool then adds a connection.
+    t.ok(connections >= 1 && connections <= 8, `${connections} connections`)
   })
 
   await t.test('a cancelled call ends in the app', async t => {

@@ -29,6 +29,8 @@ export interface ReplaceOptions {
    * Syncing blocks the process, so a proxy turns it off.
    */
   durable?: boolean
+  /** Called once the content is written. The former file stays unless this calls `replace`. */
+  commit?: ((replace: () => void) => void) | undefined
 }
 
 /**
@@ -39,7 +41,7 @@ export function replaceFile(
   path: string,
   content: string | Uint8Array,
   mode: number,
-  { isSecret = false, durable = true }: ReplaceOptions = {},
+  { isSecret = false, durable = true, commit = replace => replace() }: ReplaceOptions = {},
 ): void {
   const former = statSync(path, { throwIfNoEntry: false })
   if (former && !former.isFile()) {
@@ -52,14 +54,19 @@ export function replaceFile(
   }
   const target = former ? realpathSync(path) : path
   const temporary = `${target}.${process.pid}.new`
+  let isReplaced = false
   try {
     writeTemporary(temporary, content, { mode, former: isSecret ? undefined : former, durable })
     if (durable && !readFileSync(temporary).equals(Buffer.from(content)))
       throw new Error(`${temporary} was not stored as written; check the disk`)
-    renameSync(temporary, target)
+    commit(() => {
+      renameSync(temporary, target)
+      isReplaced = true
+    })
   } catch (error) {
-    rmSync(temporary, { force: true })
     throw naming(error, path)
+  } finally {
+    if (!isReplaced) rmSync(temporary, { force: true })
   }
   if (durable) syncDirectory(dirname(target))
 }

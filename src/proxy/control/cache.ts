@@ -1,6 +1,8 @@
 /**
  * Stores the last snapshot and the certificate with its key on disk, so that a restarted proxy can serve while its agent is down. Used
  * only if a cache directory is configured. The directory has mode 0700, its files 0600; a used directory that others can read is refused.
+ *
+ * Workers and the processes of a hot restart share a cache. A slower one must not bring back older rules, so it leaves a later revision alone.
  */
 import { createHash, createPrivateKey } from 'node:crypto'
 import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
@@ -10,7 +12,8 @@ import { verifiedText, withChecksum } from '../../lib/text/checked-json.ts'
 import { SavedClock } from '../../lib/time/cluster-clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { replaceFile } from '../../lib/host/replace-file.ts'
+import { withBriefLock } from '../../lib/host/brief-lock.ts'
+import { replaceFile, type ReplaceOptions } from '../../lib/host/replace-file.ts'
 import { version } from '../../lib/version.ts'
 import { changedResources, resourceKey } from '../../mesh/plan/plan.ts'
 import type { Resource } from '../../mesh/snapshot/snapshot.ts'
@@ -37,6 +40,8 @@ export const smallSnapshotResources = 256
 const maxChangedFraction = 1 / 16
 /** Changed endpoints are merged into the snapshot after this time, because their own file may be lost, and earlier releases ignore it. */
 const mergeAfterMs = 60_000
+/** A later revision on disk that the agent does not reach within this time is from before a restore of its data. */
+const catchUpMs = 5000
 
 export interface SavedResources {
   resources: ReadonlyMap<string, Resource>
@@ -72,6 +77,10 @@ export class ProxyCache {
   /** The last saved state. `since` is the revision of the last whole snapshot, and `changed` has the keys of the endpoints saved after it. */
   #saved: { resources: ReadonlyMap<string, Resource>; revision: number; since: number; changed: Set<string> } | undefined
   #mergeAtMs = Infinity
+  /** The revision that this process last saved, or found at its start. */
+  #revision: number
+  /** Set while saves are skipped because of a later revision on disk. */
+  #behindSinceMs: number | undefined
   /** The last saved certificate, which is written again if its file is deleted. */
   #identity: ProxyIdentity | undefined
 
@@ -83,6 +92,7 @@ export class ProxyCache {
     this.#logger = logger
     // File names use a hash, because a proxy id may contain characters that a file name cannot.
     this.#stem = createHash('sha256').update(proxyId).digest('hex').slice(0, 32)
+    this.#revision = this.#revisionOnDisk()
   }
 
   get snapshotFile(): string {
@@ -91,11 +101,10 @@ export class ProxyCache {
 
   /** Writes the snapshot before it returns, so that a restart cannot undo a revocation that the proxy has confirmed. */
   saveResources(resources: ReadonlyMap<string, Resource>, revision: number): void {
-    const isWritten = this.#write('snapshot', encodeSnapshot(revision, this.#head(), resources.values()))
+    const isWritten = this.#writeRevision('snapshot', revision, encodeSnapshot(revision, this.#head(), resources.values()))
     this.#saved = isWritten ? { resources, revision, since: revision, changed: new Set() } : undefined
     // Delete the previous snapshot, because it may allow what is denied by now.
-    if (!isWritten) this.#discard('snapshot')
-    this.#discard('endpoints')
+    if (!isWritten) for (const what of ['snapshot', 'endpoints']) this.#discard(what)
     this.#mergeAtMs = Infinity
     // The directory may have been emptied.
     if (isWritten && this.#identity && !existsSync(this.#path('leaf'))) this.saveLeaf(this.#identity)
@@ -107,28 +116,48 @@ export class ProxyCache {
   }
 
   /**
-   * Saves the snapshot again if another process has replaced it by an older one. Workers and the processes of a hot restart share a cache,
-   * and a slower one may exit before it gets the newer rules. Also merges the changed endpoints when that is due. Call this only while the
-   * agent confirms the saved snapshot.
+   * Saves the snapshot again if the file has an older one, as a process of an earlier release may write, or one that the agent has lost.
+   * Also merges the changed endpoints when that is due. Call this only while the agent confirms the saved snapshot.
    */
   repair(): void {
     const saved = this.#saved
-    if (saved && (revisionOfFile(this.#path('snapshot')) ?? Infinity) < saved.since) this.saveResources(saved.resources, saved.revision)
+    if (!saved) return
+    const isLost = performance.now() - (this.#behindSinceMs ?? Infinity) >= catchUpMs
+    if (isLost) this.#revision = Infinity
+    if (isLost || (revisionOfFile(this.#path('snapshot')) ?? Infinity) < saved.since) this.saveResources(saved.resources, saved.revision)
     else if (performance.now() >= this.#mergeAtMs) this.merge()
   }
 
   /** Moves the changed endpoints into the snapshot's file, unless another process has saved something newer or deleted the cache. */
   merge(): void {
     const saved = this.#saved
-    if (!saved?.changed.size) return
-    const newest = Math.max(revisionOfFile(this.#path('snapshot')) ?? Infinity, revisionOfFile(this.#path('endpoints')) ?? 0)
-    if (newest <= saved.revision) this.saveResources(saved.resources, saved.revision)
+    if (saved?.changed.size && existsSync(this.#path('snapshot')) && this.#revisionOnDisk() <= saved.revision)
+      this.saveResources(saved.resources, saved.revision)
+  }
+
+  #revisionOnDisk(): number {
+    return Math.max(revisionOfFile(this.#path('snapshot')) ?? 0, revisionOfFile(this.#path('endpoints')) ?? 0)
+  }
+
+  /** Replaces a file unless it has a later revision. Returns false if the write fails. */
+  #writeRevision(what: 'snapshot' | 'endpoints', revision: number, bytes: Buffer): boolean {
+    // The agent's revision goes back when its data is replaced.
+    const isRewound = revision < this.#revision
+    const isLater = (file: string) => !isRewound && (revisionOfFile(this.#path(file)) ?? 0) > revision
+    const commit = (replace: () => void) => {
+      if (isLater(what)) return void (this.#behindSinceMs ??= performance.now())
+      replace()
+      this.#behindSinceMs = undefined
+      if (what === 'snapshot' && !isLater('endpoints')) this.#discard('endpoints')
+    }
+    this.#revision = revision
+    return this.#write(what, bytes, replace => withBriefLock(join(this.#dir, `${this.#stem}.lock`), () => commit(replace)))
   }
 
   /** Returns false if the whole snapshot must be written. */
   #saveEndpoints(resources: ReadonlyMap<string, Resource>, revision: number): boolean {
     const saved = this.#saved
-    if (!saved || resources.size <= smallSnapshotResources || revision < saved.revision) return false
+    if (!saved || resources.size <= smallSnapshotResources || revision < saved.revision || this.#behindSinceMs !== undefined) return false
     const keys = changedResources(saved.resources, resources)
     if (keys.some(key => resources.get(key)?.kind !== 'endpoints' || !saved.resources.has(key))) return false
     const changed = new Set([...saved.changed, ...keys])
@@ -136,7 +165,7 @@ export class ProxyCache {
     this.#saved = { ...saved, resources, revision, changed }
     this.#mergeAtMs = Math.min(this.#mergeAtMs, performance.now() + mergeAfterMs)
     const endpoints = Array.from(changed, key => resources.get(key)!)
-    return this.#write('endpoints', encodeSnapshot(revision, { ...this.#head(), since: saved.since }, endpoints))
+    return this.#writeRevision('endpoints', revision, encodeSnapshot(revision, { ...this.#head(), since: saved.since }, endpoints))
   }
 
   #head(): object {
@@ -197,9 +226,9 @@ export class ProxyCache {
     return join(this.#dir, `${this.#stem}.${what}.json`)
   }
 
-  #write(what: string, text: string | Buffer): boolean {
+  #write(what: string, text: string | Buffer, commit?: ReplaceOptions['commit']): boolean {
     try {
-      replaceFile(this.#path(what), withChecksum(text), 0o600, { isSecret: true, durable: false })
+      replaceFile(this.#path(what), withChecksum(text), 0o600, { isSecret: true, durable: false, commit })
       return true
     } catch (error) {
       this.#logger.warn(

@@ -1,6 +1,6 @@
 // The cache of a proxy never gives it altered or outdated rules.
-import { mkdirSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { mkdirSync, readdirSync, readFileSync, rmdirSync, statSync, writeFileSync } from 'node:fs'
+import { basename, dirname, join } from 'node:path'
 import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { Resource } from '../../../src/mesh/snapshot/snapshot.ts'
@@ -44,7 +44,9 @@ function shared(t: Test) {
   const sibling = new ProxyCache(dirname(path), 'web', silentLogger())
   for (const each of [cache, sibling]) each.saveChanges(large(), 5)
   const wholeRevision = () => JSON.parse(readFileSync(path, 'utf8')).revision
-  return { cache, sibling, wholeRevision, endpointsPath: path.replace('.snapshot.', '.endpoints.') }
+  /** Writes an older snapshot regardless of the file, as an earlier release does. */
+  const overwrite = (revision: number) => new ProxyCache(dirname(path), 'web', silentLogger()).saveResources(large(), revision)
+  return { cache, sibling, path, overwrite, wholeRevision, endpointsPath: path.replace('.snapshot.', '.endpoints.') }
 }
 
 const revoked = new Map(large(1, '3')).set('intentions/web', { kind: 'intentions', name: 'web', version: '1', value: { sources: [] } })
@@ -86,17 +88,72 @@ t.test('the endpoints of a slower process do not change a later snapshot', async
 })
 
 t.test('later endpoints do not give older rules their revision', async t => {
-  const { cache, sibling } = shared(t)
+  const { cache, overwrite } = shared(t)
   cache.saveResources(large(), 7)
-  sibling.saveResources(large(), 6)
+  overwrite(6)
   cache.saveChanges(large(1), 8)
   t.equal(cache.loadResources()?.revision, 6)
 })
 
-t.test('a repair restores the rules that a slower process has overwritten, and never older ones', async t => {
-  const { cache, sibling } = shared(t)
+t.test('a slower process does not bring back older rules', async t => {
+  const { cache, sibling, path } = shared(t)
   cache.saveChanges(revoked, 7)
   sibling.saveResources(large(), 6)
+  sibling.repair()
+  t.strictSame(cache.loadResources()?.resources, revoked, 'the revocation stays')
+  t.strictSame(readdirSync(dirname(path)), [basename(path)], 'no temporary file or lock is left')
+})
+
+t.test('a slower process does not discard later endpoints', async t => {
+  const { cache, sibling } = shared(t)
+  cache.saveChanges(large(2), 7)
+  sibling.saveResources(large(1), 6)
+  t.strictSame(cache.loadResources()?.resources, large(2))
+})
+
+t.test('an agent whose revision went back is followed at once', async t => {
+  const { cache } = shared(t)
+  cache.saveChanges(large(1), 6)
+  cache.saveChanges(revoked, 2)
+  t.strictSame(cache.loadResources()?.resources, revoked)
+})
+
+t.test('a later revision that the agent never reaches is replaced', async t => {
+  const { cache, sibling } = shared(t)
+  sibling.saveResources(large(), 100)
+  cache.saveChanges(revoked, 7)
+  const laterMs = performance.now() + 5000
+  const { restore } = t.capture(performance, 'now', () => laterMs)
+  cache.repair()
+  restore()
+  t.strictSame(cache.loadResources()?.resources, revoked)
+})
+
+t.test('revisions are compared only after the lock is free', async t => {
+  const { cache, sibling, path } = shared(t)
+  const lock = path.replace('snapshot.json', 'lock')
+  mkdirSync(lock)
+  const { restore } = t.capture(Atomics, 'wait', () => {
+    rmdirSync(lock)
+    cache.saveChanges(revoked, 7)
+  })
+  sibling.saveResources(large(), 6)
+  restore()
+  t.strictSame(cache.loadResources()?.resources, revoked)
+})
+
+t.test('the lock of a killed process does not keep a revocation from being saved', async t => {
+  const { cache, path } = shared(t)
+  mkdirSync(path.replace('snapshot.json', 'lock'))
+  cache.saveChanges(revoked, 7)
+  t.strictSame(cache.loadResources()?.resources, revoked, 'it is saved')
+  t.strictSame(readdirSync(dirname(path)), [basename(path)], 'the lock is removed')
+})
+
+t.test('a repair restores the rules that an earlier release has overwritten, and never older ones', async t => {
+  const { cache, sibling, overwrite } = shared(t)
+  cache.saveChanges(revoked, 7)
+  overwrite(6)
   cache.repair()
   sibling.repair()
   t.strictSame(cache.loadResources()?.resources, revoked)

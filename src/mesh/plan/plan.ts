@@ -4,6 +4,7 @@
  * contexts and connection pools stay valid. Contradictory resources (a peer's name in another trust domain, two owners of one SNI) are
  * refused and listed in `problems`; the rest of the plan works.
  */
+import { groupBy } from '../../lib/collections/group-by.ts'
 import { changedKeys, patched } from '../../lib/collections/map-versions.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { compileIntentions, type Authorizer } from '../authorization/authorize.ts'
@@ -473,16 +474,39 @@ class Compiler {
   #upstreams(): ReadonlyMap<string, UpstreamPlan> {
     const previous = this.#previous?.upstreams
     const stale = this.#changedNames('upstream')
-    const endpoints = new Set(this.#changedNames('endpoints'))
-    const hasOtherRoots = Boolean(previous?.size) && changedKeys(this.#previous?.roots, this.#roots.accepted).length > 0
-    if (hasOtherRoots || endpoints.size > 0)
-      previous?.forEach(({ resource }, name) => (hasOtherRoots || endpoints.has(resource.endpoints)) && stale.push(name))
+    const users = this.#endpointUsers(new Set(stale))
+    for (const name of this.#changedNames('endpoints')) for (const user of users.get(name) ?? []) stale.push(user)
+    const [roots, formerRoots] = [this.#roots, this.#previousRoots]
+    if (previous?.size && changedKeys(formerRoots!.accepted, roots.accepted).length > 0)
+      previous.forEach(({ resource: { peer } }, name) => rootsOf(roots, peer) !== rootsOf(formerRoots!, peer) && stale.push(name))
+    const withOtherProblem: string[] = []
     const upstreams = patched(previous, stale, name => {
-      const found = valueOf(this.#resources, 'upstream', name)
-      return found && compileUpstream(found, rootsOf(this.#roots, found.value.peer), this.#resources, previous?.get(name))
+      const [found, before] = [valueOf(this.#resources, 'upstream', name), previous?.get(name)]
+      const upstream = found && compileUpstream(found, rootsOf(roots, found.value.peer), this.#resources, before)
+      if (upstream?.problem !== before?.problem) withOtherProblem.push(name)
+      return upstream
     })
-    upstreams.forEach(({ problem }, name) => problem && !isRefusal(problem) && this.#problems.push(`upstream ${name}: ${problem.text}`))
+    const problems = this.#patch('upstream-problems', withOtherProblem, name => upstreams.get(name)?.problem)
+    problems.forEach((problem, name) => !isRefusal(problem) && this.#problems.push(`upstream ${name}: ${problem.text}`))
     return upstreams
+  }
+
+  /** Returns the names of the upstreams that use each list of endpoints, so that a changed list costs no visit to the other upstreams. */
+  #endpointUsers(changed: ReadonlySet<string>): ReadonlyMap<string, readonly string[]> {
+    const found = [...changed].flatMap(name => valueOf(this.#resources, 'upstream', name) ?? [])
+    const joined = groupBy(found, ({ value }) => value.endpoints)
+    const left = [...changed].flatMap(name => this.#previous?.upstreams.get(name)?.resource.endpoints ?? [])
+    return this.#patch<readonly string[]>('endpoint-users', [...joined.keys(), ...left], (list, before = []) => {
+      const users = before.filter(name => !changed.has(name)).concat(joined.get(list)?.map(({ name }) => name) ?? [])
+      return users.length > 0 ? users : undefined
+    })
+  }
+
+  /** Like `patched`, for a map that only the next compilation needs. */
+  #patch<T>(part: string, keys: string[], build: (key: string, before: T | undefined) => T | undefined): ReadonlyMap<string, T> {
+    const before = this.#previous && (this.#memo.previous(part) as ReadonlyMap<string, T>)
+    const after = patched(before, keys, key => build(key, before?.get(key)))
+    return this.#memo.store(part, after)
   }
 }
 
@@ -499,17 +523,21 @@ function endpointsByAddress(resources: Resources): Map<string, Endpoint> {
 
 /** Returns `before` if nothing has changed. The picker keeps its state when endpoints or settings change. */
 function compileUpstream(
-  { name, value, ...found }: Found<'upstream'>,
+  found: Found<'upstream'>,
   owner: RootsPlan | undefined,
   resources: Resources,
   before: UpstreamPlan | undefined,
 ): UpstreamPlan {
-  const problem = upstreamProblem(value, owner)
+  const { name, value } = found
+  // A root rotation recompiles every upstream of a cluster, and changes none of their identities.
+  const isVerified = before?.resource === value && before.problem === undefined && before.realm === owner?.realm
+  const problem = isVerified ? undefined : upstreamProblem(value, owner)
   const version = `${found.version}/${owner?.version ?? ''}/${problem?.text ?? ''}`
   // A refused upstream keeps its listener but gets no endpoints, so that the app gets an error instead of a refused connection.
   const { value: source, version: endpointsVersion = '' } = (problem ? undefined : valueOf(resources, 'endpoints', value.endpoints)) ?? {}
   const hasSameEndpoints = before?.endpointsVersion === endpointsVersion
   if (hasSameEndpoints && before.version === version) return before
+  if (hasSameEndpoints && isVerified) return { ...before, rootPems: owner.pems, version }
   const endpoints = source?.endpoints ?? []
   const balance = value.balance ?? defaultBalance
   const keepsPicker = hasSameEndpoints && isSameJson(before.resource.balance, value.balance)

@@ -1,4 +1,5 @@
 // After any sequence of changes, a plan equals one compiled from scratch, and contains no name outside its owner's trust domain.
+import { deepStrictEqual } from 'node:assert'
 import t from 'tap'
 import { compile, resourceKey, type Plan } from '../../../src/mesh/plan/plan.ts'
 import { externalSni, internalSni } from '../../../src/mesh/names/sni.ts'
@@ -143,6 +144,32 @@ const usualRoots = [
   ['west', 'west.consul'],
 ].map(([peer, trustDomain]) => {
   return { kind: 'roots', name: peer || names.localRoots, value: { peer, trustDomain, exportedPartition: '', pems: ['a'] } }
+})
+
+/** An upstream that `usualRoots` verify. */
+const honestUpstream = fc.record({ service, peer, endpoints: service }).map(value => {
+  const domain = value.peer ? `${value.peer}.consul` : own
+  const identity = { sni: externalSni(value.service, 'us', domain), spiffeIds: [serviceId(domain, 'dc1', value.service)] }
+  return { kind: 'upstream', name: names.upstream(value.service, value.peer), value: { ...value, ...identity } }
+})
+
+t.test('valid upstreams follow every change of their endpoints and roots', async t => {
+  const changes = fc.array(fc.oneof(honestUpstream, endpoints, roots), { minLength: 20, maxLength: 20 })
+  let usable = 0
+  fc.assert(
+    fc.property(self, changes, (first, list) => {
+      const resources = new Map<string, Resource>()
+      let plan: Plan | undefined
+      for (const each of [{ ...first, value: { ...first.value, kind: 'sidecar' } }, ...usualRoots, ...list]) {
+        resources.set(resourceKey(each), { ...each, version: JSON.stringify(each.value) } as unknown as Resource)
+        plan = compile(new Map(resources), plan)!
+        deepStrictEqual(said(plan), said(compile(resources)))
+        usable += [...plan.upstreams.values()].filter(({ endpoints }) => endpoints.length > 0).length
+      }
+    }),
+    { numRuns: numRuns / 10 },
+  )
+  t.ok(usable > numRuns / 10, 'upstreams had endpoints')
 })
 
 t.test('a gateway serves no name outside its owner’s trust domain, and none that two may claim', t => {

@@ -6,7 +6,7 @@ import { pathToFileURL } from 'node:url'
 import { runCached } from '../../dist/src/cli/code-cache.js'
 
 const folder = resolve(import.meta.dirname, '../../dist/test-bundle')
-void runCached(join(folder, 'modules.cjs'), 'tests')
+runCached(join(folder, 'modules.cjs'), 'tests')
 
 if (process.argv[2] === undefined) {
   const names = {}

@@ -22,6 +22,7 @@ import { createRequire } from 'node:module'
 import { dirname, join } from 'node:path'
 import { Script } from 'node:vm'
 import { crc32 } from 'node:zlib'
+import { readyChannel } from '../lib/ready-channel.ts'
 
 /** A long-running process writes its cache after this time, when it has run the functions for start-up and the first requests. */
 export const startedMs = 3000
@@ -39,25 +40,23 @@ interface Folder {
 
 /**
  * Runs the bundle in `file`, which must contain only ASCII. `use` names the cache, usually after the command: each command needs its own,
- * because a cache holds only the functions that have run. Resolves when no cache remains to be written.
+ * because a cache holds only the functions that have run.
  */
-export function runCached(file: string, use: string): Promise<void> {
+export function runCached(file: string, use: string): void {
   const require = createRequire(file)
   const user = process.geteuid?.()
   // Skip the cache if source maps are on, because only Node's own loader reads them. Also skip it on Windows, which has no user IDs to
   // compare, and on Node 21 to 22.1, which have no crc32.
   const isUncached = process.sourceMapsEnabled || process.env['NODE_DISABLE_COMPILE_CACHE'] || user === undefined || !crc32
-  const compiled = isUncached ? undefined : compile(file, use, user)
-  const run = (compiled ? compiled.script.runInThisContext() : require(file)) as Bundle
+  const run = (isUncached ? require(file) : compile(file, use, user).runInThisContext()) as Bundle
   run(require, file)
-  return compiled?.written ?? Promise.resolve()
 }
 
 /**
  * Compiles the bundle without running it. This is a separate function so that the source and cache buffers can be garbage-collected while
  * the bundle runs.
  */
-function compile(file: string, use: string, user: number): { script: Script; written?: Promise<void> } {
+function compile(file: string, use: string, user: number): Script {
   const source = readFileSync(file)
   const sourceSum = crc32(source)
   const folders = foldersFor(file, user)
@@ -68,9 +67,13 @@ function compile(file: string, use: string, user: number): { script: Script; wri
   let cachedData: Buffer | undefined
   for (const folder of folders) cachedData ??= readCache(folder, name, sourceSum)
   const script = new Script(source.toString('latin1'), { filename: file, cachedData })
-  if (cachedData !== undefined && !script.cachedDataRejected) return { script }
+  if (cachedData !== undefined && !script.cachedDataRejected) return script
   const own = folders.filter(({ owner }) => owner === user)
-  return { script, written: afterStart(() => own.some(folder => writeCache(folder, name, sourceSum, script))) }
+  const wasMissing = cachedData === undefined
+  // Another process may have written the cache meanwhile. A supervisor runs less code than its workers, and must not replace theirs.
+  const isWritten = (folder: Folder) => wasMissing && readCache(folder, name, sourceSum) !== undefined
+  afterStart(isReady => own.some(folder => (!isReady && isWritten(folder)) || writeCache(folder, name, sourceSum, script)))
+  return script
 }
 
 /** Returns the cache folders in the order in which they are read. A new cache goes to the first one that this user owns and can write. */
@@ -137,16 +140,15 @@ function writeCache(folder: Folder, name: string, sourceSum: number, script: Scr
 
 /**
  * Calls `write` once: after `startedMs`, or earlier if the process exits with code 0. A command that failed has run too little of its code
- * to be worth caching.
+ * to be worth caching. A proxy writes before it reports that it is ready, because its requests would wait about 100 ms.
  */
-function afterStart(write: () => void): Promise<void> {
-  const atExit = (code: number) => code === 0 && write()
-  process.once('exit', atExit)
-  return new Promise(resolve => {
-    setTimeout(() => {
-      process.off('exit', atExit)
-      write()
-      resolve()
-    }, startedMs).unref()
-  })
+function afterStart(write: (isReady: boolean) => void): void {
+  let pending: typeof write | undefined = write
+  const once = (isReady: boolean) => {
+    pending?.(isReady)
+    pending = undefined
+  }
+  process.once('exit', code => code === 0 && once(false))
+  readyChannel.subscribe(() => once(true))
+  setTimeout(() => once(false), startedMs).unref()
 }

@@ -29,4 +29,4 @@ const isHelp = !/^[a-z-]+$/.test(command) || args.some(arg => /^--?h(?:elp)?$/.t
 const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'agent') : 'commands'
 const run = () => runCached(join(import.meta.dirname, 'program', `${bundle}.cjs`), isHelp ? `help-${bundle}` : command)
 if (bundles.get(command) === 'proxy') runProxy(run, { isShared: command === 'sidecar' && args.some(arg => /^--?all$/.test(arg)) })
-else void run()
+else run()

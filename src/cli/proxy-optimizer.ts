@@ -8,7 +8,8 @@
 import { cpuQuota } from './process/processors.ts'
 import { hasUserFlag, v8 } from './v8.ts'
 
-const shorterJobs = '--max-inlined-bytecode-size-cumulative=200 --no-turbo-loop-peeling --no-maglev-inlining'
+const shorterJobs = '--max-inlined-bytecode-size-cumulative=200 --no-turbo-loop-peeling'
+const usualJobs = '--max-inlined-bytecode-size-cumulative=920 --turbo-loop-peeling'
 const slowdown = 6
 /** Above this event loop utilization, the proxy needs the faster code at once. */
 const busyUtilization = 0.4
@@ -25,15 +26,16 @@ function thresholdOf(nodeMajor: number): { flag: string; usual: number } | undef
 export function paceOptimizer(): void {
   const threshold = thresholdOf(parseInt(process.versions.node))
   if (!threshold || hasUserFlag(/interrupt.budget|invocation.count|inlin|peeling/) || cpuQuota() >= 1) return
-  v8().setFlagsFromString(shorterJobs)
-  const setFactor = (factor: number) => v8().setFlagsFromString(`--${threshold.flag}=${threshold.usual * factor}`)
+  v8().setFlagsFromString('--no-maglev-inlining')
+  const pace = (isPaced: boolean) =>
+    v8().setFlagsFromString(`${isPaced ? shorterJobs : usualJobs} --${threshold.flag}=${threshold.usual * (isPaced ? slowdown : 1)}`)
   let before = performance.eventLoopUtilization()
   const timer = setInterval(() => {
     const isBusy = performance.eventLoopUtilization(before).utilization > busyUtilization
     before = performance.eventLoopUtilization()
     const isCompiled = before.active > compiledAfterMs
-    setFactor(isBusy || isCompiled ? 1 : slowdown)
+    pace(!isBusy && !isCompiled)
     if (isCompiled) clearInterval(timer)
   }, 1000).unref()
-  setFactor(slowdown)
+  pace(true)
 }

@@ -7,16 +7,16 @@ import { paceOptimizer } from './proxy-optimizer.ts'
 /** Opening this descriptor grows the table to twice as many entries. */
 const highestDescriptor = 256
 
-/** `run` loads and starts the proxy, and resolves once V8's flags may change. */
-export function runProxy(run: () => Promise<void>, { isShared }: { isShared: boolean }): void {
+/** `run` loads and starts the proxy. */
+export function runProxy(run: () => void, { isShared }: { isShared: boolean }): void {
   if (process.platform === 'linux') growDescriptorTable()
   const heap = postponeCollection({ isShared })
   const ready = new Promise(resolve => readyChannel.subscribe(resolve))
-  const cached = run()
+  run()
   heap?.watch()
-  void ready.then(async () => {
+  // This runs after the channel's other subscriber has written the code cache, so V8's flags may change.
+  void ready.then(() => {
     heap?.promote()
-    await cached
     paceOptimizer()
   })
 }

@@ -72,6 +72,18 @@ t.test('V8 accepts the code cache of a proxy that changes its flags', async t =>
   t.equal(writtenAt(), first, 'the cache is not written again')
 })
 
+t.test('a proxy writes its code cache before it reports that it is ready', async t => {
+  const { stdout } = await install(`${ready} console.log(require('node:fs').readdirSync('program/cache')[0])`).output(['sidecar'])
+  t.match(stdout, /^sidecar-/)
+})
+
+t.test("a supervisor keeps its worker's code cache", async t => {
+  const worker = "require('node:child_process').execFileSync(process.execPath, [...process.execArgv, 'isthmus.js', 'sidecar', 'worker'])"
+  const inode = "const fs = require('node:fs'); console.log(fs.statSync('program/cache/' + fs.readdirSync('program/cache')[0]).ino)"
+  const { output, caches } = install(`if (process.argv[3]) { ${ready} } else { ${worker}; ${inode} }`)
+  t.equal(Number((await output(['sidecar'])).stdout), statSync(join(caches, readdirSync(caches)[0]!)).ino)
+})
+
 t.test('the young generation is emptied when the first proxy of a process becomes ready', async t => {
   const { stdout } = await install(ready + ready).output(['sidecar'], '--trace-gc')
   t.equal(stdout.match(/Scavenge.*testing/g)?.length, 2)
@@ -96,6 +108,8 @@ t.test('the optimizer is paced only under a low CPU limit, and only while the pr
   t.equal(await slowdown(withQuota(250)), 6, '250 millicores')
   t.equal(await slowdown(withQuota(250, { utilization: 0.9, active: 0 })), 1, 'a busy proxy')
   t.equal(await slowdown(withQuota(250, { utilization: 0.1, active: 100_000 })), 1, 'an old proxy')
+  const { stdout: ofBusy } = await install(ready + wait, withQuota(250, { utilization: 0.9, active: 0 })).output(['sidecar'])
+  for (const flag of ofBusy.trim().split('\n').at(-1)!.split(' ')) t.ok(options.includes(`default: ${flag}\n`), `${flag} is V8's default`)
   t.equal(await slowdown(withQuota(1000)), undefined, 'a whole processor')
   t.equal(await slowdown(withQuota(250), '--turbo-inlining'), undefined, "the user's flag")
 })

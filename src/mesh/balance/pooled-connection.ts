@@ -54,6 +54,8 @@ export interface ConnectionGroup {
   keepsWarm(connection: PooledConnection): boolean
   /** A request has ended. `bytes` is the amount that the connection has transferred since the previous request ended. */
   completed(connection: PooledConnection, bytes: number): void
+  /** A TCP connection has ended on a session with a short round-trip time. */
+  churned(): void
   /** The server has stopped answering. Called before any request on the connection is retried. */
   stalled(connection: PooledConnection): void
   closed(connection: PooledConnection): void

@@ -40,6 +40,11 @@ const serverIdleKeptMs = 600_000
  * lagging connection gets no requests.
  */
 const lagging = { factor: 1.5, marginMs: 100 } as const
+/**
+ * While short TCP connections come and go on a near link, several share a session. Otherwise a pause would make them overlap and open a spare
+ * session, whose handshake is the next pause.
+ */
+const churn = { lastsMs: 1000, busyRequests: 16 } as const
 
 export class AddressConnections<Lease> implements ConnectionGroup {
   readonly address: string
@@ -61,6 +66,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
   #minConnections: number
   #retryAtMs = 0
   #rewarmAtMs = 0
+  #churnsUntilMs = 0
   #isSilent = false
   #uses = 0
   #serverIdle = { ms: Infinity, untilMs: 0 }
@@ -203,7 +209,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     }
     if (count >= maxConnections) return
     const isEnough = count >= this.#minConnections || (count > 0 && count + leaving >= this.#minConnections)
-    this.growAt = isEnough ? count * busyRequests : 0
+    this.growAt = isEnough ? count * (nowMs < this.#churnsUntilMs ? churn.busyRequests : busyRequests) : 0
   }
 
   // Called by connections.
@@ -264,6 +270,13 @@ export class AddressConnections<Lease> implements ConnectionGroup {
 
   completed(connection: PooledConnection<Lease>, bytes: number): void {
     this.#owner.completed(connection, bytes)
+  }
+
+  churned(): void {
+    const nowMs = this.nowMs()
+    const begins = nowMs >= this.#churnsUntilMs
+    this.#churnsUntilMs = nowMs + churn.lastsMs
+    if (begins) this.recount()
   }
 
   stalled({ endpoint }: PooledConnection<Lease>): void {

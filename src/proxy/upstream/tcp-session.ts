@@ -128,6 +128,7 @@ export class TcpSession extends PooledSession<TcpLease> {
 
   private remove(lease: TcpLease): void {
     this.leases.delete(lease)
+    if (!this.paths || (this.link.rttMs || Infinity) <= acceptanceLimits.nearMs) this.facts.group.churned()
     this.end()
   }
 }

@@ -1,0 +1,58 @@
+/** When a pool of TCP sessions to a local instance opens a spare one. */
+import type { Socket } from 'node:net'
+import { Duplex } from 'node:stream'
+import t, { type Test } from 'tap'
+import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
+import { ConnectionPool } from '../../../src/proxy/upstream/connection-pool.ts'
+import { tcpPoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
+import { TcpSession, type TcpLease } from '../../../src/proxy/upstream/tcp-session.ts'
+import { FakeClock, settle } from '../../support/fake-clock.ts'
+import { endpointAt } from '../../support/scenes/proxy-scene.ts'
+
+const endpoint = endpointAt(1)
+const newSocket = () => new Duplex({ read() {}, write: (_bytes, _encoding, done) => done() }) as Socket
+
+function start(t: Test) {
+  const clock = new FakeClock()
+  const timers = new TimerWheel(clock)
+  const pool = new ConnectionPool<TcpLease, Socket>(
+    {
+      pick: () => endpoint,
+      dial: async () => ({ ok: true, stream: newSocket(), endpoint }),
+      connection: (socket, facts) => new TcpSession(socket, facts, timers, undefined),
+    },
+    tcpPoolLimits,
+    timers,
+  )
+  t.teardown(() => pool.close())
+  const first = pool.addAndTake(newSocket(), endpoint)!
+  /** Opens TCP connections one after another, and returns the number of sessions. */
+  async function open(count: number): Promise<number> {
+    for (let i = 0; i < count; i++) {
+      await settle()
+      pool.takeForTunnel(endpoint, 1)
+    }
+    await settle()
+    return pool.multiplexedCount
+  }
+  return { clock, first, open }
+}
+
+t.test('each lasting connection adds a session', async t => {
+  t.equal(await start(t).open(3), 4)
+})
+
+t.test('connections that come and go share a session, up to a limit', async t => {
+  const { first, open } = start(t)
+  first.stream.destroy()
+  t.equal(await open(15), 1, 'a burst needs no handshake')
+  t.equal(await open(1), 2, 'a higher load does')
+})
+
+t.test('spare sessions are opened again a second after the last connection ended', async t => {
+  const { clock, first, open } = start(t)
+  first.stream.destroy()
+  await open(1)
+  await clock.advance(1000)
+  t.equal(await open(1), 2)
+})

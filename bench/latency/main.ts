@@ -22,6 +22,7 @@ const loads: Load[] = [
   { name: '200-peered', rate: 200, seconds: 15, isPeered: true },
   { name: '2000', rate: 2000, seconds: 8 },
   { name: '200-daily', rate: 200, seconds: 60, isDaily: true },
+  { name: '100-tcp', rate: 100, seconds: 15, isTcp: true },
 ]
 const names = loads.map(({ name }) => name)
 
@@ -41,7 +42,7 @@ if (only.some(name => !names.includes(name))) throw new Error(`--only ${values.o
 
 async function measureLoad(load: Load, ground: Ground): Promise<Results> {
   const wish = { nodes: values.node, builds: values.build, against: values.against.split(',') }
-  const field = fieldOf(load.isPeered ? 'peer-tcp' : 'http', wish)
+  const field = fieldOf(load.isPeered ? 'peer-tcp' : load.isTcp ? 'tcp' : 'http', wish)
   for (const each of field.absent) console.error(missingLine(each))
   const contenders = field.contenders.filter(({ name }) => name !== 'direct' || wish.against.includes(name))
   if (load.isDaily) builds(wish).forEach(({ build }, i) => (contenders[i]!.start = () => startDailyLife(build, ground)))

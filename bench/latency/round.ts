@@ -18,6 +18,8 @@ export interface Load {
   isPeered?: boolean
   /** isthmus runs as in daily-life.ts. The other proxies stay undisturbed. */
   isDaily?: boolean
+  /** The service has the protocol tcp, and each request opens a connection. */
+  isTcp?: boolean
 }
 
 export interface Round extends Latency {
@@ -27,28 +29,31 @@ export interface Round extends Latency {
   rss: number
 }
 
-export function targetAt(port: number): Target {
-  const bytes = Buffer.from('GET /kibibyte HTTP/1.1\r\nhost: api\r\nuser-agent: isthmus-bench\r\naccept: */*\r\n\r\n')
+export function targetAt(port: number, closes = false): Target {
+  const close = closes ? 'connection: close\r\n' : ''
+  const bytes = Buffer.from(`GET /kibibyte HTTP/1.1\r\nhost: api\r\nuser-agent: isthmus-bench\r\naccept: */*\r\n${close}\r\n`)
   return { host: '127.0.0.1', port, method: 'GET', bytes, timeoutMs: 10_000 }
 }
 
-export async function measureRound(contender: Contender, ground: Ground, { rate, seconds, millicores }: Load): Promise<Round> {
+export async function measureRound(contender: Contender, ground: Ground, { rate, seconds, millicores, isTcp }: Load): Promise<Round> {
   globalThis.gc?.()
   const removals: (() => void)[] = []
   const agents: number[] = []
   if (millicores) started.on('measured', pid => removals.push(limitCpu(pid, millicores)))
   started.on('load', pid => agents.push(pid))
-  const pair = await contender.start(ground).finally(() => started.removeAllListeners())
+  const pair = await contender.start(isTcp ? { ...ground, protocol: 'tcp' } : ground).finally(() => started.removeAllListeners())
   // The agents share a core with the load generator and the app, and must not delay them.
-  for (const pid of agents) spawnSync('chrt', ['--all-tasks', '--idle', '--pid', '0', String(pid)])
+  for (const pid of agents)
+    if (spawnSync('chrt', ['--all-tasks', '--idle', '--pid', '0', String(pid)]).status !== 0)
+      console.error(`chrt failed, so the agent ${pid} may delay requests`)
   const total = (read: (pid: number) => number) => pair.processes.reduce((sum, { pid }) => sum + read(pid), 0)
   try {
-    const target = targetAt(pair.port)
+    const target = targetAt(pair.port, isTcp)
     const first = new Connection(target)
     await new Promise(resolve => first.send(resolve))
     first.close()
     const cpuBefore = total(cpuMicros)
-    const report = await openLoop(target, { connections: 100, usesAll: true, rate, durationMs: seconds * 1000 })
+    const report = await openLoop(target, { connections: 100, usesAll: !isTcp, rate, durationMs: seconds * 1000 })
     if (report.errors > 0)
       throw new Error(`${contender.name} failed requests: ${JSON.stringify({ ...report.statuses, ...report.failures })}`)
     return { ...report.latencyMs, cpu: (total(cpuMicros) - cpuBefore) / report.answered, rss: total(residentBytes) / 2 ** 20 }

@@ -60,7 +60,7 @@ async function npmTest() {
 
 /** Raw sockets use Node's internals, and a mismatch can abort the process. See `newestTestedNode` in src/lib/node-internals/stream-binding.ts. */
 function smokeTests() {
-  const rawSockets = ['e2e/main-job', 'lib/raw-socket', 'lib/direct-writer', 'proxy/calls']
+  const rawSockets = ['e2e/main-job', 'lib/raw-socket', 'lib/direct-writer', 'proxy/calls', 'proxy/tcp-endings']
   const as = (variant, ...names) => names.map(name => `dist/test/${name}.test.js@${variant}`)
   const onNode = (variant, ...more) => {
     if (existsSync(nodeOf(variant))) return [...as(variant, ...rawSockets, 'lib/read-gate', 'cli/proxy-runtime'), ...more]

@@ -2,6 +2,7 @@
  * A sidecar: wires together the control-plane client, the inbound mTLS listener, the upstream listeners, exposed paths and the admin
  * server. The plan, the certificate and the JWT keys form a binding, which is replaced as a whole when any of them changes.
  */
+import { prepareResets } from '../lib/node-internals/abortive-close.ts'
 import { CpuBudget } from './io/cpu-budget.ts'
 import type { Socket } from 'node:net'
 import { messageOf } from '../lib/errors.ts'
@@ -275,6 +276,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   #bind(plan: SidecarPlan, identity: ProxyIdentity): SidecarBinding {
     const binding = bindSidecar(plan, identity, this.#keys.loaded)
     this.#binding = binding
+    if (!plan.l7 && !this.#isClientOnly) prepareResets()
     this.#appAddress.update(plan.self)
     this.#inbound.update(binding)
     return binding

@@ -8,6 +8,7 @@ import { acceptRawSockets, RawSocket, toRawSocket } from '../../src/lib/node-int
 import { socketOptions } from '../../src/lib/node-internals/socket-reads.ts'
 import { toNodeSocket, type ClientSocket } from '../../src/proxy/sockets/client-socket.ts'
 import { openTunnel } from '../../src/proxy/sockets/tunnel.ts'
+import { watchAbandoned } from '../../src/proxy/telemetry/abandoned-connections.ts'
 import { until } from '../support/until.ts'
 
 const closed = (socket: ClientSocket) => until('it is closed', async () => socket.closed)
@@ -50,6 +51,33 @@ for (const origin of ['accepted', 'taken over']) {
     await t.rejects(buffer(client), { code: 'ECONNRESET' })
     await Promise.all([left, right].map(closed))
   })
+
+  t.test(`${origin}: a reset behind the last bytes stays a reset while writes are being joined`, async t => {
+    const [[left, client], [right, server]] = [await pair(t), await pair(t)]
+    openTunnel(left, right, { idleMs: Infinity, lingers: true })
+    client.on('error', () => {})
+    right.cork()
+    right.on('end', () => setImmediate(() => right.uncork()))
+    server.write('part', () => server.resetAndDestroy())
+    await until('the reset has arrived', async () => left.closed || left.writableEnded)
+    t.equal(left.writableEnded, false, 'the client gets no ordinary end')
+  })
+
+  for (const [ending, expected] of [
+    ['end', 0],
+    ['resetAndDestroy', 1],
+  ] as const)
+    t.test(`${origin}: a one-way call that the server closes by ${ending} is counted as abandoned ${expected} times`, async t => {
+      const [[left, client], [right, server]] = [await pair(t), await pair(t)]
+      let count = 0
+      watchAbandoned(left, () => count++)
+      openTunnel(left, right, { idleMs: Infinity, lingers: true })
+      client.on('error', () => {}).end('event')
+      await text(received(server))
+      server[ending]()
+      await new Promise<void>(resolve => left.once('close', resolve))
+      t.equal(count, expected)
+    })
 
   t.test(`${origin}: keeps early bytes, and responds after a half-close`, async t => {
     const [near, far] = await pair(t)

@@ -5,6 +5,7 @@
  */
 import { constants } from 'node:os'
 import { systemCalls, type SystemCalls } from '../net/system-calls.ts'
+import { readyChannel } from '../ready-channel.ts'
 import { streamHandleOf, type StreamHandle } from './handles.ts'
 
 const socketLevel = 1
@@ -27,9 +28,9 @@ function load(): SystemCalls | null {
   }
 }
 
-/** Loads the system calls now. Otherwise the first connection that needs them blocks the process for tens of milliseconds. */
+/** Loads the system calls now, except in an app's process. Otherwise the first connection that needs them blocks for tens of milliseconds. */
 export function prepareResets(): void {
-  load()
+  if (readyChannel.hasSubscribers) load()
 }
 
 /** A raw socket has its handle in `handle`. */

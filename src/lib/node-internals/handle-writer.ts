@@ -36,7 +36,7 @@ export class HandleWriter {
 
   /** Writes bytes or latin1 text. Even an empty write reaches the kernel, and so reveals a reset. */
   write(data: string | Buffer): void {
-    const isDirect = this.length === 0 && !this.isWriting && this.corks === 0
+    const isDirect = this.length === 0 && !this.isWriting && (this.corks === 0 || data.length === 0)
     this.length += data.length
     if (isDirect && (typeof data === 'string' || data.length === 0)) return this.send(typeof data === 'string' ? data : '')
     for (let at = 0; at < data.length;) {

@@ -47,12 +47,13 @@ export function toRawSocket<S extends object>(stream: S): S | RawSocket {
 export class RawSocket implements WriterOwner {
   readonly copies = true
   acceptsSharedBuffer = true
-  /** If true, the socket stays readable after a failed write, and only `writable` becomes false. */
-  readsAfterFailedWrite = false
+  /** If set, the socket stays readable after a failed write, and only `writable` becomes false. May be called from within `write`. */
+  onFailedWrite: ((error: NodeJS.ErrnoException) => void) | undefined
   destroyed = false
   closed = false
   writable = true
   readableEnded = false
+  writableEnded = false
   writableNeedDrain = false
   bytesRead = 0
   bytesWritten = 0
@@ -61,7 +62,6 @@ export class RawSocket implements WriterOwner {
   private socket: Socket | undefined
   private nodeOnread: StreamHandle['onread'] | undefined
   private isReleased = false
-  private isEnded = false
   private paused = false
   /** Bytes that no listener has taken yet. The handle is not read meanwhile. */
   private unread: Buffer | undefined
@@ -91,6 +91,10 @@ export class RawSocket implements WriterOwner {
     } else handle.onread = onRead
     handle.useUserBuffer(readBuffer)
     this.flow()
+  }
+
+  get readable(): boolean {
+    return !this.destroyed && !this.readableEnded
   }
 
   get readableLength(): number {
@@ -141,6 +145,10 @@ export class RawSocket implements WriterOwner {
     return this.on(event, event === 'close' ? listener : () => void (calls++ === 0 && listener()))
   }
 
+  prependOnceListener(_event: 'close', listener: () => void): void {
+    this.onClose = both(listener, this.onClose ?? (() => {}))
+  }
+
   isPaused(): boolean {
     return this.paused
   }
@@ -179,8 +187,8 @@ export class RawSocket implements WriterOwner {
   }
 
   end(done: () => void = () => {}): void {
-    if (this.isEnded || this.destroyed) return
-    this.isEnded = true
+    if (this.writableEnded || this.destroyed) return
+    this.writableEnded = true
     this.writable = this.writableNeedDrain = false
     this.onFinish = done
     this.writer.flush()
@@ -253,8 +261,9 @@ export class RawSocket implements WriterOwner {
   }
 
   writeFailed(status: number): void {
-    if (!this.readsAfterFailedWrite) return this.fail('write', status)
+    if (!this.onFailedWrite) return this.fail('write', status)
     this.writable = false
+    this.onFailedWrite(systemError('write', status))
     process.nextTick(() => this.flushed())
   }
 
@@ -263,7 +272,7 @@ export class RawSocket implements WriterOwner {
     if (done === undefined || this.writer.length > 0) return
     this.onFinish = undefined
     if (!this.readableEnded) return void this.nodeSocket().end(done)
-    this.onClose = both(done, this.onClose ?? (() => {}))
+    this.prependOnceListener('close', done)
     this.destroy()
   }
 

@@ -28,8 +28,7 @@ export class StreamListeners {
   private constructor(stream: ByteStream) {
     this.ended = stream.readableEnded
     this.writer = new WriteCoalescer(stream)
-    if (stream instanceof Socket) readAfterFailedWrite(stream)
-    else if (stream instanceof RawSocket) stream.readsAfterFailedWrite = true
+    if (stream instanceof Socket || stream instanceof RawSocket) readAfterFailedWrite(stream)
     const reader: ByteStream & SharedBufferReader = stream
     reader.acceptsSharedBuffer = true
     stream.on('data', (chunk: Buffer) => {

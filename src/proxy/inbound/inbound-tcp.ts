@@ -3,6 +3,7 @@
  * connected to the app at once, and a denied one is disconnected at once, because either side may speak first.
  */
 import type { TLSSocket } from 'node:tls'
+import { toRawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { Decision } from '../../mesh/authorization/authorize.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
@@ -47,7 +48,7 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
     // listens only on loopback, so a mesh caller must not either.
     const app = furtherPort === undefined ? self.app : { ...self.app!, port: furtherPort, fallback: undefined }
     const dialed = await dialer.dial({ app, localConnectTimeoutMs: self.localConnectTimeoutMs }, callerUri)
-    if (dialed?.ok) return dialed.stream
+    if (dialed?.ok) return toRawSocket(dialed.stream)
     record.cause = dialer.otherListener ?? { reason: 'app-unreachable', detail: dialed?.cause ?? '' }
     return undefined
   }

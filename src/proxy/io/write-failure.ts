@@ -4,6 +4,7 @@
  * dropped.
  */
 import type { Socket } from 'node:net'
+import { RawSocket } from '../../lib/node-internals/raw-socket.ts'
 
 type Done = (error?: Error | null) => void
 /** Methods that Node documents for implementers of streams. */
@@ -12,7 +13,8 @@ interface Writes {
   _writev?: (chunks: unknown, done: Done) => void
 }
 
-export function readAfterFailedWrite(socket: Socket, onFailure?: (error: NodeJS.ErrnoException) => void): void {
+export function readAfterFailedWrite(socket: Socket | RawSocket, onFailure: (error: NodeJS.ErrnoException) => void = () => {}): void {
+  if (socket instanceof RawSocket) return void (socket.onFailedWrite = onFailure)
   const writes = socket as unknown as Writes
   const { _write: write, _writev: writev } = writes
   let failed = false
@@ -22,7 +24,7 @@ export function readAfterFailedWrite(socket: Socket, onFailure?: (error: NodeJS.
     if (!error || socket.destroyed) return done(error)
     failed = true
     Object.defineProperty(socket, 'writable', { value: false, configurable: true })
-    onFailure?.(error)
+    onFailure(error)
     done()
   }
   writes._write = (chunk, encoding, next) => {

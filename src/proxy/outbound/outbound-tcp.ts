@@ -1,7 +1,7 @@
 /** Serves a connection from the app to an upstream with protocol tcp, as a byte tunnel to the first target that can be reached. */
 import type { EventEmitter } from 'node:events'
 import type { Socket } from 'node:net'
-import type { ClientSocket } from '../sockets/client-socket.ts'
+import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import type { Affinity, Hashable } from '../../mesh/balance/request-hash.ts'
 import type { RouteFacts } from '../../mesh/match/http-facts.ts'
 import { resetOnCrash } from '../../lib/node-internals/abortive-close.ts'
@@ -27,19 +27,20 @@ const noRequest: RouteFacts & Hashable = { method: '', path: '', target: '', hea
 
 /** `unreachable` is called if no target can be reached; the connection is then reset. */
 export function serveOutboundTcp(
-  socket: Socket,
+  socket: ClientSocket,
   router: Router,
   record: RequestRecord,
   unreachable: (record: RequestRecord) => void,
   unanswered: () => void,
   answered?: () => void,
 ): ServedConnection {
-  resetOnCrash(socket.pause())
+  socket.pause()
+  resetOnCrash(socket)
   void dialFirstTarget(socket, router, record).then(found => {
     if (found === undefined) {
       record.cause ??= { reason: 'unreachable-target', detail: '' }
       unreachable(record)
-      return resetWhenHeard(socket)
+      return resetWhenHeard(toNodeSocket(socket))
     }
     const { upstream, dialled } = found
     const { stream } = dialled
@@ -122,7 +123,7 @@ export function resetWhenHeard(socket: Socket): void {
  * Calls `unanswered` if the server closes first without sending a byte, which is how a denial looks. A server that only receives is not
  * counted, because it waits for the end of the app's stream.
  */
-function countIfUnanswered(app: Socket, server: EventEmitter, unanswered: () => void): void {
+function countIfUnanswered(app: ClientSocket, server: EventEmitter, unanswered: () => void): void {
   const stop = () => void server.off('data', stop).off('end', ended).off('error', ended).off('close', ended)
   const ended = () => {
     stop()

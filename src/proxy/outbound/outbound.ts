@@ -8,6 +8,7 @@ import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
 import { splitHostPort } from '../../lib/net/address.ts'
 import { changedKeys } from '../../lib/collections/map-versions.ts'
+import { prepareResets } from '../../lib/node-internals/abortive-close.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isHttp2, isHttpLike } from '../../mesh/config/protocol.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
@@ -262,7 +263,7 @@ export class Outbound {
     const calledBefore = new Set(changedNames.flatMap(key => upstreamsOf(before?.names.get(key))))
     const calledNow = new Set(changedNames.flatMap(key => upstreamsOf(subscribed.get(key))))
     const changed = new Set([
-      ...changedKeys(before?.upstreams, upstreams),
+      ...changedKeys(before?.upstreams, upstreams, (a, b) => a.resource === b.resource && a.realm === b.realm),
       ...changedKeys(before?.chains, chains),
       ...(hasSameRealm ? [] : chains.keys()),
       ...calledBefore,
@@ -289,6 +290,7 @@ export class Outbound {
     const { name, protocol, listen } = planned
     const connections = this.#options.connections.group<ClientSocket>('outbound')
     const http2 = isHttp2(protocol)
+    if (!isHttpLike(protocol)) prepareResets()
     // Every sample visits the counters of a server, so an unused upstream gets none.
     let created: UpstreamServer | undefined
     const server = () => (created ??= this.#serverFor(planned, () => open.router))
@@ -301,7 +303,7 @@ export class Outbound {
       connections.add(socket, address === undefined ? server().serve(socket) : this.#addressClients.add(socket, address, open, serveBy))
     }
     const onConnection = (socket: ClientSocket) => accept(socket, 'socket')
-    const common = { logger, sockets, plain: protocol === 'http' ? ('raw' as const) : !http2, onConnection }
+    const common = { logger, sockets, plain: !http2 && ('raw' as const), onConnection }
     const spareAt = spareOf(listen)
     let bound: Promise<void> | undefined
     const bind = async () => {
@@ -386,7 +388,7 @@ export class Outbound {
     return {
       serve: socket =>
         serveOutboundTcp(
-          watchAbandoned(toNodeSocket(socket), abandoned),
+          watchAbandoned(socket, abandoned),
           router(),
           recorded(socket).recordAtClose(),
           unreachable,

@@ -6,6 +6,7 @@
 import { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
 import { endedByReset, resetOnCrash } from '../../lib/node-internals/abortive-close.ts'
+import { RawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { SharedBufferReader } from '../../lib/node-internals/read-buffer.ts'
 import { resetStream } from '../io/reset-stream.ts'
@@ -109,7 +110,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
       drain(linger.quietMs, linger.limitMs)
     }
     const broke = () => stop(options.lingers === true)
-    if (options.lingers === true && side instanceof Socket) {
+    if (options.lingers === true && (side instanceof Socket || side instanceof RawSocket)) {
       forwardEnd(side, other, () => {
         // The last bytes of this side may still have to be read, so restart the idle time.
         lastMs = performance.now()
@@ -130,7 +131,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     side.resume()
   }
   if (left.destroyed || right.destroyed) close(undefined)
-  else watch()
+  else if (limitMs < Infinity) watch()
   return {
     get closed() {
       return closed
@@ -144,7 +145,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
  * Half-closes `other` when `side` ends, unless the end was a reset. libuv reports a reset that arrives together with data as an ordinary
  * end; an empty write shows the difference. `writeFailed` is called when `side` accepts no more bytes. `side` is still read after that.
  */
-function forwardEnd(side: Socket, other: ByteStream, writeFailed: () => void): void {
+function forwardEnd(side: Socket | RawSocket, other: ByteStream, writeFailed: () => void): void {
   let wasReset = false
   let isProbing = false
   readAfterFailedWrite(side, ({ code }) => {
@@ -161,6 +162,8 @@ function forwardEnd(side: Socket, other: ByteStream, writeFailed: () => void): v
     if (side.writable && side.writableLength === 0) {
       isProbing = true
       side.write(noBytes, end)
+      // A raw socket reports a failure at once, and has no callback.
+      if (side instanceof RawSocket) end()
     } else if (endedByReset(side)) writeFailed()
     else end()
   })

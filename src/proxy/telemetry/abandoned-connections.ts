@@ -1,5 +1,5 @@
 /** Detects TCP calls that fail after the app has closed its side, which would otherwise look like successful one-way traffic. */
-import type { Socket } from 'node:net'
+import type { ClientSocket } from '../sockets/client-socket.ts'
 
 const patienceMs = 5000
 
@@ -7,16 +7,18 @@ const patienceMs = 5000
  * Calls `count` if the app has ended its stream without receiving a byte, and the server then resets the connection or stays silent. A
  * healthy server responds or closes its side, even if it only receives.
  */
-export function watchAbandoned(app: Socket, count: () => void): Socket {
-  const isUnserved = () => app.bytesWritten === 0 && !app.writableEnded
-  return app.once('end', () => {
+export function watchAbandoned(app: ClientSocket, count: () => void): ClientSocket {
+  let isCounted = false
+  const isUnserved = () => !isCounted && app.bytesWritten === 0 && !app.writableEnded
+  app.on('end', () => {
     if (!isUnserved()) return
     const settle = () => {
       clearTimeout(timer)
-      app.off('close', settle)
       if (isUnserved()) count()
+      isCounted = true
     }
     const timer = setTimeout(settle, patienceMs).unref()
     app.once('close', settle)
   })
+  return app
 }

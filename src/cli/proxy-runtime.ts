@@ -2,7 +2,7 @@
 import { closeSync, openSync } from 'node:fs'
 import { readyChannel } from '../lib/ready-channel.ts'
 import { postponeCollection } from './proxy-heap.ts'
-import { paceOptimizer } from './proxy-optimizer.ts'
+import { shortenOptimizerJobs } from './proxy-optimizer.ts'
 
 /** Opening this descriptor grows the table to twice as many entries. */
 const highestDescriptor = 256
@@ -17,7 +17,7 @@ export function runProxy(run: () => void, { isShared }: { isShared: boolean }): 
   // This runs after the channel's other subscriber has written the code cache, so V8's flags may change.
   void ready.then(() => {
     heap?.promote()
-    paceOptimizer()
+    shortenOptimizerJobs()
   })
 }
 

@@ -38,13 +38,12 @@ const quickTime = (micros: number) => `
   process.cpuUsage = () => ({ user: (user += ${micros}), system: 0 })`
 const wait = 'for (let i = 0; i < 100; i++) await new Promise(resolve => setTimeout(resolve))'
 const ready = `require('node:diagnostics_channel').channel('${String(readyChannel.name)}').publish();`
-/** Makes the process see this CPU limit and event loop utilization, and prints the optimizer's flags as they are set. */
-const withQuota = (millicores: number, loop = { utilization: 0.1, active: 0 }) => `${quickTime(20_000)}
+/** Makes the process see this CPU limit, and prints the optimizer's flags as they are set. */
+const withQuota = (millicores: number) => `${quickTime(20_000)}
   const [fs, v8] = [require('node:fs'), require('node:v8')], { readFileSync } = fs, { setFlagsFromString } = v8
   const files = { '/proc/self/cgroup': '0::/', '/proc/self/mountinfo': '1 1 0:1 / /groups rw - cgroup2 none rw', '/groups/cpu.max': '${millicores} 1000' }
   fs.readFileSync = (path, ...rest) => files[path] ?? readFileSync(path, ...rest)
-  v8.setFlagsFromString = flags => (/heap|gc/.test(flags) || console.log(flags), setFlagsFromString(flags))
-  Object.defineProperty(performance, 'eventLoopUtilization', { value: () => (${JSON.stringify(loop)}) })`
+  v8.setFlagsFromString = flags => (/heap|gc/.test(flags) || console.log(flags), setFlagsFromString(flags))`
 
 t.test('a proxy collects before it loads, and not while its heap fills', async t => {
   const { run } = install(allocate)
@@ -96,20 +95,11 @@ t.test('a proxy starts with a grown descriptor table, and keeps none of the desc
   t.ok(next! < 64, `the next descriptor is ${next}`)
 })
 
-t.test('the optimizer is paced only under a low CPU limit, and only while the proxy keeps up', async t => {
-  const { stdout: options } = await install('').output([], '--v8-options')
-  /** Returns the last threshold divided by V8's default, or undefined if no flag was set. */
-  async function slowdown(prelude: string, ...flags: string[]) {
-    const { stdout, stderr } = await install(ready + wait, prelude).output(['sidecar'], ...flags)
-    t.equal(stderr, '', 'V8 knows every flag')
-    const [, flag, value] = /(\S+)=(\d+)\n$/.exec(stdout) ?? []
-    return stdout === '' ? undefined : Number(value) / Number(new RegExp(`default: ${flag}=(\\d+)`).exec(options)![1])
-  }
-  t.equal(await slowdown(withQuota(250)), 6, '250 millicores')
-  t.equal(await slowdown(withQuota(250, { utilization: 0.9, active: 0 })), 1, 'a busy proxy')
-  t.equal(await slowdown(withQuota(250, { utilization: 0.1, active: 100_000 })), 1, 'an old proxy')
-  const { stdout: ofBusy } = await install(ready + wait, withQuota(250, { utilization: 0.9, active: 0 })).output(['sidecar'])
-  for (const flag of ofBusy.trim().split('\n').at(-1)!.split(' ')) t.ok(options.includes(`default: ${flag}\n`), `${flag} is V8's default`)
-  t.equal(await slowdown(withQuota(1000)), undefined, 'a whole processor')
-  t.equal(await slowdown(withQuota(250), '--turbo-inlining'), undefined, "the user's flag")
+t.test("the optimizer's jobs are shortened only under a low CPU limit", async t => {
+  const flagsWith = (millicores: number, ...flags: string[]) => install(ready, withQuota(millicores)).output(['sidecar'], ...flags)
+  const { stdout, stderr } = await flagsWith(250)
+  t.match(stdout, /--max-inlined/, '250 millicores')
+  t.equal(stderr, '', 'V8 knows every flag')
+  t.equal((await flagsWith(1000)).stdout, '', 'a whole processor')
+  t.equal((await flagsWith(250, '--turbo-inlining')).stdout, '', "the user's flag")
 })

@@ -127,7 +127,9 @@ for (const isEnvoy of [false, true]) {
       const SidecarService = { Proxy: { Config: { isthmus_source_address: 'host' } } }
       await cluster.api('PUT', '/v1/agent/service/register', { Name: 'api', Port, Connect: { SidecarService } })
       t.ok(await until('calls fail', async () => (await send()).status === 503), 'an Envoy with the source address host refuses callers')
-      t.match((await cluster.cli('check')).stdout, 'cannot apply the source address "host"', 'check reports it')
+      // The agent caches its problems for half a second after the previous check.
+      const isReported = async () => (await cluster.cli('check')).stdout.includes('cannot apply the source address "host"')
+      t.ok(await until('check reports it', isReported), 'check reports it')
       return
     }
     await t.test('settings that cannot work are refused or reported', async t => {

@@ -8,14 +8,14 @@ const patienceMs = 5000
  * healthy server responds or closes its side, even if it only receives.
  */
 export function watchAbandoned(app: ClientSocket, count: () => void): ClientSocket {
-  let isCounted = false
-  const isUnserved = () => !isCounted && app.bytesWritten === 0 && !app.writableEnded
+  let isSettled = false
+  const isUnserved = () => !isSettled && app.bytesWritten === 0 && !app.writableEnded
   app.on('end', () => {
     if (!isUnserved()) return
     const settle = () => {
       clearTimeout(timer)
       if (isUnserved()) count()
-      isCounted = true
+      isSettled = true
     }
     const timer = setTimeout(settle, patienceMs).unref()
     app.once('close', settle)

@@ -2,10 +2,12 @@
 import { closeSync, openSync } from 'node:fs'
 import { readyChannel } from '../lib/ready-channel.ts'
 import { postponeCollection } from './proxy-heap.ts'
-import { shortenOptimizerJobs } from './proxy-optimizer.ts'
+import { hasUserFlag, v8 } from './v8.ts'
 
 /** Opening this descriptor grows the table to twice as many entries. */
 const highestDescriptor = 256
+/** A later V8 is left alone, because it prints an error for a flag that it lacks. */
+const newestNodeWithPeelingFlag = 26
 
 /** `run` loads and starts the proxy. */
 export function runProxy(run: () => void, { isShared }: { isShared: boolean }): void {
@@ -19,6 +21,15 @@ export function runProxy(run: () => void, { isShared }: { isShared: boolean }): 
     heap?.promote()
     shortenOptimizerJobs()
   })
+}
+
+/**
+ * Loop peeling copies a loop's body with all that is inlined in it. Compiling that can use up a low CPU limit, and the code is no
+ * faster. Less inlining or later optimization would avoid more stalls, but both cost CPU for every request.
+ */
+function shortenOptimizerJobs(): void {
+  if (parseInt(process.versions.node) > newestNodeWithPeelingFlag || hasUserFlag(/peeling/)) return
+  v8().setFlagsFromString('--no-turbo-loop-peeling')
 }
 
 /**

@@ -38,11 +38,9 @@ const quickTime = (micros: number) => `
   process.cpuUsage = () => ({ user: (user += ${micros}), system: 0 })`
 const wait = 'for (let i = 0; i < 100; i++) await new Promise(resolve => setTimeout(resolve))'
 const ready = `require('node:diagnostics_channel').channel('${String(readyChannel.name)}').publish();`
-/** Makes the process see this CPU limit, and prints the optimizer's flags as they are set. */
-const withQuota = (millicores: number) => `${quickTime(20_000)}
-  const [fs, v8] = [require('node:fs'), require('node:v8')], { readFileSync } = fs, { setFlagsFromString } = v8
-  const files = { '/proc/self/cgroup': '0::/', '/proc/self/mountinfo': '1 1 0:1 / /groups rw - cgroup2 none rw', '/groups/cpu.max': '${millicores} 1000' }
-  fs.readFileSync = (path, ...rest) => files[path] ?? readFileSync(path, ...rest)
+/** Prints the optimizer's flags as they are set. */
+const printFlags = `${quickTime(20_000)}
+  const v8 = require('node:v8'), { setFlagsFromString } = v8
   v8.setFlagsFromString = flags => (/heap|gc/.test(flags) || console.log(flags), setFlagsFromString(flags))`
 
 t.test('a proxy collects before it loads, and not while its heap fills', async t => {
@@ -63,7 +61,7 @@ t.test("the user's heap flags and a low memory limit leave V8 alone", async t =>
 })
 
 t.test('V8 accepts the code cache of a proxy that changes its flags', async t => {
-  const { run, caches } = install(ready + wait, withQuota(250))
+  const { run, caches } = install(ready + wait, printFlags)
   const writtenAt = () => statSync(join(caches, readdirSync(caches)[0]!)).mtimeMs
   await run(['sidecar', '--all'])
   const first = writtenAt()
@@ -95,11 +93,10 @@ t.test('a proxy starts with a grown descriptor table, and keeps none of the desc
   t.ok(next! < 64, `the next descriptor is ${next}`)
 })
 
-t.test("the optimizer's jobs are shortened only under a low CPU limit", async t => {
-  const flagsWith = (millicores: number, ...flags: string[]) => install(ready, withQuota(millicores)).output(['sidecar'], ...flags)
-  const { stdout, stderr } = await flagsWith(250)
-  t.match(stdout, /--max-inlined/, '250 millicores')
-  t.equal(stderr, '', 'V8 knows every flag')
-  t.equal((await flagsWith(1000)).stdout, '', 'a whole processor')
-  t.equal((await flagsWith(250, '--turbo-inlining')).stdout, '', "the user's flag")
+t.test("loop peeling is turned off, unless the user's flag decides", async t => {
+  const { output } = install(ready, printFlags)
+  const { stdout, stderr } = await output(['sidecar'])
+  t.equal(stdout, '--no-turbo-loop-peeling\n', 'by default')
+  t.equal(stderr, '', 'V8 knows the flag')
+  t.equal((await output(['sidecar'], '--turbo-loop-peeling')).stdout, '', "the user's flag")
 })

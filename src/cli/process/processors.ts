@@ -15,7 +15,7 @@ export function usableProcessors(root = '/', processors = availableParallelism()
 }
 
 /** Returns the cgroup's CPU quota as a number of processors, or Infinity if there is no limit. */
-export function cpuQuota(root = '/'): number {
+function cpuQuota(root: string): number {
   const groups = read(join(root, 'proc/self/cgroup')) ?? ''
   const mounts = read(join(root, 'proc/self/mountinfo')) ?? ''
   let quota = Infinity

@@ -1,6 +1,6 @@
 /**
- * A plain socket that reads and writes its handle directly, without the cost of Node's streams. Rare operations (errors, half-closes,
- * resets, keep-alive) are left to a `net.Socket` on the same handle, which an accepted connection gets only when it needs one. Listeners
+ * A plain socket that reads and writes its handle directly, without the cost of Node's streams. Rare operations (errors, resets,
+ * keep-alive) are left to a `net.Socket` on the same handle, which an accepted connection gets only when it needs one. Listeners
  * get the shared read buffer.
  */
 import { Socket, type AddressInfo, type Server, type SocketConstructorOpts } from 'node:net'
@@ -67,6 +67,8 @@ export class RawSocket implements WriterOwner {
   private unread: Buffer | undefined
   /** The callback of `end`, until everything is written. */
   private onFinish: (() => void) | undefined
+  /** State of a half-close that began without a Node socket. */
+  private halfClose: 'pending' | 'sent' | undefined
   private remote: Partial<AddressInfo> | undefined
   private local: Partial<AddressInfo> | undefined
   private onData: ((bytes: Buffer) => void) | undefined
@@ -204,6 +206,8 @@ export class RawSocket implements WriterOwner {
 
   reset(): void {
     if (this.destroyed) return
+    // libuv refuses a reset while a half-close is pending.
+    if (this.halfClose === 'pending') return this.destroy()
     resetSocket(this.nodeSocket())
     this.stop()
   }
@@ -230,6 +234,7 @@ export class RawSocket implements WriterOwner {
     handle.setNoDelay?.(true)
     useSharedBuffer(socket)
     for (const bytes of this.writer.takeQueued()) socket.write(bytes)
+    if (this.halfClose) socket.end()
     if (unread) socket.unshift(unread)
     if (this.paused) socket.pause()
     else socket.read(0)
@@ -250,6 +255,7 @@ export class RawSocket implements WriterOwner {
       this.readableEnded = true
       if (this.socket) endReading(this.socket)
       this.onEnd?.()
+      if (this.halfClose === 'sent') this.destroy()
     } else if (result < 0) this.fail('read', result)
   }
 
@@ -271,9 +277,20 @@ export class RawSocket implements WriterOwner {
     const done = this.onFinish
     if (done === undefined || this.writer.length > 0) return
     this.onFinish = undefined
-    if (!this.readableEnded) return void this.nodeSocket().end(done)
+    if (!this.readableEnded) return this.shutDown(done)
     this.prependOnceListener('close', done)
     this.destroy()
+  }
+
+  private shutDown(done: () => void): void {
+    if (this.socket) return void this.socket.end(done)
+    const oncomplete = () => {
+      this.halfClose = 'sent'
+      done()
+      if (this.readableEnded) this.destroy()
+    }
+    if (this.handle.shutdown(Object.assign(new streamBinding!.ShutdownWrap(), { oncomplete })) === 0) this.halfClose = 'pending'
+    else this.nodeSocket().end(done)
   }
 
   private flow(): void {
@@ -323,7 +340,7 @@ export class RawSocket implements WriterOwner {
     this.stop()
     this.closed = true
     this.onClose?.()
-    this.onData = this.onEnd = this.onDrain = this.onError = this.onClose = undefined
+    this.onData = this.onEnd = this.onDrain = this.onError = this.onClose = this.onFailedWrite = undefined
   }
 }
 

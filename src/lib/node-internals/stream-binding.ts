@@ -10,6 +10,7 @@ export interface WriteRequest {
 
 interface StreamBinding {
   WriteWrap: new () => WriteRequest
+  ShutdownWrap: new () => WriteRequest
   /** Results of the last read and write, at the following indexes. */
   streamBaseState: Int32Array
   kReadBytesOrError: number
@@ -30,10 +31,10 @@ function detect(): StreamBinding | undefined {
   Reflect.set(process, 'noDeprecation', true)
   try {
     const binding = (process as unknown as { binding(name: string): Partial<StreamBinding> }).binding('stream_wrap')
-    const { WriteWrap, streamBaseState, kReadBytesOrError, kArrayBufferOffset, kLastWriteWasAsync } = binding
-    if (!WriteWrap || !streamBaseState) return undefined
+    const { WriteWrap, ShutdownWrap, streamBaseState, kReadBytesOrError, kArrayBufferOffset, kLastWriteWasAsync } = binding
+    if (!WriteWrap || !ShutdownWrap || !streamBaseState) return undefined
     if (kReadBytesOrError === undefined || kArrayBufferOffset === undefined || kLastWriteWasAsync === undefined) return undefined
-    return { WriteWrap, streamBaseState, kReadBytesOrError, kArrayBufferOffset, kLastWriteWasAsync }
+    return { WriteWrap, ShutdownWrap, streamBaseState, kReadBytesOrError, kArrayBufferOffset, kLastWriteWasAsync }
   } catch {
     // Node's permission model forbids `process.binding`.
     return undefined

@@ -10,6 +10,7 @@ import { toNodeSocket, type ClientSocket } from '../../src/proxy/sockets/client-
 import { openTunnel } from '../../src/proxy/sockets/tunnel.ts'
 import { watchAbandoned } from '../../src/proxy/telemetry/abandoned-connections.ts'
 import { until } from '../support/until.ts'
+import { survivingFraction } from '../support/young-garbage.ts'
 
 const closed = (socket: ClientSocket) => until('it is closed', async () => socket.closed)
 const received = (socket: Socket) => socket.iterator({ destroyOnReturn: false })
@@ -98,6 +99,34 @@ for (const origin of ['accepted', 'taken over']) {
     await closed(near)
   })
 
+  for (const [what, use] of [
+    ['alone', (socket: ClientSocket) => socket],
+    ['with keep-alive', (socket: ClientSocket) => (socket.setKeepAlive(true, 1000), socket)],
+    ['as a socket of Node', toNodeSocket],
+  ] as const)
+    t.test(`${origin}: reads on after its own half-close, ${what}`, async t => {
+      const [near, far] = await pair(t)
+      let heard = ''
+      near.write('question', 'latin1')
+      near.end()
+      const reader: ClientSocket = use(near)
+      reader.on('data', bytes => (heard += bytes.toString()))
+      reader.resume()
+      t.equal(await text(received(far)), 'question', 'the other end gets the bytes and the end')
+      far.end('answer')
+      await closed(near)
+      t.equal(heard, 'answer', 'the socket closes after the response')
+    })
+
+  t.test(`${origin}: a tunnel that is cut during a half-close closes both sockets`, async t => {
+    const [[left, client], [right, server]] = [await pair(t), await pair(t)]
+    for (const each of [client, server]) each.on('error', () => {})
+    const tunnel = openTunnel(left, right, { idleMs: Infinity })
+    right.end()
+    tunnel.destroy()
+    await t.resolves(Promise.all([left, right].map(closed)))
+  })
+
   t.test(`${origin}: becomes a socket of Node with its pending bytes`, async t => {
     const [near, far] = await pair(t)
     const sent = randomBytes(16 << 20)
@@ -112,3 +141,21 @@ for (const origin of ['accepted', 'taken over']) {
     await closed(near)
   })
 }
+
+t.test('a closed tunnel does not survive minor garbage collections', async t => {
+  const server = createServer(socketOptions).listen(0, '127.0.0.1')
+  t.teardown(() => server.close())
+  await once(server, 'listening')
+  acceptRawSockets(server)
+  async function accept(): Promise<ClientSocket> {
+    connect((server.address() as AddressInfo).port, '127.0.0.1')
+      .end()
+      .resume()
+    return (await once(server, 'connection'))[0]
+  }
+  const fraction = await survivingFraction(160, async payload => {
+    const [left, right] = [Object.assign(await accept(), { payload }), await accept()]
+    await new Promise<void>(onClose => openTunnel(left, right, { idleMs: Infinity, onClose }))
+  })
+  t.ok(fraction < 0.35, `${fraction} of the tunnels survive`)
+})

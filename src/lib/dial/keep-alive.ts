@@ -5,6 +5,7 @@
  * here: keep-alive is enabled for half a second in every ten. The kernel probes at once if the connection has been idle long enough, and keeps its count
  * of unanswered probes while keep-alive is off. Other systems restart the idle time instead, so there it stays enabled.
  */
+import { ChurnMap } from '../collections/churn.ts'
 
 /** Idle time before a probe. A NAT may forget a connection after 30 s. */
 const idleMs = { usual: 55_000, throughNat: 15_000 }
@@ -25,7 +26,7 @@ interface ProbingSocket {
 
 /** Sockets are spread over the turns, to avoid bursts of probes and system calls. */
 const turns = probeIntervalMs / turnMs
-const sockets = new Map<ProbingSocket, { afterMs: number; turn: number }>()
+const sockets = new ChurnMap<ProbingSocket, { afterMs: number; turn: number }>()
 let added = 0
 let currentTurn = 0
 let timer: NodeJS.Timeout | undefined
@@ -51,10 +52,10 @@ function forget(this: ProbingSocket): void {
 function nextTurn(): void {
   const previousTurn = currentTurn
   currentTurn = (currentTurn + 1) % turns
-  sockets.forEach(({ afterMs, turn }, socket) => {
+  for (const [socket, { afterMs, turn }] of sockets) {
     if (turn === currentTurn) enable(socket, afterMs)
     else if (turn === previousTurn) socket.setKeepAlive(false)
-  })
+  }
   if (sockets.size > 0) return
   clearInterval(timer)
   timer = undefined

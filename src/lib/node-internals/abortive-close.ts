@@ -57,15 +57,18 @@ export function resetOnCrash(stream: { readonly writable: boolean }): void {
   const disarm = () => armed.delete(tcp) && setLinger(tcp, linger.orderly)
   const top = topHandleOf(stream)!
   const [close, shutdown] = [tcp.close.bind(tcp), top.shutdown.bind(top)]
-  tcp.close = done => {
+  const closeInOrder: typeof close = done => {
     disarm()
     close(done)
   }
   // Node calls `shutdown` once the kernel has all data.
-  top.shutdown = request => {
+  const shutDownInOrder: typeof shutdown = request => {
     disarm()
     return shutdown(request)
   }
+  // V8 allocates a function literal in the old generation if it is assigned to a property. It would retain the closed connection.
+  tcp.close = closeInOrder
+  top.shutdown = shutDownInOrder
 }
 
 /** Makes a deliberate close of the stream send a TCP reset too, unless all data was written. It has an effect only after `resetOnCrash`. */

@@ -1,10 +1,11 @@
 /** Tracks the connections that one setting permits, and closes them when the setting no longer does. */
 import type { Socket } from 'node:net'
+import { ChurnSet } from '../../lib/collections/churn.ts'
 import { resetOnClose } from '../../lib/node-internals/abortive-close.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
 
 export class RevocableSockets {
-  readonly #open = new Set<Socket>()
+  readonly #open = new ChurnSet<Socket>()
   readonly #cpuBudget: CpuBudget | undefined
   #isPermitted = true
 
@@ -21,7 +22,7 @@ export class RevocableSockets {
 
   permit(isPermitted: boolean): void {
     this.#isPermitted = isPermitted
-    if (!isPermitted) this.#open.forEach(close)
+    if (!isPermitted) for (const socket of this.#open) close(socket)
   }
 }
 

@@ -6,6 +6,7 @@
  */
 import type { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
+import { ChurnSet } from '../../lib/collections/churn.ts'
 import { toRawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { Logger } from '../../lib/log.ts'
 import { socketPair } from '../../lib/net/socket-pair.ts'
@@ -125,7 +126,7 @@ export class Gateway {
   readonly #verifiers = new Map<string, () => boolean>()
   /** Open streams of reverse sessions, by peer. */
   readonly #streams = new Map<string, number>()
-  readonly #forwarded = new Set<ForwardedConnection>()
+  readonly #forwarded = new ChurnSet<ForwardedConnection>()
   /** Callbacks that resume the connections which wait for the gateway's certificate. */
   readonly #waiting = new Set<() => void>()
   readonly #dialer: RouteDialer

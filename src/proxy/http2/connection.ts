@@ -5,6 +5,7 @@
  */
 import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
+import { ChurnSet } from '../../lib/collections/churn.ts'
 import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import type { HttpConnection } from '../http1/connection.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
@@ -40,7 +41,7 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
   private readonly handler: Http2RequestHandler
   private readonly limits: Http2Limits
   private readonly timers: TimerWheel
-  private readonly exchanges = new Set<Exchange>()
+  private readonly exchanges = new ChurnSet<Exchange>()
   private readonly resets: TokenBucket
   private session: Http2Session | undefined
   private head: Buffer | undefined

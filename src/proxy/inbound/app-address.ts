@@ -13,7 +13,7 @@ type App = NonNullable<Self['app']>
 
 const isRefused = (dialed: Dialed<Socket>) => !dialed.ok && dialed.cause === 'ECONNREFUSED'
 
-export const dialApp = (app: App, timeoutMs: number) => dialPlain({ ...app, isUnauthenticated: true }, timeoutMs)
+export const dialApp = (app: App, timeoutMs: number) => dialPlain({ isUnauthenticated: true, ...app }, timeoutMs)
 
 export class AppAddress {
   readonly #loopback = new Loopback()

@@ -344,8 +344,8 @@ export class Inbound {
 
   #serveTcp(stream: TLSSocket | MuxStream, tlsPeer: PeerIdentity, link: Link): ServedConnection {
     return serveInboundTcp(stream, {
-      ...link,
       binding: this.#options.binding,
+      ...link,
       dialer: this.#appDialer,
       callerUri: tlsPeer.uri,
       authorize: isOpen => this.#authorizeTcp(tlsPeer, isOpen, link),
@@ -369,7 +369,7 @@ export class Inbound {
     link.meter.countBytes(stream)
     return serveHttp1(
       stream,
-      new InboundHttp1({ ...this.#handlerOptions(tlsPeer, link), ...link, pool: this.#appPool, dialer: this.#appDialer, isIsthmusClient }),
+      new InboundHttp1({ pool: this.#appPool, dialer: this.#appDialer, isIsthmusClient, ...this.#handlerOptions(tlsPeer, link), ...link }),
       this.#limits,
     )
   }

@@ -2,6 +2,7 @@
  * The registry of a proxy's open connections. A drain ends when the registry is empty, so every listener must add what it accepts to a group. A
  * group counts until its last connection has closed, even if its owner has dropped it.
  */
+import { ChurnMap } from '../../lib/collections/churn.ts'
 import type { ByteStream } from './byte-stream.ts'
 import { cutConnection } from './retire.ts'
 import type { ServedConnection } from './served-connection.ts'
@@ -27,7 +28,7 @@ export class ConnectionSet<S extends ByteStream = ByteStream> {
    * Each open socket with the object that serves it. The value is undefined until the protocol is known, and if the owner drains the
    * connection itself.
    */
-  readonly #open = new Map<S, ServedConnection | undefined>()
+  readonly #open = new ChurnMap<S, ServedConnection | undefined>()
 
   /**
    * No drain waits for a set that is created without `door`. Create sets with `ConnectionRegistry.group` instead, unless another group
@@ -68,7 +69,7 @@ export class ConnectionSet<S extends ByteStream = ByteStream> {
   }
 
   [Symbol.iterator](): IterableIterator<[S, ServedConnection | undefined]> {
-    return this.#open.entries()
+    return this.#open[Symbol.iterator]()
   }
 
   reauthorize(): void {

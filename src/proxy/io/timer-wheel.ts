@@ -2,6 +2,7 @@
  * One timer for many connections. Each connection stores its own deadlines, and every tick checks all connections. Requests therefore
  * create and cancel no timers, but time out up to one tick late.
  */
+import { ChurnSet } from '../../lib/collections/churn.ts'
 import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
 
 export interface Watched {
@@ -11,7 +12,7 @@ export interface Watched {
 export class TimerWheel {
   readonly clock: Clock
   private readonly tickMs: number
-  private readonly watched = new Set<Watched>()
+  private readonly watched = new ChurnSet<Watched>()
   private timer: Timer | undefined
 
   constructor(clock: Clock = systemClock, tickMs = 500) {

@@ -1,5 +1,6 @@
 /** Serves a multiplexed connection of a client: each of its streams as a connection of its own. */
 import type { TLSSocket } from 'node:tls'
+import { ChurnMap } from '../../lib/collections/churn.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { allowFencing } from '../io/fence.ts'
 import { MuxSession } from './session.ts'
@@ -16,7 +17,7 @@ export interface MuxHandler {
 }
 
 export function serveMux(socket: TLSSocket, handler: MuxHandler): ServedConnection {
-  const streams = new Map<MuxStream, ServedConnection>()
+  const streams = new ChurnMap<MuxStream, ServedConnection>()
   const session = new MuxSession(socket, {
     role: 'server',
     onStream: stream => {

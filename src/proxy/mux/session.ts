@@ -4,6 +4,7 @@
  * flow-control windows limit how much the other side can make this one buffer.
  */
 import type { Duplex } from 'node:stream'
+import { ChurnMap } from '../../lib/collections/churn.ts'
 import { readDirectly } from '../../lib/node-internals/socket-reads.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import { readUint32 } from '../io/uint32.ts'
@@ -65,7 +66,7 @@ export class MuxSession implements Watched {
   private readonly options: MuxOptions
   private readonly limits: MuxLimits
   private readonly timers: TimerWheel
-  private readonly streams = new Map<number, MuxStream>()
+  private readonly streams = new ChurnMap<number, MuxStream>()
   private nextId: number
   private readonly writer: FrameWriter
   private readonly waiting = new Set<MuxStream>()

@@ -3,6 +3,7 @@
  * connection is open, and its former upstream may then have no endpoint. The connection is then drained, and its remaining requests go to a
  * current backend.
  */
+import { ChurnMap } from '../../lib/collections/churn.ts'
 import { retire } from '../io/retire.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import type { ClientSocket } from '../sockets/client-socket.ts'
@@ -21,7 +22,7 @@ interface AddressClient {
 }
 
 export class AddressClients {
-  readonly #open = new Map<ClientSocket, AddressClient>()
+  readonly #open = new ChurnMap<ClientSocket, AddressClient>()
 
   /** `serve` gets the function that returns the router for each request. */
   add(socket: ClientSocket, key: string, target: Target, serve: (router: () => Router) => ServedConnection): ServedConnection {

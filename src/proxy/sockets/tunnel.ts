@@ -47,7 +47,6 @@ export interface TunnelOptions {
 }
 
 export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelOptions): Tunnel {
-  let closed = false
   /** After one side has broken, the side that is still open. */
   let survivor: ByteStream | undefined
   let lastMs = performance.now()
@@ -56,8 +55,8 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
   let timer: NodeJS.Timeout | undefined
 
   const close = (broken: ByteStream | undefined) => {
-    if (closed) return
-    closed = true
+    if (tunnel.closed) return
+    tunnel.closed = true
     clearTimeout(timer)
     for (const side of [left, right]) if (side !== broken) resetStream(side)
     broken?.destroy()
@@ -72,12 +71,14 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     timer.unref()
   }
   const drain = (quietMs: number, withinMs: number) => {
-    if (closed) return
+    if (tunnel.closed) return
     limitMs = Math.min(limitMs, quietMs)
     drainEndsMs = Math.min(drainEndsMs, performance.now() + withinMs)
     clearTimeout(timer)
     watch()
   }
+  // V8 allocates an object literal's getter in the old generation, so one would retain both sides until a full garbage collection.
+  const tunnel = { closed: false, destroy: () => close(undefined), drain }
   for (const side of [left, right]) {
     const other = side === left ? right : left
     const reader: ByteStream & SharedBufferReader = side
@@ -132,13 +133,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
   }
   if (left.destroyed || right.destroyed) close(undefined)
   else if (limitMs < Infinity) watch()
-  return {
-    get closed() {
-      return closed
-    },
-    destroy: () => close(undefined),
-    drain,
-  }
+  return tunnel
 }
 
 /**

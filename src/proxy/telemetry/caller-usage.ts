@@ -2,6 +2,7 @@
  * Counts inbound usage by peer and caller. A peer signs its own certificates and can invent callers, so each peer has its own limit on
  * names. Counting bytes adds no work to a request: the counts are read from the open streams on demand.
  */
+import { ChurnSet } from '../../lib/collections/churn.ts'
 import { registerCounter, type Registry } from '../../lib/metrics.ts'
 import type { UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import { durationBoundsMs, registerDurations } from './durations.ts'
@@ -34,7 +35,7 @@ export class CallerUsage {
   /** Usage keyed by service and origin (peer or partition), then by caller. */
   readonly #origins = new Map<string, Map<string, Usage>>()
   /** One function for each open stream, which adds the stream's bytes since the previous call to its caller's usage. */
-  readonly #flushes = new Set<() => void>()
+  readonly #flushes = new ChurnSet<() => void>()
 
   constructor(registry: Registry) {
     const counter = (name: string, help: string, more: string[], read: (usage: Usage) => [number, object?][]) => {

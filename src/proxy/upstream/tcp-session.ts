@@ -4,6 +4,7 @@
  * Over a healthy WAN link it sends at once, and moves only if its server confirms that it never got the stream (io/fence.ts).
  */
 import type { Socket } from 'node:net'
+import { ChurnSet } from '../../lib/collections/churn.ts'
 import { timerDelay } from '../../lib/duration.ts'
 import type { ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
@@ -38,7 +39,7 @@ export interface TcpLease {
 export class TcpSession extends PooledSession<TcpLease> {
   readonly carriesFences = true
   private readonly paths: OtherPaths | undefined
-  private readonly leases = new Set<TcpLease>()
+  private readonly leases = new ChurnSet<TcpLease>()
   private hadOtherInstances = false
   private openedStreamAtMs = -Infinity
   /** When the first stream was opened since `link.received` reached this value. */

@@ -4,6 +4,7 @@
  * longer trusted.
  */
 import type { Socket } from 'node:net'
+import { ChurnMap } from '../../lib/collections/churn.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/config/protocol.ts'
 import { hasNewRestart } from '../../mesh/catalog/gateway-restarts.ts'
@@ -66,7 +67,7 @@ export class Upstream {
   readonly #probes: Probes
   readonly #gauges: ProxyMetrics['gauges']
   /** Open TCP tunnels. They are tracked here because the pool does not know the tunnels that have a connection of their own. */
-  readonly #tunnels = new Map<TunnelEnd, (verdict: Verdict) => void>()
+  readonly #tunnels = new ChurnMap<TunnelEnd, (verdict: Verdict) => void>()
   #plan: UpstreamPlan
   /** Addresses of the plan's endpoints. Built on demand. */
   #addresses: ReadonlySet<string> | undefined

@@ -4,6 +4,7 @@
  * side can make this one buffer.
  */
 import type { Duplex } from 'node:stream'
+import { ChurnMap } from '../../../lib/collections/churn.ts'
 import { systemClock, type Clock } from '../../../lib/clock.ts'
 import { TokenBucket } from '../../../lib/time/token-bucket.ts'
 import type { SharedBufferReader } from '../../../lib/node-internals/read-buffer.ts'
@@ -51,7 +52,7 @@ const maxRememberedResets = 1024
 export class Http2Session implements FrameSink {
   readonly socket: Duplex
   readonly streamWindow: number
-  readonly streams = new Map<number, Http2Stream>()
+  readonly streams = new ChurnMap<number, Http2Stream>()
   /** The session accepts no new streams, because one side has sent a GOAWAY. */
   closing = false
   isClosed = false

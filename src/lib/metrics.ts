@@ -2,11 +2,13 @@
  * Metrics with prom-client. Each started agent or proxy has its own registry, so that several can run in one process. Metrics are declared
  * in the metrics.ts files (agent/peering, agent/dns, proxy) and named isthmus_<area>_<noun>_<unit>.
  */
+import { statSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import {
   AggregatorRegistry,
   collectDefaultMetrics,
   Registry,
+  type Gauge,
   type Metric,
   type MetricObjectWithValues,
   type MetricValue,
@@ -86,11 +88,32 @@ export function createRegistry(component: string): Registry {
   if (ofProcess === undefined) {
     ofProcess = new Registry()
     collectDefaultMetrics({ register: ofProcess, eventLoopMonitoringPrecision: loopLagMs })
+    countDescriptorsByStat(ofProcess)
   }
   const registry = new Registry()
   registry.setDefaultLabels({ component })
   for (const metric of ofProcess.getMetricsAsArray()) registry.registerMetric(viewOf(metric as unknown as Readable) as unknown as Metric)
   return registry
+}
+
+/** prom-client lists every descriptor, which blocks for milliseconds. From Linux 6.2 on, their number is the size of that directory. */
+function countDescriptorsByStat(registry: Registry): void {
+  const gauge = registry.getSingleMetric('process_open_fds') as (Gauge & { collect: () => void }) | undefined
+  if (!gauge) return
+  const list = gauge.collect.bind(gauge)
+  gauge.collect = () => {
+    const count = descriptorCount()
+    if (count > 0) gauge.set(count)
+    else list()
+  }
+}
+
+function descriptorCount(): number {
+  try {
+    return statSync('/proc/self/fd').size
+  } catch {
+    return 0
+  }
 }
 
 export interface MetricDescription {

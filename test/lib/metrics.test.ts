@@ -1,4 +1,5 @@
 // Each started agent or proxy has its own registry, so that several run in one process.
+import { closeSync, openSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
 import { Counter, createRegistry } from '../../src/lib/metrics.ts'
@@ -29,4 +30,13 @@ t.test('the lag of the event loop does not include the interval at which it is m
     (await read()).every(seconds => seconds < process.uptime()),
     'without a sample, too, it is a number of seconds',
   )
+})
+
+t.test('open descriptors are counted', async t => {
+  const gauge = createRegistry('sidecar').getSingleMetric('process_open_fds')!
+  const read = async () => (await gauge.get()).values[0]!.value
+  const before = await read()
+  const opened = Array.from({ length: 50 }, () => openSync('/dev/null', 'r'))
+  t.equal(await read(), before + opened.length)
+  for (const each of opened) closeSync(each)
 })

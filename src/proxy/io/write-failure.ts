@@ -27,15 +27,16 @@ export function readAfterFailedWrite(socket: Socket | RawSocket, onFailure: (err
     onFailure(error)
     done()
   }
-  writes._write = (chunk, encoding, next) => {
+  const writeOne: Writes['_write'] = (chunk, encoding, next) => {
     if (failed) return next()
     done = next
     write.call(socket, chunk, encoding, settled)
   }
-  if (writev === undefined) return
-  writes._writev = (chunks, next) => {
+  const writeMany: Writes['_writev'] = (chunks, next) => {
     if (failed) return next()
     done = next
-    writev.call(socket, chunks, settled)
+    writev!.call(socket, chunks, settled)
   }
+  writes._write = writeOne
+  if (writev !== undefined) writes._writev = writeMany
 }

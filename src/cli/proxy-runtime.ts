@@ -7,7 +7,7 @@ import { hasUserFlag, v8 } from './v8.ts'
 /** Opening this descriptor grows the table to twice as many entries. */
 const highestDescriptor = 256
 /** A later V8 is left alone, because it prints an error for a flag that it lacks. */
-const newestNodeWithPeelingFlag = 26
+const newestNodeWithFlags = 26
 
 /** `run` loads and starts the proxy. */
 export function runProxy(run: () => void, { isShared }: { isShared: boolean }): void {
@@ -24,12 +24,12 @@ export function runProxy(run: () => void, { isShared }: { isShared: boolean }): 
 }
 
 /**
- * Loop peeling copies a loop's body with all that is inlined in it. Compiling that can use up a low CPU limit, and the code is no
- * faster. Less inlining or later optimization would avoid more stalls, but both cost CPU for every request.
+ * Loop peeling, and from Node 24 on Maglev's inlining, cause bursts of compilation that can use up a low CPU limit, for code that is hardly
+ * faster. Less inlining in TurboFan or later optimization would avoid more stalls, but both cost CPU for every request.
  */
 function shortenOptimizerJobs(): void {
-  if (parseInt(process.versions.node) > newestNodeWithPeelingFlag || hasUserFlag(/peeling/)) return
-  v8().setFlagsFromString('--no-turbo-loop-peeling')
+  if (parseInt(process.versions.node) > newestNodeWithFlags || hasUserFlag(/inlin|peeling/)) return
+  v8().setFlagsFromString('--no-turbo-loop-peeling --no-maglev-inlining')
 }
 
 /**

@@ -93,10 +93,10 @@ t.test('a proxy starts with a grown descriptor table, and keeps none of the desc
   t.ok(next! < 64, `the next descriptor is ${next}`)
 })
 
-t.test("loop peeling is turned off, unless the user's flag decides", async t => {
+t.test("the optimizer's jobs are shortened, unless the user's flag decides", async t => {
   const { output } = install(ready, printFlags)
   const { stdout, stderr } = await output(['sidecar'])
-  t.equal(stdout, '--no-turbo-loop-peeling\n', 'by default')
-  t.equal(stderr, '', 'V8 knows the flag')
+  t.equal(stdout, '--no-turbo-loop-peeling --no-maglev-inlining\n', 'by default')
+  t.equal(stderr, '', 'V8 knows every flag')
   t.equal((await output(['sidecar'], '--turbo-loop-peeling')).stdout, '', "the user's flag")
 })

@@ -98,5 +98,6 @@ t.test("the optimizer's jobs are shortened, unless the user's flag decides", asy
   const { stdout, stderr } = await output(['sidecar'])
   t.equal(stdout, '--no-turbo-loop-peeling --no-maglev-inlining\n', 'by default')
   t.equal(stderr, '', 'V8 knows every flag')
-  t.equal((await output(['sidecar'], '--turbo-loop-peeling')).stdout, '', "the user's flag")
+  t.equal((await output(['sidecar'], '--turbo-loop-peeling')).stdout, '', "the user's flag for peeling")
+  t.equal((await output(['sidecar'], '--turbo-inlining')).stdout, '', "the user's flag for inlining")
 })

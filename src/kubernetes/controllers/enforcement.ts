@@ -3,7 +3,7 @@
  * condition. A write is never delayed. A resource whose confirmation a former leader left open is confirmed by all proxies.
  */
 import type { CommittedChange } from '../../agent/audit/actor.ts'
-import { confirmChange, type Unconfirmed } from '../../agent/http/access/enforcement.ts'
+import { confirmChange, type Unconfirmed } from '../../agent/traffic/confirm-change.ts'
 import { allProxies, hasProxies, proxiesOfChange, unionOf, type Concerned } from '../../agent/sharing/enforcing-proxies.ts'
 import { sharingView } from '../../agent/sharing/sharing-view.ts'
 import { managementAuthorizer } from '../../mesh/acl/authorizer.ts'

@@ -1,13 +1,13 @@
 /** Reports the access that remains after a node is removed from the cluster: its proxies may still run, and its tokens stay valid. */
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
+import { proxyStreams, withoutStream } from '../../traffic/confirm-change.ts'
 import { proxyNames } from '../../traffic/registered-proxies.ts'
 import type { Call } from '../route.ts'
 import { agentlessNodes, certificateAccess } from './credentials.ts'
 import { accessRules } from './rules.ts'
 import { partsOf, viewerOf } from './sharing.ts'
 import type { OpenAccess } from '../../../mesh/access/open-access.ts'
-import { proxyStreams, withoutStream } from './enforcement.ts'
 
 /** The services whose certificates the proxies of a node have. Call it before the node is removed. */
 export async function servicesOn({ unfiltered, agent }: Call, node: string): Promise<string[]> {

@@ -11,8 +11,8 @@ import { maxCrossCertificates } from '../../ca/root-changes.ts'
 import { validCrossCertificates, validityOf } from '../../ca/root.ts'
 import { guestsTrustingRoots, namedGuests } from '../../catalog/guest-list.ts'
 import { isDialer } from '../../peering/peer-streams.ts'
+import { type Unconfirmed, confirmChange } from '../../traffic/confirm-change.ts'
 import type { AgentParts, PartitionParts } from '../parts.ts'
-import { confirmChange, type Unconfirmed } from './enforcement.ts'
 import { reportOf } from './report.ts'
 
 /** A peer or a client agent's host that must learn the CA roots. */

@@ -1,7 +1,7 @@
 /** Gives a request the sharing functions' view of the cluster, limited by its token. */
+import { type EnforcingParts, proxyStreams } from '../../traffic/confirm-change.ts'
 import type { Call } from '../route.ts'
 import { chainNames } from '../../catalog/entries/chains.ts'
-import { type EnforcingParts, proxyStreams } from './enforcement.ts'
 import { shareRows, suspensionRows } from '../../sharing/share-rows.ts'
 import { type SharingSource, sharingView } from '../../sharing/sharing-view.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'

@@ -12,6 +12,7 @@ import { authorityOf, defaultPorts, parseUrl, type Origin } from '../../../../me
 import { noPod, type Located } from '../../../../mesh/explain/why-kubernetes.ts'
 import { podMeta } from '../../../../mesh/catalog/kubernetes.ts'
 import { explain, type Question } from '../../../../mesh/explain/why.ts'
+import { proxyStreams } from '../../../traffic/confirm-change.ts'
 import { badRequest } from '../../errors.ts'
 import { json, type Reply } from '../../reply.ts'
 import type { Call, Route } from '../../route.ts'
@@ -29,7 +30,6 @@ import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { mayEnter } from '../../partition-choice.ts'
 import { sourceWithProxies, partsOf } from '../../access/sharing.ts'
 import { sharingView } from '../../../sharing/sharing-view.ts'
-import { proxyStreams } from '../../access/enforcement.ts'
 
 const limits = { headers: 64, pathLength: 8192 } as const
 

@@ -1,23 +1,33 @@
 /** Waits until the proxies affected by a change have confirmed it, on all servers, and lists the proxies that may still run the old rules. */
 import { setTimeout as delay } from 'node:timers/promises'
-import { shellWord } from '../../../lib/text/shell-word.ts'
-import { anonymousAccessorId, type Authorizer } from '../../../mesh/acl/authorizer.ts'
-import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../../mesh/catalog/check.ts'
-import { clientOnlyService } from '../../../mesh/catalog/client-only.ts'
-import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
-import { relayedProcess } from '../../../wire/internal-api.ts'
-import { ProxyStreams, serverApi, type ConcernedProxies, type ProxyStream } from '../../../wire/server-link.ts'
-import { proxyKey, type RefusedProxy } from '../../../wire/traffic-report.ts'
-import { isTerminating } from '../../catalog/entries/linked-services.ts'
-import { isNodeLost, isProxyNode, livenessId } from '../../catalog/liveness-check.ts'
-import type { Concerned } from '../../sharing/enforcing-proxies.ts'
-import { confirmationLimits, isConcerned } from '../../traffic/confirmations.ts'
-import { isProxy, proxyNames, registeredProxies } from '../../traffic/registered-proxies.ts'
-import type { AgentParts } from '../parts.ts'
-import type { OpenAccess } from '../../../mesh/access/open-access.ts'
-import type { Holder } from '../../catalog/records.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import { anonymousAccessorId, type Authorizer } from '../../mesh/acl/authorizer.ts'
+import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../mesh/catalog/check.ts'
+import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
+import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { relayedProcess } from '../../wire/internal-api.ts'
+import { ProxyStreams, serverApi, type ConcernedProxies, type ProxyStream } from '../../wire/server-link.ts'
+import { proxyKey, type RefusedProxy } from '../../wire/traffic-report.ts'
+import { isTerminating } from '../catalog/entries/linked-services.ts'
+import { isNodeLost, isProxyNode, livenessId } from '../catalog/liveness-check.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
+import type { Servers } from '../servers/servers.ts'
+import { confirmationLimits, isConcerned } from './confirmations.ts'
+import { isProxy, proxyNames, registeredProxies } from './registered-proxies.ts'
+import type { OpenAccess } from '../../mesh/access/open-access.ts'
+import type { Holder } from '../catalog/records.ts'
 
-export type EnforcingParts = Pick<AgentParts, 'tables' | 'traffic' | 'others' | 'servers'>
+export interface EnforcingParts {
+  tables: Tables
+  servers: Servers
+  traffic: {
+    streams(concerned: ConcernedProxies): ProxyStreams
+    /** Lists the nodes that left or went silent while their proxies ran. */
+    left(): Promise<{ node: string; services: readonly string[]; meshGateways?: readonly string[] | undefined }[]>
+  }
+  /** Asks the other servers. Absent in a cluster with one server. */
+  others?: { ask<T>(path: string, answer: { parse(value: unknown): T }, body?: object): Promise<Map<string, T>> }
+}
 
 export interface Unconfirmed extends OpenAccess {
   /** The kind of proxy that lacks the change. `maybe` means that the proxy is down, or runs a release that sends no confirmations. */
@@ -91,7 +101,7 @@ export async function proxyStreams(
  * Drops the streams of dead connections, which stay open for minutes after an outage. A stream is stale if its process has confirmed on a
  * new connection, or if its proxy has since been deregistered or replaced.
  */
-function withoutStale(streams: readonly ProxyStream[], tables: EnforcingParts['tables']): ProxyStream[] {
+function withoutStale(streams: readonly ProxyStream[], tables: Tables): ProxyStream[] {
   const processOf = ({ node, proxyId, process }: ProxyStream) => `${proxyKey(node, proxyId)} ${process}`
   // Skip relayed streams: a client agent uses one process id for all the proxy processes behind it.
   const confirmed = new Set(streams.filter(each => each.state === 'confirmed' && each.process !== relayedProcess).map(processOf))
@@ -108,7 +118,7 @@ function withoutStale(streams: readonly ProxyStream[], tables: EnforcingParts['t
  */
 export async function confirmChange(
   parts: EnforcingParts,
-  given: Concerned & { withStopped?: boolean },
+  given: Omit<ConcernedProxies, 'revision'> & { withStopped?: boolean },
   by: Authorizer,
   signal: AbortSignal,
   isIgnored = (_node: string) => false,
@@ -199,7 +209,7 @@ function isDown({ service, checks }: Pick<CheckServiceNode, 'service' | 'checks'
 function described(
   { node, proxyId, service, kind, isGateway, address: from }: RefusedProxy & Pick<Holder, 'address'>,
   reason: Reason,
-  tables: EnforcingParts['tables'],
+  tables: Tables,
   by: Authorizer,
 ): Unconfirmed {
   const lacking = ['unable', 'down', 'stopped'].includes(reason) ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'

@@ -236,7 +236,7 @@ t.test('the guarantees of docs/security.md', async t => {
     return /an Envoy/.test(JSON.stringify(headers)) && (await status('web')) === 200 ? 'No' : 'unreported'
   })
 
-  await guarantee('A caller cannot forge `x-forwarded-client-cert`', async (t, column) => {
+  await guarantee('A caller cannot forge `x-forwarded-client-cert` or `x-isthmus-partner`', async (t, column) => {
     const line = await (await scene.deploy(t, column, 'http')).open('web')
     const forged = 'x-forwarded-client-cert: By=x;Hash=0;URI=spiffe://x/svc/admin'
     const seen = []
@@ -245,7 +245,8 @@ t.test('the guarantees of docs/security.md', async t => {
         await line.get(path, headers)
         seen.push(/caller By=spiffe[^,]*;URI=[^,]*\/svc\/web;/.test(line.received) && !line.received.includes('svc/admin'))
       }
-    return yesIf(seen.every(Boolean))
+    await line.get('/headers', 'X-Isthmus-Partner: forged\r\nx_isthmus.partner: forged\r\nx-other: kept\r\n')
+    return yesIf(seen.every(Boolean) && line.received.includes('kept') && !line.received.includes('forged'))
   })
 
   await guarantee('A stopping instance finishes in-flight requests, and sends callers away', async (t, column) => {

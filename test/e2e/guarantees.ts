@@ -21,6 +21,7 @@ const appAt = (port: number) => `
   ;(await import('node:http')).createServer({ keepAliveTimeout: 0 }, ({ url, headers }, response) => {
     if (url === '/hold') return held.push(response), response.write('held;')
     if (url === '/release') for (const each of held.splice(0)) each.end('released;')
+    if (url === '/headers') return response.end(JSON.stringify(headers) + ';end;')
     response.end('caller ' + headers['x-forwarded-client-cert'] + ';end;')
   }).listen(${port}, '127.0.0.1')`
 

@@ -28,6 +28,7 @@ t.test('two clusters, one token, one request across', async t => {
     t.match(stdout, /^HTTP\/1\.1 200 /)
     const seen = JSON.parse(stdout.slice(stdout.indexOf('\r\n\r\n') + 4)) as Seen
     t.equal(seen.url, '/hello?x=1')
+    t.equal(seen.headers['x-isthmus-partner'], 'partner-east', "the app gets west's name for the caller's cluster")
     const roots = (await scene.east.api('GET', '/v1/connect/ca/roots')).json as { TrustDomain: string }
     const westRoots = (await scene.west.api('GET', '/v1/connect/ca/roots')).json as { TrustDomain: string }
     const xfcc = String(seen.headers['x-forwarded-client-cert'])

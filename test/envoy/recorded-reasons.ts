@@ -88,6 +88,7 @@ export const reasons: Record<string, Row[]> = {
     [/ (?:web|tp)-sidecar listener.*\.validation_context\.trusted_ca\./, 'spiffe://dc1.consul', lacking],
     [/ (?:web|tp)-sidecar listener.*\.custom_validator_config\.(?:name|@type|trust_domains\[dc1\.consul\])/, lacking, any],
   ],
+  'The x-isthmus-partner that a caller sends is removed.': [[/\.request_headers_to_remove/, lacking, /isthmus.partner/]],
   'At a service that is not exported, the x-forwarded-client-cert that a caller sends is replaced.': [
     [/^09 tp-sidecar .*\.forward_client_cert_details$/, 'APPEND_FORWARD', 'SANITIZE_SET'],
   ],

@@ -10,9 +10,11 @@ import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { consumersIn } from '../../mesh/routing/exported.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
 import { proxyKey } from '../../wire/traffic-report.ts'
+import { namesLeadingTo } from '../catalog/entries/chains.ts'
 import { entriesTo } from '../catalog/entries/intention-entries.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { TrafficScene } from '../traffic/traffic-rows.ts'
+import { type ServingProxy, forgedPartnerNote } from './forged-partner.ts'
 import type { Found } from './problems.ts'
 import { lacksHostSource, streamCapabilities, type Capabilities, type Capability } from '../../wire/proxy-capabilities.ts'
 import { problemOf } from './unenforced-problems.ts'
@@ -21,7 +23,7 @@ interface Rule {
   /** Selects the proxies by the capabilities of their streams. */
   affects: (capabilities: Capabilities) => boolean
   /** Returns a problem if this proxy needs what it lacks. */
-  find: (proxy: NodeService, tables: Tables, by: Authorizer) => Found | undefined
+  find: (proxy: NodeService, tables: Tables, by: Authorizer, serving: ServingProxy) => Found | undefined
   /** True if one example is reported, instead of one problem for each service. */
   isOnce?: boolean
 }
@@ -65,6 +67,7 @@ const rules: Rule[] = [
   { affects: lacks('app-settings'), find: skippedHostHeader },
   { affects: lacks('imported-hosts'), find: skippedHosts, isOnce: true },
   { affects: lacksHostSource, find: closedSidecar },
+  { affects: capabilities => lacks('partner-header')(capabilities) || runsEnvoy(capabilities), find: forgedPartner },
 ]
 
 export function* capabilityProblems({ tables, heard }: TrafficScene, by: Authorizer): Generator<Found> {
@@ -72,18 +75,30 @@ export function* capabilityProblems({ tables, heard }: TrafficScene, by: Authori
   const proxies = [...tables.services().value.keys()]
     .flatMap(name => (by.allows('service', 'read', name) ? tables.instances(name).value : []))
     .flatMap(
-      ({ node, service }) => streams.get(proxyKey(node.node, service.id))?.map(capabilities => ({ proxy: service, capabilities })) ?? [],
+      ({ node, service }) =>
+        streams.get(proxyKey(node.node, service.id))?.map(capabilities => ({ node: node.node, proxy: service, capabilities })) ?? [],
     )
   for (const { affects, find, isOnce } of rules) {
     const reported = new Set<string>()
-    for (const { proxy, capabilities } of proxies) {
-      const found = affects(capabilities) && !reported.has(proxy.service) && find(proxy, tables, by)
+    for (const serving of proxies) {
+      const { proxy, capabilities } = serving
+      const found = affects(capabilities) && !reported.has(proxy.service) && find(proxy, tables, by, serving)
       if (!found) continue
       yield found
       if (isOnce) break
       reported.add(proxy.service)
     }
   }
+}
+
+function forgedPartner(proxy: NodeService, tables: Tables, by: Authorizer, serving: ServingProxy): Found | undefined {
+  if (!by.allows('node', 'read', serving.node)) return undefined
+  const exports = tables.configEntry('exported-services', tables.partitionName).value
+  const isShared = (service: string) => namesLeadingTo(tables, service).value.some(name => consumersIn(exports, name).length > 0)
+  const [note] = servicesOf(proxy, tables)
+    .filter(service => isShared(service) && by.allows('service', 'read', service))
+    .flatMap(service => forgedPartnerNote(service, serving, tables) ?? [])
+  return note && { kind: 'not-enforced', ...note }
 }
 
 function skippedNormalization({ service, kind, proxy }: NodeService, tables: Tables): Found | undefined {

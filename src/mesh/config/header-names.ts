@@ -19,7 +19,15 @@ const untouchable = new Set([
 
 /** True if an entry may add, set or remove this header; `name` in lower case. */
 export function isEditable(name: string): boolean {
-  return headerToken.test(name) && !untouchable.has(name.replaceAll('_', '-'))
+  return headerToken.test(name) && !untouchable.has(name.replaceAll('_', '-')) && !isPartnerHeader(name)
+}
+
+/** Gives the app this cluster's name for the calling peer or guest. Every proxy drops it from the requests that it parses. */
+export const partnerHeader = 'x-isthmus-partner'
+
+/** Accepts any punctuation in place of a dash, because CGI servers and PHP map several characters to the same variable name. */
+export function isPartnerHeader(name: string): boolean {
+  return name.length === partnerHeader.length && /^x[^a-z\d]isthmus[^a-z\d]partner$/i.test(name)
 }
 
 /** See proxy/http1/app-unreached.ts. */

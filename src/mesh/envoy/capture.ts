@@ -10,7 +10,7 @@ import { refusalLogs } from './access-logs.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, readsOriginalDestination, readsServerName, tcpProxy } from './filters.ts'
 import { extension, isIpAddress, listenerAt, type Json } from './forms.ts'
-import { anyPath } from './routes.ts'
+import { anyPath, partnerSpellings } from './routes.ts'
 import { filtersForHosts, setsHost } from './host-script.ts'
 
 /** Name of the pass-through cluster, as in Consul. */
@@ -70,7 +70,11 @@ export function addCapture(
         routes: wayTo(upstream).routes,
       }))
       const others = { name: '*', domains: ['*'], routes: [{ match: anyPath, route: { cluster: passThrough, timeout: '0s' } }] }
-      into.put('routes', { name: `?hosts:${port}`, virtual_hosts: self.meshDestinationsOnly ? hosts : [...hosts, others] })
+      into.put('routes', {
+        name: `?hosts:${port}`,
+        virtual_hosts: self.meshDestinationsOnly ? hosts : [...hosts, others],
+        request_headers_to_remove: partnerSpellings,
+      })
       return [
         httpManager(self, `destination_${port}`, `?hosts:${port}`, filtersForHosts(hosts.some(({ routes = [] }) => setsHost(routes)))),
       ]

@@ -33,8 +33,11 @@ interface Resolved {
 
 export const anyPath = { prefix: '/' } as const
 
+/** Envoy removes headers only by exact name, so these are the spellings that CGI variables and PHP confuse. */
+export const partnerSpellings = ['-', '_', '.'].flatMap(first => ['-', '_', '.'].map(second => `x${first}isthmus${second}partner`))
+
 export function routeTable(name: string, routes: readonly Json[], ofHost: Json = {}): Json {
-  return { name, virtual_hosts: [{ name, domains: ['*'], routes, ...ofHost }] }
+  return { name, virtual_hosts: [{ name, domains: ['*'], routes, ...ofHost }], request_headers_to_remove: partnerSpellings }
 }
 
 export const connectionLogin = { name: 'authorization', string_match: regex('(?i)(?:ntlm|nego|kerb).*') }

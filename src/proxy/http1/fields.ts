@@ -3,6 +3,7 @@
  * and edits fields. Parsing can continue with more bytes. `headers` and `get` return exactly the fields that are forwarded (`textFrom`).
  * Lines that are not dropped are forwarded byte for byte, and no strings are created unless a caller asks for them.
  */
+import { isPartnerHeader, partnerHeader } from '../../mesh/config/header-names.ts'
 import { COLON, CR, folded, isDigit, LF, nameIs, SP, TAB, token, valueEnd, valueIs } from './chars.ts'
 import type { Http1Limits } from './limits.ts'
 import { bad } from './refusals.ts'
@@ -367,6 +368,14 @@ export class Fields {
       }
     }
     return 0
+  }
+
+  protected dropPartnerFields(): void {
+    for (let line = 0; line < this.count; line++) {
+      const start = this.table[line * 4]!
+      const colon = this.table[line * 4 + 1]!
+      if (start >= 0 && colon - start === partnerHeader.length && isPartnerHeader(this.text.slice(start, colon))) this.drop(line)
+    }
   }
 
   /** True if a line that was not dropped has this name, compared through the table `fold`. */

@@ -145,6 +145,7 @@ export class RequestHead extends Fields {
     this.method = methodName(buffer, base, this.targetAt - 1, this.text)
     this.isStartLineUnchanged = this.version === 1
     if (this.method === 'CONNECT') return bad.connect
+    this.dropPartnerFields()
     const code = this.dropListedFields()
     if (code < 0) return code
     if (this.hostCount === 1) {

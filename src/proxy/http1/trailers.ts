@@ -33,6 +33,7 @@ export class Trailers extends Fields {
     if (after < 0) return after
     this.text = readLatin1(bytes, 0, after)
     for (const name of forbidden) this.remove(name)
+    this.dropPartnerFields()
     const code = this.dropListedFields()
     return code < 0 ? code : at + after - before
   }

@@ -3,6 +3,7 @@
  * for each byte. A protocol violation is `malformed` and ends the stream. A field that two programs could read differently is refused or
  * dropped. `headers` holds exactly the regular fields that `outgoing` sends.
  */
+import { isPartnerHeader } from '../../mesh/config/header-names.ts'
 import type { EditableHead } from '../../mesh/match/header-edit.ts'
 import { methodByte, targetByte } from '../http1/chars.ts'
 import { validHost } from '../http1/head.ts'
@@ -86,7 +87,7 @@ export class RequestFields {
       const kind = special.get(name)
       if (kind === undefined) {
         if (name.includes('_') && framing.has(name.replaceAll('_', '-'))) refused ||= bad.alias
-        else this.headers.push(name, value)
+        else if (!isPartnerHeader(name)) this.headers.push(name, value)
       } else if (kind === forbidden || (kind === te && value.toLowerCase() !== 'trailers')) return bad.malformed
       else if (kind === host) {
         if (hostField !== undefined) refused ||= bad.hosts
@@ -259,7 +260,7 @@ export function trailersOf({ fields }: Head): string[] | undefined {
   for (let i = 0; i < fields.length; i += 2) {
     const name = fields[i]!
     if (name.charCodeAt(0) === 58) return undefined
-    if (neverInTrailers.has(name.includes('_') ? name.replaceAll('_', '-') : name)) continue
+    if (neverInTrailers.has(name.includes('_') ? name.replaceAll('_', '-') : name) || isPartnerHeader(name)) continue
     const kind = special.get(name)
     if (kind === forbidden) return undefined
     addField(flat, name, fields[i + 1]!, kind)

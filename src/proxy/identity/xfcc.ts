@@ -3,6 +3,7 @@
  * and unquoted. The header is accepted only from a mesh gateway of the same partition. mesh/authorization/authorize.ts parses it.
  */
 import type { X509Certificate } from 'node:crypto'
+import { isPartnerHeader } from '../../mesh/config/header-names.ts'
 import type { PeerIdentity } from './peer-identity.ts'
 
 export const xfccHeader = 'x-forwarded-client-cert'
@@ -55,4 +56,11 @@ function encodePem(der: Buffer): string {
     .match(/.{1,64}/g)!
     .join('\n')
   return encodeURIComponent(`-----BEGIN CERTIFICATE-----\n${body}\n-----END CERTIFICATE-----\n`)
+}
+
+/** Returns the headers of a request from Node's own parsers, without those by which an app identifies its caller. */
+export function withoutIdentity<Headers extends object>(headers: Headers): Headers {
+  const kept = { ...headers } as Record<string, unknown>
+  for (const name of Object.keys(kept)) if (name.replaceAll('_', '-') === xfccHeader || isPartnerHeader(name)) delete kept[name]
+  return kept as Headers
 }

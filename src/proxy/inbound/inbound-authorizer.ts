@@ -2,11 +2,12 @@
  * Authorizes the requests of one inbound connection, for HTTP/1.1 and HTTP/2, by the head that will be forwarded to the app. If the TLS
  * peer is a mesh gateway of this partition, X-Forwarded-Client-Cert names the original caller, which is authorized as well. From all other
  * peers this header is removed. The app receives the header with an element for the TLS peer appended, unless the mesh config entry forbids
- * that. The app also receives the headers by which apps correlate their logs.
+ * that. The app also receives our name for a calling partner, and the headers by which apps correlate their logs.
  */
 import { randomUUID } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
 import { forwardedUri, isOwnGateway, toldOf, type Decision, type Principal } from '../../mesh/authorization/authorize.ts'
+import { partnerHeader } from '../../mesh/config/header-names.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { denyHeader } from '../telemetry/caller.ts'
 import type { SidecarBinding } from '../control/binding.ts'
@@ -135,6 +136,8 @@ export class InboundAuthorizer {
       request.head = asSent(head)
       tokens!.pass(request.tokens, head)
     }
+    const partner = (request.caller ?? this.#formerCaller(request))?.peer
+    if (partner) head.append(partnerHeader, partner)
     if (plan.self.hidesClientCert === true) {
       if (this.#options.isInApp) nameCaller(head, identity.uri, request.xfcc === undefined ? tlsPeer.uri : forwardedUri(request.xfcc))
       return undefined
@@ -163,12 +166,19 @@ export class InboundAuthorizer {
     const { tlsPeer, binding, countDecision } = this.#options
     const { authorizer } = binding().plan
     const { headers } = request.head
-    // Leave out the X-Forwarded-Client-Cert that this proxy added, because the first decision did not see it.
-    const head = { ...asSent(request.head), headers: headers.filter((_, i) => headers[i - (i % 2)] !== xfccHeader) }
+    // Leave out the headers with which this proxy has named the caller, because the first decision did not see them.
+    const isSent = (name: string | undefined) => name !== xfccHeader && name !== partnerHeader
+    const head = { ...asSent(request.head), headers: headers.filter((_, i) => isSent(headers[i - (i % 2)])) }
     const decision = this.#decide(authorizer.identify(tlsPeer.uri), { ...request, head }, 'forOpenRequests')
     if (decision.allow) return undefined
     request.decision = countDecision(decision, request.xfcc)
     return guestDenial(decision, request.xfcc, authorizer) ?? refusalOf(decision)
+  }
+
+  /** Identifies a caller whose route has just been removed, so that the app does not take its last requests for local ones. */
+  #formerCaller({ xfcc }: RequestAuthorization): Principal | undefined {
+    const { former, tlsPeer } = this.#options
+    return former?.forNewRequests?.identify(xfcc === undefined ? tlsPeer.uri : (forwardedUri(xfcc) ?? ''))
   }
 
   #pendingUpdate({ reason }: Decision, { xfcc, tokens }: RequestAuthorization): Promise<void> | undefined {

@@ -44,6 +44,7 @@ await t.test('a pinned caller reaches a shared service, which learns who called'
     'x-forwarded-client-cert': 'By=x;URI=spiffe://forged',
     x_forwarded_client_cert: 'forged',
     'x-isthmus-caller': 'forged',
+    'x-isthmus-partner': 'forged',
     'x-forwarded-for': 'forged',
     'x-envoy-internal': 'forged',
   }
@@ -53,6 +54,7 @@ await t.test('a pinned caller reaches a shared service, which learns who called'
   const hash = billing.fingerprint.replaceAll(':', '').toLowerCase()
   const element = new RegExp(`^By=[^;]+;Hash=${hash};URI=spiffe://[\\w-]+\\.guest/ns/default/dc/guest/svc/billing,`)
   t.match(seen['x-forwarded-client-cert'], element, 'the first element names the caller and the hash of its certificate')
+  t.equal(seen['x-isthmus-partner'], 'acme', 'the app gets the name of the guest')
   t.notMatch(response.body, /forged/, 'no header that apps trust comes from the guest')
   t.equal(seen['x-forwarded-for'], '127.0.0.1', 'the app gets the address that the gateway saw')
 })

@@ -27,9 +27,9 @@ t.test('the exact path is served, with any query; everything else is 404 and doe
   const app = await startHttpApp()
   t.teardown(() => app.close())
   const { listenerPort } = await start(t, app.port)
-  const forged = { 'x-forwarded-client-cert': 'By=x;URI=spiffe://forged' }
+  const forged = { 'x-forwarded-client-cert': 'By=x;URI=spiffe://forged', x_forwarded_client_cert: 'forged', 'x.isthmus_partner': 'forged' }
   t.strictSame((await call(listenerPort, '/health?deep=1', { headers: forged })).body, 'api GET /health?deep=1')
-  t.equal(app.seen[0]!.headers['x-forwarded-client-cert'], undefined)
+  t.notMatch(JSON.stringify(app.seen[0]!.headers), 'forged')
   const others = [
     '/',
     '/health/',

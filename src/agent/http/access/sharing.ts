@@ -1,4 +1,7 @@
 /** Gives a request the sharing functions' view of the cluster, limited by its token. */
+import { groupBy } from '../../../lib/collections/group-by.ts'
+import { proxyKey } from '../../../wire/traffic-report.ts'
+import { forgedPartnerNote } from '../../diagnostics/forged-partner.ts'
 import { type EnforcingParts, proxyStreams } from '../../traffic/confirm-change.ts'
 import type { Call } from '../route.ts'
 import { chainNames } from '../../catalog/entries/chains.ts'
@@ -43,4 +46,21 @@ export async function sourceWithProxies(call: Reading, names = chainNames(call.u
 export async function listShares(call: Reading): Promise<ShareRow[]> {
   const view = sharingView(await sourceWithProxies(call))
   return [...shareRows(view, call.agent.tables), ...call.unfiltered.suspensions().value.flatMap(suspensionRows)]
+}
+
+/** Names the proxies of these services, and of their routes' targets, that would let a caller forge the partner's name. */
+export async function forgedPartnerNotes(call: Reading, names: readonly string[]): Promise<string[]> {
+  const { tables, access } = sharingView(sharingSource(call))
+  const services = names.includes('*') ? [...tables.services().value.keys()] : names.flatMap(name => [name, ...access.otherTargets(name)])
+  const gateways = tables.configEntries('terminating-gateway').value.map(each => each.name)
+  const { streams } = await proxyStreams(partsOf(call), { services: [...services, ...gateways], meshGateways: false, revision: 0 })
+  const byProxy = groupBy(streams, each => proxyKey(each.node, each.proxyId))
+  const notes = new Set<string>()
+  for (const service of services)
+    for (const { node, service: proxy } of call.agent.tables.connectInstances(service).value)
+      for (const { capabilities } of byProxy.get(proxyKey(node.node, proxy.id)) ?? []) {
+        const note = forgedPartnerNote(service, { node: node.node, proxy, capabilities: new Set(capabilities) }, tables)
+        if (note) notes.add(`${note.text} ${note.advice}`)
+      }
+  return [...notes]
 }

@@ -19,7 +19,7 @@ import { shareNotes, inheritanceNotes } from '../../../sharing/share-notes.ts'
 import { callerOf, demandHttp, demandReachableByGuests, distinct, readShareRequest } from '../../../sharing/share-request.ts'
 import { share } from '../../../../mesh/access/share.ts'
 import { expiryOf } from '../../../../mesh/sharing/share-state.ts'
-import { listShares, sourceWithProxies } from '../../access/sharing.ts'
+import { listShares, sourceWithProxies, forgedPartnerNotes } from '../../access/sharing.ts'
 import { revoke, stillPassing } from '../../../sharing/revocation.ts'
 import { diffOf, replacesTerms, suspensionLine } from '../../../sharing/share-diff.ts'
 import { sharingView, storedEntries } from '../../../sharing/sharing-view.ts'
@@ -57,6 +57,7 @@ async function put(call: Call): Promise<Reply> {
     (kind, name) => (dryRun && written.get(kind, name)) || stored(kind, name),
   )
   result.Warnings.push(...inherited, ...shareNotes({ services, callers, members }, view, call.agent.tables))
+  result.Warnings.push(...(await forgedPartnerNotes(call, services)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
       result.Warnings.push(`this share has only the terms of this command: ${suspensionText(suspension)}; ${resumeAdvice(suspension)}`)

@@ -271,6 +271,8 @@ function* ofUpstreams(
       kind === 'sidecar' ? { source, destination, peer, advice: seeWhy(source, destination) } : { peer, advice: 'Read its log.' }
     const between = `from ${source} to ${destination}`
     const at = (target: Target | undefined) => (target && shown(target) !== destination ? ` at ${shown(target)}` : '')
+    // `ofClosed` reports a held port whose peer is down.
+    if (known.reason === 'peer-unavailable' && closed.some(other => shown(other) === destination)) continue
     // The caller's own proxy answers these calls with 403, so the peer must not be blamed for them.
     if (known.rate > 0 && (known.reason === 'not-imported' || known.reason === 'share-ended')) {
       const cause = withCause(`Calls ${between} are refused${at(known.target)}`, failureReasons.get(known.reason)!.call!)

@@ -3,6 +3,7 @@
  * requests, the proxy gets a plain upstream, which is cheapest for it. Otherwise it gets the chain and its targets. A service in another
  * partition uses the chain of that partition.
  */
+import { isManaged } from '../../mesh/catalog/single-host.ts'
 import type { ChainNode, ChainTarget, DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
 import { names, type ChainResource, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import { serviceId } from '../../mesh/names/spiffe.ts'
@@ -184,7 +185,8 @@ function targetOf(
   builder.add('endpoints', endpoints, subsetEndpoints(instances, subset))
   // Certificates use the spelling that the service was registered with.
   const spiffeIds = [serviceId(context.ca.trustDomain, datacenter, spelling, partition)]
-  return { service, peer: '', protocol: '', sni, spiffeIds, endpoints, ...traffic }
+  const isApp = instances.some(each => isManaged(each.service))
+  return { service, peer: '', protocol: '', sni, spiffeIds, endpoints, ...traffic, ...(isApp && { waitsLong: true }) }
 }
 
 /** Resources made from a chain. Reusing the objects avoids hashing them again (snapshot-builder.ts). */

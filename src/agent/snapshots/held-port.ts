@@ -1,13 +1,27 @@
 /** Keeps the port of an upstream open while its peer does not offer the service, so that no other program takes the port and its calls. */
-import type { Upstream } from '../../mesh/catalog/service.ts'
+import type { Upstream, NodeService } from '../../mesh/catalog/service.ts'
 import { holdPortKey } from '../../mesh/catalog/single-host.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
+import { hasEnded } from '../../mesh/peering/peering.ts'
+import { shareOf } from '../../mesh/sharing/terms.ts'
+import { refusedCaller } from './consent.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
-/** Returns a target that refuses every call, or undefined unless the upstream asks to hold its port. */
-export function heldTarget(upstream: Upstream, builder: SnapshotBuilder, { tables }: SnapshotContext) {
+/** Returns a target that fails every call, or undefined unless the upstream asks to hold its port. */
+export function heldTarget(
+  { upstream, proxy }: { upstream: Upstream; proxy: NodeService },
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+) {
   const { destinationName: service, destinationPeer: peer = '', config } = upstream
   if (config?.[holdPortKey] !== true) return undefined
-  const share = builder.read(tables.peering(peer))?.terms?.grants.find(each => each.service === service)
-  const shareEnd = `${peer} ${share ? 'has no running gateway, or no instance of it' : 'does not share it with this cluster'}; ask the operator of ${peer}`
-  return { service, peer, protocol: share?.protocol ?? 'tcp', sni: '', spiffeIds: [], endpoints: '', shareEnd }
+  const peering = builder.read(context.tables.peering(peer))
+  const { terms } = peering ?? {}
+  const share = shareOf(terms, service, proxy.proxy.destinationServiceName ?? '')
+  const protocol = (share ?? terms?.grants.find(each => isSameName(each.service, service)))?.protocol ?? 'tcp'
+  const target = { service, peer, protocol, sni: '', spiffeIds: [], endpoints: '' }
+  if (!peering || hasEnded(peering) || !share || 'how' in share)
+    return { ...target, shareEnd: `${peer} does not share it with this cluster; ask the operator of ${peer}` }
+  const refused = refusedCaller(proxy, service, peer, builder, context)
+  return refused === undefined ? { ...target, outage: { expiresAt: share.expiresAt } } : { ...target, refusedCaller: refused }
 }

@@ -8,6 +8,7 @@ import { permittedPaths } from '../../mesh/acl/defaults-permissions.ts'
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { clientOnlyId } from '../../mesh/catalog/client-only.ts'
 import { Node } from '../../mesh/catalog/node.ts'
+import { isManaged } from '../../mesh/catalog/single-host.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { providersOf } from '../../mesh/config/intention-entry.ts'
 import { compileSources } from '../../mesh/authorization/intention-sources.ts'
@@ -133,6 +134,7 @@ function sidecarSelf(
     listen: listenAddress(instance),
     lanNamesOnWan: false,
     app: appOf(instance.service, defaults?.meta?.[sourceAddressMeta]),
+    ...(isManaged(instance.service) && { isManaged: true }),
     ...(hostHeaderOf(defaults) && { hostHeader: hostHeaderOf(defaults) }),
     ...(othersIpv6Ports.length > 0 && { othersIpv6Ports }),
     expose,

@@ -3,6 +3,7 @@
  * taken from the peer's data, never computed, and there is no listener until it is imported.
  */
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
+import { isManaged } from '../../mesh/catalog/single-host.ts'
 import type { ProxyDefaults, ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { Locality } from '../../mesh/catalog/node.ts'
 import { type CheckServiceNode, leadsToService, type NodeService, type PeerMeta, type Upstream } from '../../mesh/catalog/service.ts'
@@ -54,13 +55,14 @@ export interface Dialled {
 function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream, client, locality } = dialled
   const { destinationName: service, destinationPeer: peer = '' } = upstream
-  const found = peerTarget(service, peer, dialled, builder, context) ?? heldTarget(upstream, builder, context)
+  const found = peerTarget(service, peer, dialled, builder, context) ?? heldTarget(dialled, builder, context)
   if (found === undefined) return
   // A peered upstream has no discovery chain, but the load balancing and timeouts of a resolver of its name apply.
   const resolver = builder.read(context.tables.configEntry('service-resolver', service))
   const name = names.upstream(service, peer)
   const traffic = trafficOf({ upstream, client, resolver, peered: true, locality })
-  builder.add('upstream', name, { ...found, ...(!dialled.isOnDemand && { listen: listenOf(upstream) }), ...traffic })
+  const ofPort = isManaged(dialled.proxy) && { waitsLong: true }
+  builder.add('upstream', name, { ...found, ...(!dialled.isOnDemand && { listen: listenOf(upstream) }), ...traffic, ...ofPort })
 }
 
 /**

@@ -21,6 +21,9 @@ export const attemptLimits = {
   failovers: 8,
 } as const
 
+/** How long a shared app may take to begin its response. It equals the drain time of a hot restart, so an upgrade cuts no such call. */
+export const longWaitMs = 600_000
+
 /**
  * The ways in which an attempt can end without a response to forward:
  * - `broken`: the stream ended before a response.
@@ -73,6 +76,8 @@ export class RequestAttempts implements Affinity {
    * and limits only the wait for the response to begin.
    */
   timeoutMs: number | undefined
+  /** Lets `extendWait` prolong the codec's default timeout. */
+  waitsLong = false
   /** Longest time without a byte in either direction. 0 means no limit; undefined selects the default (`idleLimitMs`). */
   idleTimeoutMs: number | undefined
   /**
@@ -91,6 +96,7 @@ export class RequestAttempts implements Affinity {
   private begunMs = 0
   /** Deadline of the request; 0 means none. */
   private endsMs = 0
+  private isExtended = false
   private retries = 0
   /** When the last attempt broke, by the clock of the pool. */
   private retriedAtMs = -Infinity
@@ -104,7 +110,7 @@ export class RequestAttempts implements Affinity {
     this.route = route
     this.retries = this.failovers = this.endsMs = 0
     this.timeoutMs = this.idleTimeoutMs = undefined
-    this.isFailover = false
+    this.isFailover = this.waitsLong = this.isExtended = false
     this.attemptId += 1
   }
 
@@ -203,6 +209,21 @@ export class RequestAttempts implements Affinity {
   }
 
   /**
+   * Call this when a deadline has passed. Returns a later deadline if the request may wait for `longWaitMs`, and otherwise 0. The wait is
+   * extended only if the next proxy still answers pings, so that a call to a dead partner fails after `defaultMs`.
+   */
+  extendWait(defaultMs: number, nowMs: number): number {
+    if (!this.waitsLong || this.isExtended || this.timeoutMs !== undefined || this.endsMs === 0 || nowMs < this.endsMs) return 0
+    if (this.routing !== undefined) {
+      const link = this.connection?.link
+      if (!this.isConnected || (link ? link.isStalled : !this.routing.hasReachableTarget)) return 0
+    }
+    this.isExtended = true
+    this.endsMs += longWaitMs - defaultMs
+    return this.attemptEndsMs(nowMs)
+  }
+
+  /**
    * Call this once the response has begun and the whole request was sent. Returns the deadline for the end of the response, or 0 for none.
    */
   responseEndsMs(): number {
@@ -232,7 +253,8 @@ export class RequestAttempts implements Affinity {
 
   /** Returns which timeout has ended a request, and its duration. The caller passes the codec's defaults. */
   limitReached(nowMs: number, defaultMs: number, defaultIdleMs: number): { limit: TimeLimit; ms: number } {
-    if (this.endsMs !== 0 && nowMs >= this.endsMs) return { limit: 'request', ms: this.timeoutMs ?? defaultMs }
+    if (this.endsMs !== 0 && nowMs >= this.endsMs)
+      return { limit: 'request', ms: this.timeoutMs ?? (this.isExtended ? longWaitMs : defaultMs) }
     const { perTryMs } = this.policy
     const idleMs = this.idleTimeoutMs || defaultIdleMs
     return perTryMs > 0 && perTryMs <= idleMs ? { limit: 'attempt', ms: perTryMs } : { limit: 'idle', ms: idleMs }

@@ -6,6 +6,10 @@ export const hostService = 'host'
 /** Tag of the services that `share --app` and `import --listen` have registered. These commands replace no other service. */
 export const managedTag = 'isthmus-managed'
 
+export function isManaged(service: { tags: readonly string[] } | undefined): boolean {
+  return service?.tags.includes(managedTag) === true
+}
+
 /** Key in the node's `Meta` with the accessor of the ACL token of the host's `sidecar --all`. Only `isthmus up` sets it. */
 export const sidecarsTokenMeta = 'isthmus-sidecars-token'
 

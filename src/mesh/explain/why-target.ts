@@ -156,7 +156,8 @@ function tlsStep(plan: UpstreamPlan): WhyStep {
   return {
     step: 'tls',
     state: 'failed',
-    code: plan.problem.code === 'share-ended' ? 'not-exported' : plan.problem.code,
+    code:
+      plan.problem.code === 'share-ended' ? 'not-exported' : plan.problem.code === 'peer-unavailable' ? 'no-gateway' : plan.problem.code,
     text: plan.problem.text,
     details,
     next,

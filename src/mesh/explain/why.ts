@@ -383,7 +383,7 @@ class Explanation {
       this.#add(endedStep(upstream))
       return false
     }
-    if (upstream !== undefined && imported !== undefined) {
+    if (upstream !== undefined && upstream.resource.outage === undefined && imported !== undefined) {
       this.#add({ step: 'import', state: 'ok', text: `${peer} exports ${service} to us; ${describeFreshness(imported.freshness)}` })
       return true
     }

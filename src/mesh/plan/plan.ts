@@ -100,8 +100,10 @@ export interface UpstreamPlan extends EndpointsPlan {
 }
 
 export interface UpstreamProblem {
-  code: 'no-trust-bundle' | 'wrong-identity' | 'wrong-sni' | 'not-imported' | 'share-ended'
+  code: 'no-trust-bundle' | 'wrong-identity' | 'wrong-sni' | 'not-imported' | 'share-ended' | 'peer-unavailable'
   text: string
+  /** For `peer-unavailable`: when the share expires. The peer may still be down then, and so cannot announce it. */
+  expiresAt?: string | undefined
 }
 
 /** True if an operator, here or in the peer, has decided that the caller may not call. Such calls get status 403. */
@@ -487,7 +489,9 @@ class Compiler {
       return upstream
     })
     const problems = this.#patch('upstream-problems', withOtherProblem, name => upstreams.get(name)?.problem)
-    problems.forEach((problem, name) => !isRefusal(problem) && this.#problems.push(`upstream ${name}: ${problem.text}`))
+    problems.forEach((problem, name) => {
+      if (!isRefusal(problem) && problem.code !== 'peer-unavailable') this.#problems.push(`upstream ${name}: ${problem.text}`)
+    })
     return upstreams
   }
 
@@ -567,9 +571,13 @@ function compileUpstream(
 
 /** Why this upstream must not be dialled; undefined if it may be. Its identities and SNI must belong to the cluster that owns it. */
 function upstreamProblem(resource: UpstreamResource, owner: RootsPlan | undefined): UpstreamProblem | undefined {
-  const { service, peer, sni, spiffeIds, refusedCaller, shareEnd } = resource
+  const { service, peer, sni, spiffeIds, refusedCaller, shareEnd, outage } = resource
   if (refusedCaller !== undefined) return { code: 'not-imported', text: importRefusal(refusedCaller, resource) }
   if (shareEnd !== undefined && spiffeIds.length === 0) return { code: 'share-ended', text: `cannot call ${service}@${peer}: ${shareEnd}` }
+  if (outage !== undefined) {
+    const text = `cannot call ${service}@${peer} now: ${peer} has no running gateway, or no instance of it; try again later`
+    return { code: 'peer-unavailable', text, ...outage }
+  }
   if (owner === undefined) {
     return { code: 'no-trust-bundle', text: `no trust bundle of ${peer === '' ? 'our own cluster' : `peer ${peer}`} yet` }
   }

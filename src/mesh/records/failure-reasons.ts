@@ -53,6 +53,9 @@ const definitions = {
   'share-ended': {
     call: { flag: '-', cause: 'the share has expired, was withdrawn or is not offered', advice: 'To see which, and when: isthmus import' },
   },
+  'peer-unavailable': {
+    call: { flag: 'UH', cause: 'the peer has no running gateway, or no instance of the service', advice: 'Tell its operator.' },
+  },
   'chain-invalid': { why: 'the config entries for routing are not valid together' },
   'no-route': { why: 'no route, or no host or rule of a gateway, matches the request', call: { flag: 'NR', cause: 'no route matches' } },
   'unreachable-target': {

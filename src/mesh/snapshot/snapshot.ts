@@ -77,6 +77,8 @@ export const Self = z.object({
   pod: z.object({ namespace: z.string(), name: z.string(), mode: z.enum(podModes).optional(), ports: z.array(z.number()) }).optional(),
   /** The app's ports that another service on the same node has registered at ::1. The sidecar does not try ::1 for these ports. */
   othersIpv6Ports: z.array(z.number()).optional(),
+  /** True for the sidecars of `share --app` and `import --listen`. Their apps get `longWaitMs`, and are checked after a failed connection. */
+  isManaged: z.boolean().optional(),
   /** Replaces the Host of authorized requests (mesh/match/host-rewrite.ts). */
   hostHeader: z.string().optional(),
   expose: z.array(ExposePath).default([]),
@@ -246,6 +248,10 @@ export const UpstreamResource = z.object({
    * stale. If `spiffeIds` is empty, the export has ended too.
    */
   shareEnd: z.string().optional(),
+  /** Set on a held port while the peer shares the service, but offers no address for it. `expiresAt` is the expiry of that share. */
+  outage: z.object({ expiresAt: z.string().optional() }).optional(),
+  /** True for a shared app and for an imported port: by default, a response may take `longWaitMs` to begin. */
+  waitsLong: z.boolean().optional(),
   connectTimeoutMs: z.number().default(5000),
   /** Overrides the proxy's request timeout; 0 for none. */
   requestTimeoutMs: z.number().optional(),

@@ -454,7 +454,7 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
       }
     }
     this.deadline = 0
-    if (this.phase === exchanging) this.exchange.timeout()
+    if (this.phase === exchanging) this.exchange.deadlinePassed()
     else if (this.phase === tunnelling) this.tunnel!.close('timeout')
     else if (this.phase === readingHead) {
       this.handler.malformed?.(408, 'head timeout')

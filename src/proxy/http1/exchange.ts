@@ -164,6 +164,12 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     else this.fail(504, 'upstream request timeout', 'upstream', 'timeout')
   }
 
+  deadlinePassed(): void {
+    const later = this.active ? (this.opened?.attempts.extendWait(this.limits.requestTimeoutMs, this.owner.nowMs()) ?? 0) : 0
+    if (later > 0) this.owner.setDeadline(later)
+    else this.timeout()
+  }
+
   /**
    * Retries the request elsewhere if its upstream connection has stalled and a retry is safe. Otherwise the request keeps waiting on that
    * connection.

@@ -167,7 +167,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
       if (nowMs - this.movedAt >= this.limits.bodyIdleTimeoutMs) this.client.reset(errorCode.cancel)
     } else if (this.attempt === undefined && nowMs - this.connectingAt >= this.limits.connectionWaitMs) {
       this.fail(503, resetText('overflow'), 'upstream', 'overflow', errorCode.cancel)
-    } else if ((this.deadline > 0 && nowMs >= this.deadline) || this.isIdle(nowMs)) {
+    } else if (this.isOverdue(nowMs) || this.isIdle(nowMs)) {
       this.attempt?.channel.suspect()
       if (this.requestEnded && !this.answered && this.request.attempts.hasTimeLeft(nowMs) && this.mayRetry('timeout'))
         return this.retry(true)
@@ -175,6 +175,12 @@ export class Exchange implements StreamOwner, AttemptOwner {
       else if (this.answered && this.fields.grpc && !this.client.isBlocked) this.endGrpc('timeout', timeoutText)
       else this.fail(504, timeoutText, 'upstream', 'timeout', errorCode.cancel)
     } else if (!this.answered && this.request.attempts.isStranded && this.mayRetry('broken')) this.retry(true)
+  }
+
+  private isOverdue(nowMs: number): boolean {
+    if (this.deadline === 0 || nowMs < this.deadline) return false
+    this.deadline = this.request.attempts.extendWait(this.limits.requestTimeoutMs, nowMs) || this.deadline
+    return nowMs >= this.deadline
   }
 
   /** No data was transferred for longer than allowed. */

@@ -69,6 +69,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     const { self } = binding().plan
     attempts.begin()
     attempts.timeoutMs = self.isLocalRequestTimeoutDefault ? undefined : self.localRequestTimeoutMs
+    attempts.waitsLong = self.isManaged === true
     attempts.idleTimeoutMs = self.localIdleTimeoutMs
     this.rewritten = undefined
     if (denied !== undefined) return denied

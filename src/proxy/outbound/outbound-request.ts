@@ -42,10 +42,15 @@ const edgeSettings: TimeSettings = {
 const retryAfterMs = 10
 
 /**
- * Returns the 403 response for a call that no import allows, or to a service that the peer no longer shares. Undefined for other problems.
+ * Returns 403 for a call that no import allows, or to a service that the peer no longer shares. Returns 503, which clients retry, while the
+ * peer of a held port is down. Undefined for other problems.
  */
 export function refusalOf(problem: UpstreamProblem | undefined): Refused | undefined {
-  return isRefusal(problem) ? { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: problem.code } : undefined
+  if (isRefusal(problem)) return { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: problem.code }
+  if (problem?.code !== 'peer-unavailable') return undefined
+  const { text, code, expiresAt = '' } = problem
+  if (Date.parse(expiresAt) <= Date.now()) return refusalOf({ code: 'share-ended', text: `the share expired at ${expiresAt}` })
+  return { ok: false, status: 503, body: `isthmus: ${text}\n`, reason: code }
 }
 
 /** A request head of HTTP/1.1 or HTTP/2. */
@@ -179,6 +184,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     }
     if (upstream !== undefined && !this.reserveAt(upstream)) return tooMany
     this.attempts.timeoutMs = limits?.timeoutMs ?? route.timeoutMs ?? upstream?.plan.resource.requestTimeoutMs
+    this.attempts.waitsLong = upstream?.plan.resource.waitsLong === true
     this.attempts.idleTimeoutMs = limits?.idleTimeoutMs ?? route.idleTimeoutMs
     if (route.rewrite !== undefined) head.retarget(rewritten(route.rewrite, head.target, head.path))
     const host = hostOfRoute(route, split)

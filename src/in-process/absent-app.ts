@@ -1,9 +1,9 @@
 /** Warns when nothing listens at the address of the service, as after a wrong `port` in its file. */
+import { dialPlain } from '../lib/dial/connect.ts'
 import { hostPort } from '../lib/net/address.ts'
 import type { Logger } from '../lib/log.ts'
 import { AppAddress } from '../proxy/inbound/app-address.ts'
 import type { App } from '../proxy/inbound/app-dialer.ts'
-import { dialPlain } from '../proxy/upstream/dial.ts'
 
 const dialMs = 1000
 

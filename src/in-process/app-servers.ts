@@ -5,11 +5,11 @@
  */
 import { Server as HttpServer } from 'node:http'
 import { isIPv4, type AddressInfo, type Server, type Socket } from 'node:net'
+import { dialPlain } from '../lib/dial/connect.ts'
 import { hostPort } from '../lib/net/address.ts'
 import { plainAddress } from '../lib/net/origin.ts'
 import type { App, DialApp } from '../proxy/inbound/app-dialer.ts'
 import type { Tally } from '../proxy/telemetry/metrics.ts'
-import { dialPlain } from '../proxy/upstream/dial.ts'
 import { connectToApp } from './memory-socket.ts'
 import { reaches } from './upstream-ports.ts'
 

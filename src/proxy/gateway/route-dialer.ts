@@ -1,6 +1,7 @@
 /** Chooses and dials an endpoint for a connection that a gateway forwards. Ejects endpoints that cannot be dialed; failures inside a tunnel are not visible here. */
 import type { EventEmitter } from 'node:events'
 import type { Socket } from 'node:net'
+import { type DialFailure, dialPlain } from '../../lib/dial/connect.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import type { Logger } from '../../lib/log.ts'
 import { distanceLimits, Distances } from '../../mesh/balance/distances.ts'
@@ -11,7 +12,6 @@ import { noDescriptors, ownerName } from '../../mesh/explain/explain-failures.ts
 import { addressOf, names, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ProxyMetrics, Tally } from '../telemetry/metrics.ts'
-import { dialPlain, type DialFailure } from '../upstream/dial.ts'
 import { EndpointLog } from '../upstream/endpoint-log.ts'
 import { headStartMs, raceDials } from '../upstream/dial-race.ts'
 import { measureGateways } from '../upstream/upstream-gateways.ts'

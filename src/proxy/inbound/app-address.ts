@@ -3,11 +3,11 @@
  * lib/dial/loopback.ts). In a pod, the app's `fallback` address is tried if the connection is refused.
  */
 import type { Socket } from 'node:net'
+import { type Dialed, dialPlain } from '../../lib/dial/connect.ts'
+import { dialFromHost } from '../../lib/dial/host-source.ts'
 import { ipv4Loopback, Loopback } from '../../lib/dial/loopback.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
-import { dialPlain, type Dialed } from '../upstream/dial.ts'
 import { hostSource } from '../../mesh/catalog/source-address.ts'
-import { dialFromHost } from './host-source.ts'
 
 type App = NonNullable<Self['app']>
 

@@ -1,12 +1,12 @@
 /** Connects a sidecar to its app. Failures are logged here, because the operator of the app has to fix them. */
 import type { Socket } from 'node:net'
+import type { Dialed } from '../../lib/dial/connect.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
 import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
-import type { Dialed } from '../upstream/dial.ts'
 import { AppAddress, dialApp } from './app-address.ts'
 import { noteOnRefusal } from '../../lib/dial/listeners.ts'
 

@@ -1,107 +1,17 @@
 /**
- * Opens one connection: plain to the app and to gateway endpoints, mTLS to upstreams. One timeout covers the whole attempt, and a failed
- * attempt closes its socket. A TLS connection is returned only after the identity of the server was checked: its certificate chain against
+ * Opens one mTLS connection to an upstream. It is returned only after the identity of the server was checked: its certificate chain against
  * the roots of the upstream, and its SPIFFE ID against the allowed IDs, byte for byte.
  */
 import type { X509Certificate } from 'node:crypto'
-import { connect as connectTcp, type Socket } from 'node:net'
 import { connect as connectTls, type ConnectionOptions, type SecureContext, type TLSSocket } from 'node:tls'
+import { refused, settle, type DialFailure, type Dialed, dialTcp, tryOpen } from '../../lib/dial/connect.ts'
 import { dialer } from '../../lib/dial/dialer.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
-import { timerDelay } from '../../lib/duration.ts'
-import { unrefInApp } from '../../lib/net/unref-sockets.ts'
 import { useSharedBuffer, socketOptions } from '../../lib/node-internals/socket-reads.ts'
 import { authenticatePeer, knownChain } from '../identity/peer-chain.ts'
-import { dateFault, type DateFault, type PeerIdentity } from '../identity/peer-identity.ts'
+import { dateFault, type PeerIdentity } from '../identity/peer-identity.ts'
 
-export type Dialed<S> = DialSuccess<S> | DialFailure
-interface DialSuccess<S> {
-  ok: true
-  stream: S
-  /** Duration of the TCP handshake, or of the CONNECT exchange with the egress proxy: an estimate of the round-trip time. */
-  connectMs?: number | undefined
-}
-export interface DialFailure {
-  ok: false
-  reason: 'refused' | 'timeout' | 'identity'
-  /** Envoy's text for the response to the app. */
-  reset: 'remote connection failure' | 'connection timeout'
-  /** The error code of the system, such as `ECONNREFUSED`, followed by the problem of the egress proxy if that was tried. */
-  cause?: string | undefined
-  /** The other end accepted the connection, and then did not finish the handshake in time. */
-  wasAccepted?: boolean
-  /** Set if the server's certificate is refused for its dates. */
-  dateFault?: DateFault | undefined
-}
-
-const refused: DialFailure = { ok: false, reason: 'refused', reset: 'remote connection failure' }
-const timedOut: DialFailure = { ok: false, reason: 'timeout', reset: 'connection timeout' }
 const wrongIdentity: DialFailure = { ok: false, reason: 'identity', reset: 'remote connection failure' }
-
-export interface PlainTarget {
-  address: string
-  port: number
-  socketPath?: string | undefined
-  /** The local address. `address` must then be an IP address of this host. */
-  sourceAddress?: string | undefined
-  /** The address is a peer's, so the egress proxy applies. */
-  leavesCluster?: boolean | undefined
-  /** See `DialTarget`. */
-  isUnauthenticated?: boolean
-}
-
-/** Opens a connection without TLS. `onSocket` gets the socket before it is connected. */
-export function dialPlain(target: PlainTarget, timeoutMs: number, onSocket?: (socket: Socket) => void): Promise<Dialed<Socket>> {
-  if (!target.socketPath && !target.sourceAddress && !dialer.isSingleAttempt(target.address, target.port, target.leavesCluster)) {
-    return dialTcp(target, timeoutMs, onSocket).then(tcp => (tcp.ok ? { ...tcp, stream: useSharedBuffer(tcp.stream) } : tcp))
-  }
-  const options = target.socketPath
-    ? { path: target.socketPath }
-    : { host: target.address, port: target.port, localAddress: target.sourceAddress }
-  // With an ordinary object, Node 20's copy of the options would get new hidden classes for each connection.
-  const allOptions = { __proto__: null, ...options, ...socketOptions }
-  const socket = tryOpen(() => useSharedBuffer(connectTcp(allOptions)))
-  if (socket) onSocket?.(socket)
-  return socket ? settle(socket, 'connect', timeoutMs, () => ({ ok: true, stream: socket })) : Promise.resolve(refused)
-}
-
-/** Like `dialPlain`, for Node's HTTP clients, which need a socket with a read buffer of its own. */
-export function dialUnshared({ address, port, sourceAddress }: PlainTarget, timeoutMs: number): Promise<Dialed<Socket>> {
-  const socket = tryOpen(() => connectTcp({ host: address, port, localAddress: sourceAddress, noDelay: true }))
-  return socket ? settle(socket, 'connect', timeoutMs, () => ({ ok: true, stream: socket })) : Promise.resolve(refused)
-}
-
-/** Opens a TCP connection through the shared dialer, which is needed for a host name and wherever the egress proxy applies. */
-export async function dialTcp(
-  { address: host, port, leavesCluster, isUnauthenticated }: PlainTarget,
-  timeoutMs: number,
-  onSocket?: (socket: Socket) => void,
-): Promise<Dialed<Socket>> {
-  const deadline = new AbortController()
-  const timer = setTimeout(() => deadline.abort(), timerDelay(timeoutMs))
-  let proxyProblem: string | undefined
-  const onProxyProblem = (text: string) => (proxyProblem = text)
-  try {
-    const { socket, connectMs } = await dialer.connect(
-      { host, port, leavesCluster, isUnauthenticated, socketOptions, onSocket, onProxyProblem },
-      deadline.signal,
-    )
-    return { ok: true, stream: socket, connectMs }
-  } catch (error) {
-    const failure = deadline.signal.aborted ? timedOut : { ...refused, cause: (error as NodeJS.ErrnoException).code }
-    return proxyProblem === undefined ? failure : { ...failure, cause: `${failure.cause ?? failure.reason}; ${proxyProblem}` }
-  } finally {
-    clearTimeout(timer)
-  }
-}
-
-/** Opens a TLS connection to the IP address of a server outside the mesh. Node verifies its certificate according to `tls`. */
-export function dialPublicTls({ address, port }: PlainTarget, timeoutMs: number, tls: ConnectionOptions): Promise<Dialed<Socket>> {
-  const socket = tryOpen(() => connectTls({ host: address, port, ...socketOptions, ...tls, rejectUnauthorized: true }))
-  if (!socket) return Promise.resolve(refused)
-  socket.setNoDelay(true)
-  return settle<Socket>(socket, 'secureConnect', timeoutMs, () => ({ ok: true, stream: useSharedBuffer(socket) }))
-}
 
 /** How an upstream is reached, and which servers are accepted. */
 export interface TlsTarget {
@@ -171,44 +81,4 @@ export function serverIdentity(
   // The partition is ignored here, because the accepted SPIFFE IDs include it.
   const made = authenticatePeer(socket, (_, domain) => (domain === target.trustDomain ? target.roots : undefined))
   return made.ok && target.spiffeIds.has(made.tlsPeer.uri) ? made.tlsPeer : undefined
-}
-
-/** Returns undefined if Node throws while opening the socket. It does so for an invalid port, which a peer may have sent. */
-function tryOpen<S extends Socket>(open: () => S): S | undefined {
-  try {
-    return unrefInApp(open())
-  } catch {
-    return undefined
-  }
-}
-
-/** Waits for `event`, which `check` turns into the outcome, or for a failure. */
-function settle<S extends Socket>(socket: S, event: string, timeoutMs: number, check: () => Dialed<S>): Promise<Dialed<S>> {
-  return new Promise(resolve => {
-    let settled = false
-    const startedAt = performance.now()
-    let connectMs: number | undefined
-    if (event !== 'connect') socket.once('connect', () => (connectMs = performance.now() - startedAt))
-    const finish = (outcome: Dialed<S>) => {
-      if (settled) return
-      settled = true
-      clearTimeout(timer)
-      socket.off('close', onClose)
-      if (outcome.ok) socket.off('error', onError)
-      else socket.destroy()
-      resolve(outcome)
-    }
-    const onError = (error: NodeJS.ErrnoException) => finish({ ...refused, cause: error.code })
-    const onClose = () => finish(refused)
-    const timer = setTimeout(() => finish(socket.connecting ? timedOut : { ...timedOut, wasAccepted: true }), timerDelay(timeoutMs))
-    socket.once(event, () => {
-      const outcome = check()
-      // Without a listener, an error before the caller adds its own would be thrown.
-      if (outcome.ok) socket.on('error', () => {})
-      if (outcome.ok) outcome.connectMs ??= connectMs ?? performance.now() - startedAt
-      finish(outcome)
-    })
-    socket.on('error', onError)
-    socket.once('close', onClose)
-  })
 }

@@ -1,11 +1,11 @@
 /** Explains why an upstream gave no connection, with the reason codes that `isthmus why` shows. */
+import type { DialFailure } from '../../lib/dial/connect.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import { detailMarks } from '../../mesh/explain/explain-failures.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import { isBehindGateways, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { subsetOf } from '../telemetry/call-facts.ts'
 import type { Cause } from '../telemetry/request-record.ts'
-import type { DialFailure } from './dial.ts'
 
 export interface FailedDial {
   endpoint: Endpoint

@@ -2,6 +2,7 @@
  * Chooses the endpoints of one upstream and opens connections to them. If an endpoint cannot be reached, the next one is tried; nothing was sent by
  * then, so that is always safe.
  */
+import type { DialFailure, Dialed } from '../../lib/dial/connect.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
 import type { Logger } from '../../lib/log.ts'
 import { DateWarning } from './date-warning.ts'
@@ -11,7 +12,7 @@ import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/config/protocol.ts'
 import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
-import { dialTls, serverIdentity, type Dialed, type DialFailure, type TlsTarget } from './dial.ts'
+import { dialTls, serverIdentity, type TlsTarget } from './dial.ts'
 import type { ConnectFailure } from '../http1/request-handler.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { MuxStream } from '../mux/stream.ts'

@@ -1,10 +1,10 @@
 /** The gateways through which an upstream is reached: which of them are near, how many connections each gets, and which are kept warm. */
+import { dialPlain } from '../../lib/dial/connect.ts'
 import { Distances } from '../../mesh/balance/distances.ts'
 import { pickable, type Picker } from '../../mesh/balance/picker.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import { addressOf, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { PoolGateways } from './connection-pool.ts'
-import { dialPlain } from './dial.ts'
 import { runLimits } from './sticky-run.ts'
 import { minGatewayConnections } from './upstream-limits.ts'
 

@@ -1,8 +1,8 @@
 /** Performs one diagnostic TLS handshake without a client certificate. No data reaches an app. */
 import type { X509Certificate } from 'node:crypto'
 import { connect as connectTls, type ConnectionOptions } from 'node:tls'
+import { type PlainTarget, dialTcp } from '../../../lib/dial/connect.ts'
 import { presentedChain } from '../../../proxy/identity/peer-chain.ts'
-import { dialTcp, type PlainTarget } from '../../../proxy/upstream/dial.ts'
 
 export type Handshake =
   /** `cause` is undefined after a timeout. */

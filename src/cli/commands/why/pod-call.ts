@@ -5,10 +5,10 @@
 import { once } from 'node:events'
 import { connect, type TLSSocket } from 'node:tls'
 import type { AgentClient } from '../../../api-client/client.ts'
+import { dialTcp } from '../../../lib/dial/connect.ts'
 import { hostPort } from '../../../lib/net/address.ts'
 import type { WhyProbe } from '../../../mesh/explain/why-report.ts'
 import { isHttp2, isHttpLike } from '../../../mesh/config/protocol.ts'
-import { dialTcp } from '../../../proxy/upstream/dial.ts'
 
 /**
  * Opens an mTLS connection as the service `source`, for which the token needs `service:write`. Returns undefined if no endpoint is healthy,

@@ -4,12 +4,12 @@
  */
 import { randomBytes } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
+import type { DialFailure } from '../../../lib/dial/connect.ts'
 import { hostPort } from '../../../lib/net/address.ts'
 import type { FailureLog } from '../../telemetry/failure-log.ts'
 import type { TimerWheel, Watched } from '../../io/timer-wheel.ts'
 import { MuxSession } from '../../mux/session.ts'
 import type { MuxStream } from '../../mux/stream.ts'
-import type { DialFailure } from '../../upstream/dial.ts'
 import { dialGateway, gatewayOf, sessionProtocol, type PeerTls } from './handshake.ts'
 import { dialledSession, reverseLimits } from './limits.ts'
 

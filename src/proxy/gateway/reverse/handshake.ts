@@ -5,12 +5,13 @@
  */
 import { hash } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
+import type { Dialed } from '../../../lib/dial/connect.ts'
 import { trustDomainOf } from '../../../mesh/names/spiffe.ts'
 import type { RootsPlan } from '../../../mesh/plan/plan.ts'
 import { authenticatePeer } from '../../identity/peer-chain.ts'
 import { readBundle, type PeerIdentity } from '../../identity/peer-identity.ts'
 import type { ClientContexts, ProxyIdentity } from '../../identity/tls.ts'
-import { dialTls, type Dialed } from '../../upstream/dial.ts'
+import { dialTls } from '../../upstream/dial.ts'
 
 export const sessionProtocol = 'isthmus-reverse/1'
 /** ALPN protocol of a reachability probe, whose connection closes right after the handshake. */

@@ -4,11 +4,11 @@
  */
 import { createSocket } from 'node:dgram'
 import type { Socket } from 'node:net'
-import { isSameJson } from '../../lib/collections/same-json.ts'
-import { listeningAddresses } from '../../lib/dial/listeners.ts'
-import { ipv4Loopback } from '../../lib/dial/loopback.ts'
-import { hostSourceProblem, networkAddress } from '../../lib/net/host-network.ts'
-import type { Dialed, PlainTarget } from '../upstream/dial.ts'
+import { isSameJson } from '../collections/same-json.ts'
+import type { Dialed, PlainTarget } from './connect.ts'
+import { listeningAddresses } from './listeners.ts'
+import { ipv4Loopback } from './loopback.ts'
+import { hostSourceProblem, networkAddress } from '../net/host-network.ts'
 
 /** Listing the interfaces and listeners takes milliseconds on a host with many containers, so it is not done for each connection. */
 const refreshMs = 1000

@@ -133,6 +133,12 @@ const table: Row[] = [
     packages: ['zod'],
     why: 'lists, revokes and expires shares, and compares access; knows no HTTP',
   },
+  {
+    at: 'src/agent/apps',
+    src: [...everyMesh, 'src/wire', 'src/agent/local', 'src/agent/acl', 'src/agent/sharing/apps.ts', 'src/agent/audit/actor.ts'],
+    packages: ['node:*'],
+    why: 'the apps and imported ports of this host; knows no HTTP',
+  },
   { at: 'src/agent/snapshots', src: [...everyMesh, 'src/wire', 'src/agent/catalog'], packages: ['node:*'], why: 'what a proxy is told' },
   {
     at: 'src/agent/traffic',
@@ -174,6 +180,7 @@ const table: Row[] = [
       'src/agent/diagnostics',
       'src/agent/agentless',
       'src/agent/audit',
+      'src/agent/apps',
       'src/agent/backup',
       'src/agent/kv',
       'src/agent/observed',
@@ -297,6 +304,7 @@ const table: Row[] = [
     src: [
       'src/mesh',
       'src/wire/ui-views.ts',
+      'src/wire/apps.ts',
       'src/wire/audit.ts',
       'src/wire/shares.ts',
       'src/wire/guests.ts',

@@ -13,6 +13,7 @@ import { createRegistry } from '../lib/metrics.ts'
 import { extendsTokens } from '../mesh/acl/settings.ts'
 import type { Node } from '../mesh/catalog/node.ts'
 import { nodeApi, type NodeSet } from '../wire/node-link.ts'
+import { ManagedServices } from './apps/managed-services.ts'
 import type { Topics } from './catalog/tables/topics.ts'
 import { Catalog } from './catalog/catalog.ts'
 import { keys } from './catalog/keys.ts'
@@ -26,6 +27,7 @@ import { RemoteNames } from './client/dns/names.ts'
 import { partitionOfNode } from './client/link/identity.ts'
 import { FormerPorts } from './client/former-ports.ts'
 import { NameDiskCache } from './client/dns/disk-cache.ts'
+import { askForPending, askServer } from './client/relay/ask-server.ts'
 import { SnapshotCache } from './client/snapshots/snapshot-cache.ts'
 import { TokenCache } from './client/acl/token-cache.ts'
 import { measureLink } from './client/link/metrics.ts'
@@ -239,8 +241,14 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     },
   }
   const proxyNodes = closing.keep(new ProxyNodes({ tables, catalog, clock, logger }))
+  const managed = closing.keep(
+    new ManagedServices({ localAgent, collect: registered => askForPending(connection, registered), clock, logger }),
+  )
+  void managed.start()
   const parts = {
     config: facts,
+    managed,
+    askServer: (path: string, token: string, body: object) => askServer(relay, path, token, body),
     tables,
     localAgent,
     proxyNodes,

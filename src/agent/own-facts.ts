@@ -19,6 +19,9 @@ export function factsOf(config: AgentConfig, node: Node, grpcTlsPort: number | u
     advertiseAddr: config.advertiseAddr,
     ...httpsFactsOf(config),
     ports: { grpcTls: grpcTlsPort },
+    listeners: [...Object.values(config.listeners), ...Object.values(config.moreListeners).flat(), config.nodePort].flatMap(each =>
+      each && 'host' in each ? { host: each.host, port: each.port } : [],
+    ),
     isServer: config.join === undefined,
     connectEnabled: config.connect.enabled,
     peeringEnabled: config.peering.enabled,

@@ -6,6 +6,7 @@ import { formatDuration } from '../lib/duration.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import type { Registry } from '../lib/metrics.ts'
+import { PendingChange } from '../mesh/catalog/managed-service.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 import { LeaveRequest, nodeApi, NodeSet } from '../wire/node-link.ts'
 import { NameChange } from '../wire/name-subscriptions.ts'
@@ -13,6 +14,7 @@ import { ConcernedProxies, Confirmation, OfPartition, OpenTaps, serverApi, Serve
 import type { Resolver } from './acl/resolver.ts'
 import type { CertificateAuthority } from './ca/authority.ts'
 import type { Catalog } from './catalog/catalog.ts'
+import { collectPending } from './catalog/pending-changes.ts'
 import type { Tables } from './catalog/tables/tables.ts'
 import type { AgentConfig } from './config/load.ts'
 import { NameService, type NameServiceOptions } from './dns/name-service.ts'
@@ -187,7 +189,17 @@ function servePartition(
       for (const { service } of set.services)
         if (/Permission denied|ACL not found/.test(reply.refused[service.id] ?? ''))
           traffic.refusals.noteRegistration(set.node.node, service)
+      // Agents before format 8 do not collect their changes, which would otherwise stay forever.
+      await collectPending(
+        from.name,
+        set.services.map(each => each.service.id),
+        parts,
+      )
       return asJson(reply)
+    },
+    [nodeApi.pending]: async (body, from) => {
+      await tables.catchUp()
+      return asJson(await collectPending(from.name, parsed(PendingChange.shape.service.array(), body), parts))
     },
     [nodeApi.epoch]: (_body, from) => Promise.resolve(asJson({ epoch: records.epochOf(from.id) })),
     [nodeApi.leave]: async (body, from) => {

@@ -8,8 +8,12 @@ import { systemClock } from '../lib/clock.ts'
 import { Closing } from '../lib/closing.ts'
 import { LogTap, type Logger } from '../lib/log.ts'
 import { createRegistry } from '../lib/metrics.ts'
+import { hostService, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
 import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
+import { ManagedServices } from './apps/managed-services.ts'
+import { SidecarsToken } from './apps/sidecars-token.ts'
 import { activateStagedRoots } from './ca/root-activation.ts'
+import { collectPending } from './catalog/pending-changes.ts'
 import { awaitedParties } from './http/access/roots.ts'
 import { CertificateAuthority } from './ca/authority.ts'
 import { Backup } from './backup/backup.ts'
@@ -290,8 +294,14 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     }
     const mesh = { ca, peerings, snapshots, traffic }
     const centralConfig = () => Promise.resolve(tables.configEntry('proxy-defaults', 'global').value?.config)
+    const sidecarsToken = new SidecarsToken(acl.tokens, () => facts.nodeMeta[sidecarsTokenMeta])
+    const collect = (registered: string[]) => collectPending(node.node, registered, data)
+    const managed = closing.keep(new ManagedServices({ localAgent, collect, sidecarsToken, clock, logger }))
+    const closedPorts = () => tables.pendingChanges.get(node.node, hostService).topics
+    closing.keep(tables.subscribe(closedPorts, () => void managed.settleAll()))
     const parts = {
       config: facts,
+      managed,
       nodes,
       roster,
       ...data,
@@ -324,6 +334,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     meshMetrics(metrics, { tables, peerings, ca, traffic, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
     await closing.keep(backup).completeRestore({ isAlone: servers.isAlone })
+    void managed.start()
     return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {
     await closing.close()

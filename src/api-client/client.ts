@@ -173,13 +173,13 @@ export class AgentClient {
 
   #unexpected(answer: Answer, path: string): UserError {
     if (path.startsWith('/v1/isthmus/') && isUnknownPath(answer)) {
-      return new UserError(`${this.#target.shown} is not an isthmus agent, and this command needs one: it does not know ${path}`)
+      return new AnswerError(`${this.#target.shown} is not an isthmus agent, and this command needs one: it does not know ${path}`, 404)
     }
     if (this.partition !== undefined && refusesPartitions(answer))
       return new UserError(`${this.#target.shown} has no admin partitions; upgrade it, or leave out --partition and CONSUL_PARTITION`)
     const reason = answer.body.toString().trim()
     const next = !this.hasToken && reason.includes('anonymous token lacks permission') ? `\nTo give a token, ${giveToken}.` : ''
-    return new AnswerError(`Unexpected response code: ${answer.status} (${reason})${next}`, answer.status)
+    return new AnswerError(`Unexpected response code: ${answer.status} (${reason})${next}`, answer.status, reason)
   }
 
   /** If `write` is given, it receives the body of a successful response, and the body is not returned. */

@@ -123,8 +123,12 @@ function nextStep(code: string, shown: string): string {
 export class AnswerError extends UserError {
   readonly status: number
 
-  constructor(message: string, status: number) {
+  /** The response body, if the agent has the endpoint. */
+  readonly body: string | undefined
+
+  constructor(message: string, status: number, body?: string) {
     super(message)
+    this.body = body
     this.status = status
   }
 }

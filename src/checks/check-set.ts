@@ -11,6 +11,7 @@ import type { Logger } from '../lib/log.ts'
 import { deregisterAfterMs, type CheckDefinition, type CheckStatus, type HealthCheck } from '../mesh/catalog/check.ts'
 import { isAliasCheck, isScriptCheck } from '../mesh/catalog/registration.ts'
 import { Alias, lacksReason, type AliasTarget } from './alias.ts'
+import { OnDemandProbe } from './on-demand.ts'
 import { defaultOutputSize, minIntervalMs, Poll, withThresholds, type CheckRunner, type Report } from './poll.ts'
 import { probeOf } from './probes.ts'
 import { limitOutput, Ttl } from './ttl.ts'
@@ -26,6 +27,7 @@ export interface CheckEntry {
   /** TTL checks: when the last report expires, in wall-clock ms. */
   expiresAtMs?: number
   runner?: CheckRunner
+  onDemand?: OnDemandProbe
   /** Timer that publishes a changed output after the update interval. */
   deferred?: Timer
   /** Time at which the check became critical, in monotonic milliseconds; unset while it is not critical. */
@@ -46,6 +48,8 @@ export interface CheckSetOptions {
   logger: Logger
   updateIntervalMs: number
   hasService: (id: string) => boolean
+  /** True for a TCP check that must not connect while its app works (on-demand.ts). Called before each run. */
+  isOnDemand?: (check: HealthCheck) => boolean
   /** Redirects a check of a service with `Expose.Checks`, so that it reaches the app through the sidecar. */
   reroute?: (check: HealthCheck, definition: CheckDefinition) => CheckDefinition
 }
@@ -97,7 +101,11 @@ export abstract class CheckSet<Entry extends CheckEntry> {
 
   /** Runs the checks of a service now instead of at their next interval. */
   runChecksNow(serviceId: string): void {
-    for (const id of this.#byService.get(serviceId) ?? []) this.entries.get(id)?.runner?.runNow?.()
+    for (const id of this.#byService.get(serviceId) ?? []) {
+      const entry = this.entries.get(id)
+      entry?.onDemand?.suspect()
+      entry?.runner?.runNow?.()
+    }
   }
 
   /** Runs a new polled check once. Returns undefined for other kinds of checks, and if there is no result within a second. */
@@ -230,10 +238,11 @@ export abstract class CheckSet<Entry extends CheckEntry> {
           stop,
           loopback,
         )
+      const onDemand = (entry.onDemand = definition.tcp ? new OnDemandProbe(definition.tcp, entry.check.status) : undefined)
       return new Poll({
         clock,
         intervalMs: definition.intervalMs ?? 0,
-        probe: run,
+        probe: stop => (onDemand && this.#options.isOnDemand?.(entry.check) ? onDemand.run(() => run(stop)) : run(stop)),
         report: counted,
         onShortage,
         eager: !isScriptCheck(definition),

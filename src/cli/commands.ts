@@ -51,7 +51,7 @@ export const commands: readonly CommandGroup[] = [
     listed: ['guest', 'Let partners without a mesh call shared services with client certificates'],
     load: async () => (await import('./commands/guest/guest.ts')).registerGuest,
   },
-  { names: ['share', 'unshare'], load: async () => (await import('./commands/share.ts')).registerShare },
+  { names: ['share', 'unshare', 'remove-app'], load: async () => (await import('./commands/share.ts')).registerShare },
   { names: ['import', 'unimport'], load: async () => (await import('./commands/import.ts')).registerImport },
   {
     names: ['config'],

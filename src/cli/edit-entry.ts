@@ -3,7 +3,8 @@ import { apiPath } from '../api-client/api-path.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { UserError } from '../lib/user-error.ts'
 
-const maxAttempts = 5
+/** An attempt fails only if another writer has succeeded, so this many concurrent commands all succeed. */
+const maxAttempts = 50
 
 /** `edit` gets the entry as the HTTP API returns it, and returns the fields to replace, or undefined to write nothing. */
 export async function editEntry<Entry extends object>(

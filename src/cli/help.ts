@@ -3,7 +3,7 @@ import { Help, type Command } from 'commander'
 import { connectionHeading } from './http-flags.ts'
 
 const tasks = {
-  'Share services with a partner:': 'up invite accept share import status ui unshare unimport down',
+  'Share services with a partner:': 'up invite accept share import status ui unshare unimport remove-app down',
   'Run a cluster and its services:': 'dev agent run sidecar gateway join-token services inject preflight',
   'Manage partners:': 'peering guest audit',
   'Control traffic and access:': 'intention config connect acl login logout evict partition',
@@ -43,6 +43,7 @@ export const examples: Readonly<Record<string, readonly string[]>> = {
     'api --with web@east --for 30d',
   ],
   unshare: ['api --with acme', 'api --with web@east', '--peer east'],
+  'remove-app': ['api'],
   audit: ['--format json'],
   'intention create': ['--allow web api'],
   'config write': ['service-defaults.hcl'],

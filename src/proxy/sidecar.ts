@@ -119,6 +119,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       appBudget: newBudget(),
       dialApp: link?.dialApp,
       appAddress: this.#appAddress,
+      onAppUnreachable: () => this.#binding?.plan.self.isManaged && this.control.requestAppCheck(),
       onDefaultDecision: caller => this.control.noteDefaultCall(caller),
     })
     this.#outbound = new Outbound({

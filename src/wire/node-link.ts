@@ -42,6 +42,8 @@ export const nodeApi = {
   records: '/records',
   /** POST {} -> { epoch }: the epoch of the newest NodeSet that the server has for this node. */
   epoch: '/epoch',
+  /** POST the names of the node's managed services -> PendingChange[]: the changes that its agent has yet to register. */
+  pending: '/pending',
   /** POST LeaveRequest -> {}: the node leaves, and its services with it. */
   leave: '/leave',
   /** POST TokenQuestion -> TokenAnswer: fetches the rules of ACL tokens. */

@@ -35,6 +35,8 @@ export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
   resume: names,
 })
 
+export type ShareRequest = z.infer<typeof ShareRequest>
+
 /** The response to a PUT or DELETE. */
 export interface ShareResult {
   /** Lines that begin with `+` or `-`. Empty if nothing changes. */
@@ -44,6 +46,8 @@ export interface ShareResult {
   Unmatched?: string[]
   /** After a DELETE: set if a caller that it names can still call. `Access.Open` says how. */
   IsStillOpen?: boolean
+  /** After a DELETE: the apps of `share --app` that it has left without a share. */
+  UnsharedApps?: { Name: string; Node: string }[]
   /** After a PUT: the URLs at which guests call the services. */
   URLs?: string[]
   /** After a PUT: set if it replaced terms that allowed calls. Those terms may be wider than the new ones. */

@@ -3,6 +3,7 @@
  * this file, so it may import only types.
  */
 import type { Peering, PeeringState } from '../mesh/peering/peering.ts'
+import type { AppRow } from './apps.ts'
 import type { ImportRow } from './imports.ts'
 import type { ShareRow } from './shares.ts'
 import type { TrafficView } from './ui-views.ts'
@@ -37,6 +38,8 @@ export interface Status {
   Name: string
   Time: string
   Partners: PartnerStatus[]
+  /** The apps of `share --app`. Earlier servers do not send them. */
+  Apps?: AppRow[]
   /** The problems that concern no single partner. */
   Problems: StatusProblem[]
 }

@@ -9,6 +9,7 @@ import type { ServiceName, Verdict, WhyReport } from '../mesh/explain/why-report
 import type { Peering } from '../mesh/peering/peering.ts'
 import type { CompiledChain } from '../mesh/routing/discovery-chain-compiler.ts'
 import type { CallerTraffic, History, Problem, TrafficSummary } from '../mesh/records/traffic-summary.ts'
+import type { AppRow } from './apps.ts'
 import type { AuditRecord } from './audit.ts'
 import type { PartnerStatus } from './status.ts'
 
@@ -33,6 +34,7 @@ export interface Views {
   nodes: NodeRow[]
   node: NodeView | null
   partners: (PartnerStatus & Row)[]
+  apps: (AppRow & Row)[]
   peers: PeerRow[]
   peer: Peering | null
   entries: Entry[]
@@ -62,6 +64,7 @@ const endpointsOf: Record<ViewName, string[]> = {
   chain: ['/v1/discovery-chain/'],
   nodes: ['/v1/catalog/nodes', '/v1/internal/ui/nodes'],
   node: ['/v1/catalog/node/', '/v1/health/node/', '/v1/internal/ui/node/'],
+  apps: ['/v1/isthmus/status'],
   partners: ['/v1/isthmus/status', '/v1/isthmus/shares', '/v1/isthmus/imports', '/v1/isthmus/traffic', '/v1/peerings'],
   peers: ['/v1/peerings'],
   peer: ['/v1/peering/'],

@@ -160,13 +160,18 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
 
   await t.test('revoking and removing', async t => {
     t.match(await vendor.run('unshare old --with acme'), { code: 0, stdout: /web@acme/ }, 'a bare peer stands for all its callers')
+    await vendor.run('remove-app old')
+    t.notMatch(
+      (await vendor.run(`acl token read --accessor-id ${accessors.sidecars}`)).stdout,
+      /\bold\b/,
+      'a removed app leaves no identity',
+    )
     t.match(await acme.run('down --purge'), refused(/Nothing was changed/), 'a purge needs a confirmation')
     t.match(await vendor.run('down --purge', 'y\n'), { code: 0, stdout: /Offboarded acme\.\nOffboarded late\. It is not connected/ })
     t.notOk(existsSync(vendor.directory), 'the data is gone')
     await until('acme is told', async () => (await acme.run('peering list')).stdout.includes('TERMINATED'))
-    await acme.run('peering offboard --name vendor')
     t.equal(await connectError({ host: '127.0.0.1', port }), undefined, 'the port outlasts the partner')
-    t.match(await acme.run('unimport api@vendor'), { code: 0 })
-    t.equal(await connectError({ host: '127.0.0.1', port }), 'ECONNREFUSED', 'unimport closes it')
+    t.match(await acme.run('peering offboard --name vendor'), { code: 0 })
+    t.equal(await connectError({ host: '127.0.0.1', port }), 'ECONNREFUSED', 'offboarding closes it')
   })
 })

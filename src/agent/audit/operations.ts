@@ -6,6 +6,13 @@
 export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'PUT /v1/isthmus/shares': 'share',
   'DELETE /v1/isthmus/shares': 'unshare',
+  'PUT /v1/isthmus/apps': 'share',
+  'PUT /v1/internal/isthmus/app': 'share',
+  'DELETE /v1/isthmus/apps': 'remove-app',
+  'PUT /v1/internal/isthmus/app-removal': 'remove-app',
+  'PUT /v1/isthmus/ports': 'import',
+  'PUT /v1/internal/isthmus/port': 'import',
+  'DELETE /v1/isthmus/ports': 'unimport',
   'POST /v1/isthmus/offboard': 'peering offboard',
   'POST /v1/isthmus/invitations': 'invite',
   'POST /v1/peering/token': 'peering generate-token',

@@ -93,6 +93,7 @@ const listed: ReadonlySet<string> = new Set([
   'external-name',
   'suspension',
   'share-period',
+  'pending',
   'member',
   'partitions',
 ])

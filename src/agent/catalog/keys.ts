@@ -73,6 +73,8 @@ export const keys = {
   externalName: (namespace: string, name: string) => `external-name/${part(namespace)}/${part(name)}`,
   /** -> Suspension: stops Kubernetes resources from exporting services to a peer. */
   suspension: (peer: string) => `suspension/${part(peer)}`,
+  /** -> PendingChange, with its node. */
+  pendingChange: (node: string, service: string) => `pending/${part(nameKey(node))}/${part(nameKey(service))}`,
   /** -> SharePeriod. */
   sharePeriod: (peer: string, service: string, caller: string) =>
     `share-period/${[peer, service, caller].map(each => part(nameKey(each))).join('/')}`,

@@ -18,6 +18,8 @@ export const checksumFormat = 6
 export const importsFormat = 6
 /** The first data format that supports revocations, shares across routes and the source address `host`. */
 export const revocationsFormat = 7
+/** The first data format that supports pending changes of apps and ports, `https://` apps, and ports that refuse web pages. */
+export const appsFormat = 8
 
 /** Keys of records that control access. They may not be rewritten for years, so the migration adds their checksums at once. */
 const decidesAccess = /^(?:acl|ca|config|member|peering|trust-bundle)\//
@@ -44,6 +46,8 @@ export const migrations: readonly Migration[] = [
   },
   // Earlier builds would only audit a revocation, and would connect from 127.0.0.1 for the source address `host`.
   { format: revocationsFormat, about: 'revocations and the source address host', entry: entry => entry },
+  // Earlier builds would apply a moved app's terms to its former address, and would let web pages use an imported port.
+  { format: appsFormat, about: 'apps and imported ports', entry: entry => entry },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

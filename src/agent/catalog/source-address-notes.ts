@@ -13,12 +13,11 @@ const amqpPorts = new Set<number | undefined>([5671, 5672])
 const amqpNote =
   'a RabbitMQ that listens only on 127.0.0.1 lets the partner log in as guest. Make it listen on all addresses, or delete that user'
 
-export function sourceAddressNotes(service: string, tables: Tables): string[] {
+export function sourceAddressNotes(service: string, tables: Tables, instances = tables.connectInstances(service).value): string[] {
   const note = (seen: string, advice: string) => [
     `${service === '*' ? 'by default, each app' : `the app of ${service}`} sees the partner as ${seen}, and may trust it like a local client. ${advice}, or make the app require credentials from there`,
   ]
   const ofService = tables.configEntry('service-defaults', service).value?.meta?.[sourceAddressMeta]
-  const instances = tables.connectInstances(service).value
   if (instances.length === 0)
     return ofService === hostSource || isRouted(service, tables) ? [] : note(ofService || ipv4Loopback, sidecarAdvice)
   for (const sidecar of instances.filter(each => each.service.kind === 'connect-proxy')) {

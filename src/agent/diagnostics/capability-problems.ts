@@ -1,6 +1,7 @@
 /** Reports settings that some connected proxies cannot apply, because they are Envoys or run an earlier release. */
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
+import { allowedOrigins, registeredUrl } from '../../mesh/catalog/managed-service.ts'
 import { customLogNote, hasCustomLog } from '../../mesh/config/envoy-limits.ts'
 import { limitOfPeer, type Quota } from '../../mesh/config/quotas.ts'
 import { hostSource, sidecarSourceAddress, sourceAddressKey, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
@@ -67,6 +68,7 @@ const rules: Rule[] = [
   { affects: lacks('app-settings'), find: skippedHostHeader },
   { affects: lacks('imported-hosts'), find: skippedHosts, isOnce: true },
   { affects: lacksHostSource, find: closedSidecar },
+  { affects: lacks('managed-apps'), find: unservedApp },
   { affects: capabilities => lacks('partner-header')(capabilities) || runsEnvoy(capabilities), find: forgedPartner },
 ]
 
@@ -88,6 +90,17 @@ export function* capabilityProblems({ tables, heard }: TrafficScene, by: Authori
       if (isOnce) break
       reported.add(proxy.service)
     }
+  }
+}
+
+function unservedApp({ service, proxy }: NodeService): Found | undefined {
+  const isGuarded = proxy.upstreams?.some(each => allowedOrigins(each))
+  if (!isGuarded && registeredUrl(proxy)?.scheme !== 'https') return undefined
+  return {
+    kind: 'not-enforced',
+    severity: 'critical',
+    text: `An instance of ${service} is an Envoy or runs an earlier release, so ${isGuarded ? 'foreign web pages can use its ports' : 'it cannot reach its https:// app'}.`,
+    advice: 'Run a current sidecar of isthmus; on a host of "isthmus up", repeat that command.',
   }
 }
 

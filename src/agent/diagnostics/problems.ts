@@ -274,9 +274,10 @@ function* ofUpstreams(
     // `ofClosed` reports a held port whose peer is down.
     if (known.reason === 'peer-unavailable' && closed.some(other => shown(other) === destination)) continue
     // The caller's own proxy answers these calls with 403, so the peer must not be blamed for them.
-    if (known.rate > 0 && (known.reason === 'not-imported' || known.reason === 'share-ended')) {
+    if (known.rate > 0 && ['not-imported', 'share-ended', 'foreign-page'].includes(known.reason)) {
       const cause = withCause(`Calls ${between} are refused${at(known.target)}`, failureReasons.get(known.reason)!.call!)
-      if (!closed.some(other => shown(other) === destination)) yield { ...calls, kind: 'upstream-refusing', text: cause.text }
+      if (!closed.some(other => shown(other) === destination))
+        yield { ...calls, kind: 'upstream-refusing', ...(known.reason === 'foreign-page' ? cause : { text: cause.text }) }
       continue
     }
     const share = failedShare(each, known, connections + known.rate)

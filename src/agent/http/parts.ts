@@ -1,10 +1,12 @@
 /** The parts of an agent that the HTTP server uses. server-agent.ts and client-agent.ts create and close them. */
+import type { HostPort } from '../../lib/net/address.ts'
 import type { ServerNames } from '../../wire/join-token.ts'
 import type { LogTap } from '../../lib/log.ts'
 import type { Registry } from '../../lib/metrics.ts'
 import type { AccessControl } from '../acl/access-control.ts'
 import type { AgentAccess } from '../acl/agent-access.ts'
 import type { Resolver } from '../acl/resolver.ts'
+import type { ManagedServices } from '../apps/managed-services.ts'
 import type { AuditLog } from '../audit/audit-log.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import type { Backup } from '../backup/backup.ts'
@@ -50,6 +52,8 @@ export interface AgentFacts {
   httpsNames?: ServerNames | undefined
   /** Ports in use; undefined if that server is disabled. */
   ports: { http?: number; dns?: number; grpc?: number; grpcTls?: number }
+  /** The configured TCP addresses of all its servers. */
+  listeners: HostPort[]
   /** False on a client agent. */
   isServer: boolean
   connectEnabled: boolean
@@ -90,6 +94,9 @@ export interface AgentParts {
   coordinates: Coordinates
   autopilot: Autopilot
   localAgent: LocalAgent
+  managed: ManagedServices
+  /** Only on a client agent: sends a PUT to a server, and returns its JSON. */
+  askServer?: (path: string, token: string, body: object) => Promise<unknown>
   ca: CertificateAuthority
   peerings: Peerings
   snapshots: Snapshots
@@ -134,7 +141,7 @@ export interface PartitionList {
 /** The parts of a non-default partition. Cluster-wide routes never get them. */
 export type PartitionParts = Omit<
   AgentParts,
-  'backup' | 'autopilot' | 'localAgent' | 'metrics' | 'logs' | 'lifecycle' | 'centralConfig' | 'acl'
+  'backup' | 'autopilot' | 'localAgent' | 'managed' | 'metrics' | 'logs' | 'lifecycle' | 'centralConfig' | 'acl'
 > & { acl: PartitionAccess }
 
 /** The parts needed by the routes that a client agent serves itself, without relaying to a server. */
@@ -143,6 +150,8 @@ export type LocalParts = Pick<
   | 'config'
   | 'tables'
   | 'localAgent'
+  | 'managed'
+  | 'askServer'
   | 'proxyNodes'
   | 'coordinates'
   | 'metrics'

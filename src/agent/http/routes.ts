@@ -12,6 +12,8 @@ import { configRoutes } from './endpoints/config/config-entries.ts'
 import { connectRoutes } from './endpoints/connect/connect.ts'
 import { coordinateRoutes } from './endpoints/catalog/coordinate.ts'
 import { discoveryChainRoutes } from './endpoints/config/discovery-chain.ts'
+import { appRoutes } from './endpoints/peering/apps.ts'
+import { portRoutes } from './endpoints/peering/ports.ts'
 import { edgeKeyRoutes } from './endpoints/proxies/edge-keys.ts'
 import { eventRoutes } from './endpoints/kv/event.ts'
 import { exportRoutes } from './endpoints/peering/exported-services.ts'
@@ -57,6 +59,8 @@ export const routes: readonly Route[] = [
   ...configRoutes,
   ...exportRoutes,
   ...shareRoutes,
+  ...appRoutes,
+  ...portRoutes,
   ...guestRoutes,
   offboardRoute,
   importsRoute,

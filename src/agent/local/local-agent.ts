@@ -14,6 +14,7 @@ import {
   type CheckStatus,
   type HealthCheck,
 } from '../../mesh/catalog/check.ts'
+import { registeredUrl } from '../../mesh/catalog/managed-service.ts'
 import type { Node } from '../../mesh/catalog/node.ts'
 import {
   checkCheck,
@@ -25,6 +26,8 @@ import {
   serviceCheckId,
   type ScriptSource,
 } from '../../mesh/catalog/registration.ts'
+import { isManaged, managedCheckName } from '../../mesh/catalog/single-host.ts'
+import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { isSameName, sidecarId, sidecarSuffix } from '../../mesh/names/service-name.ts'
 import type { NodeService, ServiceDefinition } from '../../mesh/catalog/service.ts'
 import type { Store } from '../store/store.ts'
@@ -136,6 +139,7 @@ export class LocalAgent {
       keepsReports: options.others !== undefined,
       reroute: (check, definition) => this.#exposed.reroute(check, definition),
       hasService: id => this.#services.has(id),
+      isOnDemand: check => this.#isOnDemand(check),
       proofs: options.apiPrograms?.proofs,
     })
     this.#exposed = new ExposedChecks({ ...options, services: this.#services, checks: this.#checks, ports: options.exposePorts })
@@ -304,6 +308,14 @@ export class LocalAgent {
   /** Applies `enable_script_checks`, which lets checks that are registered over the API run programs. */
   runApiPrograms(enabled: boolean): void {
     this.#checks.runsApiPrograms = enabled
+  }
+
+  /** True for the check that `share --app` has created, unless the app is known to serve plaintext HTTP. */
+  #isOnDemand({ checkId, name, serviceId }: HealthCheck): boolean {
+    const sidecar = name === managedCheckName && checkId === `service:${serviceId}` ? this.#services.get(sidecarId(serviceId)) : undefined
+    if (!sidecar || !isManaged(sidecar)) return false
+    const url = registeredUrl(sidecar.proxy)
+    return url?.scheme === 'https' || !isHttpLike(url?.protocol ?? this.#options.tables.protocol(serviceId).value)
   }
 
   get #apiScripts(): ScriptSource {

@@ -1,4 +1,5 @@
 /** Describes a change of shares as the lines that it removes from and adds to config entries. */
+import { lineDiff } from '../../lib/text/line-diff.ts'
 import type { ShareChange } from '../catalog/entries/config-entries.ts'
 import { changedRules, rulesOf } from '../../mesh/access/open-access.ts'
 import { isInAuditMode } from '../../mesh/authorization/intention-sources.ts'
@@ -13,10 +14,8 @@ import { termsLine } from '../../mesh/sharing/terms-line.ts'
 export function diffOf(changes: readonly ShareChange[]): string[] {
   return changes.flatMap(each => {
     const [before, after] = withChangedPeers(each.before, each.after)
-    const [old, next] = [new Set(before && linesOf(before)), new Set(linesOf(after))]
-    const only = (sign: string, here: Set<string>, there: Set<string>) =>
-      [...here].filter(line => !there.has(line)).map(line => `${sign} ${after.kind}/${after.name}: ${line}`)
-    return [...only('-', old, next), ...only('+', next, old)]
+    const named = (entry: ShareEntry) => linesOf(entry).map(line => `${after.kind}/${after.name}: ${line}`)
+    return lineDiff(before ? named(before) : [], named(after))
   })
 }
 

@@ -16,7 +16,11 @@ import { termsLine } from '../../mesh/sharing/terms-line.ts'
 const maxOverrides = 20
 
 /** `view` must include the share. `visible` is filtered to what the recipient of the warnings may read. */
-export function shareNotes({ services, callers, members }: Shared, view: SharingView, visible: Pick<Tables, 'connectInstances'>): string[] {
+export function shareNotes(
+  { services, callers, members, protocol }: Shared,
+  view: SharingView,
+  visible: Pick<Tables, 'connectInstances'>,
+): string[] {
   const { tables } = view
   const notes: string[] = []
   for (const service of services) {
@@ -26,7 +30,8 @@ export function shareNotes({ services, callers, members }: Shared, view: Sharing
       ...(overrides.length > maxOverrides ? [`and ${overrides.length - maxOverrides} more such overrides`] : []),
     )
     for (const caller of callers) notes.push(...wildcardNotes(service, caller, view), ...routeNotes(view.access.of(caller, service), view))
-    notes.push(...sourceAddressNotes(service, tables))
+    // The catalog does not have the address of an app yet, so `share --app` adds these notes itself.
+    if (!protocol) notes.push(...sourceAddressNotes(service, tables))
   }
   const present = new Set(visible.connectInstances(services[0]!).value.flatMap(each => memberNamesOf(each.service.meta)))
   const absent = members.filter(each => !present.has(each))

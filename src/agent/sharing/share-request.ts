@@ -20,6 +20,8 @@ export interface Shared {
   services: string[]
   callers: PeerCaller[]
   members: string[]
+  /** The protocol that an app gets together with its share. It replaces the stored one. */
+  protocol?: string | undefined
 }
 
 /** Throws if the request is invalid by itself. */
@@ -44,11 +46,11 @@ const httpRemedy = 'start it with --protocol http (with --app, write http://)'
 
 /** Throws if the terms need HTTP and a service is tcp. `remedy` says how to change its protocol. */
 export function demandHttp(
-  { services, paths = [], methods = [], hostHeader }: ShareTerms & { services: string[] },
+  { services, paths = [], methods = [], hostHeader, protocol }: ShareTerms & Pick<Shared, 'services' | 'protocol'>,
   tables: Tables,
   remedy = httpRemedy,
 ): void {
-  const tcp = services.find(each => isTcp(each, tables))
+  const tcp = services.find(each => isTcp(each, tables, protocol))
   if (tcp === undefined) return
   if (paths.length + methods.length > 0)
     throw badRequest(`paths and methods need an HTTP service, and ${tcp} is tcp: ${remedy}, or share it separately`)
@@ -56,15 +58,15 @@ export function demandHttp(
 }
 
 /** Throws if one of the callers is a guest (a partner that calls with client certificates) and could not call one of the services. */
-export function demandReachableByGuests({ services, callers, members }: Shared, tables: Tables, remedy = httpRemedy): void {
+export function demandReachableByGuests({ services, callers, members, protocol }: Shared, tables: Tables, remedy = httpRemedy): void {
   for (const { peer } of callers.filter(each => tables.peering(each.peer).value?.guest))
     for (const service of services.filter(each => each !== '*')) {
-      const isUnknown = isTcp(service, tables) && tables.connectInstances(service).value.length === 0
+      const isUnknown = !protocol && isTcp(service, tables) && tables.connectInstances(service).value.length === 0
       if (isUnknown)
         throw badRequest(
           `cannot share ${service} with the guest ${peer}: it has no sidecar and no HTTP protocol. Check its name, or ${remedy}`,
         )
-      const problem = isTcp(service, tables)
+      const problem = isTcp(service, tables, protocol)
         ? `it is a tcp service, and only HTTP can carry the name of a guest's caller to the sidecar. If it speaks HTTP or gRPC, ${remedy}; otherwise the partner needs a peering`
         : members.length > 0
           ? 'members are only for peers'
@@ -78,8 +80,8 @@ function aliasProblem(service: string, guest: string, tables: Tables): string | 
   return `${guestHostProblem(service, guest)}. Write a service-resolver with a suitable name that redirects to it, and share both names`
 }
 
-function isTcp(service: string, tables: Tables): boolean {
-  return !isHttpLike(tables.protocol(service).value)
+function isTcp(service: string, tables: Tables, protocol = tables.protocol(service).value): boolean {
+  return !isHttpLike(protocol)
 }
 
 export function callerOf(text: string): PeerCaller {

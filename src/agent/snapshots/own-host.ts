@@ -6,6 +6,7 @@
 import { aggregateStatus, type AggregateStatus } from '../../mesh/catalog/check.ts'
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { isManaged } from '../../mesh/catalog/single-host.ts'
 import type { Endpoint, Endpoints, hostHealthFields, Self } from '../../mesh/snapshot/snapshot.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import { isDown } from './endpoints.ts'
@@ -58,7 +59,7 @@ export class OwnHost {
   /** A server before format 7 omits the source address `host`, and so does one that has not stored the new registration yet. */
   #withHostSource(self: Self): Self {
     const isOmitted = self.app?.sourceAddress !== hostSource && registersHostSource(this.#tables.serviceOf(this.#node, self.proxyId))
-    return self.app && isOmitted ? { ...self, app: { ...self.app, sourceAddress: hostSource } } : self
+    return self.app && isOmitted && !self.isManaged ? { ...self, app: { ...self.app, sourceAddress: hostSource } } : self
   }
 
   #endpoint(endpoint: Endpoint, isConfirmed: boolean): Endpoint {
@@ -80,8 +81,11 @@ export class OwnHost {
       ? isDraining(instance, self.service, new SnapshotBuilder(), this.#tables)
       : aggregateStatus(instance.checks) === 'maintenance'
     // Keep the app's address if the id is now registered for a proxy on another host. A proxy of this host may still be running for an
-    // earlier registration of that id.
-    const app = isSidecar && !instance.service.runsElsewhere ? appOf(instance.service, self.app?.sourceAddress) : self.app
+    // earlier registration of that id. Also keep that of a shared app, because the cached intentions may not be meant for another one.
+    const app =
+      isSidecar && !instance.service.runsElsewhere && !isManaged(instance.service)
+        ? appOf(instance.service, self.app?.sourceAddress)
+        : self.app
     const refusesCallers = isSidecar && draining && this.#isFailing(self.serviceId)
     const isSame = draining === self.draining && !refusesCallers && !self.deregistered && JSON.stringify(app) === JSON.stringify(self.app)
     const health: Pick<Self, (typeof hostHealthFields.self)[number]> = {

@@ -7,6 +7,7 @@ import { exposedAddress, exposedPaths } from '../../mesh/catalog/exposed-check.t
 import { permittedPaths } from '../../mesh/acl/defaults-permissions.ts'
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { clientOnlyId } from '../../mesh/catalog/client-only.ts'
+import { registeredCa, registeredUrl } from '../../mesh/catalog/managed-service.ts'
 import { Node } from '../../mesh/catalog/node.ts'
 import { isManaged } from '../../mesh/catalog/single-host.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
@@ -20,6 +21,7 @@ import type { Intentions, Self } from '../../mesh/snapshot/snapshot.ts'
 import { serviceId } from '../../mesh/names/spiffe.ts'
 import { captureSettings } from '../../mesh/plan/transparent.ts'
 import { unreachableBy } from '../catalog/name-owner.ts'
+import { withPending } from '../catalog/pending-changes.ts'
 import { consentOf } from './consent.ts'
 import { isDown, servingStatus } from './endpoints.ts'
 import { callersOf, sidecarExports, peerRoutesOf, addNamesPassedTo } from './exports.ts'
@@ -38,7 +40,8 @@ import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { sidecarSourceAddress, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
 import { withoutHostSource } from '../../mesh/snapshot/without-host-source.ts'
 
-export function addSidecar(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
+export function addSidecar(registered: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
+  const instance = withPending(registered, context.tables, builder)
   const service = instance.service.proxy.destinationServiceName ?? ''
   localRoots(builder, context)
   builder.groups(
@@ -136,6 +139,7 @@ function sidecarSelf(
     app: appOf(instance.service, defaults?.meta?.[sourceAddressMeta]),
     ...(isManaged(instance.service) && { isManaged: true }),
     ...(hostHeaderOf(defaults) && { hostHeader: hostHeaderOf(defaults) }),
+    ...(hostHeaderOf(defaults) && registeredUrl(instance.service.proxy) && { isOnlyHost: true }),
     ...(othersIpv6Ports.length > 0 && { othersIpv6Ports }),
     expose,
     ...([proxy, defaults, global].some(each => each?.expose.checks) && {
@@ -181,7 +185,9 @@ export function appOf(sidecar: NodeService, serviceSourceAddress: string | undef
   const app = { address: proxy.localServiceAddress || '127.0.0.1', port: proxy.localServicePort ?? 0 }
   if (proxy.localServiceSocketPath) return { ...app, socketPath: proxy.localServiceSocketPath }
   const sourceAddress = sidecarSourceAddress(sidecar, serviceSourceAddress)
-  return sourceAddress ? { ...app, sourceAddress } : app
+  const url = registeredUrl(proxy)
+  const tls = url?.scheme === 'https' && { port: url.port, serverName: url.host, ca: registeredCa(proxy) }
+  return { ...app, ...(sourceAddress && { sourceAddress }), ...(tls && { port: 0, tls }) }
 }
 
 function positive(value: unknown): number | undefined {

@@ -36,6 +36,7 @@ export type SnapshotTables = Pick<
   | 'peerings'
   | 'externalNames'
   | 'suspensions'
+  | 'pendingChanges'
   | 'trustBundle'
   | 'importedServices'
   | 'preparedQueries'

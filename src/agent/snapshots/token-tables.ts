@@ -55,6 +55,7 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     peerings: () => tables.peerings(),
     externalNames: () => tables.externalNames(),
     suspensions: () => tables.suspensions(),
+    pendingChanges: tables.pendingChanges,
     trustBundle: peer => tables.trustBundle(peer),
     importedServices: peer => tables.importedServices(peer),
     preparedQueries: () => tables.preparedQueries(),

@@ -3,6 +3,7 @@
  * taken from the peer's data, never computed, and there is no listener until it is imported.
  */
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
+import { twinAddress } from '../../mesh/catalog/managed-service.ts'
 import { isManaged } from '../../mesh/catalog/single-host.ts'
 import type { ProxyDefaults, ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { Locality } from '../../mesh/catalog/node.ts'
@@ -11,13 +12,13 @@ import { addressOf, names, type UpstreamResource } from '../../mesh/snapshot/sna
 import { addLocalUpstream } from './chains.ts'
 import { endedShare, refusedCaller } from './consent.ts'
 import { allDown, isDown, ownGatewayEndpoints, localityOf, servingStatus, wanEndpoints } from './endpoints.ts'
+import { webAccessOf, heldTarget } from './imported-port.ts'
 import { addQueried } from './queried-upstream.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { needsOwnGateway } from './reverse.ts'
 import { rootsOfPeer } from './roots.ts'
 import { addSubscribedNames } from './subscribed-names.ts'
 import { overrideFor, trafficOf, upstreamIn } from './traffic.ts'
-import { heldTarget } from './held-port.ts'
 import { servedElsewhereMeta } from '../../mesh/routing/exported.ts'
 
 export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
@@ -61,7 +62,7 @@ function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: Snapshot
   const resolver = builder.read(context.tables.configEntry('service-resolver', service))
   const name = names.upstream(service, peer)
   const traffic = trafficOf({ upstream, client, resolver, peered: true, locality })
-  const ofPort = isManaged(dialled.proxy) && { waitsLong: true }
+  const ofPort = { ...(isManaged(dialled.proxy) && { waitsLong: true }), ...webAccessOf(upstream, builder, context) }
   builder.add('upstream', name, { ...found, ...(!dialled.isOnDemand && { listen: listenOf(upstream) }), ...traffic, ...ofPort })
 }
 
@@ -132,10 +133,11 @@ function healthyInstances(service: string, peer: string, builder: SnapshotBuilde
   return builder.read(context.tables.instances(service, peer)).filter(({ checks }) => !isDown(aggregateStatus(checks))).length
 }
 
-export function listenOf(upstream: Upstream): { address: string; port: number; socketPath?: string; socketMode?: string } {
+export function listenOf(upstream: Upstream): NonNullable<UpstreamResource['listen']> {
   const address = upstream.localBindAddress || '127.0.0.1'
   const port = upstream.localBindPort ?? 0
-  if (!upstream.localBindSocketPath) return { address, port }
+  const twin = twinAddress(upstream)
+  if (!upstream.localBindSocketPath) return { address, port, ...(twin && { twin }) }
   return {
     address,
     port,

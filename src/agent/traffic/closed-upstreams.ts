@@ -10,6 +10,7 @@ import { endAdvice, endedShareOf, endText } from '../../mesh/sharing/terms.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { leadsToService, type CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { holdPortKey, hostService } from '../../mesh/catalog/single-host.ts'
+import { withPending } from '../catalog/pending-changes.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import { gatewaysOf, isProxyDown } from './registered-proxies.ts'
 
@@ -29,7 +30,7 @@ export interface ClosedUpstream {
 
 export function closedUpstreams(instance: CheckServiceNode, tables: Tables, peerings: readonly Peering[]): ClosedUpstream[] {
   if (isProxyDown(instance)) return []
-  return (instance.service.proxy.upstreams ?? [])
+  return (withPending(instance, tables).service.proxy.upstreams ?? [])
     .filter(leadsToService)
     .flatMap(({ destinationName: service, destinationPeer: peer, config }): ClosedUpstream[] => {
       if (!peer) return []

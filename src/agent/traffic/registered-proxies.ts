@@ -1,11 +1,15 @@
 /** The proxies and gateways of the catalog, and whether their checks say that they run. */
 import { aggregateStatus, type HealthCheck } from '../../mesh/catalog/check.ts'
 import { podCheck, podMeta } from '../../mesh/catalog/kubernetes.ts'
+import { isManaged } from '../../mesh/catalog/single-host.ts'
+import { hasConsumer } from '../../mesh/routing/exported.ts'
+import { grantsAccess } from '../../mesh/sharing/shares.ts'
 import { isEdgeKind } from '../../mesh/snapshot/edge-listener.ts'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { CheckServiceNode, NodeService } from '../../mesh/catalog/service.ts'
 import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
+import { namesLeadingTo } from '../catalog/entries/chains.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import { otherListenerIn } from '../../lib/dial/other-listener.ts'
 
@@ -95,4 +99,12 @@ export function peersCalledBy({ service }: CheckServiceNode, tables: Tables): st
 /** True if an active peering exports a service with sidecars, in which case this cluster needs a mesh gateway. */
 export function exportsSidecars({ state, streamStatus }: Peering, tables: Tables): boolean {
   return state === 'ACTIVE' && (streamStatus.exportedServices ?? []).some(name => tables.connectInstances(name).value.length > 0)
+}
+
+/** True for an app of `share --app` that no export leads to and no intention names. It may stop without harm. */
+export function isUnusedApp({ service }: CheckServiceNode, tables: Tables): boolean {
+  const name = service.proxy.destinationServiceName ?? ''
+  if (!isManaged(service) || tables.configEntry('service-intentions', name).value?.sources.some(grantsAccess)) return false
+  const exports = tables.configEntry('exported-services', tables.partitionName).value
+  return !namesLeadingTo(tables, name).value.some(each => hasConsumer(exports, each, () => true))
 }

@@ -33,7 +33,16 @@ import { callerRows, historySum, usageRates, type ReportedUsage } from './caller
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
 import { explainUnreached } from './failure-causes.ts'
 import { RateSum, rounded, type Failures } from './rate-sum.ts'
-import { gatewaysOf, isAppDown, isProxyDown, listensElsewhere, proxyNames, registeredProxies, unreadyPod } from './registered-proxies.ts'
+import {
+  gatewaysOf,
+  isAppDown,
+  isProxyDown,
+  listensElsewhere,
+  proxyNames,
+  registeredProxies,
+  unreadyPod,
+  isUnusedApp,
+} from './registered-proxies.ts'
 import { TargetSum } from './target-sum.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 
@@ -176,7 +185,7 @@ function proxyRow(
     ...(isAgentLost && isProxyNode(instance.node) && { isOwnNode: true }),
     // Behind a load balancer, the reports may arrive at another server than the stream.
     ...(state === 'up' && known?.isSilent && reports.length === 0 && { isSilent: true }),
-    isAppDown: instance !== undefined && isAppDown(instance, tables),
+    isAppDown: instance !== undefined && isAppDown(instance, tables) && !isUnusedApp(instance, tables),
     ...(pod && { unreadyPod: pod }),
     workers: reports.length,
     certificateSeconds: leftMs === null ? null : Math.floor(leftMs / 1000),

@@ -2,41 +2,37 @@
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { checkImportedServices, type ImportedServices } from '../../mesh/config/imported-services.ts'
+import { checkImportedServices, type ImportedServices, type ImportedService } from '../../mesh/config/imported-services.ts'
 import { hostKey } from '../../mesh/names/imported-hosts.ts'
-import { hostConflict, mayImport } from '../../mesh/authorization/imports.ts'
+import { hostConflict, mayImport, importCommand } from '../../mesh/authorization/imports.ts'
 import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
-import { readAccessHeader } from '../../wire/access-report.ts'
-import { printAccessHeaders } from '../access-report.ts'
+import { type ImportParts, importDiff, withImport, withoutParts } from '../../mesh/sharing/import-items.ts'
+import { readAccessHeader, type AccessReport } from '../../wire/access-report.ts'
+import { printAccess } from '../access-report.ts'
 import { agentCommand, commaSeparated, say, withFormat, type AgentCall } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { editEntry } from '../edit-entry.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
 import { listImports, unsharedNotes } from './import-list.ts'
-import { closePorts, parseListen, readPorts, refuseCuttingOff, withPort } from './import-ports.ts'
-import type { HostPort } from '../../lib/net/address.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
+import { type PortFlags, closePortsOf, openPort, servicesWithPorts } from './import-ports.ts'
 
-interface Flags {
-  for?: string[]
-  host?: string[]
+interface Flags extends PortFlags {
   peer?: string[]
-  listen?: HostPort
-  dryRun?: boolean
-  format: string
 }
 
+/** An item as the HTTP API has it. */
 interface Item {
-  Name: string
-  Callers: string[]
-  Hosts: string[]
+  Name?: string
+  Callers?: string[] | null
+  Hosts?: string[] | null | undefined
 }
 
 /**
  * Computes the new items of one peer's imported-services entry. `items` is undefined if the entry does not exist, and `services` are the
  * services that the command names.
  */
-type Edit = (items: Item[] | undefined, services: string[], peer: string) => Item[]
+type Edit = (items: ImportedService[] | undefined, services: string[], peer: string) => ImportedService[]
 
 const dryRun = ['--dry-run', 'show the changes without making them'] as const
 
@@ -44,15 +40,18 @@ export function registerImport(program: Command, context: CliContext): void {
   const summary = "Let your services call a peer's, or list who can and on which terms"
   const add = agentCommand<Flags>(program, 'import', summary, context, async call => {
     const { flags, args, client } = call
+    if (flags.allowOrigin && flags.listen === undefined) throw new UserError('--allow-origin needs --listen PORT')
     if ((flags.for ?? flags.host ?? flags.listen ?? flags.dryRun) === undefined) return listImports(call)
     if (args.length === 0 || !(flags.for ?? flags.host ?? flags.listen) || flags.for?.length === 0 || flags.host?.length === 0)
       throw new UserError(
         'Write it as: isthmus import SERVICE@PEER... --for SERVICE [--host HOST], or: isthmus import SERVICE@PEER --listen PORT',
       )
     const targets = byPeer(args)
-    if (flags.listen) await importAtPort(call, targets, flags.listen)
-    else if ((await allow(call, targets, flags)).length === 0 && flags.format !== 'json')
-      say(context, 'Already imported. To see the imports: isthmus import')
+    if (flags.listen !== undefined) await openPort(call, targets)
+    else {
+      const edit: Edit = (items = [], services) => services.reduce((all, name) => withImport(all, name, partsOf(flags)), items)
+      printEnd(call, await change(call, targets, edit), 'Already imported. To see the imports: isthmus import')
+    }
     const known = new KnownNames(client)
     const peers = [...targets.keys()].filter(each => each !== '*')
     printNotes(context, [...(await known.serviceNotes(flags.for ?? [], { onlyTypos: true })), ...(await known.peeringNotes(peers))])
@@ -60,7 +59,12 @@ export function registerImport(program: Command, context: CliContext): void {
   })
   withFormat(add)
     .argument('[service...]', "SERVICE@PEER; SERVICE may end in *, and the peer '*' stands for all peers without imports of their own")
-    .option('--listen <[address:]port>', 'open a port of this host that leads to the service; default address: 127.0.0.1', parseListen)
+    .option('--listen <[address:]port>', 'open a port of this host that leads to the service; default address: 127.0.0.1')
+    .option(
+      '--allow-origin <origin>',
+      "with --listen: admit the web pages of a site, such as https://app.example, or '*'; repeatable; '' removes all",
+      commaSeparated,
+    )
     .option('--for <caller>', "a local service or edge gateway that may call, or '*' for all; comma-separated or repeated", commaSeparated)
     .option(
       '--host <host>',
@@ -69,7 +73,13 @@ export function registerImport(program: Command, context: CliContext): void {
     )
     .option(...dryRun)
 
-  const remove = agentCommand<Flags>(program, 'unimport', 'Withdraw imports, also on open connections', context, unimport)
+  const remove = agentCommand<Flags>(
+    program,
+    'unimport',
+    'Withdraw imports and close their ports, also on open connections',
+    context,
+    unimport,
+  )
   withFormat(remove)
     .argument('[service...]', 'SERVICE@PEER, as it was imported')
     .option('--for <caller>', 'remove only these callers; comma-separated or repeated', commaSeparated)
@@ -78,18 +88,8 @@ export function registerImport(program: Command, context: CliContext): void {
     .option(...dryRun)
 }
 
-function allow(call: AgentCall<Flags>, targets: Map<string, string[]>, flags: Flags): Promise<string[]> {
-  return change(call, targets, (items = [], services) => services.reduce((all, name) => withItem(all, name, flags), items))
-}
-
-async function importAtPort(call: AgentCall<Flags>, targets: Map<string, string[]>, at: HostPort): Promise<void> {
-  const { flags, args, client } = call
-  if (/[*,]/.test(args.join())) throw new UserError('A port leads to one service. Write it as: isthmus import SERVICE@PEER --listen PORT')
-  const [peer, [service]] = [...targets][0]!
-  if ((await new KnownNames(client).peerings())?.includes(peer) === false)
-    throw new UserError(`There is no peer ${peer}. "isthmus peering list" shows the names, and "isthmus accept FILE" adds one.`)
-  if (!flags.for) await refuseCuttingOff(call, peer)
-  await withPort(call, service!, peer, at, () => allow(call, targets, { ...flags, for: [hostService, ...(flags.for ?? [])] }))
+function partsOf(flags: Flags): ImportParts {
+  return { callers: flags.for, hosts: flags.host }
 }
 
 /** Never deletes an imported-services entry, because without one, every local service may call the peer. */
@@ -103,9 +103,11 @@ async function unimport(call: AgentCall<Flags>): Promise<void> {
   const peerings = await known.peerings()
   const stillAllowed = new Map<string, string[]>()
   const dropsHost = flags.for ? flags.for.includes(hostService) : !flags.host
-  const isNamed = (service: string, peer: string) =>
-    targets.has(peer) && (flags.peer !== undefined || targets.get(peer)!.some(each => isSameName(each, service)))
-  const ports = dropsHost ? (await readPorts(client)).filter(each => isNamed(each.DestinationName, each.DestinationPeer ?? '')) : []
+  const ports = new Map<string, string[]>()
+  for (const [peer, services] of dropsHost ? targets : []) {
+    const named = (await servicesWithPorts(call, peer)).filter(name => flags.peer ?? services.some(each => isSameName(each, name)))
+    if (named.length > 0) ports.set(peer, named)
+  }
   const diff = await change(call, targets, (items, services, peer) => {
     if (items === undefined && peer !== '*' && peerings?.includes(peer) === false)
       throw new UserError(`There is no peering ${peer}, so nothing was withdrawn; "isthmus peering list" shows the names`)
@@ -114,53 +116,66 @@ async function unimport(call: AgentCall<Flags>): Promise<void> {
         `${peer} has no imports, so nothing was withdrawn: without an entry for it or for *, every local service may call it. ` +
           'To allow only some: isthmus import SERVICE@PEER --for SERVICE. To allow none: isthmus unimport --peer PEER',
       )
-    const chosen = (items ?? []).filter(item => flags.peer ?? services.some(name => isSameName(name, item.Name)))
-    // Offboarding a peer removes its imports, but leaves their ports.
-    const hasPort = (name: string) => ports.some(each => each.DestinationPeer === peer && isSameName(each.DestinationName, name))
+    const chosen = (items ?? []).filter(item => flags.peer ?? services.some(name => isSameName(name, item.name)))
+    // A port stays held if its import is removed in another way.
+    const hasPort = (name: string) => ports.get(peer)?.includes(nameKey(name))
     demandListed(
       chosen,
       services.filter(name => !hasPort(name)),
       peer,
       flags,
     )
-    const kept = (items ?? []).flatMap(item => (chosen.includes(item) ? withoutParts(item, flags) : item))
+    const kept = (items ?? []).flatMap(item => (chosen.includes(item) ? withoutParts(item, partsOf(flags)) : item))
     stillAllowed.set(peer, coveredBy(kept, chosen, peer))
     return kept
   })
-  if (ports.length > 0) await closePorts(call, ports)
-  else if (diff.length === 0 && flags.format !== 'json')
-    say(call.context, 'Nothing is imported from that peer, so no local service may call it.')
+  const unenforced: AccessReport[] = []
+  for (const peer of ports.keys()) {
+    const { Diff, Access } = await closePortsOf(call, peer, targets.get(peer)!)
+    const lines = Diff.filter(line => !diff.includes(line))
+    if (flags.format !== 'json') say(call.context, lines.join('\n'))
+    diff.push(...lines)
+    if (Access?.IsEnforced === false) unenforced.push(Access)
+  }
+  printEnd(call, diff, 'Nothing is imported from that peer, so no local service may call it.')
   printNotes(call.context, await known.peeringNotes([...targets.keys()].filter(each => each !== '*')))
-  const isEnforced = client.accessHeaders.every(each => readAccessHeader(each)?.IsEnforced !== false)
+  const reports = [...client.accessHeaders.splice(0).flatMap(each => readAccessHeader(each) ?? []), ...unenforced]
+  // The imports were reported while their ports were still open.
+  const stale = [...ports].flatMap(([peer, names]) => names.map(service => importCommand(hostService, { service, peer })))
+  for (const report of reports) report.Refused &&= report.Refused.filter(({ Advice }) => !stale.some(each => Advice?.endsWith(each)))
+  printAccess(call, reports)
+  const isEnforced = reports.every(each => each.IsEnforced)
   const open = [...stillAllowed.values()].flat()
   if (isEnforced && open.length === 0) return
-  printAccessHeaders(call, client.accessHeaders.splice(0))
   if (isEnforced)
     throw new UserError(`A wider import still lets ${open.join(', and ')}. Replace it with narrower ones; "isthmus import" lists them.`)
   throw new UserError('The change is stored, but a proxy named above has not confirmed it, so its calls may still pass. Stop that proxy.')
 }
 
 /** Lists the calls that the command removed from the imports, but that a remaining item, such as a wildcard, still allows. */
-function coveredBy(kept: readonly Item[], changed: readonly Item[], peer: string): string[] {
-  const entries = [entryOf(peer, kept)]
-  return changed.flatMap(({ Name, Callers }) =>
-    Callers.filter(caller => !kept.some(each => each.Name === Name && each.Callers.includes(caller)))
-      .filter(caller => mayImport(entries, caller, Name, peer))
-      .map(caller => `${caller} call ${Name}@${peer}`),
+function coveredBy(kept: ImportedService[], changed: readonly ImportedService[], peer: string): string[] {
+  return changed.flatMap(({ name, callers }) =>
+    callers
+      .filter(caller => !kept.some(each => each.name === name && each.callers.includes(caller)))
+      .filter(caller => mayImport([entryOf(peer, kept)], caller, name, peer))
+      .map(caller => `${caller} call ${name}@${peer}`),
   )
 }
 
-function entryOf(name: string, items: readonly Partial<Item>[] | null): ImportedServices {
-  const services = (items ?? []).map(({ Name = '', Callers, Hosts }) => ({ name: Name, callers: Callers ?? [], hosts: Hosts ?? [] }))
+function entryOf(name: string, services: ImportedService[]): ImportedServices {
   return { kind: 'imported-services', name, services, createIndex: 0, modifyIndex: 0 }
 }
 
+function decodeItems(items: readonly Item[] | null | undefined): ImportedService[] {
+  return (items ?? []).map(({ Name = '', Callers, Hosts }) => ({ name: Name, callers: Callers ?? [], hosts: Hosts ?? [] }))
+}
+
 /** Throws if the command names a service, caller or host that the imports do not list, so that a typo does not look like a revocation. */
-function demandListed(chosen: readonly Item[], services: readonly string[], peer: string, flags: Flags): void {
+function demandListed(chosen: readonly ImportedService[], services: readonly string[], peer: string, flags: Flags): void {
   const [missing] = [
-    ...services.filter(name => !chosen.some(item => isSameName(item.Name, name))).map(name => `service ${name}`),
-    ...(flags.for ?? []).filter(name => !chosen.some(item => item.Callers.includes(name))).map(name => `such caller ${name}`),
-    ...(flags.host ?? []).filter(host => !chosen.some(item => item.Hosts.includes(hostKey(host)))).map(host => `such host ${host}`),
+    ...services.filter(name => !chosen.some(item => isSameName(item.name, name))).map(name => `service ${name}`),
+    ...(flags.for ?? []).filter(name => !chosen.some(item => item.callers.includes(name))).map(name => `such caller ${name}`),
+    ...(flags.host ?? []).filter(host => !chosen.some(item => item.hosts?.includes(hostKey(host)))).map(host => `such host ${host}`),
   ]
   if (missing)
     throw new UserError(
@@ -178,62 +193,32 @@ function byPeer(args: readonly string[]): Map<string, string[]> {
   return found
 }
 
-function withItem(items: Item[], Name: string, flags: Flags): Item[] {
-  const before = items.find(each => isSameName(each.Name, Name))
-  const item = {
-    Name: before?.Name ?? Name,
-    Callers: [...new Set([...(before?.Callers ?? []), ...(flags.for ?? [])])],
-    Hosts: [...new Set([...(before?.Hosts ?? []), ...(flags.host ?? []).map(hostKey)])],
-  }
-  return before ? items.map(each => (each === before ? item : each)) : [...items, item]
-}
-
-/**
- * Removes callers and hosts from an item. A host stays unless `--host` names it, because the app would otherwise send its next call to
- * whatever address DNS returns for that host.
- */
-function withoutParts(item: Item, flags: Flags): Item[] {
-  const Callers = item.Callers.filter(each => (flags.for ? !flags.for.includes(each) : flags.host))
-  const Hosts = item.Hosts.filter(each => !flags.host?.map(hostKey).includes(each))
-  return Callers.length + Hosts.length === 0 ? [] : [{ ...item, Callers, Hosts }]
-}
-
 /** Edits the entry of each peer, prints the differences, and returns them. */
 async function change({ client, flags, context }: AgentCall<Flags>, targets: Map<string, string[]>, edit: Edit): Promise<string[]> {
   const Diff: string[] = []
-  const listing = client.json<{ Name: string; Services: Partial<Item>[] | null }[]>('GET', '/v1/config/imported-services')
-  const entries = (await doing('reading the imports', listing)).map(each => entryOf(each.Name, each.Services))
+  const listing = client.json<{ Name: string; Services: Item[] | null }[]>('GET', '/v1/config/imported-services')
+  const entries = (await doing('reading the imports', listing)).map(each => entryOf(each.Name, decodeItems(each.Services)))
   for (const [peer, services] of targets) {
     let lines: string[] = []
-    const write = editEntry<{ Services: Partial<Item>[] | null }>(client, 'imported-services', peer, entry => {
-      const stored = (entry.Services ?? []).map(({ Name = '', Callers, Hosts }) => ({ Name, Callers: Callers ?? [], Hosts: Hosts ?? [] }))
-      const before = 'ModifyIndex' in entry ? stored : undefined
-      const Services = edit(before, services, peer)
+    const write = editEntry<{ Services: Item[] | null }>(client, 'imported-services', peer, entry => {
+      const before = 'ModifyIndex' in entry ? decodeItems(entry.Services) : undefined
       // The agent validates the entry too, but a dry run never sends it to the agent.
-      const next = entryOf(peer, Services)
+      const next = entryOf(peer, edit(before, services, peer))
       const problem = checkImportedServices(next) ?? hostConflict([...entries.filter(each => each.name !== peer), next], [])
       if (problem !== undefined) throw new UserError(`Nothing was changed: ${problem.replace(/^Services\[\d+\]\./, '')}`)
-      const [was, is] = [linesOf(before, peer), linesOf(Services, peer)]
-      lines = [
-        ...was.filter(each => !is.includes(each)).map(each => `- ${each}`),
-        ...is.filter(each => !was.includes(each)).map(each => `+ ${each}`),
-      ]
+      lines = importDiff(peer, before, next.services)
+      const Services = next.services.map(({ name, callers, hosts }) => ({ Name: name, Callers: callers, Hosts: hosts }))
       return lines.length === 0 || flags.dryRun ? undefined : { Services }
     })
     await doing(`changing the imports of ${peer}`, write)
     if (flags.format !== 'json' && lines.length > 0) say(context, lines.join('\n'))
     Diff.push(...lines)
   }
-  if (flags.format === 'json') say(context, JSON.stringify({ Diff }))
-  else if (flags.dryRun && Diff.length > 0) say(context, 'Dry run: nothing was changed.')
   return Diff
 }
 
-function linesOf(items: readonly Item[] | undefined, peer: string): string[] {
-  if (items === undefined) return []
-  const lines = items.flatMap(({ Name, Callers, Hosts }) => [
-    ...Callers.map(caller => `${caller} may call ${Name}@${peer}`),
-    ...Hosts.map(host => `${host} leads to ${Name}@${peer}`),
-  ])
-  return ['only listed calls are allowed', ...lines].map(line => `imported-services/${peer}: ${line}`)
+function printEnd({ flags, context }: AgentCall<Flags>, Diff: readonly string[], ifUnchanged: string): void {
+  if (flags.format === 'json') say(context, JSON.stringify({ Diff }))
+  else if (Diff.length === 0) say(context, ifUnchanged)
+  else if (flags.dryRun) say(context, 'Dry run: nothing was changed.')
 }

@@ -2,11 +2,12 @@
  * `isthmus share` and `isthmus unshare`: create, list and revoke shares. A share is an export plus an intention, which together let a
  * peer's service call a service of this cluster.
  */
-import { InvalidArgumentError, Option, type Command } from 'commander'
+import { InvalidArgumentError, type Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
+import { appsPath } from '../../wire/apps.ts'
 import { sharesPath, type ShareResult, type ShareRow, shareStateOf } from '../../wire/shares.ts'
 import {
   agentCommand,
@@ -22,17 +23,16 @@ import {
 import { printAccess } from '../access-report.ts'
 import type { CliContext } from '../context.ts'
 import { warnOfDetached } from '../detached-proxies.ts'
+import { hostOperation } from '../host-operation.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../quota-flags.ts'
 import { withFlags } from '../with-flags.ts'
-import { parseApp, withApp, type App } from './share-app.ts'
+import { type AppFlags, appFields, registerRemoveApp, suggestedPort } from './share-app.ts'
 import { awaitReverseSessions, expandCallers, isBarePeer, printImportSteps } from './share-callers.ts'
 
-interface Flags extends QuotaFlags {
+interface Flags extends QuotaFlags, AppFlags {
   with?: string[]
   peer?: string[]
-  app?: App
-  sourceAddress?: string
   path?: string[]
   method?: string[]
   for?: string
@@ -63,7 +63,7 @@ export function registerShare(program: Command, context: CliContext): void {
       HostHeader: flags.hostHeader,
     }
     const Limits = quotaOf(flags)
-    if (flags.sourceAddress !== undefined && !flags.app) throw new UserError('--source-address needs --app URL')
+    const app = await appFields(call)
     if (flags.resume) {
       if (flags.resume.length === 0 || Object.values({ ...terms, ...Limits, app: flags.app }).some(each => each !== undefined))
         throw new UserError('Write it as: isthmus share --resume PEER')
@@ -75,8 +75,7 @@ export function registerShare(program: Command, context: CliContext): void {
       throw new UserError('Write it as: isthmus share SERVICE... --with SERVICE@PEER, or: isthmus share SERVICE --app URL --with PEER')
     const peers = flags.with.filter(isBarePeer)
     flags.with = await expandCallers(call, flags.with)
-    const write = () => change(call, 'PUT', { ...terms, Limits })
-    await (flags.app ? withApp(call, flags.app, write) : write()).catch((error: unknown) => {
+    await change(call, 'PUT', { ...terms, Limits, ...app }).catch((error: unknown) => {
       // The error for a refused renewal ends with a command to run. Remove the parentheses around the error, so that the command can be
       // pasted.
       if (error instanceof UserError)
@@ -84,16 +83,19 @@ export function registerShare(program: Command, context: CliContext): void {
       throw error
     })
     const known = new KnownNames(call.client)
-    printNotes(context, [...(await known.serviceNotes(args)), ...(await known.peeringNotes(flags.with.map(each => each.split('@')[1]!)))])
-    if (flags.app) await awaitReverseSessions(call, flags.with)
-    if (flags.format !== 'json' && !flags.dryRun) await printImportSteps(call, peers, flags.app?.port)
+    printNotes(context, [
+      ...(await known.serviceNotes(app ? [] : args)),
+      ...(await known.peeringNotes(flags.with.map(each => each.split('@')[1]!))),
+    ])
+    if (app && !flags.dryRun) await awaitReverseSessions(call, flags.with)
+    if (flags.format !== 'json' && !flags.dryRun) await printImportSteps(call, peers, flags.app ? suggestedPort(flags.app) : undefined)
   })
     .argument('[service...]', 'services of this cluster')
-    .addOption(
-      new Option('--app <url>', 'first register the running app at http://HOST:PORT, or h2c://, grpc:// or tcp://')
-        .argParser(parseApp)
-        .conflicts('dryRun'),
+    .option(
+      '--app <url>',
+      'register the running app at PORT, HOST:PORT, or a URL: http, https, h2c, grpc, postgres, mysql, redis, ssh or tcp',
     )
+    .option('--app-ca <file>', "verify an https:// app with the CAs in this PEM file; default: the system's CAs")
     .option(...callers)
     .option('--path <path>', 'allow only this path and those below it; repeatable', collectTexts)
     .option('--method <method>', 'allow only these HTTP methods; comma-separated or repeated', commaSeparated)
@@ -130,6 +132,8 @@ export function registerShare(program: Command, context: CliContext): void {
     .option(...callers)
     .option('--peer <name>', 'revoke all callers of this peer; without --with and --peer: those of every peer', commaSeparated)
     .option(...dryRun)
+
+  registerRemoveApp(program, context)
 }
 
 function parseLifetime(text: string): string {
@@ -141,8 +145,10 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   const { client, flags, args, context } = call
   const format = checkFormat(flags.format)
   const Services = args.flatMap(each => each.split(','))
-  const body = { Services, Callers: flags.with, DryRun: flags.dryRun, ...more }
-  const result = await doing(method === 'PUT' ? 'sharing' : 'unsharing', client.json<ShareResult>(method, sharesPath, { body }))
+  const body = { Callers: flags.with, DryRun: flags.dryRun, ...more }
+  const result = await (flags.app
+    ? hostOperation<ShareResult>(call, '--app', method, appsPath, body)
+    : doing(method === 'PUT' ? 'sharing' : 'unsharing', client.json<ShareResult>(method, sharesPath, { body: { Services, ...body } })))
   const { Diff, Warnings } = result
   if (format === 'json') say(context, JSON.stringify(result))
   else if (Diff.length > 0) say(context, [...Diff, ...(flags.dryRun ? ['Dry run: nothing was changed.'] : [])].join('\n'))
@@ -150,6 +156,12 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   if (format !== 'json') for (const url of result.URLs ?? []) say(context, `URL: ${url}`)
   for (const warning of Warnings) context.stderr.write(`Warning: ${withFlags(warning, call.sameAgent)}\n`)
   if (result.Access) printAccess(call, [result.Access])
+  if (format !== 'json')
+    for (const { Name, Node } of result.UnsharedApps ?? [])
+      say(
+        context,
+        withFlags(`The app ${Name} has no shares now. To remove it, run on ${Node}: isthmus remove-app ${shellWord(Name)}`, call.sameAgent),
+      )
   if (method === 'DELETE') return demandRevoked(call, Services, result)
   if (result.Access?.IsEnforced === false && result.ReplacesTerms)
     throw new UserError('The new terms are stored, but a proxy named above may still apply the former ones. Take the steps above.')

@@ -5,6 +5,7 @@ import { visible } from '../../lib/text/escaped-text.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
+import type { AppRow } from '../../wire/apps.ts'
 import {
   partnerStateTexts,
   shareAccessText,
@@ -32,6 +33,8 @@ async function print({ client, flags, args: [name], context }: AgentCall<{ forma
   const status = await doing('reading the status', client.json<Status>('GET', statusPath))
   if (name !== undefined) {
     status.Partners = status.Partners.filter(each => isSameName(each.Name, name))
+    const shared = status.Partners.flatMap(each => each.Shares.flatMap(row => [row.Service, ...(row.Targets ?? [])]))
+    status.Apps = status.Apps?.filter(app => shared.some(each => each === '*' || isSameName(each, app.Name)))
     if (status.Partners.length === 0) throw new UserError(`there is no partner ${name}; "isthmus status" lists them`)
   }
   const lines = format === 'json' ? JSON.stringify(status, undefined, 2).split('\n') : statusLines(status)
@@ -39,7 +42,7 @@ async function print({ client, flags, args: [name], context }: AgentCall<{ forma
   if (client.wasFiltered) printNotes(context, ['the token may not read everything, so shares, ports, calls and problems may be missing'])
 }
 
-function statusLines({ Name, Time, Partners, Problems }: Status): string[] {
+function statusLines({ Name, Time, Partners, Problems, Apps = [] }: Status): string[] {
   const problems = Partners.reduce((sum, each) => sum + each.Problems.length + warningsOf(each).length, Problems.length)
   const counted = (count: number, noun: string) => `${count || 'no'} ${noun}${count === 1 ? '' : 's'}`
   return [
@@ -47,7 +50,13 @@ function statusLines({ Name, Time, Partners, Problems }: Status): string[] {
     ...Problems.flatMap(problemLines),
     ...Partners.flatMap(each => partnerLines(each, Date.parse(Time))),
     ...(Partners.length === 0 ? ['To add one: isthmus invite NAME, or isthmus accept FILE'] : []),
+    ...appTable(Apps),
   ]
+}
+
+function appTable(apps: readonly AppRow[]): string[] {
+  const rows = apps.map(({ Name, URL, Node, IsShared }) => [Name, URL, Node, IsShared ? 'yes' : 'no'].map(visible))
+  return rows.length === 0 ? [] : ['', ...table([['App', 'Address', 'Host', 'Shared'], ...rows]).split('\n')]
 }
 
 function partnerLines({ Name, State, LastCall, Shares, Imports, Expiries, Problems, Warnings }: PartnerStatus, nowMs: number): string[] {

@@ -86,12 +86,23 @@ export async function dialTcp(
   }
 }
 
-/** Opens a TLS connection to the IP address of a server outside the mesh. Node verifies its certificate according to `tls`. */
-export function dialPublicTls({ address, port }: PlainTarget, timeoutMs: number, tls: ConnectionOptions): Promise<Dialed<Socket>> {
-  const socket = tryOpen(() => connectTls({ host: address, port, ...socketOptions, ...tls, rejectUnauthorized: true }))
-  if (!socket) return Promise.resolve(refused)
+/** Opens a TLS connection to a server outside the mesh. Node verifies its certificate according to `tls`. */
+export async function dialPublicTls(target: PlainTarget, timeoutMs: number, tls: ConnectionOptions): Promise<Dialed<Socket>> {
+  const { address: host, port, sourceAddress: localAddress } = target
+  const endsMs = performance.now() + timeoutMs
+  const tcp = localAddress || dialer.isSingleAttempt(host, port, false) ? undefined : await dialTcp(target, timeoutMs)
+  if (tcp?.ok === false) return tcp
+  const options = { host, port, localAddress, socket: tcp?.stream, ...socketOptions, ...tls, rejectUnauthorized: true }
+  const socket = tryOpen(() => connectTls(options))
+  if (!socket) {
+    tcp?.stream.destroy()
+    return refused
+  }
   socket.setNoDelay(true)
-  return settle<Socket>(socket, 'secureConnect', timeoutMs, () => ({ ok: true, stream: useSharedBuffer(socket) }))
+  return settle<Socket>(socket, 'secureConnect', Math.max(1, endsMs - performance.now()), () => ({
+    ok: true,
+    stream: useSharedBuffer(socket),
+  }))
 }
 
 /** Returns undefined if Node throws while opening the socket. It does so for an invalid port, which a peer may have sent. */

@@ -5,6 +5,7 @@
 import { createSocket } from 'node:dgram'
 import type { Socket } from 'node:net'
 import { isSameJson } from '../collections/same-json.ts'
+import type { AppTarget } from './app.ts'
 import type { Dialed, PlainTarget } from './connect.ts'
 import { listeningAddresses } from './listeners.ts'
 import { ipv4Loopback } from './loopback.ts'
@@ -22,7 +23,7 @@ const recent = new Map<string, { ends: Promise<Ends | undefined>; atMs: number }
 /** The open connections by their source address. */
 const connections = new Map<string, Set<Socket>>()
 
-export async function dialFromHost(app: PlainTarget, dial: (ends: Ends) => Promise<Dialed<Socket>>): Promise<Dialed<Socket>> {
+export async function dialFromHost(app: AppTarget, dial: (ends: Ends) => Promise<Dialed<Socket>>): Promise<Dialed<Socket>> {
   const ends = await recentEnds(app, refreshMs)
   if (!ends) return { ok: false, reason: 'refused', reset: 'remote connection failure', cause: hostSourceProblem() }
   const dialed = await dial(ends)
@@ -32,7 +33,8 @@ export async function dialFromHost(app: PlainTarget, dial: (ends: Ends) => Promi
   return dialed
 }
 
-function recentEnds(app: PlainTarget, maxAgeMs: number): Promise<Ends | undefined> {
+function recentEnds({ address, port, tls }: AppTarget, maxAgeMs: number): Promise<Ends | undefined> {
+  const app = { address, port: tls?.port ?? port }
   const [key, nowMs] = [`${app.address}:${app.port}`, performance.now()]
   if (nowMs - (recent.get(key)?.atMs ?? -Infinity) >= maxAgeMs) recent.set(key, { ends: chooseEnds(app), atMs: nowMs })
   return recent.get(key)!.ends

@@ -6,6 +6,7 @@ import { open } from 'node:fs/promises'
 import { SocketAddress } from 'node:net'
 import { endianness } from 'node:os'
 import { hostPort } from '../net/address.ts'
+import { isSameAddress } from '../net/own-addresses.ts'
 import { otherListenerNote } from './other-listener.ts'
 
 const listenState = '0A'
@@ -13,7 +14,8 @@ const maxTableBytes = 4 * 1024 * 1024
 
 type Table = [address: string, port: number][]
 let next: Promise<Table> | undefined
-let last: Promise<unknown> = Promise.resolve()
+let last: Promise<Table> = Promise.resolve([])
+let lastReadMs = -Infinity
 
 /**
  * Returns the addresses at which `port` is open. Never rejects. Concurrent callers share the next read of the kernel's tables, so the
@@ -22,9 +24,29 @@ let last: Promise<unknown> = Promise.resolve()
 export async function listeningAddresses(port: number): Promise<string[]> {
   last = next ??= last.then(async () => {
     next = undefined
+    lastReadMs = performance.now()
     return (await Promise.all(['tcp', 'tcp6'].map(name => readTable(`/proc/self/net/${name}`).catch((): Table => [])))).flat()
   })
-  return [...new Set((await next).flatMap(([address, each]) => (each === port ? addressOf(address) : [])))]
+  return addressesIn(await next, port)
+}
+
+/** Like `listeningAddresses`, but up to a second old, so that the periodic checks of many apps share one read. */
+export async function recentListeners(port: number): Promise<string[]> {
+  return performance.now() - lastReadMs < 1000 ? addressesIn(await last, port) : listeningAddresses(port)
+}
+
+/** True if a socket that is bound to `bound` may get the connections to `address`. */
+export function coversAddress(bound: string, address: string): boolean {
+  return bound === '::' || (bound === '0.0.0.0' && !address.includes(':')) || isSameAddress(bound, address)
+}
+
+/** True for the error codes with which `listen` fails on a host without that address, or without IPv6. */
+export function isMissingAddress(code: string | undefined): boolean {
+  return code === 'EADDRNOTAVAIL' || code === 'EAFNOSUPPORT'
+}
+
+function addressesIn(table: Table, port: number): string[] {
+  return [...new Set(table.flatMap(([address, each]) => (each === port ? addressOf(address) : [])))]
 }
 
 /** Explains a refused connection to a loopback address: returns a note on where else its port is open, if anywhere. */

@@ -23,6 +23,8 @@ const hostDirectory = '/etc/ssl/certs'
 const maxSystemContexts = 8
 
 let roots: string[] | undefined
+/** Modification time of the host's bundle when `roots` was read. */
+let bundleTimeMs: number | undefined
 /** Cached contexts with the system roots, by client certificate and key. Creating one takes about 30 ms. */
 const systemContexts = new Map<string, SecureContext>()
 
@@ -44,6 +46,7 @@ export function trustIntermediates(server: Server): void {
 export function clientContext({ ca, cert, key }: Pick<SecureContextOptions, 'ca' | 'cert' | 'key'>): SecureContext {
   const create = () => nodeTls().createSecureContext({ ...trustOnly(ca ?? systemRoots()), cert, key })
   if (ca !== undefined) return create()
+  systemRoots()
   const pair = JSON.stringify([cert, key])
   const context = systemContexts.get(pair) ?? create()
   if (systemContexts.size >= maxSystemContexts) systemContexts.clear()
@@ -57,7 +60,7 @@ export function withTrust(options: ConnectionOptions): ConnectionOptions {
   const name = options.servername || options.host || 'localhost'
   return {
     ...options,
-    secureContext: clientContext(rejectUnauthorized ? options : { ...options, ca: [] }),
+    secureContext: options.secureContext ?? clientContext(rejectUnauthorized ? options : { ...options, ca: [] }),
     rejectUnauthorized,
     // RFC 6066 3 allows no address in SNI, and newer Nodes throw.
     servername: isIP(name) === 0 ? name : '',
@@ -65,11 +68,15 @@ export function withTrust(options: ConnectionOptions): ConnectionOptions {
   }
 }
 
-/** The host's trust store and Node's CAs, in PEM. Read once. */
+/** The host's trust store and Node's CAs, in PEM. They are read again when the host's bundle has changed. */
 export function systemRoots(): readonly string[] {
-  if (roots) return roots
   const { SSL_CERT_FILE: file, SSL_CERT_DIR: directories } = process.env
-  const files = [file || hostBundles.find(isFile), ...(directories || hostDirectory).split(delimiter).flatMap(filesIn)]
+  const bundle = file || hostBundles.find(isFile)
+  const timeMs = ifReadable(() => statSync(bundle ?? '').mtimeMs) ?? bundleTimeMs
+  if (roots && timeMs === bundleTimeMs) return roots
+  bundleTimeMs = timeMs
+  systemContexts.clear()
+  const files = [bundle, ...(directories || hostDirectory).split(delimiter).flatMap(filesIn)]
   const all = [...[...new Set(files)].flatMap(certificatesIn), ...rootsOfNode()]
   roots = [...new Map(all.map(pem => [pem.replaceAll(/\s/g, ''), pem])).values()]
   return roots

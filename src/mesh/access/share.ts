@@ -9,7 +9,7 @@ import { type Access, EffectiveAccess, sourcesFrom } from '../authorization/effe
 import { isInAuditMode } from '../authorization/intention-sources.ts'
 import { ExportedServices, ServiceDefaults } from '../config/config-entry.ts'
 import { IntentionSource, ServiceIntentions, type Permission } from '../config/intention-entry.ts'
-import { hostHeaderMeta } from '../match/host-rewrite.ts'
+import { hostHeaderMeta, derivedHostMeta, neverDerived } from '../match/host-rewrite.ts'
 import { isSameName } from '../names/service-name.ts'
 import { neverExported } from '../routing/exported.ts'
 import { isOfCommand, withCommandsNeed } from '../sharing/claims.ts'
@@ -111,9 +111,9 @@ function keptDenials(entries: ShareEntries, service: string, peer: string): Inte
 
 function withHostHeader(entries: ShareEntries, service: string, { hostHeader }: ShareTerms): ServiceDefaults[] {
   const entry = defaultsOf(entries, service)
-  const { [hostHeaderMeta]: present = '', ...others } = entry.meta ?? {}
-  if (hostHeader === undefined || hostHeader === present) return []
-  const meta = hostHeader ? { ...others, [hostHeaderMeta]: hostHeader } : others
+  const { [hostHeaderMeta]: present = '', [derivedHostMeta]: derived, ...others } = entry.meta ?? {}
+  if (hostHeader === undefined || (hostHeader === present && derived !== present)) return []
+  const meta = hostHeader ? { ...others, [hostHeaderMeta]: hostHeader } : { ...others, ...(derived && { [derivedHostMeta]: neverDerived }) }
   return [{ ...entry, meta: Object.keys(meta).length > 0 ? meta : undefined }]
 }
 

@@ -18,3 +18,16 @@ export const wanBindKey = 'isthmus_wan_bind_address'
 
 /** Key in an upstream's `Config` that keeps its port open while the peer does not offer the service. */
 export const holdPortKey = 'isthmus_hold_port'
+
+/** Key in an upstream's `Config` that opens its port on both 127.0.0.1 and ::1, so that `localhost` cannot lead to another program. */
+export const bothLoopbacksKey = 'isthmus_both_loopbacks'
+
+/** Key in an upstream's `Config`. If present, the port refuses foreign web pages, except those of the listed origins. */
+export const allowedOriginsKey = 'isthmus_allowed_origins'
+
+/** Keys in a sidecar's `Config` with the URL of its app, and with the CAs of an `https://` app. */
+export const appUrlKey = 'isthmus_app_url'
+export const appCaKey = 'isthmus_app_ca'
+
+/** The name of the health check that `share --app` registers. */
+export const managedCheckName = 'App listening'

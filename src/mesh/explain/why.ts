@@ -586,7 +586,7 @@ class Explanation {
     if (peer !== '' && behind === undefined) return { ...at, leavesCluster: true }
     const isSingle = peer === '' && !partition && endpoints.length === 1 && !this.#question.located
     const app = isSingle ? this.#scene.calledSidecar(service)?.plan.self.app : undefined
-    return app === undefined ? at : { ...at, app: app.socketPath ?? `${app.address}:${app.port}` }
+    return app === undefined ? at : { ...at, app: app.socketPath ?? `${app.address}:${app.tls?.port ?? app.port}` }
   }
 
   #from(entry: string): Provenance[] {

@@ -8,6 +8,12 @@
 /** The key in the `Meta` of service-defaults with the Host that the service's sidecars send to the app. */
 export const hostHeaderMeta = 'isthmus-host-header'
 
+/**
+ * The key in the same `Meta` that repeats a Host which `share --app` has derived from the app's URL. Only such a Host follows the app. The
+ * value `neverDerived` records that the operator has chosen the caller's Host.
+ */
+export const derivedHostMeta = 'isthmus-derived-host'
+export const neverDerived = '-'
 export const foreignHost = 'cross-origin.invalid'
 export const requestUrlHeaders = ['origin', 'referer'] as const
 export const responseUrlHeaders = ['location', 'content-location'] as const
@@ -50,12 +56,40 @@ export function rewriteHost(head: AddressedHead, host: string): string {
   return asked
 }
 
+/** Rails and others prefer these headers to Host, so a caller could choose another site with them. */
+export function removeForwardedHosts(head: Head): void {
+  for (const name of ['x-forwarded-host', 'x_forwarded_host', 'forwarded']) head.remove(name)
+}
+
 /** Rewrites a redirect that points at the app's own host, so that it points at the host which the client requested. */
 export function restoreHost(response: Head, host: string, asked: string): void {
   for (const name of responseUrlHeaders) {
     const url = response.get(name)
     const next = url && moved(url, host, asked)
     if (next) replace(response, name, next)
+  }
+}
+
+/**
+ * Presents a plaintext caller's request as one over HTTPS, for an app that serves TLS. The app would otherwise redirect to HTTPS forever,
+ * or take its own forms for cross-origin. Returns false if the caller uses HTTPS itself.
+ */
+export function upgradeScheme(head: AddressedHead): boolean {
+  if (head.get('x-forwarded-proto') === 'https') return false
+  replace(head, 'x-forwarded-proto', 'https')
+  replaceScheme(head, requestUrlHeaders, head.authority ?? head.get('host') ?? '', 'https:')
+  return true
+}
+
+/** Undoes `upgradeScheme` in a redirect to the host that the client requested. */
+export function restoreScheme(response: Head, asked: string): void {
+  replaceScheme(response, responseUrlHeaders, asked, 'http:')
+}
+
+function replaceScheme(head: Head, names: readonly string[], host: string, scheme: string): void {
+  for (const name of names) {
+    const url = moved(head.get(name) ?? '', host, host)
+    if (url) replace(head, name, url.replace(/^https?:/i, scheme))
   }
 }
 

@@ -56,6 +56,13 @@ const definitions = {
   'peer-unavailable': {
     call: { flag: 'UH', cause: 'the peer has no running gateway, or no instance of the service', advice: 'Tell its operator.' },
   },
+  'foreign-page': {
+    call: {
+      flag: '-',
+      cause: 'a web page of another site sent the call to an imported port',
+      advice: 'If you trust the site, repeat isthmus import --listen with --allow-origin.',
+    },
+  },
   'chain-invalid': { why: 'the config entries for routing are not valid together' },
   'no-route': { why: 'no route, or no host or rule of a gateway, matches the request', call: { flag: 'NR', cause: 'no route matches' } },
   'unreachable-target': {

@@ -71,6 +71,8 @@ export const Self = z.object({
       socketPath: z.string().optional(),
       sourceAddress: z.string().optional(),
       fallback: z.object({ address: z.string(), sourceAddress: z.string().optional() }).optional(),
+      /** Set for an `https://` app. The outer `port` is then 0, so that a proxy which ignores this field cannot connect in plaintext. */
+      tls: z.object({ port: z.number().int(), serverName: z.string(), ca: z.string().optional() }).optional(),
     })
     .optional(),
   /** The sidecar's Kubernetes pod, once the servers have seen it. */
@@ -81,6 +83,8 @@ export const Self = z.object({
   isManaged: z.boolean().optional(),
   /** Replaces the Host of authorized requests (mesh/match/host-rewrite.ts). */
   hostHeader: z.string().optional(),
+  /** True if the app must get no other host than `hostHeader`, also in forwarding headers. */
+  isOnlyHost: z.boolean().optional(),
   expose: z.array(ExposePath).default([]),
   /** Set for `Expose.Checks`. These paths are open only to the addresses of the agent. */
   exposedChecks: z.object({ paths: z.array(ExposePath), sources: z.array(z.string()) }).optional(),
@@ -218,6 +222,8 @@ const listen = z.object({
   port: z.number().int(),
   socketPath: z.string().optional(),
   socketMode: z.string().optional(),
+  /** The other address of `localhost`. The port is opened there too, if the host has that address. */
+  twin: z.string().optional(),
 })
 
 /** A service that this sidecar may dial. Resource name: `names.of`; for a target of a chain, `names.target`. */
@@ -252,6 +258,8 @@ export const UpstreamResource = z.object({
   outage: z.object({ expiresAt: z.string().optional() }).optional(),
   /** True for a shared app and for an imported port: by default, a response may take `longWaitMs` to begin. */
   waitsLong: z.boolean().optional(),
+  /** Set if the listener refuses foreign web pages (mesh/match/web-access.ts). */
+  webAccess: z.object({ origins: z.array(z.string()), hosts: z.array(z.string()) }).optional(),
   connectTimeoutMs: z.number().default(5000),
   /** Overrides the proxy's request timeout; 0 for none. */
   requestTimeoutMs: z.number().optional(),

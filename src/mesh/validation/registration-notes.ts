@@ -14,7 +14,7 @@ import { envoyKeyNote, onlyForEnvoys } from '../catalog/envoy-keys.ts'
 import { metricsKeys } from '../config/metrics-settings.ts'
 import { sourceAddressKey } from '../catalog/source-address.ts'
 import { isTracingKey } from '../config/tracing-settings.ts'
-import { holdPortKey, wanBindKey } from '../catalog/single-host.ts'
+import { holdPortKey, wanBindKey, allowedOriginsKey, appCaKey, appUrlKey, bothLoopbacksKey } from '../catalog/single-host.ts'
 
 type Settings = Readonly<Record<string, unknown>>
 /** Says what is wrong with a value; undefined if it takes effect. */
@@ -46,6 +46,8 @@ export const upstreamSettings: Readonly<Record<string, Judge>> = {
   slow_start_ms: isNumber,
   tcp_multiplexing: isFlag,
   [holdPortKey]: isFlag,
+  [bothLoopbacksKey]: isFlag,
+  [allowedOriginsKey]: value => (Array.isArray(value) ? undefined : 'write a list of origins'),
   prioritize_by_locality: value => (value === 'failover' ? undefined : 'only "failover" is supported'),
   mesh_gateway: elsewhere('set MeshGateway beside Config'),
   balance_outbound_connections: ofEnvoy,
@@ -63,6 +65,8 @@ export const proxySettings: Readonly<Record<string, Judge>> = {
   [wanBindKey]: isText,
   [dedicatedKey]: isFlag,
   [sourceAddressKey]: isText,
+  [appUrlKey]: isText,
+  [appCaKey]: isText,
   [httpProxyPortKey]: value => (portOf(value) ? undefined : 'write a port from 1 to 65535'),
   [reverseKey]: elsewhere('it applies only in proxy-defaults, for the whole cluster'),
   [outageToleranceKey]: elsewhere('it applies only in proxy-defaults, for the whole cluster'),

@@ -33,6 +33,7 @@ import { AccessRules } from './access-rules.ts'
 const maxKeysInLog = 16
 /** Timeout of `announceReady`. It is longer than an agent needs to run the health checks of a proxy. */
 const servingTimeoutMs = 3000
+const appCheckIntervalMs = 1000
 
 export interface ControlOptions {
   proxyId: string
@@ -72,6 +73,7 @@ export class Control {
   readonly #cache: ProxyCache | undefined
   /** The default cache for the certificate. Undefined if `cacheDir` is set, also to an empty string, which forbids storing anything. */
   readonly #ownCache: OwnCache | undefined
+  #nextAppCheckMs = 0
   readonly #abort = new AbortController()
   readonly #defaultCalls: DefaultCalls
   readonly #expiring = new ExpiringIntentions()
@@ -252,6 +254,13 @@ export class Control {
         'failed to report to the agent that this proxy is ready; the next health check will find out',
       )
     }
+  }
+
+  /** Makes the agent check the app now, which it does whenever a proxy reports that it is ready. */
+  requestAppCheck(): void {
+    if (performance.now() < this.#nextAppCheckMs) return
+    this.#nextAppCheckMs = performance.now() + appCheckIntervalMs
+    void this.announceReady()
   }
 
   /**

@@ -3,7 +3,8 @@
  * lib/dial/loopback.ts). In a pod, the app's `fallback` address is tried if the connection is refused.
  */
 import type { Socket } from 'node:net'
-import { type Dialed, dialPlain } from '../../lib/dial/connect.ts'
+import { dialApp } from '../../lib/dial/app.ts'
+import { type Dialed } from '../../lib/dial/connect.ts'
 import { dialFromHost } from '../../lib/dial/host-source.ts'
 import { ipv4Loopback, Loopback } from '../../lib/dial/loopback.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
@@ -12,8 +13,6 @@ import { hostSource } from '../../mesh/catalog/source-address.ts'
 type App = NonNullable<Self['app']>
 
 const isRefused = (dialed: Dialed<Socket>) => !dialed.ok && dialed.cause === 'ECONNREFUSED'
-
-export const dialApp = (app: App, timeoutMs: number) => dialPlain({ isUnauthenticated: true, ...app }, timeoutMs)
 
 export class AppAddress {
   readonly #loopback = new Loopback()

@@ -1,13 +1,15 @@
 /** Connects a sidecar to its app. Failures are logged here, because the operator of the app has to fix them. */
 import type { Socket } from 'node:net'
+import { dialApp } from '../../lib/dial/app.ts'
 import type { Dialed } from '../../lib/dial/connect.ts'
+import { hostPort } from '../../lib/net/address.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
 import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
-import { AppAddress, dialApp } from './app-address.ts'
+import { AppAddress } from './app-address.ts'
 import { noteOnRefusal } from '../../lib/dial/listeners.ts'
 
 type Self = SidecarPlan['self']
@@ -26,8 +28,10 @@ export type DialApp = (app: App, timeoutMs: number, callerUri: string | undefine
 const noteMs = 2000
 
 export class AppDialer {
-  /** The cause of the last failure, if the app's port was open on another address. */
-  otherListener: Cause | undefined
+  /** The cause of the last failure, if the app's port was open on another address, or the app serves TLS. */
+  lastCause: Cause | undefined
+  /** Called for each connection that fails. */
+  onFailure: (() => void) | undefined
   #note: { atMs: number; text: Promise<string | undefined> } | undefined
   readonly #failures: FailureLog
   readonly #dial: DialApp
@@ -52,12 +56,14 @@ export class AppDialer {
       this.#cpuBudget?.add(dialed.stream)
       return dialed
     }
+    this.onFailure?.()
     const note = dialed.cause === 'ECONNREFUSED' && !app.socketPath ? await this.#noteOn(app) : undefined
-    this.otherListener = note === undefined ? undefined : { reason: 'app-unreachable', detail: `${dialed.cause}; ${note}` }
+    this.lastCause = note === undefined ? undefined : { reason: 'app-unreachable', detail: `${dialed.cause}; ${note}` }
+    if (app.tls && dialed.cause) this.lastCause ??= { reason: 'app-unreachable', detail: dialed.cause }
     this.#failures.report(
       'warn',
       '',
-      `cannot reach the app at ${addressText(app)}: ${this.otherListener?.detail ?? dialed.cause ?? dialed.reset}`,
+      `cannot reach the app at ${addressText(app)}: ${this.lastCause?.detail ?? dialed.cause ?? dialed.reset}`,
     )
     return dialed
   }
@@ -81,16 +87,21 @@ export function reportUnanswered({ app }: Self, record: RequestRecord, attempts:
   failures.report('warn', '', failureText(`the app at ${addressText(app)}`, outcome, attempts, settings), record)
 }
 
-const endpoints = new WeakMap<App, Endpoint>()
+export type AppEndpoint = Endpoint & { app: App }
+
+const endpoints = new WeakMap<App, AppEndpoint>()
 
 /** Returns the app as an endpoint of a connection pool. The result is the same object until the plan changes. */
-export function appEndpoint(app: App): Endpoint {
+export function appEndpoint(app: App): AppEndpoint {
   let endpoint = endpoints.get(app)
   if (!endpoint)
-    endpoints.set(app, (endpoint = { id: 'app', address: app.socketPath ?? app.address, port: app.port, weight: 1, healthy: true }))
+    endpoints.set(
+      app,
+      (endpoint = { id: 'app', address: app.socketPath ?? app.address, port: app.tls?.port ?? app.port, weight: 1, healthy: true, app }),
+    )
   return endpoint
 }
 
-function addressText({ address, port, socketPath }: App): string {
-  return socketPath ?? `${address.includes(':') ? `[${address}]` : address}:${port}`
+function addressText({ address, port, socketPath, tls }: App): string {
+  return socketPath ?? hostPort(address, tls?.port ?? port)
 }

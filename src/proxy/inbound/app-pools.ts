@@ -10,7 +10,7 @@ import { Channel } from '../http2/channel.ts'
 import { appChannelLimits, type Http2Limits } from '../http2/limits.ts'
 import { ConnectionPool, type PoolDialer } from '../upstream/connection-pool.ts'
 import { Http1Connection } from '../upstream/http1-connection.ts'
-import { appEndpoint, type AppDialer } from './app-dialer.ts'
+import { appEndpoint, type AppDialer, type AppEndpoint } from './app-dialer.ts'
 
 export type AppPool = ConnectionPool<UpstreamStream, Socket>
 export type AppHttp2Pool = ConnectionPool<Channel, Socket>
@@ -42,7 +42,8 @@ function dialerOf(binding: Binding, dialer: AppDialer): Pick<PoolDialer<never, S
     },
     async dial(endpoint) {
       const self = binding()?.plan.self
-      const dialed = self && (await dialer.dial(self))
+      // The app may have moved since the endpoint was picked, and the waiting requests were prepared for the former one.
+      const dialed = self && (await dialer.dial({ app: (endpoint as AppEndpoint).app, localConnectTimeoutMs: self.localConnectTimeoutMs }))
       if (!dialed) return { ok: false, failure: noApp }
       return dialed.ok ? { ok: true, stream: dialed.stream, endpoint } : { ok: false, failure: { reset: dialed.reset } }
     },

@@ -18,7 +18,7 @@ export class InboundHttp1 extends InboundRequest<AppPool> implements RequestHand
     const { attempts } = this
     this.#opened = {
       ok: true,
-      connect: outside ? fresh => outside.upstream.connect(fresh, attempts) : fresh => pool.acquire(attempts, fresh),
+      connect: outside ? fresh => outside.upstream.connect(fresh, attempts) : fresh => this.staleHost() ?? pool.acquire(attempts, fresh),
       resume: stream => (outside ? outside.upstream.resume(stream, attempts) : pool.resume(stream.connection, attempts)),
       attempts,
       reportUnreached: false,
@@ -61,6 +61,6 @@ class InboundStream extends InboundRequest<AppHttp2Pool> implements HandledReque
 
   connect(fresh: boolean): ReturnType<HandledRequest['connect']> {
     const { pool, outside } = this.options
-    return outside === undefined ? pool.acquire(this.attempts) : outside.upstream.connectHttp2(fresh, this.attempts)
+    return outside === undefined ? (this.staleHost() ?? pool.acquire(this.attempts)) : outside.upstream.connectHttp2(fresh, this.attempts)
   }
 }

@@ -8,7 +8,7 @@ import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { Carried } from '../../wire/jwt-verifier.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { RequestHead } from '../http1/head.ts'
-import type { Outcome, Refused } from '../http1/request-handler.ts'
+import type { Outcome, Refused, ConnectFailure } from '../http1/request-handler.ts'
 import type { RequestFields } from '../http2/fields.ts'
 import type { Admitted, QuotaGate } from '../quotas/call-quotas.ts'
 import type { FailureLog } from '../telemetry/failure-log.ts'
@@ -19,7 +19,7 @@ import type { InboundAuthorizer, RequestAuthorization } from './inbound-authoriz
 import type { InboundMeter } from './inbound-meter.ts'
 import { asSent, type OutsideService } from './outside-service.ts'
 import type { EditableHead } from '../../mesh/match/header-edit.ts'
-import { restoreHost, rewriteHost } from '../../mesh/match/host-rewrite.ts'
+import { restoreHost, rewriteHost, restoreScheme, upgradeScheme, removeForwardedHosts } from '../../mesh/match/host-rewrite.ts'
 
 export interface InboundRequestOptions<Pool> {
   authorizer: InboundAuthorizer
@@ -52,6 +52,8 @@ export class InboundRequest<Pool> implements RequestAuthorization {
   tokens: Carried | undefined
   decision: DecisionLabel | 'none' = 'none'
   private rewritten: { host: string; asked: string } | undefined
+  /** The Host that a plaintext caller sent, if the app serves TLS. */
+  private plaintextHost: string | undefined
   private admitted: Admitted | undefined
   protected readonly options: InboundRequestOptions<Pool>
 
@@ -71,12 +73,17 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     attempts.timeoutMs = self.isLocalRequestTimeoutDefault ? undefined : self.localRequestTimeoutMs
     attempts.waitsLong = self.isManaged === true
     attempts.idleTimeoutMs = self.localIdleTimeoutMs
-    this.rewritten = undefined
+    this.rewritten = this.plaintextHost = undefined
     if (denied !== undefined) return denied
     const refused = outside?.enter(attempts, head, record)
+    if (self.app?.tls !== undefined) {
+      this.head = asSent(this.head)
+      if (upgradeScheme(head)) this.plaintextHost = head.get('host')
+    }
     if (self.hostHeader !== undefined) {
       this.head = asSent(this.head)
       this.rewritten = { host: self.hostHeader, asked: rewriteHost(head, self.hostHeader) }
+      if (self.isOnlyHost) removeForwardedHosts(head)
       return refused
     }
     if (outside?.host === undefined) return refused
@@ -84,6 +91,12 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     if ('authority' in head) head.authority = outside.host
     else head.set('host', outside.host)
     return refused
+  }
+
+  /** Fails a retry if the app's Host has been set meanwhile, because the former one could select another site of a moved app's server. */
+  protected staleHost(): ConnectFailure | undefined {
+    const { hostHeader } = this.options.binding().plan.self
+    return hostHeader === undefined || hostHeader === this.rewritten?.host ? undefined : { reset: 'remote connection failure' }
   }
 
   private enterQuotas(head: HttpFacts): Refused | undefined {
@@ -96,6 +109,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
   editResponse(head: EditableHead & ReadableHead): void {
     this.record.responded(head)
     if (this.rewritten !== undefined) restoreHost(head, this.rewritten.host, this.rewritten.asked)
+    if (this.plaintextHost !== undefined) restoreScheme(head, this.plaintextHost)
   }
 
   reauthorize(): Refused | undefined {
@@ -110,7 +124,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     const { record, options } = this
     if (outcome.source === 'app') options.connection.recorder.noteAppStatus(this.rewritten?.asked ?? record.authority, outcome.status)
     else if (outcome.source !== 'downstream' && outcome.reason === 'timeout') record.cause = appTimeoutCause(this.attempts)
-    else if (outcome.reason === 'remote connection failure') record.cause = options.dialer?.otherListener
+    else if (outcome.reason === 'remote connection failure') record.cause = options.dialer?.lastCause
     record.end(outcome)
   }
 

@@ -43,13 +43,15 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
   const authorize = (isOpen: boolean) => (record.decision = options.authorize(isOpen))
   let tunnel: Tunnel | undefined
   const dialApp = async () => {
-    const { self } = binding()!.plan
+    const { self, l7 } = binding()!.plan
+    // A session from before a change to HTTP must open no tunnel to a shared app, whose Host and partner header it would bypass.
+    if (l7 && self.isManaged) return undefined
     // The app's fallback address is used only for the service's own port. A Kubernetes Service cannot reach another port of the pod that
     // listens only on loopback, so a mesh caller must not either.
     const app = furtherPort === undefined ? self.app : { ...self.app!, port: furtherPort, fallback: undefined }
     const dialed = await dialer.dial({ app, localConnectTimeoutMs: self.localConnectTimeoutMs }, callerUri)
     if (dialed?.ok) return toRawSocket(dialed.stream)
-    record.cause = dialer.otherListener ?? { reason: 'app-unreachable', detail: dialed?.cause ?? '' }
+    record.cause = dialer.lastCause ?? { reason: 'app-unreachable', detail: dialed?.cause ?? '' }
     return undefined
   }
   const connect = async () => {

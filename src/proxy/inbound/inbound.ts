@@ -113,6 +113,7 @@ export interface InboundOptions extends EarliestTime {
   isInPod?: boolean | undefined
   /** Called when no intention matches a caller, so that the default policy has allowed or denied it. */
   onDefaultDecision?: (callerUri: string) => void
+  onAppUnreachable?: () => void
   observer?: CallerObserver | undefined
 }
 
@@ -154,6 +155,7 @@ export class Inbound {
     this.#limits = { ...defaultHttp1Limits, ...options.limits }
     this.#http2Limits = { ...defaultHttp2Limits, ...options.limits }
     this.#appDialer = new AppDialer(this.#failures, options.dialApp, options.appBudget, options.appAddress)
+    this.#appDialer.onFailure = options.onAppUnreachable
     this.#appPool = appPool(options.binding, this.#appDialer)
     this.#appHttp2Pool = appHttp2Pool(options.binding, this.#http2Limits, this.#appDialer)
     this.#accepted = metrics.connections('inbound')

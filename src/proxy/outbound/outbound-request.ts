@@ -16,6 +16,7 @@ import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '.
 import { recordRequest, type RequestTallies } from '../telemetry/metrics.ts'
 import { overflow, tooMany } from '../upstream/upstream-limits.ts'
 import type { Upstream } from '../upstream/upstream.ts'
+import { foreignPageRefusal } from './foreign-page.ts'
 import type { Routed, Router } from './router.ts'
 import { isUnreached } from '../telemetry/call-facts.ts'
 import { RequestRecord, type Cause, type ReadableHead, type RecordedConnection, type RecordedHead } from '../telemetry/request-record.ts'
@@ -177,7 +178,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     this.attempts.begin(limits?.retry ?? route.retry)
     const upstream = router.target(routed.resolver)
     this.sent = this.client.guard?.capture(head)
-    const withheld = refusalOf(upstream?.plan.problem) ?? this.guardRefusal(upstream)
+    const withheld = foreignPageRefusal(head, upstream?.plan.resource) ?? refusalOf(upstream?.plan.problem) ?? this.guardRefusal(upstream)
     if (withheld !== undefined) {
       this.upstream = upstream
       return withheld
@@ -206,11 +207,15 @@ export class OutboundRequest<S extends { stream: unknown }> {
   }
 
   /**
-   * Checks only a gateway's own rules. The server's identity needs no check here: when it is no longer trusted, its connection
+   * Checks only this proxy's own rules. The server's identity needs no check here: when it is no longer trusted, its connection
    * is closed.
    */
   reauthorize(): Refused | undefined {
-    return this.options.admission?.readmit() ?? this.guardRefusal(this.upstream)
+    return (
+      this.options.admission?.readmit() ??
+      this.guardRefusal(this.upstream) ??
+      (this.head && foreignPageRefusal(this.head, this.upstream?.plan.resource))
+    )
   }
 
   private guardRefusal(upstream: Upstream | undefined): Refused | undefined {

@@ -4,6 +4,7 @@
  * stay and their next requests use the new route.
  */
 import { isIP, type Socket } from 'node:net'
+import { isMissingAddress } from '../../lib/dial/listeners.ts'
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
 import { splitHostPort } from '../../lib/net/address.ts'
@@ -91,6 +92,8 @@ interface OpenListener extends UpstreamPort {
   realm: string
   listener?: Listener
   spareListener?: Listener
+  /** The listener on `listen.twin`. Unset if the host has no such address. */
+  twinListener?: Listener | undefined
   /** Address and protocol. When one of them changes, the listener is replaced. */
   key: string
   connections: ConnectionSet<ClientSocket>
@@ -155,10 +158,10 @@ export class Outbound {
 
   /** Names of upstreams whose port cannot be bound. */
   get unbound(): string[] {
-    if (this.#options.sockets.failures.length === 0) return []
+    if (this.#options.sockets.failures.length === 0 && !this.#plan?.self.isManaged) return []
     const unbound: string[] = []
     this.#listeners.forEach((open, name) => {
-      if (!open.isOnDemand && !open.isBound()) unbound.push(name)
+      if (!open.isOnDemand && (!open.isBound() || open.twinListener?.listening === false)) unbound.push(name)
     })
     return unbound
   }
@@ -308,7 +311,15 @@ export class Outbound {
     let bound: Promise<void> | undefined
     const bind = async () => {
       open.listener = new Listener({ ...common, at: listen, purpose: `upstream ${name}`, logsOnce: hasSpares })
-      await open.listener.firstAttempt()
+      if (listen.twin) {
+        const onFailure = (code: string) => {
+          if (isMissingAddress(code)) open.twinListener = undefined
+          return !isMissingAddress(code)
+        }
+        const at = { address: listen.twin, port: listen.port }
+        open.twinListener = new Listener({ ...common, at, purpose: `twin of upstream ${name}`, optional: 'warn', onFailure })
+      }
+      await Promise.all([open.listener.firstAttempt(), open.twinListener?.firstAttempt()])
       if (!hasSpares || open.isBound() || this.#listeners.get(name) !== open) return
       open.spareListener = new Listener({ ...common, at: spareAt, purpose: `spare of upstream ${name}`, onFailure: () => false })
       await open.spareListener.firstAttempt()
@@ -415,7 +426,8 @@ function spareOf({ socketPath, socketMode }: ListenAddress): ListenAddress {
   return { address: '127.0.0.1', port: 0, ...(socketPath && { socketPath: `${socketPath}.${process.pid}`, socketMode }) }
 }
 
-function stopListening({ listener, spareListener }: OpenListener): void {
+function stopListening({ listener, spareListener, twinListener }: OpenListener): void {
+  twinListener?.close()
   listener?.close()
   spareListener?.close()
 }

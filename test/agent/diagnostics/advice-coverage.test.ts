@@ -26,6 +26,7 @@ const mention = { notRun: 'names a command without its arguments' }
 const advised: Record<string, Record<string, string | { notRun: string }>> = {
   'backup-problems': { 'snapshot restore': 'an interrupted restore', 'snapshot save': 'a partial backup' },
   'ca-problems': { 'connect ca rotate': 'an issuer that Vault does not renew', 'connect ca set-config': 'a supplied CA that expires' },
+  'capability-problems': { up: mention },
   'dormant-entries': { 'config write': 'entry-dormant' },
   'guest-problems': {
     gateway: 'a missing mesh gateway',
@@ -47,7 +48,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'intention create': mention,
     unshare: mention,
   },
-  enforcement: { 'force-leave': 'a node that cannot confirm', 'services deregister': 'a sidecar that is gone' },
+  'confirm-change': { 'force-leave': 'a node that cannot confirm', 'services deregister': 'a sidecar that is gone' },
   imports: { import: 'a host name that leaves the mesh', unimport: 'an import that overlaps' },
   nodes: { evict: 'a host that joined with a leaked token' },
   report: { 'peering offboard': 'a deleted peering', unshare: 'the advised command ends that' },

@@ -5,6 +5,7 @@
 import { MeshError, multiError } from '../../../lib/errors.ts'
 import { KeyedMutex } from '../../../lib/keyed-mutex.ts'
 import { ownPortMark } from '../../../mesh/acl/defaults-permissions.ts'
+import { ImportedServices, type ImportedService } from '../../../mesh/config/imported-services.ts'
 import { keepClaims, withStandIns } from '../../../mesh/sharing/claims.ts'
 import { itemKey, itemsOf, type ItemEntry, type ItemKind } from '../../../mesh/sharing/entry-items.ts'
 import type { Suspension } from '../../../mesh/sharing/suspension.ts'
@@ -19,6 +20,7 @@ import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../.
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { importsFormat } from '../open-store.ts'
 import { storeLimits, type Compare, type Op, type Store } from '../../store/store.ts'
+import type { Alongside } from '../pending-changes.ts'
 import { beginsChain, chainProblem, concernsChains } from './chains.ts'
 import { changeView, type ChangeView, type EntryChange } from './change-view.ts'
 import { commit, isSameRecord, putNextVersion, putRecord, unchanged, type Proposal } from '../commit.ts'
@@ -54,6 +56,8 @@ interface ChangeOptions {
    * export is never split, because the export must not be stored without its intentions.
    */
   maySplit?: boolean
+  /** Returns further writes for the same transaction. It is called for each attempt. */
+  alongside?: (() => Alongside) | undefined
 }
 
 type Compute<C> = (view: ChangeView) => { entries: C[]; suspensions: Suspension[] }
@@ -114,8 +118,23 @@ export class ConfigEntries {
    * Changes shares (exports to a peer plus intentions for its callers): stores the entries that `compute` returns, in one transaction, and
    * returns the entries that differ.
    */
-  changeShares(compute: (entries: ShareEntries) => ShareEntry[], isDryRun = false): Promise<ShareChange[]> {
-    return this.#changeShares(compute, { isDryRun })
+  changeShares(compute: (entries: ShareEntries) => ShareEntry[], isDryRun = false, alongside?: () => Alongside): Promise<ShareChange[]> {
+    return this.#changeShares(compute, { isDryRun, alongside })
+  }
+
+  /** Replaces the items of a peer's imported-services entry by the result of `edit`, unless that is undefined. */
+  async changeImports(
+    peer: string,
+    edit: (items: ImportedService[] | undefined) => ImportedService[] | undefined,
+    options: Omit<ChangeOptions, 'maySplit'>,
+  ): Promise<void> {
+    const kind = 'imported-services' as const
+    await this.#change(options, view => {
+      const stored = view.entry(kind, peer)
+      const services = edit(stored?.services)
+      const entry = services && keepClaims(stored, this.#checked({ ...(stored ?? ImportedServices.parse({ kind, name: peer })), services }))
+      return { entries: entry ? [{ kind, name: peer, entry }] : [], suspensions: [] }
+    })
   }
 
   /**
@@ -200,7 +219,7 @@ export class ConfigEntries {
   }
 
   #changeOnce<C extends EntryChange>(
-    { isDryRun, maySplit }: ChangeOptions,
+    { isDryRun, maySplit, alongside }: ChangeOptions,
     compute: Compute<C>,
   ): Promise<{ written: Written<C>[]; isComplete: boolean }> {
     return this.#commit('exported-services', () => {
@@ -236,7 +255,8 @@ export class ConfigEntries {
         return [{ before, change }]
       })
       const result = { written, isComplete }
-      return isDryRun ? { result } : { result, ops, compare: [...compare.values()] }
+      const more = alongside?.() ?? { ops: [], compare: [] }
+      return isDryRun ? { result } : { result, ops: [...ops, ...more.ops], compare: [...compare.values(), ...more.compare] }
     })
   }
 
@@ -322,7 +342,7 @@ export class ConfigEntries {
   ): Compare[] {
     const current = this.#tables.configEntry(kind, name).value
     if (current) this.beforeChange?.(current, next, overridden)
-    if (kind === 'service-intentions') return next?.kind === kind ? this.#checkIntentions(next) : []
+    if (kind === 'service-intentions') return next?.kind === kind ? this.#checkIntentions(next, together) : []
     if (next?.kind === 'api-gateway' || next?.kind === 'http-route') return this.#checkProviders(providersOfEntry(next))
     if (next?.kind === 'imported-services' || (next?.kind === 'service-defaults' && next.destination)) this.#checkHosts(next)
     if (next?.kind === 'mesh' || (kind === 'file-system-certificate' && !next)) return this.#checkGuestCertificate(name, next)
@@ -346,7 +366,8 @@ export class ConfigEntries {
         ? [this.#tables.configEntry('service-intentions', name).value]
         : this.#tables.configEntries('service-intentions').value
     for (const intentions of concerned) {
-      if (!intentions || !hasPermissions(intentions)) continue
+      // Intentions that change together with the protocol are checked in their new form.
+      if (!intentions || !hasPermissions(intentions) || isReplaced(intentions, together)) continue
       refuseOnBytes(intentions.name, this.#protocolWith(intentions.name, kind, next))
       compare.push(unchanged(keys.configEntry('service-intentions', intentions.name), intentions))
     }
@@ -398,10 +419,14 @@ export class ConfigEntries {
     return providers.map(([each, provider]) => unchanged(keys.configEntry('jwt-provider', each), provider))
   }
 
-  #checkIntentions(next: ServiceIntentions): Compare[] {
+  #checkIntentions(next: ServiceIntentions, together: readonly EntryChange[]): Compare[] {
     const compare = this.#checkProviders(providersOf(next))
     if (!hasPermissions(next)) return compare
-    refuseOnBytes(next.name, this.#tables.protocol(next.name).value)
+    const defaults = together.find(each => each.kind === 'service-defaults' && isSameName(each.name, next.name))
+    refuseOnBytes(
+      next.name,
+      defaults ? this.#protocolWith(next.name, 'service-defaults', defaults.entry) : this.#tables.protocol(next.name).value,
+    )
     return [
       ...compare,
       unchanged(keys.configEntry('service-defaults', next.name), this.#tables.configEntry('service-defaults', next.name).value),
@@ -481,6 +506,12 @@ function storedForm<E extends ConfigEntry>(normal: E): E {
     ...(normal.kind === 'service-defaults' && !normal.protocol && saysTcp),
     ...(hasCaptureSettings(normal) && captureMark),
   }
+}
+
+function isReplaced(stored: ServiceIntentions, changes: readonly EntryChange[]): boolean {
+  return changes.some(
+    ({ kind, name, entry }) => kind === stored.kind && isSameName(name, stored.name) && !(entry && isSameRecord(stored, entry)),
+  )
 }
 
 function hasPermissions(entry: ServiceIntentions): boolean {

@@ -4,6 +4,7 @@
  * wakes only for relevant changes.
  */
 import { nextVersion } from '../../../lib/collections/json-versions.ts'
+import type { PendingChange } from '../../../mesh/catalog/managed-service.ts'
 import { listsPeers } from '../../../mesh/config/changed-peers.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../mesh/config/config-entry.ts'
 import { protocolOf } from '../../../mesh/config/protocol.ts'
@@ -73,6 +74,8 @@ export class Tables {
   readonly #trustBundles: RecordTable<TrustBundle>
   readonly reservations: ReservationTable
   readonly holders: RecordTable<Holder>
+  /** By node and service. */
+  readonly pendingChanges: RecordTable<PendingChange & { node: string; modifyIndex: number }>
   readonly #virtualIps: RecordTable<{ address: string }>
   readonly #clusterIps: RecordTable<ClusterIp>
   readonly #serviceRoutes: RecordTable<ServiceRoute>
@@ -109,6 +112,7 @@ export class Tables {
     { prefix: 'suspension/', apply: change => this.#suspensions.apply(change) },
     { prefix: 'share-period/', apply: change => this.#sharePeriods.apply(change) },
     { prefix: 'holder/', apply: change => this.holders.apply(change) },
+    { prefix: 'pending/', apply: change => this.pendingChanges.apply(change) },
     { prefix: 'ca/root/', apply: change => this.#caRoots.apply(change) },
     { prefix: keys.generation(), apply: change => this.#applyGeneration(change), isWhole: true },
     { prefix: keys.revoked(''), apply: (change, key) => this.#applyRevocation(key, change), isWhole: true },
@@ -159,6 +163,7 @@ export class Tables {
     this.#suspensions = new RecordTable(topics, 'suspension')
     this.#sharePeriods = new RecordTable(topics, 'share-period')
     this.holders = new RecordTable(topics, 'holder')
+    this.pendingChanges = new RecordTable(topics, 'pending')
     this.#caRoots = new RecordTable(topics, 'ca-roots')
     this.#partitions = new RecordTable(topics, partitionsTopic)
     this.#private = ownTables(topics, this)
@@ -588,6 +593,7 @@ export class Tables {
       this.#podRanges,
       this.#externalNames,
       this.#suspensions,
+      this.pendingChanges,
       this.#sharePeriods,
       this.holders,
       this.#caRoots,

@@ -48,6 +48,8 @@ export interface Known {
   /** Peers whose remaining access the report must list. */
   peers?: readonly string[]
   concerned?: Concerned
+  /** Services whose sidecars must confirm, because their app or their ports have changed. */
+  services?: readonly string[]
 }
 
 /** Reports on the changes that this request has committed since the previous call. Returns undefined if they do not affect access. */
@@ -90,7 +92,7 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const exported = tables.configEntry('exported-services', call.partition).value
   const concerned = unionOf([
     {
-      services: [...consent.callers, ...unexported.map(each => each.service), ...ofDeleted],
+      services: [...consent.callers, ...unexported.map(each => each.service), ...ofDeleted, ...(known?.services ?? [])],
       meshGateways:
         exports.length + peers.length > 0 || changed.some(each => !isLocal(each.source)) || known?.concerned?.meshGateways === true,
       ofImports: imports.length > 0,
@@ -113,6 +115,7 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   // because it keeps its open connections.
   const isCutAtGateways =
     !known?.concerned &&
+    !known?.services &&
     imports.length === 0 &&
     !envoys.some(each => each.kind === 'mesh-gateway') &&
     changed.every(({ service, source }) => source.peer && (peers.includes(source.peer) || !all.isExported(service, source)))

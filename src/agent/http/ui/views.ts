@@ -11,6 +11,9 @@ import { defaultPartition, otherPartition } from '../../../mesh/names/partition-
 import { listedResources, type Entry, type PolicyJson, type TokenJson, type ViewName, type Views } from '../../../wire/ui-views.ts'
 import { aclModeTopic } from '../../acl/acl-tables.ts'
 import { readChain } from '../../catalog/entries/chains.ts'
+import { appRows } from '../../sharing/apps.ts'
+import { sharingView } from '../../sharing/sharing-view.ts'
+import { sharingSource, viewerOf } from '../access/sharing.ts'
 import { partitionAcl } from '../endpoints/acl/acl-access.ts'
 import { encodeConfigEntry } from '../../../wire/config-entry-json.ts'
 import { auditKinds, auditRecords, readsAudit } from '../endpoints/operator/audit.ts'
@@ -76,6 +79,16 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
   },
   nodes: { hasRows: true, read: nodeRows },
   node: { read: nodeView },
+  apps: {
+    needs: readsStatus,
+    isVolatile: true,
+    hasRows: true,
+    read(call, reads) {
+      reads.read(call.unfiltered.services())
+      reads.read(call.unfiltered.configEntries('exported-services'))
+      return appRows(sharingView(sharingSource(call)), viewerOf(call)).map(each => Object.assign(each, { id: `${each.Name}/${each.Node}` }))
+    },
+  },
   partners: {
     needs: readsStatus,
     isVolatile: true,

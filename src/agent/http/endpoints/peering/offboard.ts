@@ -1,10 +1,13 @@
 /** POST /v1/isthmus/offboard: removes everything that this partition has for a peer, so that a later peering of that name starts with nothing. */
 import { MeshError } from '../../../../lib/errors.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
+import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import type { ShareEntries } from '../../../../mesh/sharing/shares.ts'
 import { hasEnded } from '../../../../mesh/peering/peering.ts'
 import { offboardPath, OffboardRequest, type Removal } from '../../../../wire/access-report.ts'
+import { closePorts, closedPortLine } from '../../../sharing/ports.ts'
 import { reportAccess } from '../../access/report.ts'
+import { askedNode } from '../../asked-agent.ts'
 import { permissions } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
@@ -31,6 +34,7 @@ async function offboard(call: Call): Promise<Reply> {
   const hasCallers = imports?.services.some(each => each.callers.length > 0)
   const services = imports?.services.flatMap(({ name, hosts }) => (hosts ? { name, callers: [], hosts } : [])) ?? []
   if (imports && hasCallers) agent.configEntries.beforeChange?.(imports, { ...imports, services }, [])
+  const close = (isDryRun: boolean) => closePorts({ peer, services: [], isDryRun }, { tables, configEntries: agent.configEntries })
   // The dry run also finds missing permissions, and entries that Kubernetes manages, before anything is removed.
   const Removed = [
     ...(peering && peering.state !== 'DELETING'
@@ -42,6 +46,7 @@ async function offboard(call: Call): Promise<Reply> {
       : []),
     ...diffOf(await agent.configEntries.revokeShares(compute, true)).map(line => line.slice('- '.length)),
     ...(hasCallers ? [`imported-services/${peer}: its callers`] : []),
+    ...(await close(true)).closed.map(each => closedPortLine(each, askedNode(call))),
     ...(hasLimits ? [`mesh/mesh: the limits of ${peer}`] : []),
   ]
   if (Removed.length === 0)
@@ -56,7 +61,8 @@ async function offboard(call: Call): Promise<Reply> {
     if (!(await agent.configEntries.write({ ...imports, services }, imports.modifyIndex)))
       throw new MeshError('conflict', `the imports of ${peer} were changed at the same time; repeat the command`)
   }
-  return json({ Removed, Access: await reportAccess(call, {}) } satisfies Removal)
+  const { closed } = await close(false)
+  return json({ Removed, Access: await reportAccess(call, closed.length > 0 ? { services: [hostService] } : {}) } satisfies Removal)
 }
 
 export const offboardRoute: Route = {
@@ -68,6 +74,6 @@ export const offboardRoute: Route = {
     { resource: 'mesh', access: 'write' },
   ]),
   body: OffboardRequest,
-  what: 'deletes a peering with its exports, intentions, imports and limits; also needs intentions:write',
+  what: 'deletes a peering with its exports, intentions, imports, ports and limits; needs intentions:write',
   handler: offboard,
 }

@@ -1,5 +1,7 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
+import { parseAppUrl } from '../../../../mesh/catalog/app-url.ts'
+import type { App } from '../../../../mesh/catalog/managed-service.ts'
 import { entryNotes } from '../../../../mesh/validation/entry-notes.ts'
 import { withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
 import { isCaller, type PeerCaller, type ShareEntries, type ShareEntry } from '../../../../mesh/sharing/shares.ts'
@@ -8,6 +10,7 @@ import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult } from '../../../../wire/shares.ts'
 import { refineActor } from '../../../audit/actor.ts'
 import type { ShareChange } from '../../../catalog/entries/config-entries.ts'
+import { appRows, commitAppShare } from '../../../sharing/apps.ts'
 import { reportAccess } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
@@ -19,7 +22,7 @@ import { shareNotes, inheritanceNotes } from '../../../sharing/share-notes.ts'
 import { callerOf, demandHttp, demandReachableByGuests, distinct, readShareRequest } from '../../../sharing/share-request.ts'
 import { share } from '../../../../mesh/access/share.ts'
 import { expiryOf } from '../../../../mesh/sharing/share-state.ts'
-import { listShares, sourceWithProxies, forgedPartnerNotes } from '../../access/sharing.ts'
+import { listShares, sourceWithProxies, forgedPartnerNotes, sharingSource, viewerOf } from '../../access/sharing.ts'
 import { revoke, stillPassing } from '../../../sharing/revocation.ts'
 import { diffOf, replacesTerms, suspensionLine } from '../../../sharing/share-diff.ts'
 import { sharingView, storedEntries } from '../../../sharing/sharing-view.ts'
@@ -31,11 +34,20 @@ const resumeWarning =
 const texts = { prefix: 'Request decode failed' }
 
 async function put(call: Call): Promise<Reply> {
-  const { dryRun, ttlMs, resume, ...request } = decodeBody(call.body, ShareRequest, texts)
-  if (resume.length > 0) return resumeResources(call, resume, { ...request, dryRun })
-  const { services, callers, members } = readShareRequest({ ...request, ttlMs })
-  demandReachableByGuests({ services, callers, members }, call.unfiltered)
-  demandHttp({ ...request, services }, call.unfiltered)
+  const { resume, ...request } = decodeBody(call.body, ShareRequest, texts)
+  return resume.length > 0 ? resumeResources(call, resume, request) : json((await putShare(call, request)).result)
+}
+
+/** With `hosted`, the request names one service, whose app gets this address in the same transaction. */
+export async function putShare(
+  call: Call,
+  { dryRun, ttlMs, ...request }: Omit<ShareRequest, 'resume'>,
+  hosted?: { node: string; app: App },
+): Promise<{ result: ShareResult; changes: ShareChange[] }> {
+  const shared = { ...readShareRequest({ ...request, ttlMs }), protocol: hosted && parseAppUrl(hosted.app.url).protocol }
+  const { services, callers, members } = shared
+  demandReachableByGuests(shared, call.unfiltered)
+  demandHttp({ ...request, ...shared }, call.unfiltered)
   const expiresAt = ttlMs === undefined ? undefined : new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
   const hasExpiry = (service: string, caller: PeerCaller) =>
     call.unfiltered.configEntry('service-intentions', service).value?.sources.some(each => isCaller(each, caller) && expiryOf(each))
@@ -43,11 +55,18 @@ async function put(call: Call): Promise<Reply> {
     refineActor({ operation: 'share renewal' })
   const terms = { ...request, members, expiresAt }
   let inherited: string[] = []
-  const compute = (entries: ShareEntries) => {
-    inherited = inheritanceNotes({ services, callers, members }, terms, entries)
-    return permitted(call, share(entries, services, callers, terms))
+  const review = (next: ShareEntry[], entries: ShareEntries) => {
+    inherited = inheritanceNotes(shared, terms, entries)
+    return permitted(call, next)
   }
-  const changes = await call.agent.configEntries.changeShares(compute, dryRun)
+  const { configEntries } = call.agent
+  const changes = await (hosted
+    ? commitAppShare(
+        { ...hosted, service: services[0]!, callers, terms, isDryRun: dryRun },
+        { tables: call.unfiltered, configEntries },
+        review,
+      )
+    : configEntries.changeShares(entries => review(share(entries, services, callers, terms), entries), dryRun))
   const result = { ...resultOf(call, changes), ...(changes.some(replacesTerms) && { ReplacesTerms: true }) }
   // After a dry run, the warnings must be about the entries as they would be.
   const stored = storedEntries(call.unfiltered)
@@ -56,7 +75,7 @@ async function put(call: Call): Promise<Reply> {
     await sourceWithProxies(call, services),
     (kind, name) => (dryRun && written.get(kind, name)) || stored(kind, name),
   )
-  result.Warnings.push(...inherited, ...shareNotes({ services, callers, members }, view, call.agent.tables))
+  result.Warnings.push(...inherited, ...shareNotes(shared, view, call.agent.tables))
   result.Warnings.push(...(await forgedPartnerNotes(call, services)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
@@ -64,15 +83,15 @@ async function put(call: Call): Promise<Reply> {
   const URLs = distinct(callers.map(each => each.peer)).flatMap(peer =>
     services.flatMap(each => guestUrl(each, peer, call.unfiltered) ?? []),
   )
-  const Access = await reportAccess(call)
+  const Access = await reportAccess(call, hosted && !dryRun ? { services } : undefined)
   if (Access?.Notes) Access.Notes = Access.Notes.filter(({ Text }) => !result.Warnings.includes(Text))
-  return json({ ...result, ...(URLs.length > 0 && { URLs }), Access })
+  return { result: { ...result, ...(URLs.length > 0 && { URLs }), Access }, changes }
 }
 
 async function resumeResources(
   call: Call,
   given: string[],
-  request: { services: string[]; callers: string[]; dryRun: boolean | undefined },
+  request: { services: string[]; callers: string[]; dryRun?: boolean | undefined },
 ): Promise<Reply> {
   if (request.services.length + request.callers.length > 0)
     throw badRequest('resume applies to all services and callers of the peer: name none')
@@ -101,6 +120,8 @@ async function remove(call: Call): Promise<Reply> {
   }
   if (services.length + request.callers.length === 0) throw badRequest('name a service, a caller or a peer')
   const { configEntries } = call.agent
+  const apps = () => appRows(sharingView(sharingSource(call)), viewerOf(call))
+  const sharedApps = new Set(apps().flatMap(each => (each.IsShared ? each.Name : [])))
   const before = new Set(call.unfiltered.suspensions().value.map(suspensionLine))
   const { changes, suspensions, unmatched } = await revoke(request, { tables: call.unfiltered, configEntries }, entries =>
     permitted(call, entries),
@@ -112,6 +133,8 @@ async function remove(call: Call): Promise<Reply> {
   if (unaware.length > 0)
     result.Warnings.push(`the servers ${unaware.join(', ')} ignore this suspension while they lead: update them, or delete the resources`)
   if (dryRun) return json(result)
+  const unshared = apps().filter(each => !each.IsShared && (sharedApps.has(each.Name) || services.includes(each.Name)))
+  if (unshared.length > 0) result.UnsharedApps = unshared.map(({ Name, Node }) => ({ Name, Node }))
   // Report access even if nothing changed: the operator may have mistyped a name, or be repeating a revocation that was not confirmed.
   const concerned = result.Diff.length === 0 && { concerned: { services: services.length > 0 ? services : ['*'], meshGateways: true } }
   const Access = (await reportAccess(call, { ...concerned, peers: request.callers.map(each => each.peer) }))!

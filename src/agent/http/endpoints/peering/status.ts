@@ -10,10 +10,13 @@ import type { StoredPeering } from '../../../../mesh/peering/peering.ts'
 import { Problem } from '../../../../mesh/records/traffic-summary.ts'
 import type { ShareRow } from '../../../../wire/shares.ts'
 import { partnerStateOf, statusPath, type PartnerStatus, type Status, type StatusProblem } from '../../../../wire/status.ts'
+import { withPending } from '../../../catalog/pending-changes.ts'
 import { isRouted } from '../../../catalog/source-address-notes.ts'
 import { describeCertificate } from '../../../peering/guest-certificates.ts'
+import { appRows } from '../../../sharing/apps.ts'
+import { sharingView } from '../../../sharing/sharing-view.ts'
 import { listenOf } from '../../../snapshots/upstreams.ts'
-import { listShares, viewerOf } from '../../access/sharing.ts'
+import { listShares, viewerOf, sharingSource } from '../../access/sharing.ts'
 import { permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import type { Call, Route } from '../../route.ts'
@@ -74,6 +77,7 @@ export async function readStatus(call: StatusCall): Promise<Status> {
     Name: agent.config.datacenter,
     Time: new Date(agent.observations.nowMs()).toISOString(),
     Partners: await Promise.all([...names].sort(compareText).map(partner)),
+    Apps: appRows(sharingView(sharingSource(call)), viewerOf(call)),
     Problems: problems.filter(each => !names.has(each.Peer)),
   }
 }
@@ -95,8 +99,10 @@ function covers(inRow: string, name: string): boolean {
 }
 
 /** Lists the registered upstreams to peers that have a listener, as far as the token may read their sidecars. */
-function peerUpstreams({ agent: { tables } }: StatusCall) {
-  const proxies = [...tables.services().value.keys()].flatMap(name => tables.connectInstances(name).value.map(each => each.service.proxy))
+function peerUpstreams({ agent: { tables }, unfiltered }: StatusCall) {
+  const proxies = [...tables.services().value.keys()].flatMap(name =>
+    tables.connectInstances(name).value.map(each => withPending(each, unfiltered).service.proxy),
+  )
   return proxies.flatMap(({ destinationServiceName: caller = '', upstreams = [] }) =>
     upstreams.flatMap(each => {
       const { address, port, socketPath } = listenOf(each)

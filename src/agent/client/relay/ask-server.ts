@@ -1,0 +1,35 @@
+/** The calls that a client agent makes to a server for its apps and ports (agent/apps/README.md). */
+import { once } from 'node:events'
+import type { IncomingMessage } from 'node:http'
+import { text } from 'node:stream/consumers'
+import { type ErrorCode, MeshError, messageOf } from '../../../lib/errors.ts'
+import { PendingChange } from '../../../mesh/catalog/managed-service.ts'
+import { nodeApi } from '../../../wire/node-link.ts'
+import type { ServerLink } from '../link/server-link.ts'
+import type { Relay } from './relay.ts'
+
+const codes: Readonly<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'permission-denied', 409: 'conflict', 413: 'too-large' }
+
+export async function askForPending(link: ServerLink, registered: string[]): Promise<PendingChange[]> {
+  const reply = await link.call(nodeApi.pending, Buffer.from(JSON.stringify(registered))).catch((error: unknown) => {
+    throw new MeshError('unavailable', `Apps and ports need a connected server of this release (${messageOf(error)}). Start or upgrade it.`)
+  })
+  return PendingChange.array().parse(JSON.parse(reply.toString()))
+}
+
+/** Sends the cluster step of an operation, and turns a refusal back into an error with a code. */
+export async function askServer(relay: Relay, path: string, token: string, body: object): Promise<unknown> {
+  let [status, reply] = [0, '']
+  try {
+    const sent = relay.request(path, token === '' ? {} : { 'x-consul-token': token }, 'PUT').on('error', () => {})
+    const [answer] = (await once(sent.end(JSON.stringify(body)), 'response')) as [IncomingMessage]
+    ;[status, reply] = [answer.statusCode!, await text(answer)]
+  } catch (error) {
+    throw new MeshError(
+      'unavailable',
+      `No server has answered (${messageOf(error)}), and the change may still take effect. Repeat the command.`,
+    )
+  }
+  if (status === 200) return JSON.parse(reply)
+  throw new MeshError(codes[status] ?? 'unavailable', reply)
+}

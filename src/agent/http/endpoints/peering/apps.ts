@@ -1,0 +1,157 @@
+/** /v1/isthmus/apps: shares a running app of this agent's host, or removes it. agent/apps/README.md explains the steps. */
+import * as z from 'zod'
+import { MeshError } from '../../../../lib/errors.ts'
+import { type HostPort, hostPort } from '../../../../lib/net/address.ts'
+import { lineDiff } from '../../../../lib/text/line-diff.ts'
+import { shellWord } from '../../../../lib/text/shell-word.ts'
+import { hasMoved } from '../../../../mesh/access/share-app.ts'
+import { parseAppUrl } from '../../../../mesh/catalog/app-url.ts'
+import { App, appPortOf, withChange } from '../../../../mesh/catalog/managed-service.ts'
+import { Node } from '../../../../mesh/catalog/node.ts'
+import { NodeService, ProxyConfig } from '../../../../mesh/catalog/service.ts'
+import { hostService } from '../../../../mesh/catalog/single-host.ts'
+import { sourceAddressMeta } from '../../../../mesh/catalog/source-address.ts'
+import { hostHeaderOf } from '../../../../mesh/match/host-rewrite.ts'
+import { isSameName } from '../../../../mesh/names/service-name.ts'
+import { EntrySet } from '../../../../mesh/validation/entry-set.ts'
+import { AppRemoval, AppRequest, appsPath } from '../../../../wire/apps.ts'
+import { type ShareResult, sharesPath } from '../../../../wire/shares.ts'
+import { appLines, appNotes } from '../../../apps/app-notes.ts'
+import { probeApp } from '../../../apps/probe.ts'
+import { demandAppName, proxyPorts, resolveApp } from '../../../apps/resolve-app.ts'
+import { managedSidecars } from '../../../catalog/pending-changes.ts'
+import { sourceAddressNotes } from '../../../catalog/source-address-notes.ts'
+import { forgetApp, isShared, presentApp } from '../../../sharing/apps.ts'
+import { sharingView } from '../../../sharing/sharing-view.ts'
+import { appOf } from '../../../snapshots/sidecar.ts'
+import { sharingSource } from '../../access/sharing.ts'
+import { askedNode } from '../../asked-agent.ts'
+import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration } from '../../cluster-step.ts'
+import { handlerDemands, permission } from '../../needs.ts'
+import { type Reply, json } from '../../reply.ts'
+import { decodeBody } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+import { putShare } from './shares.ts'
+
+const texts = { prefix: 'Request decode failed' }
+
+const shareStep = clusterStep(
+  { name: 'app', needs: permission('mesh', 'write'), what: 'a client agent stores the share of its app' },
+  z.object({ request: AppRequest, app: App }),
+  async (call, { request, app }) => {
+    const { unfiltered: tables } = call
+    const [node, service] = [askedNode(call), request.name]
+    if (parseAppUrl(app.url).scheme === 'https') await demandCurrentSidecar(call, service, 'cannot reach an https:// app')
+    const [before, formerProtocol] = [presentApp(node, service, tables), tables.protocol(service).value]
+    const { result, changes } = await putShare(call, { ...request, services: [service] }, { node, app })
+    const changed = new EntrySet(changes.map(each => each.after)).get('service-defaults', service)
+    const defaults = changed ?? tables.configEntry('service-defaults', service).value!
+    const proxy = withChange(before ?? ProxyConfig.parse({}), { app })
+    const sidecar = NodeService.parse({ kind: 'connect-proxy', id: '', service, proxy })
+    result.Diff.unshift(...lineDiff(before ? appLines(service, before, formerProtocol) : [], appLines(service, proxy, '')))
+    result.Warnings.push(...sourceAddressNotes(service, tables, [{ node: Node.parse({ node }), service: sidecar, checks: [] }]))
+    if (before && (hasMoved({ service, app, before }) || formerProtocol !== defaults.protocol)) {
+      result.Warnings.push(
+        `the app of ${service} ${request.dryRun ? 'would change' : 'has changed'} for all its callers: it is now ${defaults.protocol} at ${hostPort(app.address, appPortOf(proxy)!)}`,
+      )
+      result.ReplacesTerms = true
+    }
+    return { result, target: appOf(sidecar, defaults.meta?.[sourceAddressMeta]), host: hostHeaderOf(defaults) }
+  },
+)
+
+async function put(call: Call): Promise<Reply> {
+  const request = decodeBody(call.body, AppRequest, texts)
+  const { name } = request
+  const { managed } = call.agent
+  demandAppName(name)
+  demandRegistration(call, name)
+  const url = parseAppUrl(request.url)
+  return managed.operate(name, call.token, async () => {
+    demandTokenChange(call, name, true)
+    const { app, local } = await resolveApp(request, managed.proxyOf(name), await ownPorts(call))
+    // The given CA may come with a private key, which must not leave this host.
+    const store = (dryRun: boolean) => shareStep.run(call, { request: { ...request, ca: undefined, dryRun }, app })
+    const planned = await store(true)
+    const notes = [...(await probeApp(planned.target, url, planned.host)), ...appNotes(app, local, planned.host, managed)]
+    const { result } = request.dryRun ? planned : await managed.commitApp(name, call.token, call.signal, () => store(false))
+    return json({ ...result, Warnings: [...result.Warnings, ...notes] } satisfies ShareResult)
+  })
+}
+
+const removalStep = clusterStep(
+  { name: 'app-removal', needs: handlerDemands('service:write for the app'), what: 'a client agent removes the settings of its app' },
+  AppRemoval,
+  async (call, { name, dryRun }) => {
+    const { unfiltered: tables, agent, caller } = call
+    caller.demand('service', 'write', name)
+    const protocol = tables.protocol(name).value
+    const isLast = managedSidecars(name, tables).every(each => isSameName(each.node.node, askedNode(call)))
+    const isNeeded = isShared(name, sharingView(sharingSource(call)))
+    if (dryRun && isLast && isNeeded)
+      throw new MeshError('conflict', `${name} is still shared, so it was not removed. First run: isthmus unshare ${shellWord(name)}`)
+    if (!dryRun && !isNeeded) await forgetApp(name, { tables, configEntries: agent.configEntries })
+    return { protocol }
+  },
+)
+
+async function remove(call: Call): Promise<Reply> {
+  const { name, dryRun } = decodeBody(call.body, AppRemoval, texts)
+  const { managed } = call.agent
+  call.caller.demand('service', 'write', name)
+  const present = () => {
+    const proxy = name === hostService ? undefined : managed.proxyOf(name)
+    if (proxy) return proxy
+    throw new MeshError(
+      'not-found',
+      `This host has no app ${JSON.stringify(name)}. "isthmus status" lists the apps; run the command on the app's host.`,
+    )
+  }
+  present()
+  return managed.operate(name, call.token, async () => {
+    const proxy = present()
+    demandTokenChange(call, name, false)
+    const { protocol } = await removalStep.run(call, { name, dryRun: true })
+    if (!dryRun) {
+      await managed.remove(name)
+      await removalStep.run(call, { name })
+    }
+    return json({ Diff: lineDiff(appLines(name, proxy, protocol), []), Warnings: [] } satisfies ShareResult)
+  })
+}
+
+function demandTokenChange({ agent, caller }: Call, name: string, isWanted: boolean): void {
+  if (agent.managed.sidecarsToken?.wouldChange(name, isWanted)) caller.demandAll([{ resource: 'acl', access: 'write', always: true }])
+}
+
+async function ownPorts({ agent, token }: Call): Promise<HostPort[]> {
+  const { listeners, ports, advertiseAddr } = agent.config
+  // A listener that is configured with port 0 has got another one.
+  const chosen = Object.values(ports).flatMap(port => (port && !listeners.some(each => each.port === port) ? { host: '::', port } : []))
+  return [...listeners, ...chosen, ...proxyPorts(agent.localAgent.services().values(), advertiseAddr, await agent.centralConfig(token))]
+}
+
+export const appRoutes: Route[] = [
+  {
+    method: 'PUT',
+    path: appsPath,
+    needs: permission('mesh', 'write'),
+    body: AppRequest,
+    what: 'shares an app of this host; also needs service:write, intentions:write, and with `up` acl:write',
+    handler: put,
+    agentLocal: true,
+    isBlocked: blockedWith(sharesPath, '/v1/config', '/v1/agent/service/register'),
+  },
+  {
+    method: 'DELETE',
+    path: appsPath,
+    needs: handlerDemands('service:write for the app, and on a host of `up` acl:write'),
+    body: AppRemoval,
+    what: "removes an app without shares from this agent's host",
+    handler: remove,
+    agentLocal: true,
+    isBlocked: blockedWith('/v1/config', '/v1/agent/service/deregister/'),
+  },
+  { ...shareStep.route, isBlocked: blockedWith(sharesPath, '/v1/config') },
+  { ...removalStep.route, isBlocked: blockedWith('/v1/config') },
+]

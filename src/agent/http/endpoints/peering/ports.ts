@@ -1,0 +1,143 @@
+/** /v1/isthmus/ports: opens a port of this agent's host that leads to a peer's service, or closes such ports. See agent/apps/README.md. */
+import * as z from 'zod'
+import { Upstream } from '../../../../mesh/catalog/service.ts'
+import { MeshError } from '../../../../lib/errors.ts'
+import { hostPort, isLoopbackHost } from '../../../../lib/net/address.ts'
+import { visible } from '../../../../lib/text/escaped-text.ts'
+import { lineDiff } from '../../../../lib/text/line-diff.ts'
+import { importCommand } from '../../../../mesh/authorization/imports.ts'
+import { allowedOrigins, portLine, portTarget } from '../../../../mesh/catalog/managed-service.ts'
+import { hostService } from '../../../../mesh/catalog/single-host.ts'
+import type { ImportedService } from '../../../../mesh/config/imported-services.ts'
+import { nameKey } from '../../../../mesh/names/service-name.ts'
+import { importDiff, withImport } from '../../../../mesh/sharing/import-items.ts'
+import { PortRemoval, PortRequest, type PortResult, portsPath } from '../../../../wire/apps.ts'
+import { demandFreePort, isPortOpen, requestedPort } from '../../../apps/local-port.ts'
+import type { Tables } from '../../../catalog/tables/tables.ts'
+import { demandManagedName } from '../../../sharing/apps.ts'
+import { closePorts, closedPortLine } from '../../../sharing/ports.ts'
+import { reportAccess } from '../../access/report.ts'
+import { askedNode } from '../../asked-agent.ts'
+import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration } from '../../cluster-step.ts'
+import { badRequest } from '../../errors.ts'
+import { permission } from '../../needs.ts'
+import { type Reply, json } from '../../reply.ts'
+import { decodeBody } from '../../request.ts'
+import type { Call, Route } from '../../route.ts'
+import { importRows } from './imports.ts'
+
+const texts = { prefix: 'Request decode failed' }
+
+const importStep = clusterStep(
+  { name: 'port', needs: permission('mesh', 'read'), what: 'a client agent stores the import of its port' },
+  z.object({ request: PortRequest, port: Upstream }),
+  async (call, { request: { service, callers, hosts, dryRun }, port }): Promise<PortResult> => {
+    const { unfiltered: tables, agent, caller } = call
+    const peer = port.destinationPeer ?? ''
+    caller.demand('service', 'write', hostService)
+    demandManagedName(hostService, tables)
+    if (allowedOrigins(port)?.includes('*') === false) await demandCurrentSidecar(call, hostService, 'would let any web page use the port')
+    let Diff: string[] = []
+    const edit = (items: ImportedService[] | undefined) => {
+      const next = withImport(items ?? [], service, { callers: [hostService, ...callers], hosts })
+      Diff = importDiff(peer, items, next)
+      if (Diff.length > 0) caller.demand('mesh', 'write')
+      if ([undefined, 'DELETING'].includes(tables.peering(peer).value?.state))
+        throw badRequest(`There is no peer ${peer}. "isthmus peering list" shows the names, and "isthmus accept FILE" adds one.`)
+      if (items === undefined && callers.length === 0) refuseCuttingOff(peer, tables)
+      if (!dryRun && tables.pendingChanges.get(askedNode(call), hostService).value?.closedPorts?.includes(portTarget(port)))
+        throw new MeshError('conflict', `Another command has just closed the port of ${portTarget(port)}. To open it, repeat this one.`)
+      return Diff.length > 0 ? next : undefined
+    }
+    await agent.configEntries.changeImports(peer, edit, { isDryRun: dryRun })
+    return { Diff, Warnings: [], Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }) }
+  },
+)
+
+/** Throws if other services may call the peer now, because the first import from a peer refuses every call that it does not list. */
+function refuseCuttingOff(peer: string, tables: Tables): void {
+  const commands = importRows(tables)
+    .filter(
+      row => row.Peer === peer && row.Caller !== hostService && row.Consent !== 'refused' && ['active', 'unknown'].includes(row.Share),
+    )
+    .map(row => `  ${visible(importCommand(row.Caller, { service: row.Service, peer }))}\n`)
+  if (commands.length > 0)
+    throw badRequest(
+      `Nothing was changed: other services may call ${peer} now, and the first import would cut them off. To keep their calls, first run:\n${commands.join('')}If only this port is to call ${peer}, add: --for ${hostService}`,
+    )
+}
+
+async function put(call: Call): Promise<Reply> {
+  const request = decodeBody(call.body, PortRequest, texts)
+  const { managed } = call.agent
+  demandRegistration(call, hostService)
+  if (![request.service, request.peer].every(each => /^[^*,@\s]+$/.test(each)))
+    throw badRequest('A port leads to one service. Write it as: isthmus import SERVICE@PEER --listen PORT')
+  const target = portTarget({ destinationName: request.service, destinationPeer: request.peer })
+  return managed.operate(hostService, call.token, async () => {
+    const present = managed.proxyOf(hostService)?.upstreams ?? []
+    const before = present.find(each => portTarget(each) === target)
+    const port = requestedPort(request, before)
+    const store = (dryRun: boolean) => importStep.run(call, { request: { ...request, dryRun }, port })
+    const planned = await store(true)
+    const Warnings = await demandFreePort(port, managed)
+    const steps = { isOpen: () => isPortOpen(port), commit: () => store(false) }
+    const { Diff, Access } = request.dryRun ? planned : await managed.commitPort(port, call.token, call.signal, steps)
+    if (!isLoopbackHost(port.localBindAddress!))
+      Warnings.push(
+        `anyone who reaches ${hostPort(port.localBindAddress!, port.localBindPort!)} can call ${target} as this cluster, without credentials`,
+      )
+    return json({
+      Diff: [...Diff, ...lineDiff(before ? linesOf(before) : [], linesOf(port))],
+      Warnings,
+      Access,
+      Port: portLine(port),
+    } satisfies PortResult)
+  })
+}
+
+function linesOf(port: Upstream): string[] {
+  const origins = isLoopbackHost(port.localBindAddress ?? '') ? (allowedOrigins(port) ?? ['*']) : []
+  return [portLine(port), ...origins.map(origin => `web pages of ${origin === '*' ? 'all sites' : origin} may call ${portTarget(port)}`)]
+}
+
+async function remove(call: Call): Promise<Reply> {
+  const { peer, services, dryRun } = decodeBody(call.body, PortRemoval, texts)
+  if (peer === '') throw badRequest('name the peer')
+  const { closed, diff } = await closePorts(
+    { peer: nameKey(peer), services, isDryRun: dryRun },
+    { tables: call.unfiltered, configEntries: call.agent.configEntries },
+  )
+  return json({
+    Diff: [...diff, ...closed.map(each => `- ${closedPortLine(each, askedNode(call))}`)],
+    Warnings: [],
+    Closed: closed.map(each => each.port.destinationName),
+    Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }),
+  } satisfies PortResult)
+}
+
+const isBlocked = blockedWith('/v1/config', '/v1/agent/service/register')
+
+export const portRoutes: Route[] = [
+  {
+    method: 'PUT',
+    path: portsPath,
+    needs: permission('mesh', 'read'),
+    body: PortRequest,
+    what: "opens a port for a peer's service; also needs service:write for `host`, and mesh:write to import",
+    handler: put,
+    agentLocal: true,
+    isBlocked,
+  },
+  {
+    method: 'DELETE',
+    path: portsPath,
+    scope: 'partition',
+    needs: permission('mesh', 'write'),
+    body: PortRemoval,
+    what: "closes the ports of all hosts for a peer's services, and withdraws their imports",
+    handler: remove,
+    isBlocked: blockedWith('/v1/config'),
+  },
+  { ...importStep.route, isBlocked: blockedWith('/v1/config') },
+]

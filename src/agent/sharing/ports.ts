@@ -1,0 +1,55 @@
+/** The servers' part of closing the ports of `import --listen` (agent/apps/README.md). */
+import { groupBy } from '../../lib/collections/group-by.ts'
+import { portLine, portTarget } from '../../mesh/catalog/managed-service.ts'
+import type { Upstream } from '../../mesh/catalog/service.ts'
+import { hostService } from '../../mesh/catalog/single-host.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
+import { importDiff, withoutParts } from '../../mesh/sharing/import-items.ts'
+import type { ConfigEntries } from '../catalog/entries/config-entries.ts'
+import { managedSidecars, putPending } from '../catalog/pending-changes.ts'
+import type { ImportedService } from '../../mesh/config/imported-services.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
+
+export interface ClosedPort {
+  node: string
+  port: Upstream
+}
+
+/**
+ * Closes the ports of all hosts that lead to these services of a peer, or to any if `services` is empty. The same transaction withdraws
+ * their imports. `diff` describes the change of the imports.
+ */
+export async function closePorts(
+  { peer, services, isDryRun }: { peer: string; services: readonly string[]; isDryRun?: boolean | undefined },
+  { tables, configEntries }: { tables: Tables; configEntries: ConfigEntries },
+): Promise<{ closed: ClosedPort[]; diff: string[] }> {
+  const isNamed = (service: string) => services.length === 0 || services.some(each => isSameName(each, service))
+  let [closed, diff]: [ClosedPort[], string[]] = [[], []]
+  const edit = (items: ImportedService[] | undefined) => {
+    const kept = items?.flatMap(item => (isNamed(item.name) ? withoutParts(item, { callers: [hostService] }) : item))
+    diff = importDiff(peer, items, kept)
+    return diff.length > 0 ? kept : undefined
+  }
+  const alongside = () => {
+    closed = managedSidecars(hostService, tables).flatMap(({ node: { node }, service }) =>
+      (service.proxy.upstreams ?? []).flatMap(port =>
+        port.destinationPeer === peer && isNamed(port.destinationName) ? { node, port } : [],
+      ),
+    )
+    const writes = [...groupBy(closed, each => each.node)]
+      .slice(0, maxNodes)
+      .map(([node, ports]) => putPending(node, { service: hostService, closedPorts: ports.map(each => portTarget(each.port)) }, tables))
+    return { ops: writes.flatMap(each => each.ops), compare: writes.flatMap(each => each.compare) }
+  }
+  await configEntries.changeImports(peer, edit, { isDryRun, alongside })
+  if (!isDryRun && new Set(closed.map(each => each.node)).size > maxNodes) await closePorts({ peer, services }, { tables, configEntries })
+  return { closed, diff }
+}
+
+/** etcd allows 128 conditions in a transaction, so further hosts follow in another one. */
+const maxNodes = 50
+
+/** `askedNode` is the node of the agent that got the request. */
+export function closedPortLine({ node, port }: ClosedPort, askedNode: string): string {
+  return `${portLine(port)}${isSameName(node, askedNode) ? '' : `, on ${node}`}`
+}

@@ -1,0 +1,34 @@
+/** Calls an operation on the apps and ports of the agent's host. */
+import { AnswerError } from '../api-client/errors.ts'
+import { withNextStep } from '../api-client/next-steps.ts'
+import { hostOfUrl } from '../lib/net/address.ts'
+import { isOwnAddress } from '../lib/net/own-addresses.ts'
+import { UserError } from '../lib/user-error.ts'
+import type { AgentCall } from './command.ts'
+import { withFlags } from './with-flags.ts'
+
+/** Throws unless the agent runs on this host, where the user expects `localhost` and a port to be. `flag` is named in the error. */
+export async function hostOperation<Result>(
+  { client, sameAgent }: AgentCall,
+  flag: string,
+  method: string,
+  path: string,
+  body: object,
+): Promise<Result> {
+  const { address } = client
+  if (!address.startsWith('unix:') && !isOwnAddress(hostOfUrl(address)))
+    throw new UserError(`${flag} needs the agent of this host. Run the command on the host of ${address}.`)
+  try {
+    return await client.json<Result>(method, path, { body })
+  } catch (error) {
+    if (!(error instanceof AnswerError)) throw error
+    if (error.status === 404 && error.body === undefined)
+      throw new UserError(
+        `${flag} needs an agent of this release. Restart the agent with it; on a host of "isthmus up", repeat that command.`,
+      )
+    // These operations answer in whole sentences, so the status adds nothing.
+    throw new UserError(error.status === 403 || !error.body ? withNextStep(error.message) : withFlags(error.body, sameAgent), 1, {
+      cause: error,
+    })
+  }
+}

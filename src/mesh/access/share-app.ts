@@ -1,0 +1,55 @@
+/** Computes the config entries of `share --app`: those of the share, and the service-defaults with the app's protocol and Host header. */
+import { parseAppUrl } from '../catalog/app-url.ts'
+import { type App, appPortOf, registeredUrl } from '../catalog/managed-service.ts'
+import type { ProxyConfig } from '../catalog/service.ts'
+import type { ServiceDefaults } from '../config/config-entry.ts'
+import { derivedHostMeta, hostHeaderMeta, neverDerived } from '../match/host-rewrite.ts'
+import { isSameName } from '../names/service-name.ts'
+import { defaultsOf } from '../sharing/share-members.ts'
+import type { PeerCaller, ShareEntries, ShareEntry, ShareTerms } from '../sharing/shares.ts'
+import { share } from './share.ts'
+
+export interface SharedApp {
+  service: string
+  app: App
+  /** The sidecar's present settings; undefined for a new app. */
+  before: ProxyConfig | undefined
+}
+
+/** The service-defaults come first in the result. */
+export function shareApp(
+  entries: ShareEntries,
+  shared: SharedApp,
+  callers: readonly PeerCaller[],
+  terms: ShareTerms,
+): [ServiceDefaults, ...ShareEntry[]] {
+  const stored = defaultsOf(entries, shared.service)
+  const { protocol } = parseAppUrl(shared.app.url)
+  const meta = withHost(stored.meta ?? {}, shared, terms.hostHeader)
+  const defaults = { ...stored, protocol, meta: Object.keys(meta).length > 0 ? meta : undefined }
+  const isApp = (name: string) => isSameName(name, shared.service)
+  const changed: ShareEntries = {
+    ...entries,
+    defaults: name => (isApp(name) ? defaults : entries.defaults(name)),
+    protocol: name => (isApp(name) ? protocol : entries.protocol(name)),
+  }
+  return [defaults, ...share(changed, [shared.service], callers, { ...terms, hostHeader: undefined })]
+}
+
+/** True for a new app, and for one at another address or site. */
+export function hasMoved({ app, before }: SharedApp): boolean {
+  const { port, site } = parseAppUrl(app.url)
+  if (before?.localServiceAddress !== app.address || appPortOf(before) !== port) return true
+  const former = registeredUrl(before)
+  return former !== undefined && former.site !== site
+}
+
+function withHost(meta: Record<string, string>, shared: SharedApp, given: string | undefined): Record<string, string> {
+  const { [hostHeaderMeta]: present, [derivedHostMeta]: derived, ...others } = meta
+  if (given !== undefined) return given ? { ...others, [hostHeaderMeta]: given } : { ...others, [derivedHostMeta]: neverDerived }
+  // An app that stays where it is gets no Host that it lacked, because its callers may rely on their own.
+  const followsUrl = present ? present === derived : derived !== neverDerived && hasMoved(shared)
+  if (!followsUrl) return meta
+  const { site } = parseAppUrl(shared.app.url)
+  return site ? { ...others, [hostHeaderMeta]: site, [derivedHostMeta]: site } : others
+}

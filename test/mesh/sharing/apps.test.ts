@@ -1,0 +1,98 @@
+// The addresses that `share --app` accepts, and the Host that an app gets.
+import t from 'tap'
+import { isDeepStrictEqual } from 'node:util'
+import { definitionOf } from '../../../src/agent/apps/managed-services.ts'
+import { appOf } from '../../../src/agent/snapshots/sidecar.ts'
+import { MeshError } from '../../../src/lib/errors.ts'
+import { parseAppUrl } from '../../../src/mesh/catalog/app-url.ts'
+import { withChange } from '../../../src/mesh/catalog/managed-service.ts'
+import { ProxyConfig } from '../../../src/mesh/catalog/service.ts'
+import { shareApp } from '../../../src/mesh/access/share-app.ts'
+import { hostHeaderOf, isHostHeader } from '../../../src/mesh/match/host-rewrite.ts'
+import { runSeed, seeded } from '../../support/seeded.ts'
+
+t.test('an address has a protocol, a port, and perhaps a site', async t => {
+  const cases = {
+    '8080': 'http localhost 8080',
+    'app:8080': 'http app 8080',
+    '[fd00::1]:8080/': 'http fd00::1 8080',
+    'http://wiki': 'http wiki 80',
+    'http://10.0.0.1': 'http 10.0.0.1 80',
+    'http://wiki.corp.test:80': 'http wiki.corp.test 80',
+    'HTTP://Wiki.corp.test/': 'http wiki.corp.test 80 wiki.corp.test',
+    'https://wiki:443': 'http wiki 443 wiki',
+    'https://wiki:8443': 'http wiki 8443 wiki:8443',
+    'https://10.0.0.1': 'http 10.0.0.1 443',
+    'http://db:5432': 'http db 5432',
+    'postgresql://db.corp.test': 'tcp db.corp.test 5432',
+    'mysql://db': 'tcp db 3306',
+    'redis://db': 'tcp db 6379',
+    'ssh://git': 'tcp git 22',
+    'h2c://app:1': 'http2 app 1',
+  }
+  for (const [text, expected] of Object.entries(cases)) {
+    const { protocol, host, port, site } = parseAppUrl(text)
+    t.equal([protocol, host, port, site].join(' ').trim(), expected, text)
+  }
+})
+
+t.test('a refusal names the remedy, and repeats no secret', async t => {
+  const cases = {
+    '5432': /write postgres:\/\/localhost:5432/,
+    'db:27017': /write tcp:\/\/db:27017/,
+    'postgres://acme:secret@db': /user or a password/,
+    'postgres://db?password=secret': /database role/,
+    'postgres://db/secret': /database role/,
+    'https://wiki/secret': /--path/,
+    'host=db password=secret': /PORT, HOST:PORT/,
+    'tcp://db': /needs a port/,
+    '70000': /needs a port/,
+  }
+  for (const [text, remedy] of Object.entries(cases)) t.throws(() => parseAppUrl(text), new RegExp(`^(?!.*secret).*${remedy.source}`), text)
+})
+
+t.test('any text is refused with a code, or parses to a URL that means the same', async t => {
+  const random = seeded(runSeed)
+  const pieces = ['http://', 'https://', 'ssh://', 'constructor://', 'a', 'b.c', '[::1]', ':', ':443', '080', '/', '@', '\n', 'İ', '%']
+  const wrong: string[] = []
+  for (let run = 0; run < 5000; run++) {
+    const text = Array.from({ length: run % 5 }, () => pieces[Math.floor(random() * pieces.length)]).join('')
+    let url
+    try {
+      url = parseAppUrl(text)
+    } catch (error) {
+      if (!(error instanceof MeshError)) wrong.push(text)
+    }
+    if (url && (!isDeepStrictEqual(parseAppUrl(url.url), url) || !isHostHeader(url.site ?? 'none'))) wrong.push(text)
+  }
+  t.strictSame(wrong, [])
+})
+
+/** Runs commands of the form `URL [HOST]`, and returns the Host that the app gets afterwards. */
+function hostAfter(commands: string[], before?: ProxyConfig) {
+  let defaults: any
+  for (const [url, hostHeader] of commands.map(each => each.split(' '))) {
+    const app = { url: url!, address: parseAppUrl(url!).host }
+    const entries = { partition: 'default', defaults: () => defaults, protocol: () => 'tcp', intentions: () => undefined } as any
+    ;[defaults] = shareApp(entries, { service: 'wiki', app, before }, [], { hostHeader })
+    before = withChange(ProxyConfig.parse({}), { app })
+  }
+  return hostHeaderOf(defaults)
+}
+
+t.test('only a derived Host follows its app', async t => {
+  t.equal(hostAfter(['http://a.test', 'https://b.test']), 'b.test', 'to another site')
+  t.equal(hostAfter(['http://a.test', 'http://b:8080']), undefined, 'to a port')
+  t.equal(hostAfter(['http://b:8080', 'http://a.test']), 'a.test', 'from a port')
+  t.equal(hostAfter(['http://a.test a.test', 'http://b:8080']), 'a.test', 'a given one stays, even if it equals the site')
+  t.equal(hostAfter(['http://a.test ', 'http://b.test']), undefined, "so does the choice of the caller's Host")
+  const earlier = ProxyConfig.parse({ localServiceAddress: 'a.test', localServicePort: 80 })
+  t.equal(hostAfter(['http://a.test', 'http://a.test'], earlier), undefined, 'an app of an earlier release gets none while it stays')
+})
+
+t.test('no field that an earlier release reads has the port of an https app', async t => {
+  const proxy = withChange(ProxyConfig.parse({ localServicePort: 80 }), { app: { url: 'https://a.test', address: 'a.test' } })
+  t.equal(proxy.localServicePort, undefined, 'in the sidecar')
+  t.equal(definitionOf('wiki', proxy).port, undefined, 'in the service, which is its default')
+  t.has(appOf({ proxy } as any, undefined), { port: 0, tls: { port: 443 } }, 'in the snapshot')
+})

@@ -27,6 +27,7 @@ import { migrations } from '../catalog/open-store.ts'
 import { PendingRestore } from './pending-restore.ts'
 import { isCa, isPartition, planRestore, type RestorePlan } from './restore-plan.ts'
 import { addAddressGaps } from './address-gap.ts'
+import { restoredApp } from './restored-apps.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
 import { clusterKeyIn, openState, sealedMark } from './sealed-state.ts'
 import { Tables } from '../catalog/tables/tables.ts'
@@ -287,8 +288,19 @@ export class Backup {
     const wanted = new Map<string, Buffer>()
     await forEachInSlices(saved, ({ key, value }) => replaces(key) && takes(key) && wanted.set(key, value))
     if (isTakeover) addAddressGaps(wanted)
+    const inArchive = new Map<string, Saved>()
+    await forEachInSlices(saved, record => inArchive.set(record.key, record))
+    const ofApps = new Map<string, Op[]>()
+    for (const { records, together, note } of await mapInSlices(entries, ({ key }) => restoredApp(key, present, inArchive))) {
+      for (const [key, value] of records) wanted.set(key, value)
+      // The instances of one app share their config entries, and so their transaction.
+      const ops = together.map(key => ofApps.get(key)).find(Boolean) ?? []
+      for (const key of together) ofApps.set(key, ops)
+      if (note) plan.notes.push(note)
+    }
     const [ofCa, ofPartitions, ofMode, others]: [Op[], Op[], Op[], Op[]] = [[], [], [], []]
-    const opsFor = (key: string) => (isCa(key) ? ofCa : isPartition(key) ? ofPartitions : key === keys.aclMode() ? ofMode : others)
+    const opsFor = (key: string) =>
+      isCa(key) ? ofCa : isPartition(key) ? ofPartitions : key === keys.aclMode() ? ofMode : (ofApps.get(key) ?? others)
     await forEachInSlices(entries, ({ key }) => {
       if (!wanted.has(key) && replaces(key)) opsFor(key).push({ op: 'delete', key })
     })
@@ -302,6 +314,7 @@ export class Backup {
     // Write all records of the CA in one transaction, together with the new generation, which tells client agents that this server has
     // taken over.
     await this.#write([...takeover, ...ofCa])
+    for (const ops of new Set(ofApps.values())) await this.#write(ops)
     await this.#write(others)
     // Write the partition records after their contents, so that a partition appears only when complete, and disappears only when empty.
     await this.#write(ofPartitions)

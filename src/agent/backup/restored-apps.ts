@@ -1,0 +1,68 @@
+/**
+ * Keeps the apps of `share --app` consistent with their terms across a restore. Agents keep their registrations, so the terms of the backup
+ * would otherwise apply to an app that has moved since, and that was never shared on them.
+ */
+import { sourceAddressOf } from '../../mesh/catalog/source-address.ts'
+import { ipv4Loopback } from '../../lib/dial/loopback.ts'
+import { type App, PendingChange, registeredCa, shownAppUrl, withChange } from '../../mesh/catalog/managed-service.ts'
+import { NodeService } from '../../mesh/catalog/service.ts'
+import { isManaged, managedTag } from '../../mesh/catalog/single-host.ts'
+import { keys } from '../catalog/keys.ts'
+import { keyInPartition, placeOf } from '../store/partition-store.ts'
+
+type Records = ReadonlyMap<string, { value: Uint8Array }>
+
+export interface RestoredApp {
+  /** The records that replace those of the archive. */
+  records: Map<string, Buffer>
+  /** The keys to write in one transaction. */
+  together: string[]
+  note?: string
+}
+
+/** Returns undefined unless `key` is the present registration of an app's sidecar, and the restore must treat that app specially. */
+export function restoredApp(key: string, present: Records, saved: Records): RestoredApp | undefined {
+  const inPartition = keyInPartition(key)
+  const service = inPartition.startsWith('service/') && sidecarIn(present, key)?.proxy.destinationServiceId
+  if (!service) return undefined
+  const node = decodeURIComponent(inPartition.split('/')[1]!)
+  const partition = placeOf(key)?.partition
+  if (partition !== undefined && !saved.has(keys.partition(partition))) return undefined
+  const partitionPrefix = key.slice(0, -inPartition.length)
+  const pendingKey = partitionPrefix + keys.pendingChange(node, service)
+  const defaultsKey = partitionPrefix + keys.configEntry('service-defaults', service)
+
+  const appIn = (records: Records): App | undefined => {
+    const registered = sidecarIn(records, key)?.proxy
+    if (!registered) return undefined
+    const proxy = withChange(registered, PendingChange.optional().parse(jsonAt(records, pendingKey)) ?? {})
+    const url = shownAppUrl(proxy, (jsonAt(records, defaultsKey) as { protocol?: string } | undefined)?.protocol || 'tcp')
+    if (!url) return undefined
+    return { url, address: proxy.localServiceAddress ?? ipv4Loopback, sourceAddress: sourceAddressOf(proxy), ca: registeredCa(proxy) }
+  }
+  const kept = (...all: string[]) =>
+    new Map(all.flatMap(each => (present.has(each) ? [[each, Buffer.from(present.get(each)!.value)]] : [])))
+
+  const [now, app] = [appIn(present), appIn(saved)]
+  if (!now) return undefined
+  // An app from after the backup keeps its protocol and Host for its next share.
+  if (!app) return saved.has(defaultsKey) ? undefined : { records: kept(defaultsKey), together: [] }
+  if (app.url === now.url) return { records: kept(key, pendingKey), together: [] }
+  return {
+    // The catalog must not show the former address before the agent has registered it, because that ends the pending change.
+    records: kept(key).set(pendingKey, Buffer.from(JSON.stringify({ node, service, app }))),
+    together: [pendingKey, defaultsKey, partitionPrefix + keys.configEntry('service-intentions', service)],
+    note: `The app ${service} on ${node} is at ${app.url} again, as in the backup. To move it to ${now.url}, repeat that share command.`,
+  }
+}
+
+function sidecarIn(records: Records, key: string): NodeService | undefined {
+  const value = records.get(key)?.value
+  const service = value && Buffer.from(value).includes(managedTag) ? NodeService.parse(jsonAt(records, key)) : undefined
+  return isManaged(service) ? service : undefined
+}
+
+function jsonAt(records: Records, key: string): unknown {
+  const value = records.get(key)?.value
+  return value && JSON.parse(Buffer.from(value).toString())
+}

@@ -1,6 +1,8 @@
 // A share is edited and renewed in the browser, and real calls follow.
+import { createServer } from 'node:http'
 import t from 'tap'
 import type { ShareRow } from '../../src/wire/shares.ts'
+import { freePorts } from '../support/free-ports.ts'
 import { call, until } from '../support/processes.ts'
 import { dialogOf, field, inspect, newProfile, press, save, seen, skip, startBrowser, uiUrl } from './browser.ts'
 import { startMeshScene } from './mesh-scene.ts'
@@ -98,5 +100,49 @@ t.test('a share is listed once, edited and renewed', { skip }, async t => {
   faults.push(...(await inspect(page, 'shares-5-still-open')))
   await press(page, 'Dismiss')
   t.equal(await page.getByText('Still open').count(), 0, 'the report of a revocation stays until it is dismissed')
+  t.same(faults, [])
+})
+
+t.test('an app is shared and removed, and its port is opened and closed', { skip }, async t => {
+  const [browser, { east, west }] = await Promise.all([startBrowser(), startMeshScene(end => t.teardown(end))])
+  t.teardown(() => browser.close())
+  const token = (await west.api('POST', '/v1/peering/token', { PeerName: 'east' })).json as object
+  await east.api('POST', '/v1/peering/establish', { PeerName: 'west', ...token })
+  await Promise.all([east, west].map(each => each.proxy('all', 'sidecar', '--all')))
+  const [appPort, port] = (await freePorts(2)) as [number, number]
+  const app = createServer((_, response) => response.end('wiki')).listen(appPort, '127.0.0.1')
+  t.teardown(() => app.close().closeAllConnections())
+  const { open, faults } = await newProfile(browser)
+
+  const exporter = await open(uiUrl(west.ports.http, 'shares'))
+  await press(exporter, 'Share an app')
+  await field(dialogOf(exporter), 'Name').fill('wiki')
+  await field(dialogOf(exporter), 'Address').fill(String(appPort))
+  await field(dialogOf(exporter), 'Source address').fill('127.0.0.1')
+  await field(dialogOf(exporter), 'Peer').selectOption('east')
+  faults.push(...(await inspect(exporter, 'apps-1-form')))
+  await press(dialogOf(exporter), 'Preview')
+  await save(exporter)
+  await seen(exporter, `http://localhost:${appPort}`)
+  faults.push(...(await inspect(exporter, 'apps-2-list')))
+
+  const importer = await open(uiUrl(east.ports.http, 'peer?name=west'))
+  await press(importer, 'Open a port')
+  await field(dialogOf(importer), 'Service').fill('wiki')
+  await field(dialogOf(importer), 'Port').fill(String(port))
+  faults.push(...(await inspect(importer, 'apps-3-port')))
+  await press(dialogOf(importer), 'Preview')
+  await save(importer)
+  await until('the call passes', async () => (await call(port, '/')).text === 'wiki')
+  await press(importer, 'Unimport wiki@west for host')
+  await save(importer)
+  await t.rejects(call(port, '/'), { code: 'ECONNREFUSED' }, 'the port is closed')
+
+  await west.api('DELETE', '/v1/config/service-intentions/wiki')
+  await west.api('DELETE', '/v1/config/exported-services/default')
+  await exporter.bringToFront()
+  await press(exporter, 'Remove wiki')
+  await press(dialogOf(exporter), 'Delete')
+  await seen(exporter, 'No app is shared by its address')
   t.same(faults, [])
 })

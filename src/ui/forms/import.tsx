@@ -7,6 +7,7 @@ import { openDialog, openLoaded } from '../parts/dialog.tsx'
 import { Field, ServiceField } from '../parts/fields.tsx'
 import { isSame } from '../text.ts'
 import { ChangeForm, preview, Review, type Change } from './change.tsx'
+import { portCaller, removePort } from './port.tsx'
 
 type Pair = Pick<ImportRow, 'Service' | 'Peer' | 'Caller'>
 type Imports = Entry & { Services?: { Name: string; Callers?: string[]; Hosts?: string[] }[] }
@@ -41,6 +42,7 @@ function ImportForm({ Service, Peer, Caller }: Pair) {
 }
 
 export function removeImport({ Service, Peer, Caller }: Pair): void {
+  if (Caller === portCaller) return removePort(Service, Peer)
   openLoaded(async () => {
     const before = await readEntry<Imports>(importsKind, Peer)
     if (!before) throw new Error(`${Peer} has no imports any more.`)

@@ -4,6 +4,7 @@ import type { keptKeys } from '../../mesh/validation/kept-keys.ts'
 const blocks: { [Kept in (typeof keptKeys)[number] as Kept['key']]: Kept['block'] } = {
   'isthmus-source-address': 'Meta',
   'isthmus-host-header': 'Meta',
+  'isthmus-derived-host': 'Meta',
   isthmus_redirect_to_https: 'Meta',
   isthmus_reverse_sessions: 'Config',
 }

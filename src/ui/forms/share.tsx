@@ -15,8 +15,9 @@ import { date, isSame, nameText, words } from '../text.ts'
 import { DetachedProxies } from './detached-proxies.tsx'
 import { demandLocal, typedService } from './typed-names.ts'
 
-/** The path is repeated here, because importing its value would add the schemas to the browser's bundle. */
+/** The paths are repeated here, because importing their values would add the schemas to the browser's bundle. */
 export const sharesPath: typeof path = '/v1/isthmus/shares'
+export const appsPath = '/v1/isthmus/apps'
 
 const lifetimes = [
   ['', 'No new expiry'],
@@ -32,8 +33,9 @@ interface Previewed extends ShareResult {
   save: () => Promise<void>
 }
 
-async function preview(method: 'PUT' | 'DELETE', service: string, terms: object): Promise<Previewed> {
-  const send = (DryRun: boolean) => api<ShareResult>(method, sharesPath, { Services: [service], ...terms, DryRun })
+async function preview(method: 'PUT' | 'DELETE', service: string, terms: object, app?: object): Promise<Previewed> {
+  const subject = app ? { Name: service, ...app } : { Services: [service] }
+  const send = (DryRun: boolean) => api<ShareResult>(method, app ? appsPath : sharesPath, { ...subject, ...terms, DryRun })
   return {
     ...(await send(true)),
     service,
@@ -46,6 +48,8 @@ async function preview(method: 'PUT' | 'DELETE', service: string, terms: object)
 
 export const addShare = (service: string, caller: ServiceName) =>
   openDialog(<ShareForm service={service} caller={caller.service} peer={caller.peer} />)
+
+export const addApp = () => openDialog(<ShareForm service="" caller="host" peer="" isApp />)
 
 export const isExpired = ({ State }: ShareRow) => State === 'expired'
 
@@ -73,16 +77,18 @@ interface ShareFormProps {
   /** The share to change. Only the terms that the user edits are sent, so the others stay exactly as they are. */
   row?: ShareRow | undefined
   renews?: boolean
+  /** The form also asks for the address of an app. */
+  isApp?: boolean
 }
 
-function ShareForm({ row, renews, ...given }: ShareFormProps) {
+function ShareForm({ row, renews, isApp, ...given }: ShareFormProps) {
   const initial = {
     paths: row?.Paths?.join(' ') ?? '',
     methods: row?.Methods?.join(' ') ?? '',
     rate: String(row?.RequestsPerSecond ?? ''),
     concurrency: String(row?.MaxConcurrentRequests ?? ''),
   }
-  const [fields, setFields] = useState({ ...given, ...initial, ttl: renews ? '720h' : '' })
+  const [fields, setFields] = useState({ ...given, ...initial, url: '', ca: '', host: '', source: '', ttl: renews ? '720h' : '' })
   const [previewed, setPreviewed] = useState<Previewed>()
   const peers = useView('peers').value
   if (previewed) return <Review {...previewed} back={{ text: 'Back', run: () => setPreviewed(undefined) }} />
@@ -90,6 +96,7 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
     value: fields[name],
     onChange: (value: string) => setFields(now => ({ ...now, [name]: value })),
   })
+  const isTls = /^https:/i.test(fields.url)
   const run = async () => {
     const { service, caller, peer, paths, methods, ttl, rate, concurrency } = fields
     if (service !== given.service) demandLocal(service, 'Name a service of this cluster.')
@@ -110,10 +117,18 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
         ...(isEdited('concurrency') && { MaxConcurrentRequests: Number(concurrency) }),
       },
     }
-    setPreviewed(await preview('PUT', service, terms))
+    const app = isApp
+      ? {
+          URL: fields.url,
+          CA: (isTls && fields.ca) || undefined,
+          HostHeader: fields.host || undefined,
+          SourceAddress: fields.source || undefined,
+        }
+      : undefined
+    setPreviewed(await preview('PUT', service, terms, app))
   }
   return (
-    <Form title={row ? `${renews ? 'Renew' : 'Edit'} share` : 'Share a service'} submit={{ text: 'Preview', run }}>
+    <Form title={row ? `${renews ? 'Renew' : 'Edit'} share` : `Share ${isApp ? 'an app' : 'a service'}`} submit={{ text: 'Preview', run }}>
       {row ? (
         <PresentTerms {...row} />
       ) : (
@@ -121,7 +136,21 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
           <p class="muted">
             Exports the service to the peer and allows its caller. An existing share keeps the terms that you leave empty.
           </p>
-          <ServiceField label="Service" required peer="" {...bind('service')} />
+          {isApp ? (
+            <>
+              <div class="fields">
+                <Field label="Name" required trims placeholder="Such as api" {...bind('service')} />
+                <Field label="Address" required trims placeholder="Port or URL" hint="As seen from the agent's host." {...bind('url')} />
+              </div>
+              <div class="fields">
+                <Field label="Host header" trims placeholder="Optional" {...bind('host')} />
+                <Field label="Source address" trims placeholder="Optional" {...bind('source')} />
+              </div>
+              {isTls && <Field label="CA certificates" rows={3} placeholder="PEM; default: the system's CAs" {...bind('ca')} />}
+            </>
+          ) : (
+            <ServiceField label="Service" required peer="" {...bind('service')} />
+          )}
           <div class="fields">
             <Field
               label="Caller"
@@ -163,7 +192,7 @@ function PresentTerms(row: ShareRow) {
   )
 }
 
-function Review({ service, Diff, Warnings, save, back }: Previewed & { back?: Action }) {
+export function Review({ service, Diff, Warnings, save, back }: Previewed & { back?: Action }) {
   return (
     <Form title="What would change" submit={{ text: 'Save', run: save }} other={back}>
       <DetachedProxies entries={[{ Kind: 'service-intentions', Name: service }]} calls={[]} />

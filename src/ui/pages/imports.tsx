@@ -1,7 +1,9 @@
 /** Shows which local services may call the services of one peer, with the terms (access, limits and expiry) that the peer has sent. */
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { ImportRow } from '../../wire/imports.ts'
+import type { ImportStatus } from '../../wire/status.ts'
 import { addImport, removeImport } from '../forms/import.tsx'
+import { addPort, portCaller } from '../forms/port.tsx'
 import { useView } from '../live/views.ts'
 import { Card, Empty, Show } from '../parts/page.tsx'
 import { LastCall } from '../parts/partner.tsx'
@@ -25,10 +27,11 @@ function Caller({ Caller: name, Consent }: ImportRow) {
   )
 }
 
-function Action(row: ImportRow) {
-  const { Service, Peer, Caller: name, Consent } = row
-  if (Consent === 'wildcard') return null
-  const [text, run] = Consent === 'listed' ? ['Unimport', () => removeImport(row)] : ['Import', () => addImport(row)]
+function Action(row: ImportStatus) {
+  const { Service, Peer, Caller: name, Consent, Listen } = row
+  const isRemovable = Consent === 'listed' || (name === portCaller && Listen.length > 0)
+  if (Consent === 'wildcard' && !isRemovable) return null
+  const [text, run] = isRemovable ? ['Unimport', () => removeImport(row)] : ['Import', () => addImport(row)]
   return (
     <button type="button" class="small" aria-label={`${text} ${Service}@${Peer} for ${name}`} onClick={run}>
       {text}
@@ -41,9 +44,14 @@ export function CallersCard({ name }: Pick<Peering, 'name'>) {
     <Card
       title={`Who may call ${name}`}
       actions={
-        <button type="button" onClick={() => addImport({ Service: '', Peer: name, Caller: '' })}>
-          New import
-        </button>
+        <>
+          <button type="button" onClick={() => addPort(name)}>
+            Open a port
+          </button>
+          <button type="button" onClick={() => addImport({ Service: '', Peer: name, Caller: '' })}>
+            New import
+          </button>
+        </>
       }
     >
       <Show view={useView('partners')}>

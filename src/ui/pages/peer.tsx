@@ -52,9 +52,18 @@ function Actions(peering: Peering) {
   const remove = () =>
     confirmDelete(
       `the peering with ${name}`,
-      'Calls between the two clusters stop, and the imported services are removed. To connect again, you need a new token.',
+      'Calls between the two clusters stop, and the imported services are removed. Shares and ports stay. To connect again, you need a new token.',
       async () => {
         await api('DELETE', `/v1/peering/${name}`)
+        go('peers')
+      },
+    )
+  const offboard = () =>
+    confirmDelete(
+      `everything for ${name}`,
+      'The peering, its shares, imports and limits are removed, and its ports are closed.',
+      async () => {
+        await api('POST', '/v1/isthmus/offboard', { Peer: name })
         go('peers')
       },
     )
@@ -67,6 +76,9 @@ function Actions(peering: Peering) {
       )}
       <button type="button" onClick={() => (peerId ? enterPeeringToken : createPeeringToken)(peering)}>
         {peerId ? 'Enter' : 'Create'} a new token
+      </button>
+      <button type="button" class="danger" onClick={offboard}>
+        Offboard
       </button>
       <button type="button" class="danger" onClick={remove}>
         Delete

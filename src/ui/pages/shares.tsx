@@ -15,6 +15,7 @@ import { LastCall } from '../parts/partner.tsx'
 import { Name, ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { date, isSame, messageOf } from '../text.ts'
+import { AppsCard } from './apps.tsx'
 import { CallersCard } from './imports.tsx'
 
 /** Fetches the shares again whenever the exports, the intentions or the status change. Unlike the status, they need no `peering:read`. */
@@ -92,6 +93,7 @@ export function SharesPage() {
   return (
     <Page title="Shares" about="What partners may call here, and what this cluster may call there.">
       <SharesCard service="" peer="" />
+      <AppsCard />
       {partners.map(({ Name: name, Imports }) => Imports.length > 0 && <CallersCard key={name} name={name} />)}
     </Page>
   )

@@ -1,0 +1,48 @@
+/** The forms that open and close a port which leads to a peer's service. The preview shows the agent's dry run. */
+import { useState } from 'preact/hooks'
+import type { PortResult } from '../../wire/apps.ts'
+import { api } from '../live/api.ts'
+import { finish, Form, openDialog, openLoaded } from '../parts/dialog.tsx'
+import { Field, ServiceField } from '../parts/fields.tsx'
+import { words } from '../text.ts'
+import { Review } from './share.tsx'
+
+/** The service that makes the calls of all ports. */
+export const portCaller = 'host'
+
+async function preview(method: 'PUT' | 'DELETE', body: object, message: string) {
+  const send = (DryRun: boolean) => api<PortResult>(method, '/v1/isthmus/ports', { ...body, DryRun })
+  return { ...(await send(true)), service: portCaller, save: () => send(false).then(() => finish(message)) }
+}
+
+export const addPort = (peer: string) => openDialog(<PortForm peer={peer} />)
+
+export function removePort(service: string, peer: string): void {
+  openLoaded(async () => <Review {...await preview('DELETE', { Peer: peer, Services: [service] }, `Unimported ${service}@${peer}`)} />)
+}
+
+function PortForm({ peer }: { peer: string }) {
+  const [service, setService] = useState('')
+  const [listen, setListen] = useState('')
+  const [origins, setOrigins] = useState('')
+  const [previewed, setPreviewed] = useState<Awaited<ReturnType<typeof preview>>>()
+  if (previewed) return <Review {...previewed} back={{ text: 'Back', run: () => setPreviewed(undefined) }} />
+  const body = { Service: service, Peer: peer, Listen: listen, ...(origins && { AllowedOrigins: words(origins) }) }
+  const run = async () => setPreviewed(await preview('PUT', body, `Opened ${listen} for ${service}@${peer}`))
+  return (
+    <Form title={`Open a port to ${peer}`} submit={{ text: 'Preview', run }}>
+      <p class="muted">Opens a port on the agent's host. Every program there can call the service through it.</p>
+      <div class="fields">
+        <ServiceField label="Service" required peer={peer} value={service} onChange={setService} />
+        <Field label="Port" required trims placeholder="Such as 8080" value={listen} onChange={setListen} />
+      </div>
+      <Field
+        label="Web sites that may use it"
+        trims
+        placeholder="Optional, such as https://app.example"
+        value={origins}
+        onChange={setOrigins}
+      />
+    </Form>
+  )
+}

@@ -1,0 +1,50 @@
+/** Lists the apps of `share --app` with their addresses. */
+import type { AppRow } from '../../wire/apps.ts'
+import { addApp, appsPath } from '../forms/share.tsx'
+import { api } from '../live/api.ts'
+import { useView } from '../live/views.ts'
+import { confirmDelete } from '../parts/dialog.tsx'
+import { Card, Empty, Show } from '../parts/page.tsx'
+import { ServiceLink } from '../parts/status.tsx'
+import { Table } from '../parts/table.tsx'
+
+function Remove({ Name, IsShared }: AppRow) {
+  if (IsShared) return null
+  const remove = () =>
+    confirmDelete(`the app ${Name}`, 'Its sidecar stops. The program itself keeps running.', () => api('DELETE', appsPath, { Name }))
+  return (
+    <button type="button" class="small" aria-label={`Remove ${Name}`} onClick={remove}>
+      Remove
+    </button>
+  )
+}
+
+export function AppsCard() {
+  return (
+    <Card
+      title="Apps"
+      actions={
+        <button type="button" onClick={addApp}>
+          Share an app
+        </button>
+      }
+    >
+      <Show view={useView('apps')}>
+        {rows => (
+          <Table
+            name="apps"
+            rows={rows}
+            id={row => row.id}
+            empty={<Empty title="No app is shared by its address" />}
+            columns={[
+              { title: 'App', cell: row => <ServiceLink service={row.Name} peer="" /> },
+              { title: 'Address', cell: row => row.URL },
+              { title: 'Host', class: 'wide-only', cell: row => row.Node },
+              { title: 'Actions', class: 'buttons', cell: row => <Remove {...row} /> },
+            ]}
+          />
+        )}
+      </Show>
+    </Card>
+  )
+}

@@ -13,6 +13,7 @@ import { requestFacts } from '../../../src/mesh/routing/forwarded.ts'
 import { route } from '../../../src/mesh/routing/routing.ts'
 import { routeGuard } from '../../../src/proxy/gateway/route-guard.ts'
 import { east, own, World } from '../snapshots/world.ts'
+import { operations, runOnHost } from './model-host.ts'
 
 export const services = ['api', 'stock', 'spare']
 export const callers = ['web@east', 'other@east', 'billing@acme']
@@ -46,7 +47,9 @@ export async function modelScene() {
   await world.entry({ kind: 'mesh', guests: { domain: 'partners.example' } })
   await world.entry({ kind: 'proxy-defaults', name: 'global', config: { protocol: 'http' } })
   await world.service({ service: 'gateway', kind: 'mesh-gateway', port: 8443 })
-  for (const [at, name] of services.entries()) await world.meshService(name, {}, 21_000 + at)
+  for (const [at, name] of services.entries()) if (name !== 'api') await world.meshService(name, {}, 21_000 + at)
+  await runOnHost(world, operations.shareApp('http://10.1.0.1:80', [], {}))
+  for (const name of services) await world.importedProxies('east', name, [{ wan: '192.0.2.1' }])
 
   const plans = new Map<string, Plan>()
   function planOf(name: string, add: typeof addSidecar): Plan {

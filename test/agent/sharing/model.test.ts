@@ -1,5 +1,5 @@
-// Seeded sequences of shares, wildcards, quotas, expiries, audit mode, routes, imports and restores, for a peer and a guest. After each
-// step, the lists, the peer's terms and the reports must agree with the proxies, and a restricting step must have opened nothing.
+// Seeded sequences of shares, wildcards, quotas, expiries, audit mode, routes, imports, apps, ports and restores, for a peer and a guest.
+// After each step, the lists, the peer's terms and the reports must agree with the proxies, and a restricting step must have opened nothing.
 // ISTHMUS_STEPS and ISTHMUS_SEED choose another run.
 import assert from 'node:assert/strict'
 import t from 'tap'
@@ -24,6 +24,7 @@ import { rememberTerms } from '../../../src/mesh/sharing/terms.ts'
 import { configEntryName } from '../../../src/mesh/validation/config-entry-check.ts'
 import { isDeep } from '../../support/deep.ts'
 import { runSeed, seeded } from '../../support/seeded.ts'
+import { interruptAtEachWrite, operations, runOnHost } from './model-host.ts'
 import { callers, calls, modelScene, requests, services, type Call, type Decisions } from './model-scene.ts'
 
 const steps = Number(process.env['ISTHMUS_STEPS'] ?? (isDeep ? 20_000 : 400))
@@ -49,6 +50,8 @@ async function restore(saved: ConfigEntry[]) {
   for (const each of entries()) if (!saved.some(kept => keyOf(kept) === keyOf(each))) await world.delete(keyOf(each))
   for (const each of saved) await world.put(keyOf(each), each)
 }
+
+const interruptions = { apps: 0, ports: 0 }
 
 interface Step {
   service: string
@@ -113,6 +116,22 @@ const actions: Record<string, (step: Step) => Promise<{ opensNothing?: boolean; 
   async import() {
     const listed = [...services, '*'].filter(() => random() < 0.6).map(name => ({ name, callers: pick(['web'], ['*'], ['web', 'other']) }))
     await write({ kind: 'imported-services', name: 'west', services: listed })
+  },
+  async app({ caller, note }) {
+    const url = note(pick('http://10.1.0.1:80', 'http://10.1.0.2:8080', 'http://wiki.corp.test', 'https://shop.corp.test'))
+    const terms = note(pick<object>({ paths: ['/v1'] }, { methods: ['GET'] }, { replace: true }, { paths: ['no-slash'] }))
+    if (note(random() < 0.3)) await runOnHost(world, operations.removeApp())
+    interruptions.apps += await interruptAtEachWrite(world, operations.shareApp(url, [caller], terms))
+    // The other actions need the app, also if its share was refused.
+    if (tables.instances('api').value.length === 0) await runOnHost(world, operations.shareApp(url, [], {}))
+  },
+  async port({ note }) {
+    const [at, opens] = note([pick(0, 1, 2), random() < 0.7] as const)
+    // A port stays held when its import is removed by hand.
+    if (note(random() < 0.3)) await write({ kind: 'imported-services', name: 'east', services: [] })
+    const operation = opens ? operations.openPort(services[at]!, pick(9000, 9100) + at) : operations.closePorts(pick([services[at]!], []))
+    interruptions.ports += await interruptAtEachWrite(world, operation, !opens)
+    return { opensNothing: true }
   },
   save: async () => void (backup = entries()),
   restore: () => restore(pick(backup, backup, initial)),
@@ -240,5 +259,6 @@ t.test(`lists, terms and reports agree with the proxies for ${steps} steps (seed
       return void t.fail(`step ${step}, ${kind} ${JSON.stringify([service, caller, choices])}: ${(error as Error).message}`)
     }
   }
+  for (const [kind, count] of Object.entries(interruptions)) t.ok(count > steps / 50, `${count} operations on ${kind} were interrupted`)
   for (const [outcome, count] of Object.entries(seen)) t.ok(count > steps / 2, `${count} calls were ${outcome}`)
 })

@@ -1,0 +1,252 @@
+// Apps and imported ports at client agents: one of the vendor, whose cluster has ACLs, and one of acme. test/e2e/up.test.ts has them at servers.
+import { randomBytes } from 'node:crypto'
+import { once } from 'node:events'
+import { writeFileSync } from 'node:fs'
+import { createServer, type RequestListener } from 'node:http'
+import { createServer as createTlsServer } from 'node:https'
+import { createServer as createTcpServer, type Server } from 'node:net'
+import { join } from 'node:path'
+import t from 'tap'
+import { connectError } from '../../../src/cli/poll.ts'
+import { isthmus } from '../../cli/harness.ts'
+import { freePorts } from '../../support/free-ports.ts'
+import { needsLoopback, needsProc } from '../../support/needs.ts'
+import { issue } from '../../support/partner-pki.ts'
+import { call, ClusterProcess, until } from '../../support/processes.ts'
+import { rootToken } from '../../support/scenes/shared-host.ts'
+import { exchange } from '../../support/scenes/two-clusters.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
+
+t.setTimeout(600_000)
+
+async function startCluster(name: string, acl?: object) {
+  const encrypt = randomBytes(32).toString('base64')
+  const tokens = { default: rootToken, agent: rootToken }
+  const server = await ClusterProcess.start(name, { encrypt, acl: acl && { ...acl, tokens: { ...tokens, initial_management: rootToken } } })
+  const retry_join = [`127.0.0.1:${server.ports.server}`]
+  const client = await ClusterProcess.start(name, {
+    node_name: 'client',
+    server: false,
+    encrypt,
+    retry_join,
+    acl: acl && { ...acl, tokens },
+  })
+  t.teardown(() => Promise.all([client.stop(), server.stop()]))
+  await client.proxy('all', 'sidecar', '--all')
+  const run = (line: string, at = client) => isthmus(line.split(' '), { env: { ISTHMUS_HTTP_ADDR: `127.0.0.1:${at.ports.http}` } })
+  return { server, client, run }
+}
+
+async function listen(server: Server, port?: number, host = '127.0.0.1'): Promise<number> {
+  port ??= (await freePorts(1))[0]!
+  server.on('connection', socket => socket.on('error', () => {}).unref())
+  await once(server.listen(port, host).unref(), 'listening')
+  return port
+}
+
+const reached = new Set<string>()
+const appNamed =
+  (app: string): RequestListener =>
+  ({ url, headers }, response) => {
+    reached.add(`${app} ${url}`)
+    response.setHeader('location', `https://${headers.host}/next`)
+    setTimeout(() => response.end(JSON.stringify({ app, ...headers })), url === '/slow' ? 17_000 : 0)
+  }
+
+const [vendor, acme] = await Promise.all([startCluster('vendor', { enabled: true, default_policy: 'deny' }), startCluster('acme')])
+const [gatewayPort, apiPort, wikiPort, dbPort, sparePort] = (await freePorts(5)) as [number, number, number, number, number]
+const gateway = await vendor.server.proxy('gateway', 'gateway', '--address', `127.0.0.1:${gatewayPort}`)
+const token = (await vendor.server.api('POST', '/v1/peering/token', { PeerName: 'globex' })).json as object
+await acme.server.api('POST', '/v1/peering/establish', { PeerName: 'vendor', ...token })
+
+const certificate = issue('wiki', { names: ['localhost'] })
+const [caFile, otherCaFile] = [certificate, issue('other')].map(({ cert, key }) => {
+  const path = join(temporaryDirectory('apps'), 'ca.pem')
+  writeFileSync(path, `${key}\n${cert}`)
+  return path
+})
+const [oldApp, newApp] = [await listen(createServer(appNamed('old'))), await listen(createServer(appNamed('new')))]
+const tlsServer = createTlsServer({ cert: certificate.cert, key: certificate.key }, appNamed('tls'))
+const tlsApp = await listen(tlsServer)
+
+const share = (words: string) => vendor.run(`share ${words} --with globex --source-address 127.0.0.1`)
+const answers = (port: number, status: number, path = '/') =>
+  until(`${path} gets ${status}`, async () => (await call(port, path)).status === status)
+const refused = (stderr: RegExp) => ({ code: 1, stderr })
+const registrations = async ({ client }: typeof acme) => (await client.api('GET', '/v1/agent/services')).text
+let slowCall: ReturnType<typeof call>
+
+await t.test('a refusal and a dry run leave nothing', async t => {
+  const ssh = await listen(createTcpServer(socket => socket.resume().write('SSH-2.0-test\r\n')))
+  const cases = {
+    [`${oldApp} --path v1`]: /must begin with \//,
+    [`${tlsApp}`]: /speaks TLS.*Write https:/,
+    [`${ssh}`]: /speaks SSH.*Write ssh:/,
+    [`https://localhost:${oldApp}`]: /without TLS.*Write http:/,
+    [`https://localhost:${tlsApp}`]: /CAs do not verify.*--app-ca/,
+    [`https://localhost:${tlsApp} --app-ca ${otherCaFile}`]: /given CA does not verify/,
+    [`https://127.0.0.1:${tlsApp} --app-ca ${caFile}`]: /not valid for 127.0.0.1/,
+    [`${vendor.client.ports.http}`]: /belongs to isthmus/,
+    'postgres://acme:secret@localhost': /^(?!.*secret).*password/s,
+  }
+  for (const [words, error] of Object.entries(cases)) t.match(await share(`api --app ${words}`), refused(error), words)
+  t.match(await share(`api --app ${oldApp} --dry-run`), { code: 0, stdout: /^\+ app api: http:.*Dry run/s })
+  t.match(await acme.run(`import api@vendor --listen ${apiPort} --host 10.0.0.1`), refused(/is an IP address/))
+  t.match(await acme.run(`import api@vendor --listen ${apiPort} --dry-run`), { code: 0, stdout: /\+ 127.0.0.1:\d+ leads to api@vendor/ })
+  for (const cluster of [vendor, acme]) {
+    t.equal((await registrations(cluster)).trim(), '{}', 'no registration')
+    t.strictSame((await cluster.server.api('GET', '/v1/config/')).json, [], 'no config entry')
+  }
+})
+
+await t.test('sharing needs each permission of the separate writes', async t => {
+  const needed = ['mesh = "write"', 'service "api" { policy = "write" }', 'service "api-sidecar-proxy" { policy = "write" }']
+  const put = async (Name: string, rules: string[]) => {
+    await vendor.server.api('PUT', '/v1/acl/policy', { Name, Rules: rules.join('\n') })
+    const { SecretID } = (await vendor.server.api('PUT', '/v1/acl/token', { Policies: [{ Name }] })).json as any
+    const body = { Name: 'api', URL: String(oldApp), Callers: ['host@globex'], SourceAddress: '127.0.0.1' }
+    return (await call(vendor.client.ports.http, '/v1/isthmus/apps', { method: 'PUT', body, headers: { 'x-consul-token': SecretID } }))
+      .status
+  }
+  reached.clear()
+  t.equal(await put('no-intentions', needed), 403, 'without intentions:write')
+  const all = needed.with(1, 'service "api" { policy = "write" intentions = "write" }')
+  for (const [at, rule] of all.entries()) t.equal(await put(`lacks-${at}`, all.toSpliced(at, 1)), 403, `without ${rule}`)
+  t.equal(reached.size, 0, 'a refused caller cannot probe the app')
+  t.equal(await put('all', all), 200)
+  t.equal((await vendor.client.api('PUT', '/v1/internal/isthmus/app', {}, true)).status, 400, 'the checks of the host cannot be skipped')
+})
+
+await t.test('concurrent commands lose nothing', async t => {
+  await until('acme knows the share', async () => (await acme.run('import')).stdout.includes('api@vendor'))
+  const ports = Object.entries({ api: apiPort, wiki: wikiPort, db: dbPort })
+  const results = await Promise.all(ports.map(([name, port]) => acme.run(`import ${name}@vendor --listen ${port}`)))
+  t.strictSame(
+    results.map(each => each.code),
+    [0, 0, 0],
+  )
+  for (const [name, port] of ports) t.equal(await connectError({ host: '127.0.0.1', port }), undefined, `the port of ${name} is open`)
+  await answers(apiPort, 200)
+  slowCall = call(apiPort, '/slow', { timeoutMs: 120_000 })
+})
+
+await t.test('a port refuses foreign web pages', async t => {
+  const post = () => call(apiPort, '/', { method: 'POST', headers: { origin: 'https://news.example' } })
+  t.match(await post(), { status: 403, text: '--allow-origin https://news.example' })
+  t.equal((await fetch(`http://localhost:${apiPort}/`, { method: 'POST' })).status, 200, "Node's fetch passes")
+  await acme.run(`import api@vendor --listen ${apiPort} --allow-origin https://news.example --host api.vendor.example`)
+  await acme.run(`import api@vendor --listen ${apiPort}`)
+  t.equal((await post()).status, 200, 'an allowed site passes, also after a repeated import')
+  const headers = { host: 'api.vendor.example', 'user-agent': 'Mozilla/5.0' }
+  t.match((await call(apiPort, '/', { headers })).json, { host: 'api.vendor.example', 'x-isthmus-partner': 'globex' }, 'and so does --host')
+})
+
+await t.test('localhost leads to no other program', { skip: await needsLoopback('::1') }, async t => {
+  t.equal((await call(apiPort, '/', { host: '::1' })).status, 200, 'the port is open on ::1')
+  await listen(createServer(), sparePort, '::1')
+  t.match(await acme.run(`import api@vendor --listen ${sparePort}`), refused(/Another program listens on \[::1\]/))
+})
+
+await t.test('an https app gets its own Host, and is limited by path', async t => {
+  t.match(await share(`wiki --app https://localhost:${tlsApp} --app-ca ${caFile} --path /v1`), { code: 0 })
+  t.notMatch(await registrations(vendor), 'PRIVATE KEY', 'only the certificate is stored')
+  await answers(wikiPort, 200, '/v1')
+  const { json, headers } = await call(wikiPort, '/v1', {
+    headers: { host: 'a.localhost', origin: 'http://a.localhost', 'x-forwarded-host': 'hr.example', forwarded: 'host=hr.example' },
+  })
+  t.notMatch(JSON.stringify(json), 'hr.example', 'forwarding headers choose no other site')
+  t.has(json, { app: 'tls', host: `localhost:${tlsApp}`, origin: `https://localhost:${tlsApp}`, 'x-forwarded-proto': 'https' })
+  t.equal(headers.location, 'http://a.localhost/next', 'a redirect leads back to the port')
+  t.equal((await call(wikiPort, '/admin')).status, 403)
+  t.match(await share(`wiki --app https://localhost:${tlsApp}`), { code: 0, stdout: /^Already shared/ }, 'a repetition keeps the CA')
+  t.match((await vendor.run('status')).stdout, new RegExp(`wiki +https://localhost:${tlsApp} +client +yes`))
+})
+
+await t.test('the sidecar refuses another certificate, and a failed call makes the agent probe the app', async t => {
+  const output = async () => ((await vendor.client.api('GET', '/v1/agent/checks')).json as any)['service:wiki'].Output
+  await until('the check is idle', async () => (await output()).startsWith('No connection'))
+  const { cert, key } = issue('impostor', { names: ['localhost'] })
+  tlsServer.setSecureContext({ cert, key })
+  tlsServer.closeAllConnections()
+  await until('it connects', async () => (await call(wikiPort, '/v1/secret')).status === 503 && (await output()).startsWith('TCP connect'))
+  t.notOk(reached.has('tls /v1/secret'))
+})
+
+await t.test('a working tcp app gets no empty connection, and a stopped one is noticed', async t => {
+  let empty = 0
+  const db = createTcpServer(socket => socket.once('end', () => (empty += Number(socket.bytesRead === 0))).pipe(socket))
+  const port = await listen(db)
+  const check = async () => ((await vendor.client.api('GET', '/v1/agent/checks')).json as any)['service:db']
+  await share(`db --app tcp://localhost:${port}`)
+  await until('the check has run', async () => (await check()).Output.startsWith('No connection'))
+  const before = empty
+  await until('a call passes', async () => (await exchange(dbPort, 'x')) === 'x')
+  await Promise.all([acme.run('check'), slowCall])
+  t.equal(empty, before, "neither the agent's check nor the partner's connects")
+  db.close()
+  await until('the check fails', async () => {
+    if (needsProc()) await exchange(dbPort, 'x').catch(() => {})
+    return (await check()).Status === 'critical'
+  })
+  await listen(db, port)
+  await until('calls pass again', async () => (await exchange(dbPort, 'x')) === 'x')
+  db.close()
+  t.match(await vendor.run('remove-app db'), refused(/still shared/))
+  t.match((await vendor.run('unshare db')).stdout, 'isthmus remove-app db')
+  t.notMatch((await vendor.run('status')).stdout, 'A check of db', 'without shares, it is no problem')
+  t.match(await vendor.run('remove-app db'), { code: 0 })
+  t.notMatch((await registrations(vendor)) + (await vendor.server.api('GET', '/v1/config/')).text, '"db"', 'nothing of it is left')
+})
+
+await t.test('a response may begin after 15 s', async t => {
+  t.equal((await slowCall).status, 200)
+})
+
+await t.test('an app moves together with its terms, and no call fails', async t => {
+  const statuses = new Set<string>()
+  const moved = new AbortController()
+  const callers = ['/admin', '/public'].map(async path => {
+    while (!moved.signal.aborted) statuses.add(`${path} ${(await call(apiPort, path, { method: 'POST' })).status}`)
+  })
+  t.match(await share(`api --app ${newApp} --path /public`), { code: 0, stderr: /has changed for all its callers/ })
+  t.has((await call(apiPort, '/public')).json, { app: 'new' }, 'the next call reaches the new app')
+  moved.abort()
+  await Promise.all(callers)
+  t.notOk(reached.has('new /admin'), 'which never got /admin')
+  t.strictSame(
+    [...statuses].filter(each => each.startsWith('/public')),
+    ['/public 200'],
+  )
+})
+
+await t.test("a restore does not apply the backup's terms to a moved app", async t => {
+  const backup = join(temporaryDirectory('apps'), 'backup')
+  await vendor.run(`snapshot save ${backup}`, vendor.server)
+  t.match(await share(`api --app ${oldApp} --path /other`), { code: 0 })
+  t.match(await share(`later --app ${oldApp} --host-header one.example`), { code: 0 })
+  const { stdout, stderr } = await vendor.run(`snapshot restore ${backup}`, vendor.server)
+  t.match(stdout + stderr, `The app api on client is at http://localhost:${newApp} again`)
+  t.has((await call(apiPort, '/public')).json, { app: 'new' })
+  t.match((await vendor.server.api('GET', '/v1/config/service-defaults/later')).text, 'one.example', 'a later app keeps its Host')
+})
+
+await t.test('a partner that is down gives 503, and an ended share 403', async t => {
+  await vendor.run('unshare wiki')
+  await gateway.stop()
+  await until('acme knows', async () => (await call(apiPort, '/public')).text.includes('no running gateway'))
+  t.equal((await call(apiPort, '/public')).status, 503)
+  t.equal((await call(wikiPort, '/v1')).status, 403)
+})
+
+await t.test("unimport and offboard close a client's ports from any agent", async t => {
+  const state = (port: number) => connectError({ host: '127.0.0.1', port })
+  t.match(await acme.run('unimport wiki@vendor', acme.server), { code: 0, stdout: /leads to wiki@vendor, on client/ })
+  t.equal(await state(wikiPort), 'ECONNREFUSED')
+  await acme.run(`import wiki@vendor --listen ${wikiPort}`)
+  t.equal(await state(wikiPort), undefined, 'a port can be opened again at once')
+  await acme.run('peering delete --name vendor')
+  t.equal(await state(apiPort), undefined, 'without the peering, a port stays held')
+  t.match(await acme.run('peering offboard --name vendor', acme.server), { code: 0 })
+  for (const port of [apiPort, wikiPort, dbPort]) t.equal(await state(port), 'ECONNREFUSED')
+  await until('the registration follows', async () => !(await registrations(acme)).includes('vendor'))
+})

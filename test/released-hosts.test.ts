@@ -1,0 +1,69 @@
+// The hosts of `isthmus up` that a release has left (test/golden/released) start with this build, and serve as before. They have fixed
+// addresses and ports, so each runs in a network namespace, on the day of the recording.
+import { execFile, spawnSync } from 'node:child_process'
+import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
+import { join } from 'node:path'
+import { promisify } from 'node:util'
+import t from 'tap'
+import { fakeClockLibrary, withFakeClock } from './support/fake-clock-library.ts'
+import { missingFrom } from './support/missing-from.ts'
+import { needsProgram } from './support/needs.ts'
+import { cliPath, start, until } from './support/processes.ts'
+import { temporaryDirectory } from './support/temporary-directory.ts'
+
+const run = promisify(execFile)
+const golden = 'test/golden/released'
+const hasNamespaces = spawnSync('unshare', ['--net', 'ip', 'link', 'add', 'type', 'veth']).status === 0
+const skip = (!hasNamespaces && 'needs network namespaces') || (!fakeClockLibrary && 'needs faketime') || needsProgram('curl')
+
+t.setTimeout(400_000)
+
+for (const release of readdirSync(golden).filter(each => existsSync(join(golden, each, 'up-hosts.tgz'))))
+  t.test(`the hosts of ${release} keep their apps, ports and revocations`, { skip }, async t => {
+    const directory = temporaryDirectory('released')
+    await run('tar', ['-xzf', join(golden, release, 'up-hosts.tgz'), '-C', directory])
+    const offset = Math.round((statSync(join(directory, 'status.json')).mtimeMs - Date.now()) / 1000) + 60
+    const clock = withFakeClock({ FAKETIME: `${offset < 0 ? '' : '+'}${offset}` })
+
+    // The app's process owns the namespace.
+    const hostNamed = async (name: string) => {
+      const script = `http.createServer((request, response) => response.end('${name} for ' + request.headers['x-isthmus-partner']))
+        .listen(8080, '127.0.0.1', () => console.log('listening'))`
+      const app = start('unshare', ['--net', 'sh', '-c', 'ip link set lo up && exec "$0" -e "$1"', process.execPath, script])
+      t.teardown(() => app.stop())
+      await until('the app listens', async () => app.log().includes('listening'))
+      const [enter, env] = [[`--net=/proc/${app.child.pid}/ns/net`], { ...clock, HOME: join(directory, name) }]
+      const exec = async (...words: string[]) =>
+        (await run('nsenter', [...enter, ...words], { env: { ...env, PATH: process.env['PATH'] } })).stdout
+      return {
+        pid: app.child.pid,
+        shell: (line: string) => exec('sh', '-ec', line),
+        isthmus: (line: string) => exec(process.execPath, cliPath, ...line.split(' ')),
+        async up() {
+          const up = start('nsenter', [...enter, process.execPath, cliPath, 'up', '--foreground'], env)
+          t.teardown(() => up.stop())
+          await until(`${name} is up`, async () => up.log().includes(`${name} is up`), 120_000)
+        },
+      }
+    }
+    const [vendor, acme] = await Promise.all([hostNamed('vendor'), hostNamed('acme')])
+    await vendor.shell(`ip link add eth0 type veth peer name eth0 netns ${acme.pid}`)
+    for (const [at, host] of [vendor, acme].entries()) {
+      await host.shell(`ip address add 10.7.0.${at + 1}/24 dev eth0; ip link set eth0 up`)
+    }
+    await Promise.all([vendor.up(), acme.up()])
+
+    await until('acme calls', async () => (await acme.shell('curl -sm5 localhost:9000/v1')) === 'vendor for acme')
+    await until('the vendor calls', async () => (await vendor.shell('curl -sm5 localhost:9000/')).startsWith('acme'))
+    const status = JSON.parse(await vendor.isthmus('status --format json'))
+    const recorded = JSON.parse(readFileSync(join(directory, 'status.json'), 'utf8'), (key, value) =>
+      /^(Time|LastCall|Problems)$/.test(key) ? undefined : value,
+    )
+    t.strictSame(missingFrom(status, recorded, 'status'), [], 'the status has its former fields')
+    t.match(await acme.shell('curl -si localhost:9000/admin'), /^HTTP\/1.1 403/, 'other paths stay closed')
+    t.notMatch(await acme.shell('curl -sm5 localhost:9001/v1 || true'), 'vendor for', 'the revoked share stays revoked')
+    await acme.isthmus('import api@vendor --listen 9000')
+    const fromPage = await acme.shell('curl -s -d x -H "Origin: https://app.example" localhost:9000/v1')
+    t.equal(fromPage, 'vendor for acme', 'an existing port admits web pages, also after a repeated import')
+    t.match(await vendor.isthmus('status'), /api +http:\/\/127.0.0.1:8080/, 'an existing app has its address')
+  })

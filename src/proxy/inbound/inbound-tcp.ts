@@ -3,6 +3,7 @@
  * connected to the app at once, and a denied one is disconnected at once, because either side may speak first.
  */
 import type { TLSSocket } from 'node:tls'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import { toRawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { Decision } from '../../mesh/authorization/authorize.ts'
 import type { SidecarBinding } from '../control/binding.ts'
@@ -42,10 +43,15 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
   options.meter.countConnection(socket, record)
   const authorize = (isOpen: boolean) => (record.decision = options.authorize(isOpen))
   let tunnel: Tunnel | undefined
-  const dialApp = async () => {
+  const firstApp = binding()?.plan.self.app
+  // A tunnel must not keep writing to a shared app's former address, or bypass the Host and the partner header of an app that is HTTP now.
+  const isObsolete = () => {
     const { self, l7 } = binding()!.plan
-    // A session from before a change to HTTP must open no tunnel to a shared app, whose Host and partner header it would bypass.
-    if (l7 && self.isManaged) return undefined
+    return self.isManaged === true && (l7 || !isSameJson(self.app, firstApp))
+  }
+  const dialApp = async () => {
+    if (isObsolete()) return undefined
+    const { self } = binding()!.plan
     // The app's fallback address is used only for the service's own port. A Kubernetes Service cannot reach another port of the pod that
     // listens only on loopback, so a mesh caller must not either.
     const app = furtherPort === undefined ? self.app : { ...self.app!, port: furtherPort, fallback: undefined }
@@ -60,7 +66,7 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
     if (record.cause !== undefined) return void socket.destroy()
     socket.pause()
     const stream = await (outside ? outside.dial(record) : dialApp())
-    if (!stream || !binding() || socket.destroyed || !authorize(true).allow) {
+    if (!stream || !binding() || socket.destroyed || !authorize(true).allow || isObsolete()) {
       stream?.destroy()
       socket.destroy()
       return
@@ -78,7 +84,7 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
   return {
     isUnframed: true,
     reauthorize: () => {
-      if (tunnel && !authorize(true).allow) tunnel.destroy()
+      if (tunnel && (!authorize(true).allow || isObsolete())) tunnel.destroy()
     },
     drain: () => {},
   }

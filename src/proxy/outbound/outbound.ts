@@ -7,7 +7,7 @@ import { isIP, type Socket } from 'node:net'
 import { isMissingAddress } from '../../lib/dial/listeners.ts'
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
-import { splitHostPort } from '../../lib/net/address.ts'
+import { splitHostPort, isLoopbackHost } from '../../lib/net/address.ts'
 import { changedKeys } from '../../lib/collections/map-versions.ts'
 import { prepareResets } from '../../lib/node-internals/abortive-close.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -217,6 +217,8 @@ export class Outbound {
       this.#listeners.delete(name)
       stopListening(open)
       this.#ending.add(open)
+      // An imported port that moves to loopback must lose its clients on other hosts.
+      if (plan.self.isManaged && next && isLoopbackHost(next.listen.address) && !isLoopbackHost(open.listen.address)) open.connections.cut()
       if (next || open.isOnDemand) continue
       const text =
         'closed the port of an upstream: it was removed from the registration, or its peer no longer exports it, or has no instance of it or no mesh gateway'

@@ -12,7 +12,7 @@ import { deregisterAfterMs, type CheckDefinition, type CheckStatus, type HealthC
 import { isAliasCheck, isScriptCheck } from '../mesh/catalog/registration.ts'
 import { Alias, lacksReason, type AliasTarget } from './alias.ts'
 import { OnDemandProbe } from './on-demand.ts'
-import { defaultOutputSize, minIntervalMs, Poll, withThresholds, type CheckRunner, type Report } from './poll.ts'
+import { defaultOutputSize, minIntervalMs, Poll, withThresholds, type CheckRunner, type Report, type Outcome } from './poll.ts'
 import { probeOf } from './probes.ts'
 import { limitOutput, Ttl } from './ttl.ts'
 import { Loopback } from '../lib/dial/loopback.ts'
@@ -48,8 +48,8 @@ export interface CheckSetOptions {
   logger: Logger
   updateIntervalMs: number
   hasService: (id: string) => boolean
-  /** True for a TCP check that must not connect while its app works (on-demand.ts). Called before each run. */
-  isOnDemand?: (check: HealthCheck) => boolean
+  /** Defined for a TCP check that must not connect while its app works (on-demand.ts). `connect` replaces its probe. Called before each run. */
+  onDemand?: (check: HealthCheck) => { connect?: () => Promise<Outcome> } | undefined
   /** Redirects a check of a service with `Expose.Checks`, so that it reaches the app through the sidecar. */
   reroute?: (check: HealthCheck, definition: CheckDefinition) => CheckDefinition
 }
@@ -242,7 +242,10 @@ export abstract class CheckSet<Entry extends CheckEntry> {
       return new Poll({
         clock,
         intervalMs: definition.intervalMs ?? 0,
-        probe: stop => (onDemand && this.#options.isOnDemand?.(entry.check) ? onDemand.run(() => run(stop)) : run(stop)),
+        probe: stop => {
+          const app = onDemand && this.#options.onDemand?.(entry.check)
+          return app ? onDemand.run(app.connect ?? (() => run(stop))) : run(stop)
+        },
         report: counted,
         onShortage,
         eager: !isScriptCheck(definition),

@@ -3,10 +3,15 @@
  * log each one. The check connects only after a failed call, or when a local app's listening socket has disappeared, and then until one
  * connection succeeds.
  */
+import { dialFromSource } from '../lib/dial/app.ts'
 import { coversAddress, recentListeners } from '../lib/dial/listeners.ts'
+import { ipv4Loopback } from '../lib/dial/loopback.ts'
 import { isOwnAddress } from '../lib/net/own-addresses.ts'
+import { appTlsOf, registeredUrl } from '../mesh/catalog/managed-service.ts'
+import type { ProxyConfig } from '../mesh/catalog/service.ts'
+import { sourceAddressOf } from '../mesh/catalog/source-address.ts'
 import { parseAddress } from './connect.ts'
-import type { Outcome } from './poll.ts'
+import { failure, type Outcome } from './poll.ts'
 
 export class OnDemandProbe {
   readonly #address: string
@@ -36,4 +41,16 @@ export class OnDemandProbe {
     if (outcome.status !== 'passing') this.suspect()
     return outcome
   }
+}
+
+const connectMs = 5000
+
+/** Probes an `https://` app with a handshake, because calls also fail if its certificate cannot be verified. */
+export async function probeTlsApp(proxy: ProxyConfig): Promise<Outcome> {
+  const app = { address: proxy.localServiceAddress ?? ipv4Loopback, port: 0, sourceAddress: sourceAddressOf(proxy), tls: appTlsOf(proxy) }
+  const dialed = await dialFromSource(app, connectMs)
+  const subject = `TLS connect ${registeredUrl(proxy)?.url}`
+  if (!dialed.ok) return failure(`${subject}: ${dialed.cause ?? dialed.reason}`, { code: dialed.cause })
+  dialed.stream.destroySoon()
+  return { status: 'passing', output: `${subject}: Success` }
 }

@@ -1,5 +1,4 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
-import { otherListenerAdvice } from '../../lib/dial/other-listener.ts'
 import { compareText } from '../../lib/collections/order.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { detailMarks, faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
@@ -91,7 +90,7 @@ function* ofPeer({ peer, state, silentSeconds, freshness, gateways, gatewaysUp }
   }
 }
 
-function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, listensElsewhere }: ServiceRows): Generator<Found> {
+function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, appFault }: ServiceRows): Generator<Found> {
   const proxy = kind === 'sidecar' && !proxies[0]!.isGateway ? `sidecar of ${service}` : `gateway ${service}`
   const refused = proxies.filter(({ isRefused }) => isRefused)
   if (refused.length > 0) {
@@ -139,10 +138,8 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, listensEls
     yield {
       kind: 'app-down',
       severity: healthy === 0 ? 'critical' : 'warning',
-      text: `A check of ${service} is critical on ${nodesOf(failing)}, so it gets no calls there; ${healthy} of ${proxies.length} healthy.${listensElsewhere ? ` Its port is open only on ${listensElsewhere}.` : ''}`,
-      advice: listensElsewhere
-        ? otherListenerAdvice(listensElsewhere)
-        : 'Start the app or correct its port; the output of the check is in /v1/health/state/critical.',
+      text: `A check of ${service} is critical on ${nodesOf(failing)}, so it gets no calls there; ${healthy} of ${proxies.length} healthy.${appFault ? ` ${appFault.text}` : ''}`,
+      advice: appFault?.advice ?? 'Start the app or correct its port; the output of the check is in /v1/health/state/critical.',
     }
   }
   yield* ofUnreadyPods(service, proxies)

@@ -3,6 +3,8 @@
  * of this node are derived from them, never the reverse.
  */
 import { healthCheckOf } from '../../checks/health-check.ts'
+import { probeTlsApp } from '../../checks/on-demand.ts'
+import type { Outcome } from '../../checks/poll.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -139,7 +141,7 @@ export class LocalAgent {
       keepsReports: options.others !== undefined,
       reroute: (check, definition) => this.#exposed.reroute(check, definition),
       hasService: id => this.#services.has(id),
-      isOnDemand: check => this.#isOnDemand(check),
+      onDemand: check => this.#onDemand(check),
       proofs: options.apiPrograms?.proofs,
     })
     this.#exposed = new ExposedChecks({ ...options, services: this.#services, checks: this.#checks, ports: options.exposePorts })
@@ -310,12 +312,13 @@ export class LocalAgent {
     this.#checks.runsApiPrograms = enabled
   }
 
-  /** True for the check that `share --app` has created, unless the app is known to serve plaintext HTTP. */
-  #isOnDemand({ checkId, name, serviceId }: HealthCheck): boolean {
+  /** Defined for the check that `share --app` has created, unless the app is known to serve plaintext HTTP. */
+  #onDemand({ checkId, name, serviceId }: HealthCheck): { connect?: () => Promise<Outcome> } | undefined {
     const sidecar = name === managedCheckName && checkId === `service:${serviceId}` ? this.#services.get(sidecarId(serviceId)) : undefined
-    if (!sidecar || !isManaged(sidecar)) return false
+    if (!sidecar || !isManaged(sidecar)) return undefined
     const url = registeredUrl(sidecar.proxy)
-    return url?.scheme === 'https' || !isHttpLike(url?.protocol ?? this.#options.tables.protocol(serviceId).value)
+    if (url?.scheme === 'https') return { connect: () => probeTlsApp(sidecar.proxy) }
+    return isHttpLike(url?.protocol ?? this.#options.tables.protocol(serviceId).value) ? undefined : {}
   }
 
   get #apiScripts(): ScriptSource {

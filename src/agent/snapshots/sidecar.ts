@@ -7,7 +7,7 @@ import { exposedAddress, exposedPaths } from '../../mesh/catalog/exposed-check.t
 import { permittedPaths } from '../../mesh/acl/defaults-permissions.ts'
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { clientOnlyId } from '../../mesh/catalog/client-only.ts'
-import { registeredCa, registeredUrl } from '../../mesh/catalog/managed-service.ts'
+import { registeredUrl, appTlsOf } from '../../mesh/catalog/managed-service.ts'
 import { Node } from '../../mesh/catalog/node.ts'
 import { isManaged } from '../../mesh/catalog/single-host.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
@@ -185,8 +185,7 @@ export function appOf(sidecar: NodeService, serviceSourceAddress: string | undef
   const app = { address: proxy.localServiceAddress || '127.0.0.1', port: proxy.localServicePort ?? 0 }
   if (proxy.localServiceSocketPath) return { ...app, socketPath: proxy.localServiceSocketPath }
   const sourceAddress = sidecarSourceAddress(sidecar, serviceSourceAddress)
-  const url = registeredUrl(proxy)
-  const tls = url?.scheme === 'https' && { port: url.port, serverName: url.host, ca: registeredCa(proxy) }
+  const tls = appTlsOf(proxy)
   return { ...app, ...(sourceAddress && { sourceAddress }), ...(tls && { port: 0, tls }) }
 }
 

@@ -11,7 +11,7 @@ import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
 import { namesLeadingTo } from '../catalog/entries/chains.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
-import { otherListenerIn } from '../../lib/dial/other-listener.ts'
+import { otherListenerIn, otherListenerAdvice } from '../../lib/dial/other-listener.ts'
 
 export function registeredProxies(tables: Pick<Tables, 'services' | 'instances'>): CheckServiceNode[] {
   return [...tables.services().value.keys()].flatMap(name =>
@@ -58,12 +58,24 @@ export function isAppDown({ node, service }: CheckServiceNode, tables: Pick<Tabl
   return Boolean(id) && aggregateStatus(tables.checksOfInstance(node.node, id!)) === 'critical'
 }
 
-/** If the app's health check fails because the app listens on a different address, returns that address. */
-export function listensElsewhere({ node, service }: CheckServiceNode, tables: Pick<Tables, 'checksOfInstance'>): string | undefined {
-  return tables
-    .checksOfInstance(node.node, service.proxy.destinationServiceId ?? '')
-    .map(({ output }) => otherListenerIn(output))
-    .find(Boolean)
+export interface AppFault {
+  text: string
+  advice: string
+}
+
+/** Explains a failing health check of an app that runs, but listens on another address or has an unusable certificate. */
+export function appFaultOf({ node, service }: CheckServiceNode, tables: Pick<Tables, 'checksOfInstance'>): AppFault | undefined {
+  for (const { output } of tables.checksOfInstance(node.node, service.proxy.destinationServiceId ?? '')) {
+    const address = otherListenerIn(output)
+    if (address) return { text: `Its port is open only on ${address}.`, advice: otherListenerAdvice(address) }
+    const code = /^TLS connect \S+ (\w*(?:CERT|SIGNATURE)\w*)$/.exec(output)?.[1]
+    if (code)
+      return {
+        text: `Its certificate is refused (${code}).`,
+        advice: 'Renew it, or repeat the share command with --app and --app-ca FILE.',
+      }
+  }
+  return undefined
 }
 
 export interface GatewayCount {

@@ -37,11 +37,12 @@ import {
   gatewaysOf,
   isAppDown,
   isProxyDown,
-  listensElsewhere,
+  appFaultOf,
   proxyNames,
   registeredProxies,
   unreadyPod,
   isUnusedApp,
+  type AppFault,
 } from './registered-proxies.ts'
 import { TargetSum } from './target-sum.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
@@ -74,8 +75,8 @@ export interface ServiceRows {
   failures: { inbound: Failures; upstreams: Map<string, UpstreamFailures> }
   closed: ClosedUpstream[]
   refusedHost?: TrafficReport['refusedHost']
-  /** If the app fails its health check: another address on which a program listens on the app's port. */
-  listensElsewhere?: string | undefined
+  /** Why the health check of the app fails, if that is known. */
+  appFault?: AppFault | undefined
   /** Qualified names of the denied callers for which an intention has permissions. */
   withPermissions: Set<string>
   /** True for an ingress or API gateway. Its inbound figures include the calls to its upstreams. */
@@ -107,7 +108,7 @@ interface Group {
   reports: TrafficReport[]
   closed: ClosedUpstream[]
   isEdge?: boolean
-  listensElsewhere?: string | undefined
+  appFault?: AppFault | undefined
 }
 
 export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
@@ -123,7 +124,7 @@ export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
     group.proxies.push(proxyRow(names, instance, heard, scene))
     for (const { report } of heard?.reports.values() ?? []) group.reports.push(report)
     if (isEdgeKind(instance?.service.kind)) group.isEdge = true
-    if (instance && group.proxies.at(-1)!.isAppDown) group.listensElsewhere ??= listensElsewhere(instance, tables)
+    if (instance && group.proxies.at(-1)!.isAppDown) group.appFault ??= appFaultOf(instance, tables)
     if (instance) group.closed.push(...closedUpstreams(instance, tables, peerings))
   }
   for (const instance of registeredProxies(tables)) add(proxyNames(instance.node.node, instance.service), instance)
@@ -194,7 +195,7 @@ function proxyRow(
 
 /** Builds the rows of one service. As a side effect, adds the service's calls to peers to `toPeers`. */
 function serviceRows(
-  { proxies, reports, closed, isEdge = false, listensElsewhere: elsewhere }: Group,
+  { proxies, reports, closed, isEdge = false, appFault }: Group,
   { tables, datacenter }: TrafficScene,
   by: Authorizer,
   toPeers: Map<string, RateSum>,
@@ -265,7 +266,7 @@ function serviceRows(
       seesCallers && !hostHeaderOf(tables.configEntry('service-defaults', service).value)
         ? reports.find(each => each.refusedHost)?.refusedHost
         : undefined,
-    listensElsewhere: elsewhere,
+    appFault,
     redirects,
   }
 }

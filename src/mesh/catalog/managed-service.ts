@@ -61,6 +61,12 @@ export function registeredCa({ config }: ProxyConfig): string | undefined {
   return typeof ca === 'string' ? ca : undefined
 }
 
+/** Returns undefined unless the app has an `https://` address. */
+export function appTlsOf(proxy: ProxyConfig): { port: number; serverName: string; ca: string | undefined } | undefined {
+  const url = registeredUrl(proxy)
+  return url?.scheme === 'https' ? { port: url.port, serverName: url.host, ca: registeredCa(proxy) } : undefined
+}
+
 /** Returns undefined for the service `host`, and for a new app until its first share is committed. */
 export function appPortOf(proxy: ProxyConfig): number | undefined {
   return proxy.localServicePort || registeredUrl(proxy)?.port

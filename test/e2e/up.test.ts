@@ -86,7 +86,10 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
   })
 
   await t.test('a refused share registers nothing', async t => {
-    t.match(await vendor.run(`share api --app tcp://localhost:${closedPort} --with acme`), refused(/Nothing listens at/))
+    t.match(
+      await vendor.run(`share api --app tcp://localhost:${closedPort} --source-address 127.0.0.6 --with acme`),
+      refused(/Nothing listens at/),
+    )
     t.match(await vendor.run(`share api ${app} --with acne`), refused(/no peer acne/))
     t.match(await vendor.run(`share mesh-gateway ${app} --with acme`), refused(/Choose another/))
     t.match(await vendor.run(`share api ${app.replace('http', 'tcp')} --with acme --path /v1`), refused(/tcp/))

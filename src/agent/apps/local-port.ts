@@ -5,6 +5,7 @@ import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { hostPort, isLoopbackHost, splitHostPort } from '../../lib/net/address.ts'
 import { isOwnAddress, isSameAddress } from '../../lib/net/own-addresses.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import { allowedOrigins, appPortOf, portLine, portTarget, twinAddress } from '../../mesh/catalog/managed-service.ts'
 import { Upstream } from '../../mesh/catalog/service.ts'
 import { allowedOriginsKey, bothLoopbacksKey, holdPortKey, hostService } from '../../mesh/catalog/single-host.ts'
@@ -51,7 +52,10 @@ export async function demandFreePort(port: Upstream, managed: ManagedServices): 
   const clashes = (other: string) => wanted.some(each => coversAddress(other, each) || coversAddress(each, other))
   const held = managed.proxyOf(hostService)?.upstreams?.filter(each => each.localBindPort === number) ?? []
   const holder = held.find(each => portTarget(each) !== portTarget(port) && addressesOf(each).some(clashes))
-  if (holder) throw refusal(`${portLine(holder)} already. Choose another port for --listen.`)
+  if (holder)
+    throw refusal(
+      `${portLine(holder)} already. Choose another port for --listen, or first run: isthmus unimport ${shellWord(portTarget(holder))}`,
+    )
   const own = held.flatMap(addressesOf)
   const others = (await listeningAddresses(number)).filter(each => !own.some(address => isSameAddress(address, each)))
   if (held.some(each => portLine(each) === portLine(port)) && !others.some(clashes))

@@ -4,16 +4,15 @@
  */
 import type { Socket } from 'node:net'
 import { connect as connectTls } from 'node:tls'
-import { type AppTarget, dialApp } from '../../lib/dial/app.ts'
-import { type DialFailure, type Dialed, dialUnshared, settle } from '../../lib/dial/connect.ts'
-import { dialFromHost } from '../../lib/dial/host-source.ts'
+import { type AppTarget, dialApp, dialFromSource } from '../../lib/dial/app.ts'
+import { type DialFailure, dialUnshared, settle } from '../../lib/dial/connect.ts'
 import { listeningAddresses, noteOnRefusal } from '../../lib/dial/listeners.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { hostPort } from '../../lib/net/address.ts'
+import { isOwnAddress } from '../../lib/net/own-addresses.ts'
 import { withTrust } from '../../lib/tls/tls-trust.ts'
 import type { AppUrl } from '../../mesh/catalog/app-url.ts'
-import { hostSource } from '../../mesh/catalog/source-address.ts'
 
 const connectMs = 5000
 const replyMs = 1500
@@ -43,7 +42,7 @@ const databaseRefusal = /^(?:..\0\0\xff..|-DENIED )([ -~]{1,200})/s
 
 type DialectName = keyof typeof dialects
 
-const refusal = (text: string, advice: string) => new MeshError('bad-request', `${text}, so nothing was shared. ${advice}`)
+const refusal = (text: string, advice: string) => new MeshError('bad-request', `${text}, so nothing was changed. ${advice}`)
 
 /** Returns warnings, or throws. `host` is the Host that the sidecar will send, if it sets one. */
 export async function probeApp(app: AppTarget, url: AppUrl, host: string | undefined): Promise<string[]> {
@@ -70,12 +69,15 @@ export async function probeApp(app: AppTarget, url: AppUrl, host: string | undef
   const refused = databaseRefusal.exec(reply ?? '')?.[1]?.split('. ')[0]
   if (refused) return [`the database at ${at} refuses this host, so the partner cannot log in yet: ${refused}`]
   const isRedirected = !app.tls && /^HTTP\/1\.. 30.*\r\nlocation: https:\/\/[^/\r]+\/\r\n/is.test(reply ?? '')
-  return isRedirected ? [`the app at ${at} redirects to HTTPS, where the partner cannot follow; share its https:// address instead`] : []
+  if (isRedirected) return [`the app at ${at} redirects to HTTPS, where the partner cannot follow; share its https:// address instead`]
+  const server = host === undefined && isOwnAddress(app.address) && /\r\nserver: (nginx|apache|caddy)\b/i.exec(reply ?? '')?.[1]
+  if (!server) return []
+  return [
+    `the partner can choose any site of this ${server}, and its redirects may miss the partner's port; to prevent both, add: --host-header ${at.replace(/:80$/, '')}`,
+  ]
 }
 
-function dial(app: AppTarget, connect = dialApp): Promise<Dialed<Socket>> {
-  return app.sourceAddress === hostSource ? dialFromHost(app, ends => connect({ ...app, ...ends }, connectMs)) : connect(app, connectMs)
-}
+const dial = (app: AppTarget, connect = dialApp) => dialFromSource(app, connectMs, connect)
 
 /** Returns the app's first bytes, or undefined if it closes the connection or stays silent. */
 function exchange(socket: Socket, name: DialectName, host: string): Promise<string | undefined> {

@@ -10,10 +10,10 @@ import { networkAddress } from '../../lib/net/host-network.ts'
 import { isOwnAddress, isSameAddress } from '../../lib/net/own-addresses.ts'
 import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
-import { type App, registeredCa, registeredUrl, withChange } from '../../mesh/catalog/managed-service.ts'
+import { type App, registeredCa, registeredUrl, withChange, appPortOf } from '../../mesh/catalog/managed-service.ts'
 import { type NodeService, ProxyConfig, listenAddress } from '../../mesh/catalog/service.ts'
 import { hostService, wanBindKey } from '../../mesh/catalog/single-host.ts'
-import { hostSource, unusableSourceAddress } from '../../mesh/catalog/source-address.ts'
+import { hostSource, unusableSourceAddress, sourceAddressOf } from '../../mesh/catalog/source-address.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { httpProxyPortKey, portOf } from '../../mesh/config/proxy-settings.ts'
 import { peerNamePattern, sidecarSuffix } from '../../mesh/names/service-name.ts'
@@ -35,7 +35,7 @@ export async function resolveApp(
 ): Promise<{ app: App; local: string[] }> {
   const { url, scheme, host, port } = parseAppUrl(request.url)
   const found = await lookup(host, { all: true }).catch((error: NodeJS.ErrnoException) => {
-    throw refusal(`The name ${host} has no address (${error.code}), so nothing was shared. Correct the app's address.`)
+    throw refusal(`The name ${host} has no address (${error.code}), so nothing was changed. Correct the app's address.`)
   })
   const addresses = found.map(({ address }) =>
     ['0.0.0.0', '::', '::1'].some(each => isSameAddress(each, address)) ? ipv4Loopback : address,
@@ -46,7 +46,7 @@ export async function resolveApp(
   // A name stays a name, because a container's address changes, unless it stands for loopback.
   const address = isLoopbackHost(addresses[0]!) ? addresses[0]! : host
   // An app beyond loopback sees a network address anyway.
-  const sourceAddress = request.sourceAddress ?? (isLoopbackHost(address) ? hostSource : undefined)
+  const sourceAddress = request.sourceAddress ?? keptSource(before, address, port) ?? (isLoopbackHost(address) ? hostSource : undefined)
   if (sourceAddress === hostSource && networkAddress() === undefined)
     throw refusal(
       'The app would take the partner for a local client: avoiding that needs Linux and an IPv4 network address. If the app requires credentials from local clients too, add: --source-address 127.0.0.1',
@@ -57,6 +57,13 @@ export async function resolveApp(
   const problem = unusableSourceAddress(withChange(before ?? ProxyConfig.parse({}), { app }))
   if (problem) throw refusal(`${problem.text}: ${problem.advice}.`)
   return { app, local }
+}
+
+/** A chosen source address stays while the app stays on its machine. An app at another port does not inherit the trust of 127.0.0.1. */
+function keptSource(before: ProxyConfig | undefined, address: string, port: number): string | undefined {
+  if (before?.localServiceAddress !== address) return undefined
+  const source = sourceAddressOf(before)
+  return source === ipv4Loopback && appPortOf(before) !== port ? undefined : source
 }
 
 /** Lists the ports on which this host's proxies serve the mesh, metrics or calls by name. `central` is the `Config` of proxy-defaults. */

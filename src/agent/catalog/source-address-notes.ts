@@ -3,6 +3,7 @@ import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { isLoopbackHost } from '../../lib/net/address.ts'
 import { podSourceAddress } from '../../mesh/catalog/kubernetes.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { isManaged } from '../../mesh/catalog/single-host.ts'
 import { hostSource, sidecarSourceAddress, sourceAddressKey, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
 import type { Tables } from './tables/tables.ts'
 
@@ -15,7 +16,7 @@ const amqpNote =
 
 export function sourceAddressNotes(service: string, tables: Tables, instances = tables.connectInstances(service).value): string[] {
   const note = (seen: string, advice: string) => [
-    `${service === '*' ? 'by default, each app' : `the app of ${service}`} sees the partner as ${seen}, and may trust it like a local client. ${advice}, or make the app require credentials from there`,
+    `${service === '*' ? 'by default, each app that was not shared with --app' : `the app of ${service}`} sees the partner as ${seen}, and may trust it like a local client. ${advice}, or make the app require credentials from there`,
   ]
   const ofService = tables.configEntry('service-defaults', service).value?.meta?.[sourceAddressMeta]
   if (instances.length === 0)
@@ -23,6 +24,7 @@ export function sourceAddressNotes(service: string, tables: Tables, instances = 
   for (const sidecar of instances.filter(each => each.service.kind === 'connect-proxy')) {
     if (sidecar.service.proxy.localServiceSocketPath) return note('a user of its unix socket', 'Register a TCP port with a source address')
     const seen = loopbackSeen(sidecar, ofService, tables)
+    if (seen && isManaged(sidecar.service)) return note(seen, 'On Linux, repeat share --app with --source-address host')
     if (seen) return note(seen, tables.pod(sidecar.node.address).value ? podAdvice : sidecarAdvice)
   }
   return instances.some(each => amqpPorts.has(each.service.proxy.localServicePort)) ? [amqpNote] : []

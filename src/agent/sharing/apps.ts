@@ -64,11 +64,22 @@ export function commitAppShare(
       )
     return next
   }
-  return configEntries.changeShares(compute, isDryRun, () => {
-    if (!isDryRun && !isManaged(tables.serviceOf(node, sidecarId(service))))
-      throw new MeshError('conflict', `${service} was deregistered meanwhile, so nothing was shared. Repeat the command.`)
-    return putPending(node, { service, app }, tables)
-  })
+  return configEntries
+    .changeShares(compute, isDryRun, () => {
+      if (!isDryRun && !isManaged(tables.serviceOf(node, sidecarId(service))))
+        throw new MeshError('conflict', `${service} was deregistered meanwhile, so nothing was changed. Repeat the command.`)
+      return putPending(node, { service, app }, tables)
+    })
+    .catch(withProtocolAdvice)
+}
+
+/** The validation of config entries uses Consul's wording, which names no flag. */
+function withProtocolAdvice(error: unknown): never {
+  if (!(error instanceof MeshError) || error.code !== 'invalid' || !error.message.includes('protocol')) throw error
+  throw new MeshError(
+    'bad-request',
+    `Nothing was changed: ${error.message}. Keep the app's scheme, or first remove the routes and the --path and --method limits that need it.`,
+  )
 }
 
 /** Deletes the service-defaults of a removed app if they hold only what `share --app` writes, and nothing needs them. */
@@ -87,10 +98,10 @@ export async function forgetApp(
   })
 }
 
-/** True if a partner can call the service, also through a wildcard or a route. */
-export function isShared(service: string, { tables, access }: SharingView): boolean {
+/** Returns a name under which a partner can call the service: its own, or that of a service with a route to it. */
+export function sharedAs(service: string, { tables, access }: SharingView): string | undefined {
   const exports = tables.configEntry('exported-services', tables.partitionName).value
-  return namesLeadingTo(tables, service).value.some(name =>
+  return namesLeadingTo(tables, service).value.find(name =>
     consumersIn(exports, name).some(peer => access.ofOrigin({ peer }, name).some(each => each.isOpen)),
   )
 }
@@ -104,7 +115,7 @@ export function appRows(view: SharingView, by: Authorizer): AppRow[] {
   return names.sort(compareText).flatMap(Name =>
     managedSidecars(Name, tables).flatMap(({ node: { node: Node }, service }) => {
       const URL = shownAppUrl(service.proxy, tables.protocol(Name).value)
-      return URL && by.allows('node', 'read', Node) ? { Name, Node, URL, IsShared: isShared(Name, view) } : []
+      return URL && by.allows('node', 'read', Node) ? { Name, Node, URL, IsShared: sharedAs(Name, view) !== undefined } : []
     }),
   )
 }

@@ -40,7 +40,8 @@ export function shareNotes(
       `no instance of ${services[0]} is the member ${absent.join(', ')} yet: that needs a pod of that name, or a sidecar started with --member NAME or with Meta.${memberMeta}`,
     )
   for (const { name, peer } of callers) {
-    const { guest } = tables.peering(peer).value ?? {}
+    const { guest, state } = tables.peering(peer).value ?? {}
+    if (state === 'TERMINATED') notes.push(`${peer} has ended the peering, so it cannot call until it accepts a new invitation`)
     if (guest && name !== '*' && !guest.callers.some(each => each.name === name))
       notes.push(
         `the guest ${peer} has no caller ${name}; add it with: isthmus guest update ${peer} --caller ${shellWord(`${name}=@FILE`)}`,

@@ -63,6 +63,8 @@ export async function unsharedNotes(client: AgentClient, peer: string, services:
   const shared = rows.flatMap(row => (row.Share === 'active' || row.Share === 'unknown' ? row.Service : []))
   return services.flatMap(name => {
     if (rows.length === 0 || shared.some(each => coversService(name, each))) return []
+    if (rows.some(row => row.Service === nameKey(name) && (row.Share === 'expired' || row.Share === 'withdrawn')))
+      return visible(`the share of ${name}@${peer} has ended; ask the operator of ${peer} to renew it`)
     const near = nearName(name, shared)
     return visible(`${peer} does not share ${name} with this cluster yet${near === undefined ? '' : `; did you mean ${near}?`}`)
   })

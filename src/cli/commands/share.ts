@@ -67,7 +67,8 @@ export function registerShare(program: Command, context: CliContext): void {
     if (flags.resume) {
       if (flags.resume.length === 0 || Object.values({ ...terms, ...Limits, app: flags.app }).some(each => each !== undefined))
         throw new UserError('Write it as: isthmus share --resume PEER')
-      return change(call, 'PUT', { Resume: flags.resume })
+      await change(call, 'PUT', { Resume: flags.resume })
+      return
     }
     if (Object.values({ ...terms, ...Limits, app: flags.app, callers: flags.with, dryRun: flags.dryRun }).every(each => each === undefined))
       return list(call)
@@ -75,11 +76,14 @@ export function registerShare(program: Command, context: CliContext): void {
       throw new UserError('Write it as: isthmus share SERVICE... --with SERVICE@PEER, or: isthmus share SERVICE --app URL --with PEER')
     const peers = flags.with.filter(isBarePeer)
     flags.with = await expandCallers(call, flags.with)
-    await change(call, 'PUT', { ...terms, Limits, ...app }).catch((error: unknown) => {
+    const result = await change(call, 'PUT', { ...terms, Limits, ...app }).catch((error: unknown) => {
       // The error for a refused renewal ends with a command to run. Remove the parentheses around the error, so that the command can be
       // pasted.
       if (error instanceof UserError)
         error.message = withFlags(error.message.replace(/Unexpected response code: 400 \((.*: isthmus share .*)\)$/, '$1'), call.sameAgent)
+      // Without --app, the advised command would renew the share at the app's former address.
+      if (app && error instanceof UserError)
+        error.message = error.message.replace(/: isthmus share \S+ --with \S+ (?=--for)/, ': repeat this command with ')
       throw error
     })
     const known = new KnownNames(call.client)
@@ -88,7 +92,10 @@ export function registerShare(program: Command, context: CliContext): void {
       ...(await known.peeringNotes(flags.with.map(each => each.split('@')[1]!))),
     ])
     if (app && !flags.dryRun) await awaitReverseSessions(call, flags.with)
-    if (flags.format !== 'json' && !flags.dryRun) await printImportSteps(call, peers, flags.app ? suggestedPort(flags.app) : undefined)
+    // When an app moves, its partners keep their ports.
+    const isMove = app && result.ReplacesTerms && !result.Diff.some(line => line.startsWith('+ exported-services'))
+    if (flags.format !== 'json' && !flags.dryRun && !isMove)
+      await printImportSteps(call, peers, flags.app ? suggestedPort(flags.app) : undefined)
   })
     .argument('[service...]', 'services of this cluster')
     .option(
@@ -141,7 +148,7 @@ function parseLifetime(text: string): string {
   return durationText(text)
 }
 
-async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: object): Promise<void> {
+async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: object): Promise<ShareResult> {
   const { client, flags, args, context } = call
   const format = checkFormat(flags.format)
   const Services = args.flatMap(each => each.split(','))
@@ -162,11 +169,12 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
         context,
         withFlags(`The app ${Name} has no shares now. To remove it, run on ${Node}: isthmus remove-app ${shellWord(Name)}`, call.sameAgent),
       )
-  if (method === 'DELETE') return demandRevoked(call, Services, result)
+  if (method === 'DELETE') return demandRevoked(call, Services, result).then(() => result)
   if (result.Access?.IsEnforced === false && result.ReplacesTerms)
     throw new UserError('The new terms are stored, but a proxy named above may still apply the former ones. Take the steps above.')
   // A server of an earlier release sends no access report, so look for sidecars with outdated rules separately.
   if (!result.Access && !flags.dryRun && !flags.resume && Diff.length > 0) await warnOfDetached(call, Services)
+  return result
 }
 
 /** Throws if nothing was revoked, or if the revocation is incomplete or not enforced. A mistyped name must not look like a revocation. */

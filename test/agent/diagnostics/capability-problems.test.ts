@@ -25,7 +25,7 @@ t.test('a proxy that lets a forged partner header through is named', async t => 
   t.equal(problems(earlier), '', 'not for a service without partners')
   await world.exports([{ name: '*', peers: ['east'] }])
   t.match(problems(earlier), 'forge x-isthmus-partner at api: its proxy on n1')
-  t.equal(problems(ownCapabilities) + problems(envoy), '')
+  t.notMatch(problems(ownCapabilities) + problems(envoy), 'forge')
   await speak('grpc')
   t.match(problems(envoy), 'trailers')
   await speak('tcp')

@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { createServer, type RequestListener } from 'node:http'
 import { createServer as createTlsServer } from 'node:https'
-import { createServer as createTcpServer, type Server } from 'node:net'
+import { connect, createServer as createTcpServer, type Server } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
 import { connectError } from '../../../src/cli/poll.ts'
@@ -32,9 +32,9 @@ async function startCluster(name: string, acl?: object) {
     acl: acl && { ...acl, tokens },
   })
   t.teardown(() => Promise.all([client.stop(), server.stop()]))
-  await client.proxy('all', 'sidecar', '--all')
+  const sidecars = await client.proxy('all', 'sidecar', '--all')
   const run = (line: string, at = client) => isthmus(line.split(' '), { env: { ISTHMUS_HTTP_ADDR: `127.0.0.1:${at.ports.http}` } })
-  return { server, client, run }
+  return { server, client, sidecars, run }
 }
 
 async function listen(server: Server, port?: number, host = '127.0.0.1'): Promise<number> {
@@ -168,8 +168,12 @@ await t.test('the sidecar refuses another certificate, and a failed call makes t
   const { cert, key } = issue('impostor', { names: ['localhost'] })
   tlsServer.setSecureContext({ cert, key })
   tlsServer.closeAllConnections()
-  await until('it connects', async () => (await call(wikiPort, '/v1/secret')).status === 503 && (await output()).startsWith('TCP connect'))
+  await until(
+    'it connects',
+    async () => (await call(wikiPort, '/v1/secret')).status === 503 && /^TLS connect.*(?:CERT|SIGNATURE)/.test(await output()),
+  )
   t.notOk(reached.has('tls /v1/secret'))
+  t.match(await vendor.run('check'), { code: 1, stdout: /certificate is refused.*\n.*--app-ca/ })
 })
 
 await t.test('a working tcp app gets no empty connection, and a stopped one is noticed', async t => {
@@ -196,6 +200,21 @@ await t.test('a working tcp app gets no empty connection, and a stopped one is n
   t.notMatch((await vendor.run('status')).stdout, 'A check of db', 'without shares, it is no problem')
   t.match(await vendor.run('remove-app db'), { code: 0 })
   t.notMatch((await registrations(vendor)) + (await vendor.server.api('GET', '/v1/config/')).text, '"db"', 'nothing of it is left')
+})
+
+await t.test('a repeated share keeps the source address and open connections, and a move closes them', async t => {
+  const [first, second] = await Promise.all([0, 1].map(() => listen(createTcpServer(socket => socket.pipe(socket)))))
+  await share(`db --app tcp://localhost:${first}`)
+  await until('a call passes', async () => (await exchange(dbPort, 'x')) === 'x')
+  const session = connect(dbPort, '127.0.0.1').on('error', () => {})
+  const echo = () => (session.write('x'), once(session, 'data', { signal: AbortSignal.timeout(30_000) }))
+  await echo()
+  t.match(await vendor.run(`share db --app tcp://localhost:${first} --with globex`), { code: 0, stdout: /^Already shared/ })
+  await echo()
+  const { stdout, stderr } = await share(`db --app tcp://localhost:${second}`)
+  t.match(stderr, 'ends their open connections')
+  t.notMatch(stdout, 'Next, at', 'the partner has nothing to do')
+  await until('the session ends', async () => session.destroyed)
 })
 
 await t.test('a response may begin after 15 s', async t => {
@@ -236,6 +255,16 @@ await t.test('a partner that is down gives 503, and an ended share 403', async t
   await until('acme knows', async () => (await call(apiPort, '/public')).text.includes('no running gateway'))
   t.equal((await call(apiPort, '/public')).status, 503)
   t.equal((await call(wikiPort, '/v1')).status, 403)
+})
+
+await t.test('a repeated import fails if another program has taken the port', async t => {
+  await acme.sidecars.stop()
+  const other = createTcpServer()
+  await listen(other, dbPort)
+  await acme.client.proxy('again', 'sidecar', '--all')
+  t.match(await acme.run(`import db@vendor --listen ${dbPort}`), refused(/Another program has taken port/))
+  other.close()
+  t.match(await acme.run(`import db@vendor --listen ${dbPort}`), { code: 0 })
 })
 
 await t.test("unimport and offboard close a client's ports from any agent", async t => {

@@ -6,11 +6,12 @@ import { lineDiff } from '../../../../lib/text/line-diff.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
 import { hasMoved } from '../../../../mesh/access/share-app.ts'
 import { parseAppUrl } from '../../../../mesh/catalog/app-url.ts'
-import { App, appPortOf, withChange } from '../../../../mesh/catalog/managed-service.ts'
+import { App, withChange, appPortOf, appTlsOf } from '../../../../mesh/catalog/managed-service.ts'
 import { Node } from '../../../../mesh/catalog/node.ts'
 import { NodeService, ProxyConfig } from '../../../../mesh/catalog/service.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { sourceAddressMeta } from '../../../../mesh/catalog/source-address.ts'
+import { isHttpLike, isHttp2 } from '../../../../mesh/config/protocol.ts'
 import { hostHeaderOf } from '../../../../mesh/match/host-rewrite.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { EntrySet } from '../../../../mesh/validation/entry-set.ts'
@@ -21,7 +22,7 @@ import { probeApp } from '../../../apps/probe.ts'
 import { demandAppName, proxyPorts, resolveApp } from '../../../apps/resolve-app.ts'
 import { managedSidecars } from '../../../catalog/pending-changes.ts'
 import { sourceAddressNotes } from '../../../catalog/source-address-notes.ts'
-import { forgetApp, isShared, presentApp } from '../../../sharing/apps.ts'
+import { forgetApp, presentApp, sharedAs } from '../../../sharing/apps.ts'
 import { sharingView } from '../../../sharing/sharing-view.ts'
 import { appOf } from '../../../snapshots/sidecar.ts'
 import { sharingSource } from '../../access/sharing.ts'
@@ -51,9 +52,12 @@ const shareStep = clusterStep(
     result.Diff.unshift(...lineDiff(before ? appLines(service, before, formerProtocol) : [], appLines(service, proxy, '')))
     result.Warnings.push(...sourceAddressNotes(service, tables, [{ node: Node.parse({ node }), service: sidecar, checks: [] }]))
     if (before && (hasMoved({ service, app, before }) || formerProtocol !== defaults.protocol)) {
+      const now = `${appTlsOf(proxy) ? 'https' : defaults.protocol} at ${hostPort(app.address, appPortOf(proxy)!)}`
       result.Warnings.push(
-        `the app of ${service} ${request.dryRun ? 'would change' : 'has changed'} for all its callers: it is now ${defaults.protocol} at ${hostPort(app.address, appPortOf(proxy)!)}`,
+        `the app of ${service} ${request.dryRun ? 'would change' : 'has changed'} for all its callers: it is now ${now}${isHttpLike(formerProtocol) ? '' : ', which ends their open connections'}`,
       )
+      if (isHttp2(formerProtocol) !== isHttp2(defaults.protocol ?? ''))
+        result.Warnings.push("calls can fail until the callers' sidecars have received the new protocol")
       result.ReplacesTerms = true
     }
     return { result, target: appOf(sidecar, defaults.meta?.[sourceAddressMeta]), host: hostHeaderOf(defaults) }
@@ -87,10 +91,12 @@ const removalStep = clusterStep(
     caller.demand('service', 'write', name)
     const protocol = tables.protocol(name).value
     const isLast = managedSidecars(name, tables).every(each => isSameName(each.node.node, askedNode(call)))
-    const isNeeded = isShared(name, sharingView(sharingSource(call)))
-    if (dryRun && isLast && isNeeded)
-      throw new MeshError('conflict', `${name} is still shared, so it was not removed. First run: isthmus unshare ${shellWord(name)}`)
-    if (!dryRun && !isNeeded) await forgetApp(name, { tables, configEntries: agent.configEntries })
+    const shared = sharedAs(name, sharingView(sharingSource(call)))
+    if (dryRun && isLast && shared) {
+      const first = shared === name ? 'First run' : `First remove the route from ${shared} to it, or run`
+      throw new MeshError('conflict', `${name} is still shared, so it was not removed. ${first}: isthmus unshare ${shellWord(shared)}`)
+    }
+    if (!dryRun && !shared) await forgetApp(name, { tables, configEntries: agent.configEntries })
     return { protocol }
   },
 )

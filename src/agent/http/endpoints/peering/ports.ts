@@ -1,4 +1,5 @@
 /** /v1/isthmus/ports: opens a port of this agent's host that leads to a peer's service, or closes such ports. See agent/apps/README.md. */
+import { setTimeout as delay } from 'node:timers/promises'
 import * as z from 'zod'
 import { Upstream } from '../../../../mesh/catalog/service.ts'
 import { MeshError } from '../../../../lib/errors.ts'
@@ -9,13 +10,15 @@ import { importCommand } from '../../../../mesh/authorization/imports.ts'
 import { allowedOrigins, portLine, portTarget } from '../../../../mesh/catalog/managed-service.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import type { ImportedService } from '../../../../mesh/config/imported-services.ts'
-import { nameKey } from '../../../../mesh/names/service-name.ts'
+import { nameKey, isSameName, sidecarId } from '../../../../mesh/names/service-name.ts'
 import { importDiff, withImport } from '../../../../mesh/sharing/import-items.ts'
 import { PortRemoval, PortRequest, type PortResult, portsPath } from '../../../../wire/apps.ts'
+import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { demandFreePort, isPortOpen, requestedPort } from '../../../apps/local-port.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
 import { demandManagedName } from '../../../sharing/apps.ts'
 import { closePorts, closedPortLine } from '../../../sharing/ports.ts'
+import { peerMetaOf } from '../../../snapshots/upstreams.ts'
 import { reportAccess } from '../../access/report.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration } from '../../cluster-step.ts'
@@ -30,13 +33,14 @@ const texts = { prefix: 'Request decode failed' }
 
 const importStep = clusterStep(
   { name: 'port', needs: permission('mesh', 'read'), what: 'a client agent stores the import of its port' },
-  z.object({ request: PortRequest, port: Upstream }),
-  async (call, { request: { service, callers, hosts, dryRun }, port }): Promise<PortResult> => {
+  z.object({ request: PortRequest, port: Upstream, isHeld: z.boolean() }),
+  async (call, { request: { service, callers, hosts, dryRun }, port, isHeld }): Promise<PortResult> => {
     const { unfiltered: tables, agent, caller } = call
     const peer = port.destinationPeer ?? ''
     caller.demand('service', 'write', hostService)
     demandManagedName(hostService, tables)
     if (allowedOrigins(port)?.includes('*') === false) await demandCurrentSidecar(call, hostService, 'would let any web page use the port')
+    if (isHeld && !dryRun) await demandBound(call, port)
     let Diff: string[] = []
     const edit = (items: ImportedService[] | undefined) => {
       const next = withImport(items ?? [], service, { callers: [hostService, ...callers], hosts })
@@ -50,9 +54,32 @@ const importStep = clusterStep(
       return Diff.length > 0 ? next : undefined
     }
     await agent.configEntries.changeImports(peer, edit, { isDryRun: dryRun })
-    return { Diff, Warnings: [], Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }) }
+    const isUnguarded = allowedOrigins(port)?.length && peerMetaOf(tables.connectInstances(service, peer).value)?.protocol === 'tcp'
+    const Warnings = isUnguarded
+      ? [`${portTarget(port)} is a tcp service, so its port refuses no web page, and --allow-origin has no effect`]
+      : []
+    return { Diff, Warnings, Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }) }
   },
 )
+
+const reportMs = 5000
+
+/** Another program may have taken a registered port while its sidecar was stopped. Only the sidecar knows whose socket it is. */
+async function demandBound(call: Call, port: Upstream): Promise<void> {
+  const [key, beganMs] = [proxyKey(askedNode(call), sidecarId(hostService)), performance.now()]
+  const isOfPort = ({ service, peer }: { service: string; peer: string }) => isSameName(`${service}@${peer}`, portTarget(port))
+  for (let waitedMs = 0; waitedMs < reportMs; waitedMs = performance.now() - beganMs) {
+    const { heard } = await call.agent.traffic.scene()
+    const fresh = heard.flatMap(each => each.reports).filter(each => each.proxy === key && each.ageMs <= waitedMs)
+    if (fresh.some(({ report }) => !report.unbound?.some(isOfPort))) return
+    if (fresh.length > 0)
+      throw new MeshError(
+        'conflict',
+        `Another program has taken port ${port.localBindPort}, and gets the calls to ${portTarget(port)}. Stop it, or choose another --listen.`,
+      )
+    await delay(100)
+  }
+}
 
 /** Throws if other services may call the peer now, because the first import from a peer refuses every call that it does not list. */
 function refuseCuttingOff(peer: string, tables: Tables): void {
@@ -78,9 +105,10 @@ async function put(call: Call): Promise<Reply> {
     const present = managed.proxyOf(hostService)?.upstreams ?? []
     const before = present.find(each => portTarget(each) === target)
     const port = requestedPort(request, before)
-    const store = (dryRun: boolean) => importStep.run(call, { request: { ...request, dryRun }, port })
+    const isHeld = before?.localBindPort === port.localBindPort
+    const store = (dryRun: boolean) => importStep.run(call, { request: { ...request, dryRun }, port, isHeld })
     const planned = await store(true)
-    const Warnings = await demandFreePort(port, managed)
+    const Warnings = [...planned.Warnings, ...(await demandFreePort(port, managed))]
     const steps = { isOpen: () => isPortOpen(port), commit: () => store(false) }
     const { Diff, Access } = request.dryRun ? planned : await managed.commitPort(port, call.token, call.signal, steps)
     if (!isLoopbackHost(port.localBindAddress!))

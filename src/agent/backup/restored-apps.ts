@@ -20,7 +20,7 @@ export interface RestoredApp {
   note?: string
 }
 
-/** Returns undefined unless `key` is the present registration of an app's sidecar, and the restore must treat that app specially. */
+/** Returns undefined unless `key` is the present registration of the sidecar of an app, or of a host's imported ports. */
 export function restoredApp(key: string, present: Records, saved: Records): RestoredApp | undefined {
   const inPartition = keyInPartition(key)
   const service = inPartition.startsWith('service/') && sidecarIn(present, key)?.proxy.destinationServiceId
@@ -44,15 +44,20 @@ export function restoredApp(key: string, present: Records, saved: Records): Rest
     new Map(all.flatMap(each => (present.has(each) ? [[each, Buffer.from(present.get(each)!.value)]] : [])))
 
   const [now, app] = [appIn(present), appIn(saved)]
-  if (!now) return undefined
-  // An app from after the backup keeps its protocol and Host for its next share.
-  if (!app) return saved.has(defaultsKey) ? undefined : { records: kept(defaultsKey), together: [] }
-  if (app.url === now.url) return { records: kept(key, pendingKey), together: [] }
+  // The saved registration would reopen former ports until the agent replaces it, and would end a pending change too early.
+  const records = saved.has(key) ? kept(key, pendingKey) : kept(pendingKey)
+  if (!now || app?.url === now.url) return { records, together: [] }
+  if (!app)
+    return {
+      // An app from after the backup keeps its protocol and Host for its next share.
+      records: saved.has(defaultsKey) ? records : new Map([...records, ...kept(defaultsKey)]),
+      together: [],
+      note: `The app ${service} on ${node} (${now.url}) is not in the backup, but any restored shares of that name apply to it. Repeat its share command there, or remove it.`,
+    }
   return {
-    // The catalog must not show the former address before the agent has registered it, because that ends the pending change.
-    records: kept(key).set(pendingKey, Buffer.from(JSON.stringify({ node, service, app }))),
+    records: records.set(pendingKey, Buffer.from(JSON.stringify({ node, service, app }))),
     together: [pendingKey, defaultsKey, partitionPrefix + keys.configEntry('service-intentions', service)],
-    note: `The app ${service} on ${node} is at ${app.url} again, as in the backup. To move it to ${now.url}, repeat that share command.`,
+    note: `The app ${service} on ${node} is at ${app.url} again, with the settings of the backup. To move it to ${now.url}, repeat that share command.`,
   }
 }
 

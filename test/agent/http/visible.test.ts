@@ -29,6 +29,7 @@ const elsewhere = [
   'GET /v1/isthmus/tap',
   'PUT /v1/internal/isthmus/proxy-node/:node',
   'PUT /v1/internal/isthmus/confirm/:ask/:process/:proxy',
+  'PUT /v1/internal/isthmus/app-removal',
   'POST /v1/isthmus/offboard',
   'POST /v1/isthmus/evict',
   // Either end of an intention may read it.

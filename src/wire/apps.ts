@@ -15,7 +15,7 @@ export const maxCaBytes = 64 * 1024
 export const AppRequest = ShareRequest.omit({ services: true, resume: true }).extend({
   name,
   url: z.string().default('').meta({ wire: 'URL' }),
-  /** The CAs of an `https://` app, in PEM. If omitted, an app keeps them while its URL stays. The empty string selects the host's CAs. */
+  /** The CAs of an `https://` app, in PEM. If omitted, an app keeps them while its host name stays. The empty string selects the host's CAs. */
   ca: z.string().max(maxCaBytes).optional().meta({ wire: 'CA' }),
   sourceAddress: z.string().optional(),
 })

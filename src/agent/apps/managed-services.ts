@@ -1,4 +1,5 @@
 /** The registrations of this host's apps and imported ports. README.md explains the order of the writes. */
+import { listeningPorts } from '../../lib/dial/listeners.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
@@ -163,10 +164,11 @@ export class ManagedServices {
     return this.#options.localAgent.check(unsharedCheckId(name)) !== undefined && this.#options.localAgent.service(name)?.port === undefined
   }
 
-  #register(name: string, proxy: ProxyConfig, token: string): Promise<void> {
+  async #register(name: string, proxy: ProxyConfig, token: string): Promise<void> {
     const { localAgent } = this.#options
     const definition = { ...definitionOf(name, proxy), meta: localAgent.service(name)?.meta ?? undefined }
-    return localAgent.registerService(definition, { token, replaceExistingChecks: this.#lacksAddress(name) })
+    const busyPorts = [...(await listeningPorts()), ...(proxy.upstreams ?? []).flatMap(each => each.localBindPort ?? [])]
+    return localAgent.registerService(definition, { token, busyPorts, replaceExistingChecks: this.#lacksAddress(name) })
   }
 
   async #awaitSidecar(name: string, signal: AbortSignal): Promise<void> {

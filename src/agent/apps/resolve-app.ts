@@ -52,7 +52,7 @@ export async function resolveApp(
       'The app would take the partner for a local client: avoiding that needs Linux and an IPv4 network address. If the app requires credentials from local clients too, add: --source-address 127.0.0.1',
     )
   if (request.ca && scheme !== 'https') throw refusal('A CA needs an app at an https:// address.')
-  const ca = request.ca ?? (before && registeredUrl(before)?.url === url ? registeredCa(before) : undefined)
+  const ca = request.ca ?? (before && scheme === 'https' && registeredUrl(before)?.host === host ? registeredCa(before) : undefined)
   const app = { url, address, sourceAddress, ca: ca ? validCertificates(ca) : undefined }
   const problem = unusableSourceAddress(withChange(before ?? ProxyConfig.parse({}), { app }))
   if (problem) throw refusal(`${problem.text}: ${problem.advice}.`)

@@ -2,6 +2,7 @@
  * The part of a host's operation that needs the cluster's data (agent/apps/README.md). A server runs it directly. A client agent sends it to
  * a server with the caller's token, so that it is authorized and audited there.
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import type * as z from 'zod'
 import { MeshError } from '../../lib/errors.ts'
 import { tryParseJson } from '../../lib/text/try-parse-json.ts'
@@ -67,10 +68,27 @@ export function blockedWith(...paths: string[]): Route['isBlocked'] {
   return prefixes => prefixes.some(prefix => paths.some(path => path.startsWith(prefix)))
 }
 
+async function sidecarStreams(call: Call, service: string) {
+  const { streams } = await proxyStreams(partsOf(call), { services: [service], meshGateways: false, revision: 0 })
+  return streams.filter(each => isSameName(each.node, askedNode(call)) && each.proxyId === sidecarId(service))
+}
+
+const connectMs = 20_000
+
+/** Waits until the service's sidecar on the asking node is connected. Its health check also passes if another program has its port. */
+export async function demandConnectedSidecar(call: Call, service: string): Promise<void> {
+  for (const beganMs = performance.now(); performance.now() - beganMs < connectMs && !call.signal.aborted; await delay(100))
+    if ((await sidecarStreams(call, service)).length > 0) return
+  const port = call.unfiltered.serviceOf(askedNode(call), sidecarId(service))?.port
+  throw new MeshError(
+    'conflict',
+    `The sidecar of ${service} is not connected, so nothing was changed. Another program may have its port ${port}; the sidecar's log has the cause.`,
+  )
+}
+
 /** Throws if the service's sidecar on the asking node is an Envoy or runs an earlier release. */
 export async function demandCurrentSidecar(call: Call, service: string, consequence: string): Promise<void> {
-  const { streams } = await proxyStreams(partsOf(call), { services: [service], meshGateways: false, revision: 0 })
-  const own = streams.filter(each => isSameName(each.node, askedNode(call)) && each.proxyId === sidecarId(service))
+  const own = await sidecarStreams(call, service)
   // After a hot restart, the former process keeps its stream while it drains.
   if (own.length === 0 || own.some(each => each.capabilities?.includes('managed-apps'))) return
   throw new MeshError(

@@ -81,6 +81,8 @@ export interface LocalAgentOptions {
 export interface RegisterOptions {
   /** Removes checks of the service that the definition does not name. */
   replaceExistingChecks?: boolean
+  /** Ports that a new sidecar must not be given. */
+  busyPorts?: readonly number[]
   /** Called with the ids of the service's earlier checks that remain although the definition omits them. */
   onLeftChecks?: (ids: string[]) => void
   scripts?: ScriptSource
@@ -219,7 +221,7 @@ export class LocalAgent {
       try {
         const sidecar = expandSidecar(definition, service, {
           nodeAddress: this.#options.node.address,
-          port: () => this.#ports.reserve(sidecarId(service.id)),
+          port: () => this.#ports.reserve(sidecarId(service.id), options.busyPorts),
         })
         const wrong = sidecar && checkNodeService(sidecar.service)
         if (wrong !== undefined) throw new MeshError('bad-request', `Failed Validation: ${wrong}`)

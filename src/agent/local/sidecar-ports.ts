@@ -24,7 +24,7 @@ export class SidecarPorts {
     this.#services = services
   }
 
-  reserve(id: string): number {
+  reserve(id: string, busy: readonly number[] = []): number {
     const { min, max } = this.#range
     const known = this.#services.get(id)?.port
     if (known) return known
@@ -33,7 +33,7 @@ export class SidecarPorts {
         'bad-request',
         'Invalid SidecarService: no port was given and ports.sidecar_min_port is disabled; set one of them',
       )
-    const taken = new Set([...this.#reserved.values(), ...[...this.#services.values()].map(service => service.port)])
+    const taken = new Set([...busy, ...this.#reserved.values(), ...[...this.#services.values()].map(service => service.port)])
     for (const port of this.#candidates(id)) {
       if (taken.has(port) || port < min || port > max) continue
       this.#reserved.set(id, port)

@@ -46,6 +46,13 @@ export function presentApp(node: string, service: string, tables: Tables): Proxy
   return proxy && appPortOf(proxy) ? proxy : undefined
 }
 
+/** Lists the other nodes that have an app of this name. */
+export function otherHosts(node: string, service: string, tables: Tables): string[] {
+  return managedSidecars(service, tables).flatMap(each =>
+    !isSameName(each.node.node, node) && appPortOf(each.service.proxy) ? each.node.node : [],
+  )
+}
+
 /** Stores an app's address and its share in one transaction. `review` may throw to refuse the new entries. */
 export function commitAppShare(
   { node, service, app, callers, terms, isDryRun }: AppShare,
@@ -56,12 +63,14 @@ export function commitAppShare(
     const next = shareApp(entries, { service, app, before: presentApp(node, service, tables) }, callers, terms)
     review(next, entries)
     demandManagedName(service, tables)
-    const other = managedSidecars(service, tables).find(each => !isSameName(each.node.node, node) && appPortOf(each.service.proxy))
-    if (other && terms.hostHeader === undefined && hostHeaderOf(next[0]) !== hostHeaderOf(entries.defaults(service)))
+    const [other] = otherHosts(node, service, tables)
+    if (other && next[0].protocol !== entries.protocol(service))
       throw new MeshError(
         'conflict',
-        `${service} also runs on ${other.node.node}, and all its instances get one Host. Choose it with --host-header.`,
+        `${service} also runs on ${other}, and all its instances speak ${entries.protocol(service)}. Choose another name, or remove that app first.`,
       )
+    if (other && terms.hostHeader === undefined && hostHeaderOf(next[0]) !== hostHeaderOf(entries.defaults(service)))
+      throw new MeshError('conflict', `${service} also runs on ${other}, and all its instances get one Host. Choose it with --host-header.`)
     return next
   }
   return configEntries

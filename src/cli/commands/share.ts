@@ -118,7 +118,7 @@ export function registerShare(program: Command, context: CliContext): void {
     )
     .option('--host-header <host>', "send this Host to the app, such as localhost:8000, for all callers of the service; '' removes it")
   withFormat(withQuotaFlags(share))
-    .option('--source-address <ip>', "with --app: connect to the app from this loopback address; default: the host's network address")
+    .option('--source-address <ip>', 'with --app: connect to the app from this loopback address; default: host, the network address')
     .option('--replace', 'discard the present terms of these callers; default: keep those that no flag changes')
     .option('--resume <peer>', 'let Kubernetes resources share with this peer again, after unshare --peer', commaSeparated)
     .option(...dryRun)

@@ -22,12 +22,20 @@ let lastReadMs = -Infinity
  * result is never older than the call.
  */
 export async function listeningAddresses(port: number): Promise<string[]> {
+  return addressesIn(await readTables(), port)
+}
+
+export async function listeningPorts(): Promise<number[]> {
+  return (await readTables()).map(([, port]) => port)
+}
+
+function readTables(): Promise<Table> {
   last = next ??= last.then(async () => {
     next = undefined
     lastReadMs = performance.now()
     return (await Promise.all(['tcp', 'tcp6'].map(name => readTable(`/proc/self/net/${name}`).catch((): Table => [])))).flat()
   })
-  return addressesIn(await next, port)
+  return next
 }
 
 /** Like `listeningAddresses`, but up to a second old, so that the periodic checks of many apps share one read. */

@@ -32,7 +32,7 @@ async function startAgent({ store: real, tables }: World, beforeWrite = () => {}
   const store = { txn, list: real.list.bind(real), get: real.get.bind(real) } as any
   const parts = { store, tables, datacenter: 'dc1', clock: new FakeClock(), logger: silentLogger() }
   const own = Node.parse({ node, id: 'dddddddd-0000-0000-0000-000000000004', address: '10.0.0.2' })
-  const localAgent = new LocalAgent({ ...parts, catalog: new Catalog(parts), node: own, sidecarPorts: { min: 21_000, max: 21_001 } })
+  const localAgent = new LocalAgent({ ...parts, catalog: new Catalog(parts), node: own, sidecarPorts: { min: 21_000, max: 21_255 } })
   const register = localAgent.registerService.bind(localAgent)
   localAgent.registerService = (definition, options) => {
     definition.connect!.sidecarService!.checks = [{ ttlMs: 1e9, status: 'passing' }, { aliasService: definition.name }]

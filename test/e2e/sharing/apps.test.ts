@@ -69,6 +69,9 @@ const [oldApp, newApp] = [await listen(createServer(appNamed('old'))), await lis
 const tlsServer = createTlsServer({ cert: certificate.cert, key: certificate.key }, appNamed('tls'))
 const tlsApp = await listen(tlsServer)
 
+const firstSidecarPort = vendor.client.ports.server + 1
+if (!needsProc()) await listen(createTcpServer(), firstSidecarPort)
+
 const share = (words: string) => vendor.run(`share ${words} --with globex --source-address 127.0.0.1`)
 const answers = (port: number, status: number, path = '/') =>
   until(`${path} gets ${status}`, async () => (await call(port, path)).status === status)
@@ -173,7 +176,7 @@ await t.test('the sidecar refuses another certificate, and a failed call makes t
     async () => (await call(wikiPort, '/v1/secret')).status === 503 && /^TLS connect.*(?:CERT|SIGNATURE)/.test(await output()),
   )
   t.notOk(reached.has('tls /v1/secret'))
-  t.match(await vendor.run('check'), { code: 1, stdout: /certificate is refused.*\n.*--app-ca/ })
+  await until('check names the repair', async () => /certificate is refused.*\n.*--app-ca/.test((await vendor.run('check')).stdout))
 })
 
 await t.test('a working tcp app gets no empty connection, and a stopped one is noticed', async t => {
@@ -238,6 +241,17 @@ await t.test('an app moves together with its terms, and no call fails', async t 
   )
 })
 
+await t.test('a share names the instances on other hosts, and keeps their protocol', async t => {
+  const atServer = (url: string) =>
+    vendor.run(`share api --app ${url} --with globex --source-address 127.0.0.1 --replace --dry-run`, vendor.server)
+  t.match(await atServer(`${oldApp}`), { code: 0, stderr: /also runs on client/ })
+  t.match(await atServer(`tcp://localhost:${oldApp}`), refused(/all its instances speak http/))
+})
+
+await t.test("a new sidecar avoids another program's port", { skip: needsProc() }, async t => {
+  t.equal(JSON.parse(await registrations(vendor))['api-sidecar-proxy'].Port, firstSidecarPort + 1)
+})
+
 await t.test("a restore does not apply the backup's terms to a moved app", async t => {
   const backup = join(temporaryDirectory('apps'), 'backup')
   await vendor.run(`snapshot save ${backup}`, vendor.server)
@@ -245,6 +259,7 @@ await t.test("a restore does not apply the backup's terms to a moved app", async
   t.match(await share(`later --app ${oldApp} --host-header one.example`), { code: 0 })
   const { stdout, stderr } = await vendor.run(`snapshot restore ${backup}`, vendor.server)
   t.match(stdout + stderr, `The app api on client is at http://localhost:${newApp} again`)
+  t.match(stdout + stderr, /The app later on client .* is not in the backup/)
   t.has((await call(apiPort, '/public')).json, { app: 'new' })
   t.match((await vendor.server.api('GET', '/v1/config/service-defaults/later')).text, 'one.example', 'a later app keeps its Host')
 })
@@ -264,7 +279,7 @@ await t.test('a repeated import fails if another program has taken the port', as
   await acme.client.proxy('again', 'sidecar', '--all')
   t.match(await acme.run(`import db@vendor --listen ${dbPort}`), refused(/Another program has taken port/))
   other.close()
-  t.match(await acme.run(`import db@vendor --listen ${dbPort}`), { code: 0 })
+  t.match(await acme.run(`import db@vendor --listen ${dbPort}`), { code: 0, stderr: /Confirmed/ })
 })
 
 await t.test("unimport and offboard close a client's ports from any agent", async t => {

@@ -13,21 +13,19 @@ import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { sourceAddressMeta } from '../../../../mesh/catalog/source-address.ts'
 import { isHttpLike, isHttp2 } from '../../../../mesh/config/protocol.ts'
 import { hostHeaderOf } from '../../../../mesh/match/host-rewrite.ts'
-import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { EntrySet } from '../../../../mesh/validation/entry-set.ts'
 import { AppRemoval, AppRequest, appsPath } from '../../../../wire/apps.ts'
 import { type ShareResult, sharesPath } from '../../../../wire/shares.ts'
 import { appLines, appNotes } from '../../../apps/app-notes.ts'
 import { probeApp } from '../../../apps/probe.ts'
 import { demandAppName, proxyPorts, resolveApp } from '../../../apps/resolve-app.ts'
-import { managedSidecars } from '../../../catalog/pending-changes.ts'
 import { sourceAddressNotes } from '../../../catalog/source-address-notes.ts'
-import { forgetApp, presentApp, sharedAs } from '../../../sharing/apps.ts'
+import { forgetApp, presentApp, sharedAs, otherHosts } from '../../../sharing/apps.ts'
 import { sharingView } from '../../../sharing/sharing-view.ts'
 import { appOf } from '../../../snapshots/sidecar.ts'
 import { sharingSource } from '../../access/sharing.ts'
 import { askedNode } from '../../asked-agent.ts'
-import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration } from '../../cluster-step.ts'
+import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
 import { handlerDemands, permission } from '../../needs.ts'
 import { type Reply, json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
@@ -42,6 +40,7 @@ const shareStep = clusterStep(
   async (call, { request, app }) => {
     const { unfiltered: tables } = call
     const [node, service] = [askedNode(call), request.name]
+    if (!request.dryRun) await demandConnectedSidecar(call, service)
     if (parseAppUrl(app.url).scheme === 'https') await demandCurrentSidecar(call, service, 'cannot reach an https:// app')
     const [before, formerProtocol] = [presentApp(node, service, tables), tables.protocol(service).value]
     const { result, changes } = await putShare(call, { ...request, services: [service] }, { node, app })
@@ -51,6 +50,10 @@ const shareStep = clusterStep(
     const sidecar = NodeService.parse({ kind: 'connect-proxy', id: '', service, proxy })
     result.Diff.unshift(...lineDiff(before ? appLines(service, before, formerProtocol) : [], appLines(service, proxy, '')))
     result.Warnings.push(...sourceAddressNotes(service, tables, [{ node: Node.parse({ node }), service: sidecar, checks: [] }]))
+    for (const other of otherHosts(node, service, tables))
+      result.Warnings.push(
+        `${service} also runs on ${other}, which gets a part of the calls on the same terms; if the app has moved, run there: isthmus remove-app ${service}`,
+      )
     if (before && (hasMoved({ service, app, before }) || formerProtocol !== defaults.protocol)) {
       const now = `${appTlsOf(proxy) ? 'https' : defaults.protocol} at ${hostPort(app.address, appPortOf(proxy)!)}`
       result.Warnings.push(
@@ -90,7 +93,7 @@ const removalStep = clusterStep(
     const { unfiltered: tables, agent, caller } = call
     caller.demand('service', 'write', name)
     const protocol = tables.protocol(name).value
-    const isLast = managedSidecars(name, tables).every(each => isSameName(each.node.node, askedNode(call)))
+    const isLast = otherHosts(askedNode(call), name, tables).length === 0
     const shared = sharedAs(name, sharingView(sharingSource(call)))
     if (dryRun && isLast && shared) {
       const first = shared === name ? 'First run' : `First remove the route from ${shared} to it, or run`

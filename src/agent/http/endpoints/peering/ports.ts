@@ -21,7 +21,7 @@ import { closePorts, closedPortLine } from '../../../sharing/ports.ts'
 import { peerMetaOf } from '../../../snapshots/upstreams.ts'
 import { reportAccess } from '../../access/report.ts'
 import { askedNode } from '../../asked-agent.ts'
-import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration } from '../../cluster-step.ts'
+import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
 import { type Reply, json } from '../../reply.ts'
@@ -39,6 +39,7 @@ const importStep = clusterStep(
     const peer = port.destinationPeer ?? ''
     caller.demand('service', 'write', hostService)
     demandManagedName(hostService, tables)
+    if (!dryRun) await demandConnectedSidecar(call, hostService)
     if (allowedOrigins(port)?.includes('*') === false) await demandCurrentSidecar(call, hostService, 'would let any web page use the port')
     if (isHeld && !dryRun) await demandBound(call, port)
     let Diff: string[] = []
@@ -68,17 +69,20 @@ const reportMs = 5000
 async function demandBound(call: Call, port: Upstream): Promise<void> {
   const [key, beganMs] = [proxyKey(askedNode(call), sidecarId(hostService)), performance.now()]
   const isOfPort = ({ service, peer }: { service: string; peer: string }) => isSameName(`${service}@${peer}`, portTarget(port))
+  let isTaken = false
   for (let waitedMs = 0; waitedMs < reportMs; waitedMs = performance.now() - beganMs) {
     const { heard } = await call.agent.traffic.scene()
     const fresh = heard.flatMap(each => each.reports).filter(each => each.proxy === key && each.ageMs <= waitedMs)
     if (fresh.some(({ report }) => !report.unbound?.some(isOfPort))) return
-    if (fresh.length > 0)
-      throw new MeshError(
-        'conflict',
-        `Another program has taken port ${port.localBindPort}, and gets the calls to ${portTarget(port)}. Stop it, or choose another --listen.`,
-      )
+    // The report may have been on its way while the sidecar bound the port, so wait for a later one.
+    isTaken ||= fresh.length > 0
     await delay(100)
   }
+  if (isTaken)
+    throw new MeshError(
+      'conflict',
+      `Another program has taken port ${port.localBindPort}, and gets the calls to ${portTarget(port)}. Stop it, or choose another --listen.`,
+    )
 }
 
 /** Throws if other services may call the peer now, because the first import from a peer refuses every call that it does not list. */

@@ -66,4 +66,10 @@ for (const release of readdirSync(golden).filter(each => existsSync(join(golden,
     const fromPage = await acme.shell('curl -s -d x -H "Origin: https://app.example" localhost:9000/v1')
     t.equal(fromPage, 'vendor for acme', 'an existing port admits web pages, also after a repeated import')
     t.match(await vendor.isthmus('status'), /api +http:\/\/127.0.0.1:8080/, 'an existing app has its address')
+
+    await vendor.isthmus('import db@acme --listen 10.7.0.1:9005')
+    const session = acme.shell('curl -sm30 telnet://10.7.0.1:9005 < /dev/null || echo $?')
+    await until('a network client connects', async () => (await vendor.shell('ss -Htn sport 9005')).includes('ESTAB'))
+    await vendor.isthmus('import db@acme --listen 9005')
+    t.notMatch(await session, '28', 'a port that moves to loopback drops its network clients before they time out')
   })

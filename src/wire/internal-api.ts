@@ -17,6 +17,8 @@ export const heldRevisionHeader = 'x-isthmus-held-revision'
 
 /** Header in the snapshot request of a proxy that answers `asks.confirm`. Its value identifies the proxy's process. */
 export const confirmsHeader = 'x-isthmus-confirms'
+/** Suffix of a confirmation's `ask`: the change is in force, but a restart may bring back older rules from a cache. */
+export const staleCacheSuffix = '.stale'
 /** A client agent that relays a snapshot request sends this value in `confirmsHeader`, instead of a process ID. */
 export const relayedProcess = '1'
 

@@ -60,6 +60,8 @@ export const ProxyStream = RefusedProxy.extend({
   callsByName: z.boolean().optional(),
   /** `unable` means that the proxy or its client agent runs a release that sends no confirmations. */
   state: z.enum(['confirmed', 'pending', 'overdue', 'unable']),
+  /** True if the proxy enforces what it has confirmed, but its cache, or that of its agent, has older rules. */
+  hasStaleCache: z.boolean().optional(),
 })
 export type ProxyStream = z.infer<typeof ProxyStream>
 

@@ -166,6 +166,8 @@ export const TrafficReport = z.object({
   reversePeers: z.array(name).optional(),
   /** The jwt-providers whose keys cannot be read, each with the time since the first failure. */
   keyFailures: z.array(z.object({ provider: name, ageMs: count, hasKeys: z.boolean() })).optional(),
+  /** Why the cache of the proxy, or of its client agent, can be neither updated nor deleted. */
+  staleCache: name.optional(),
   denied: count,
   deniedCallers: z.array(z.object({ ...otherEnd, reason: name, count })).max(reportLimits.callers),
 })

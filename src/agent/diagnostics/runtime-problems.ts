@@ -1,4 +1,6 @@
 /** Reports faults that fail calls although every health check passes, and that show in no error rate. */
+import { groupBy } from '../../lib/collections/group-by.ts'
+import { listed } from '../../lib/text/listed.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
@@ -9,6 +11,7 @@ import { hostHeaderMeta } from '../../mesh/match/host-rewrite.ts'
 
 export function* runtimeProblems({ services }: TrafficRows, scene: TrafficScene, by: Authorizer): Generator<Found> {
   for (const rows of services) yield* [...ofSilent(rows), ...ofKeys(rows, by), ...ofHost(rows, scene, by)]
+  yield* ofCaches(services)
   for (const name of new Set(by.allows('acl', 'read') ? scene.heard.flatMap(each => each.failingAuthMethods ?? []) : [])) {
     const text = `A server cannot fetch the keys of the auth method ${name}, so logins use the last keys, even revoked ones.`
     yield { kind: 'keys-unavailable', text, advice: "Repair the identity provider; the server's log has the error." }
@@ -31,6 +34,18 @@ function* ofSilent({ traffic: { service, kind, proxiesUp }, proxies }: ServiceRo
     text: `The ${kind === 'sidecar' ? 'proxy of' : 'gateway'} ${service} on ${nodesOf(silent)} passes its checks, but does not answer the servers: it or its agent hangs, or is cut off.`,
     advice: 'Check its host, and restart it.',
   }
+}
+
+/** The proxies of one host usually share a cache directory, so each host is one problem. */
+function* ofCaches(services: readonly ServiceRows[]): Generator<Found> {
+  const stale = services.flatMap(each => each.proxies).filter(each => each.staleCache !== undefined)
+  for (const [node, proxies] of groupBy(stale, each => each.node))
+    yield {
+      kind: 'cache-stale',
+      severity: 'critical',
+      text: `The cached rules of ${listed(proxies.map(each => each.service))} on ${node} can be neither updated nor deleted (${proxies[0]!.staleCache}). A restart while no server answers may undo revocations.`,
+      advice: 'Make that directory writable, or repair its disk. The write is retried every few seconds.',
+    }
 }
 
 function* ofKeys({ traffic: { service }, reports = [] }: ServiceRows, by: Authorizer): Generator<Found> {

@@ -30,14 +30,14 @@ export interface EnforcingParts {
 }
 
 export interface Unconfirmed extends OpenAccess {
-  /** The kind of proxy that lacks the change. `maybe` means that the proxy is down, or runs a release that sends no confirmations. */
+  /** The kind of proxy that lacks the change. `maybe` means that the proxy is down, has a stale cache, or runs a release that sends no confirmations. */
   lacking: 'sidecar' | 'gateway' | 'maybe'
   /** The proxy's description, with which `Text` begins. */
   subject?: string
   service?: string
 }
 
-type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'down' | 'cutOff' | 'left' | 'detached' | 'stopped'
+type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'down' | 'cutOff' | 'left' | 'detached' | 'stopped' | 'staleCache'
 
 /** The record of a client-only sidecar that has just exited is deleted within this time. */
 const exitMs = 1500
@@ -71,6 +71,10 @@ const reasons: Record<Reason, (node: string, id: string) => [text: string, advic
   stopped: node => [
     'was stopped; if it starts while no server answers, it follows its cached rules',
     `Start it. Or delete its cache directory, and then: isthmus force-leave ${node}`,
+  ],
+  staleCache: () => [
+    'enforces the change, but cannot update its cache; if it restarts while no server answers, the former rules return',
+    'Make the cache writable; isthmus check names its path.',
   ],
   left: node => [
     'was running when its node left or went silent, and may follow its last rules',
@@ -176,6 +180,7 @@ export async function confirmChange(
   // Skip proxies whose node is gone: an evicted proxy may retry forever.
   for (const proxy of heard.refused) if (tables.node(proxy.node).value || found.has(keyOf(proxy))) note(proxy, 'refused')
   for (const state of ['confirmed', 'unable'] as const) for (const stream of heard.streams) if (stream.state === state) note(stream, state)
+  for (const stream of heard.streams) if (stream.hasStaleCache) note(stream, 'staleCache')
   for (const stream of heard.streams)
     if (stream.state === 'pending' || stream.state === 'overdue') note(stream, isCutOff(stream.node) ? 'cutOff' : 'overdue')
   for (const holder of detached()) note(holder, 'detached')
@@ -212,7 +217,7 @@ function described(
   tables: Tables,
   by: Authorizer,
 ): Unconfirmed {
-  const lacking = ['unable', 'down', 'stopped'].includes(reason) ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'
+  const lacking = ['unable', 'down', 'stopped', 'staleCache'].includes(reason) ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'
   const registered = tables.serviceOf(node, proxyId)
   const [text, advice] = reasons[reason](shellWord(node), shellWord(registered?.proxy.destinationServiceId || proxyId))
   if (!by.allows('service', 'read', service) || !by.allows('node', 'read', node))

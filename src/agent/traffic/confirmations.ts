@@ -6,6 +6,7 @@
 import { randomUUID } from 'node:crypto'
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
+import { staleCacheSuffix } from '../../wire/internal-api.ts'
 import type { ConcernedProxies, ProxyStream } from '../../wire/server-link.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
 
@@ -30,6 +31,8 @@ interface Stream {
   /** The last revision that the proxy was asked to confirm. `confirmed` is the last one that it has confirmed. */
   asked: number
   confirmed: number
+  /** The proxy is asked again until its cache is repaired. */
+  hasStaleCache?: boolean
   /** The monotonic time at which the oldest unanswered confirmation request was sent. */
   sinceMs: number
 }
@@ -57,10 +60,10 @@ export class Confirmations {
   /** Registers a stream until `close` is called. The caller must put the result of `ask` into each `sync` line of the stream. */
   follow(proxy: Stream['proxy'], flush: Stream['flush'], calls?: Stream['calls']): { ask(): string | undefined; close(): void } {
     const id = randomUUID()
-    const stream = { proxy, flush, calls, asked: 0, confirmed: 0, sinceMs: 0 }
+    const stream: Stream = { proxy, flush, calls, asked: 0, confirmed: 0, sinceMs: 0 }
     this.#streams.set(id, stream)
     return {
-      ask: () => (stream.asked > stream.confirmed ? `${id}.${stream.asked}` : undefined),
+      ask: () => (stream.asked > stream.confirmed || stream.hasStaleCache ? `${id}.${stream.asked}` : undefined),
       close: () => void this.#streams.delete(id),
     }
   }
@@ -73,6 +76,7 @@ export class Confirmations {
       stream.confirmed = Number(revision)
       stream.sinceMs = this.#answeredMs = this.#now()
     }
+    if (stream?.confirmed === Number(revision)) stream.hasStaleCache = ask.endsWith(staleCacheSuffix)
     return stream !== undefined
   }
 
@@ -87,7 +91,7 @@ export class Confirmations {
     )
     return streams.map(stream =>
       Object.assign(
-        { state: this.#stateOf(stream, concerned.revision) },
+        { state: this.#stateOf(stream, concerned.revision), ...(stream.hasStaleCache && { hasStaleCache: true }) },
         stream.proxy,
         concerned.ofImports
           ? { refusedImports: stream.calls?.refusedImports()?.slice(0, maxRefusedImports), callsByName: stream.calls?.callsByName() }

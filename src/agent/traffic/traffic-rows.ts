@@ -176,6 +176,7 @@ function proxyRow(
   const hasLastSigned = isRefused || state === 'detached' || (state === 'up' && heard.length + silentServers.length === 1)
   const leftMs = reportedMs ?? (hasLastSigned && known?.signedUntilMs !== undefined ? known.signedUntilMs - nowMs : null)
   const pod = instance && unreadyPod(instance)
+  const staleCache = reports.find(each => each.report.staleCache)?.report.staleCache
   const isAgentLost =
     !follows && instance !== undefined && instance.checks.some(({ checkId, status }) => checkId === livenessId && status === 'critical')
   return {
@@ -188,6 +189,7 @@ function proxyRow(
     ...(state === 'up' && known?.isSilent && reports.length === 0 && { isSilent: true }),
     isAppDown: instance !== undefined && isAppDown(instance, tables) && !isUnusedApp(instance, tables),
     ...(pod && { unreadyPod: pod }),
+    ...(staleCache && { staleCache }),
     workers: reports.length,
     certificateSeconds: leftMs === null ? null : Math.floor(leftMs / 1000),
   }

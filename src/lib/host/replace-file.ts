@@ -159,3 +159,27 @@ function syncDirectory(path: string): void {
     // The file is complete either way.
   }
 }
+
+/** Codes of platforms and file systems that cannot sync a directory, or a file that is open for reading. */
+const unsupportedSync = new Set(['EINVAL', 'ENOTSUP', 'EISDIR', 'EPERM'])
+
+/** Makes the present state of a file survive a power cut, also if it is absent. It does not block the process. */
+export async function syncFileState(path: string): Promise<void> {
+  await syncPath(path)
+  // If the directory has been deleted, too, its parent records that.
+  let directory = dirname(path)
+  while (!(await syncPath(directory)) && directory !== dirname(directory)) directory = dirname(directory)
+}
+
+/** Returns false if the path does not exist. */
+async function syncPath(path: string): Promise<boolean> {
+  try {
+    const file = await open(path, 'r')
+    await file.sync().finally(() => file.close())
+  } catch (error) {
+    const { code = '' } = error as NodeJS.ErrnoException
+    if (code === 'ENOENT' || code === 'ENOTDIR') return false
+    if (!unsupportedSync.has(code)) throw naming(error, path)
+  }
+  return true
+}

@@ -23,6 +23,7 @@ const rows = {
   'restore-partial': { section: 'backups' },
   'token-refused': { section: 'traffic', explains: ['no-healthy-endpoint'] },
   'not-enforced': { section: 'traffic' },
+  'cache-stale': { section: 'agent' },
   'clock-skew': { section: 'clocks' },
   'certificate-expired': { section: 'certificates', explains: ['certificate-expired'] },
   'gateway-down': { section: 'peer', explains: ['no-gateway'] },

@@ -109,6 +109,8 @@ export const ProxyCondition = z.object({
   isAppDown: z.boolean().default(false),
   /** NAMESPACE/NAME of the sidecar's pod, if Kubernetes says that it is not ready. */
   unreadyPod: z.string().optional(),
+  /** Why the cached rules of the proxy can be neither updated nor deleted. */
+  staleCache: z.string().optional(),
   /** The number of processes that report. It is also 0 if the proxy or its agent runs a release without traffic reports. */
   workers: z.number(),
   certificateSeconds: z.number().nullable(),

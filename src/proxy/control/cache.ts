@@ -5,7 +5,7 @@
  * Workers and the processes of a hot restart share a cache. A slower one must not bring back older rules, so it leaves a later revision alone.
  */
 import { createHash, createPrivateKey } from 'node:crypto'
-import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
+import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, unlinkSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import * as z from 'zod'
 import { verifiedText, withChecksum } from '../../lib/text/checked-json.ts'
@@ -13,7 +13,7 @@ import { SavedClock } from '../../lib/time/cluster-clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { withBriefLock } from '../../lib/host/brief-lock.ts'
-import { replaceFile, type ReplaceOptions } from '../../lib/host/replace-file.ts'
+import { replaceFile, type ReplaceOptions, syncFileState } from '../../lib/host/replace-file.ts'
 import { version } from '../../lib/version.ts'
 import { changedResources, resourceKey } from '../../mesh/plan/plan.ts'
 import type { Resource } from '../../mesh/snapshot/snapshot.ts'
@@ -42,6 +42,11 @@ const maxChangedFraction = 1 / 16
 const mergeAfterMs = 60_000
 /** A later revision on disk that the agent does not reach within this time is from before a restore of its data. */
 const catchUpMs = 5000
+
+const retryMs = 1000
+
+/** `stale` means that a restart may bring back older rules. `pending` means that the next `sync` line of the agent will decide. */
+export type CacheState = 'current' | 'stale' | 'pending'
 
 export interface SavedResources {
   resources: ReadonlyMap<string, Resource>
@@ -83,6 +88,12 @@ export class ProxyCache {
   #behindSinceMs: number | undefined
   /** The last saved certificate, which is written again if its file is deleted. */
   #identity: ProxyIdentity | undefined
+  /** The snapshot whose write has failed. */
+  #unsaved: { resources: ReadonlyMap<string, Resource>; revision: number; retryAtMs: number } | undefined
+  /** The files whose last write has failed. */
+  readonly #failing = new Set<string>()
+  /** Why the cache may still have older rules. Undefined if it is up to date or deleted. */
+  problem: string | undefined
 
   /** Creates the directory if it does not exist. */
   constructor(dir: string, proxyId: string, logger: Logger) {
@@ -99,12 +110,14 @@ export class ProxyCache {
     return resolve(this.#path('snapshot'))
   }
 
-  /** Writes the snapshot before it returns, so that a restart cannot undo a revocation that the proxy has confirmed. */
+  /** Writes the snapshot before it returns. It survives a power cut only after `settle`. */
   saveResources(resources: ReadonlyMap<string, Resource>, revision: number): void {
     const isWritten = this.#writeRevision('snapshot', revision, encodeSnapshot(revision, this.#head(), resources.values()))
     this.#saved = isWritten ? { resources, revision, since: revision, changed: new Set() } : undefined
+    this.#unsaved = isWritten ? undefined : { resources, revision, retryAtMs: performance.now() + retryMs }
     // Delete the previous snapshot, because it may allow what is denied by now.
-    if (!isWritten) for (const what of ['snapshot', 'endpoints']) this.#discard(what)
+    this.problem = isWritten ? undefined : this.#discard('snapshot')
+    if (!isWritten) this.#discard('endpoints')
     this.#mergeAtMs = Infinity
     // The directory may have been emptied.
     if (isWritten && this.#identity && !existsSync(this.#path('leaf'))) this.saveLeaf(this.#identity)
@@ -115,11 +128,32 @@ export class ProxyCache {
     if (!this.#saveEndpoints(resources, revision)) this.saveResources(resources, revision)
   }
 
+  /** Syncs the snapshot, or its deletion, to disk. Call this before confirming a change. `agentRevision` returns the agent's latest revision. */
+  async settle(agentRevision: () => number): Promise<CacheState> {
+    const path = this.#path('snapshot')
+    // Another process may have written a snapshot since this one deleted the file.
+    if (this.#unsaved) this.saveResources(this.#unsaved.resources, this.#unsaved.revision)
+    if (this.problem !== undefined) return 'stale'
+    const [onDisk, needed] = [revisionOfFile(path), this.#saved?.since ?? Infinity]
+    try {
+      await syncFileState(path)
+    } catch (error) {
+      this.problem = messageOf(error)
+      // A second sync may succeed without writing anything, so the file must be written again.
+      this.#unsaved ??= this.#saved && { ...this.#saved, retryAtMs: Infinity }
+      return 'stale'
+    }
+    // A revision that the agent has not reached may be from before a restore of its data.
+    return onDisk === undefined || (onDisk >= needed && onDisk <= agentRevision()) ? 'current' : 'pending'
+  }
+
   /**
-   * Saves the snapshot again if the file has an older one, as a process of an earlier release may write, or one that the agent has lost.
-   * Also merges the changed endpoints when that is due. Call this only while the agent confirms the saved snapshot.
+   * Retries failed writes. Saves the snapshot again if the file has an older one, as a process of an earlier release may write, or one that
+   * the agent has lost. Also merges the changed endpoints when that is due. Call this only while the agent confirms the saved snapshot.
    */
   repair(): void {
+    if (this.#identity && this.#failing.has('leaf')) this.saveLeaf(this.#identity)
+    if (this.#unsaved && performance.now() >= this.#unsaved.retryAtMs) this.saveResources(this.#unsaved.resources, this.#unsaved.revision)
     const saved = this.#saved
     if (!saved) return
     const isLost = performance.now() - (this.#behindSinceMs ?? Infinity) >= catchUpMs
@@ -157,6 +191,7 @@ export class ProxyCache {
   /** Returns false if the whole snapshot must be written. */
   #saveEndpoints(resources: ReadonlyMap<string, Resource>, revision: number): boolean {
     const saved = this.#saved
+    if (this.#unsaved) return false
     if (!saved || resources.size <= smallSnapshotResources || revision < saved.revision || this.#behindSinceMs !== undefined) return false
     const keys = changedResources(saved.resources, resources)
     if (keys.some(key => resources.get(key)?.kind !== 'endpoints' || !saved.resources.has(key))) return false
@@ -214,7 +249,7 @@ export class ProxyCache {
   }
 
   delete(): void {
-    this.#saved = this.#identity = undefined
+    this.#saved = this.#unsaved = this.#identity = undefined
     try {
       for (const what of ['snapshot', 'endpoints', 'leaf', 'clock']) rmSync(this.#path(what), { force: true })
     } catch (error) {
@@ -229,21 +264,22 @@ export class ProxyCache {
   #write(what: string, text: string | Buffer, commit?: ReplaceOptions['commit']): boolean {
     try {
       replaceFile(this.#path(what), withChecksum(text), 0o600, { isSecret: true, durable: false, commit })
+      this.#failing.delete(what)
       return true
     } catch (error) {
-      this.#logger.warn(
-        { what, error: messageOf(error) },
-        'cannot write to the cache directory; after a restart this proxy would need the agent',
-      )
+      if (!this.#failing.has(what)) this.#logger.warn({ what, error: messageOf(error) }, 'cannot write to the cache directory; retrying')
+      this.#failing.add(what)
       return false
     }
   }
 
-  #discard(what: string): void {
+  /** Deletes a file. Returns the error if it may still exist. */
+  #discard(what: string): string | undefined {
     try {
-      rmSync(this.#path(what), { force: true })
-    } catch {
-      // `#write` already warns that the directory cannot be written.
+      if (statSync(this.#path(what), { throwIfNoEntry: false })) unlinkSync(this.#path(what))
+      return undefined
+    } catch (error) {
+      return (error as NodeJS.ErrnoException).code === 'ENOENT' ? undefined : messageOf(error)
     }
   }
 

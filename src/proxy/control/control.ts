@@ -122,6 +122,7 @@ export class Control {
         ...(cacheDir && !options.deletesCache && capabilityHeaders(new Set([...ownCapabilities, 'cached-plan']))),
       }),
       isApplied: () => this.#rejection === undefined,
+      cache: this.#cache,
       refuses: (resources, sync) =>
         this.#guard.refusal(resources, this.#savedAtMs !== undefined) ??
         (this.#plan && hasOlderRules(resources, sync, this.#received, this.#plan.revision)
@@ -133,7 +134,7 @@ export class Control {
         this.#cache?.repair()
         this.#leaf.checkExpiry()
         options.onAsks?.(asks)
-        traffic.onSync(asks?.['traffic'])
+        traffic.onSync(asks?.['traffic'], this.#cache?.problem ?? asks?.['staleCache'])
       },
       onServersReturned: () => this.#leaf.serversReturned(),
       onUnknown: () => {

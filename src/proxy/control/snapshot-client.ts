@@ -13,12 +13,13 @@ import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import type { Asks, Resource, SyncMarker } from '../../mesh/snapshot/snapshot.ts'
-import { confirmsHeader, heldRevisionHeader, internalApi, snapshotHeartbeatMs } from '../../wire/internal-api.ts'
+import { confirmsHeader, heldRevisionHeader, internalApi, snapshotHeartbeatMs, staleCacheSuffix } from '../../wire/internal-api.ts'
 import { nameChange, namesHeaders } from '../../wire/name-subscriptions.ts'
 import { deltasHeader } from '../../wire/snapshot-deltas.ts'
 import { decodeChange, SnapshotReader } from '../../wire/snapshot-reader.ts'
 import { readText, type InternalClient } from '../../api-client/internal-client.ts'
 import { AgentWait } from './agent-wait.ts'
+import type { ProxyCache } from './cache.ts'
 
 /** The stream is considered dead after this time without data. */
 const silenceMs = snapshotHeartbeatMs * 5
@@ -54,6 +55,7 @@ export interface SnapshotClientOptions {
    * never confirms.
    */
   isApplied?: () => boolean
+  cache?: Pick<ProxyCache, 'settle'> | undefined
   /** Further headers of each request. */
   headers?: () => Record<string, string>
   backoff?: Backoff
@@ -99,6 +101,7 @@ export class SnapshotClient {
    */
   #ask: string | undefined
   #answering: string | undefined
+  #syncRevision = 0
   /** Scripts and controllers make changes in series, and a new connection for each confirmation would cost the server a TLS handshake. */
   #confirming: InternalClient | undefined
   #request: ClientRequest | undefined
@@ -234,14 +237,21 @@ export class SnapshotClient {
    * `sync` asks again.
    */
   confirm(): void {
-    const { agent, proxyId, isApplied } = this.#options
     const ask = this.#ask
-    if (ask === undefined || ask === this.#answering || !isApplied?.()) return
+    if (ask === undefined || ask === this.#answering || !this.#options.isApplied?.()) return
     this.#ask = undefined
     this.#answering = ask
     const end = () => (this.#answering = undefined)
+    this.#answer(ask).then(end, end)
+  }
+
+  async #answer(ask: string): Promise<void> {
+    const { agent, proxyId, cache } = this.#options
+    const state = await cache?.settle(() => this.#syncRevision)
+    if (state === 'pending' || this.#closed) return
+    const answer = state === 'stale' ? ask + staleCacheSuffix : ask
     this.#confirming ??= agent.forBursts()
-    this.#confirming.put(internalApi.confirm(ask, this.#process, proxyId), {}, this.#abort.signal).then(end, end)
+    await this.#confirming.put(internalApi.confirm(answer, this.#process, proxyId), {}, this.#abort.signal)
   }
 
   /** Makes the next attempt now instead of after the backoff. */
@@ -322,6 +332,7 @@ export class SnapshotClient {
     if (!sync.ageMs) this.clusterClock.set(sync.nowMs)
     else if (sync.nowMs !== undefined) this.clusterClock.advance(sync.nowMs)
     this.connected = true
+    this.#syncRevision = sync.revision
     this.confirmedMs = performance.now() - (sync.ageMs ?? 0)
     this.isOfClient = sync.ageMs !== undefined
     const wereServersAway = this.#areServersAway

@@ -10,7 +10,7 @@ import type { Logger } from '../../lib/log.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'
 import { snapshotHeartbeatMs } from '../../wire/internal-api.ts'
 import { observedPath } from '../../wire/observed.ts'
-import { TrafficAsk, trafficReportPath, type TrafficReport, trafficWindowMs } from '../../wire/traffic-report.ts'
+import { TrafficAsk, trafficReportPath, type TrafficReport, trafficWindowMs, reportLimits } from '../../wire/traffic-report.ts'
 import { durationBoundsMs } from '../telemetry/durations.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { InternalClient } from '../../api-client/internal-client.ts'
@@ -60,7 +60,7 @@ export class TrafficReporter {
   }
 
   /** Called for each `sync` line, with its `asks.traffic`. Takes a sample and sends a report when they are due. */
-  onSync(asked: unknown): void {
+  onSync(asked: unknown, staleCache?: unknown): void {
     const nowMs = performance.now()
     const ask = asked === undefined ? undefined : TrafficAsk.safeParse(asked).data
     // The proxies of a large cluster spread their reports over the interval.
@@ -85,7 +85,10 @@ export class TrafficReporter {
       this.#warnings.check(plan.self, countedBetween(samples[0]!, samples.at(-1)!, plan).upstreams, nowMs)
     if (!isDue) return
     this.#dueMs = nowMs + Math.max(ask.everyMs, sampleMs.asked)
-    void this.#send(this.#report(ask))
+    void this.#send({
+      ...this.#report(ask),
+      ...(typeof staleCache === 'string' && { staleCache: staleCache.slice(0, reportLimits.nameLength) }),
+    })
   }
 
   #report({ everyMs }: TrafficAsk): TrafficReport {

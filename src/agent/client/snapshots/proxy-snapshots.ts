@@ -20,6 +20,7 @@ import {
   proxyNode,
   registrationTokenHeader,
   remoteProxyHeader,
+  staleCacheSuffix,
 } from '../../../wire/internal-api.ts'
 import { namesHeader, namesHeaders, namesRefusal, parseNames } from '../../../wire/name-subscriptions.ts'
 import { heldSnapshotHeader } from '../../../wire/snapshot-digest.ts'
@@ -139,14 +140,18 @@ export class ProxySnapshots {
 
   /**
    * Whether to withhold from the server a process's confirmation that it has applied a snapshot. All processes of a proxy share one stream
-   * from the server, so only the confirmation of the last process is relayed.
+   * from the server, so only the confirmation of the last process is relayed. That request is marked if any cache is stale.
    */
   #holdsBack(request: IncomingMessage, isRemote: boolean): boolean {
-    const [prefix, ask, process] = /^\/v1\/internal\/isthmus\/confirm\/([^/]+)\/([^/]+)\//.exec(request.url ?? '') ?? []
+    const [prefix, answer = '', process] = /^\/v1\/internal\/isthmus\/confirm\/([^/]+)\/([^/]+)\//.exec(request.url ?? '') ?? []
     const owner = prefix && this.#ownerOf(request, 'PUT', prefix)
     if (!owner) return false
     const own = ownerKey(isRemote ? { ...owner, isRemote } : owner)
-    return [...this.#feeds].some(([key, feed]) => key.startsWith(own) && feed.awaitsOthers(ask!, process!))
+    const feeds = [...this.#feeds].flatMap(([key, feed]) => (key.startsWith(own) ? feed : []))
+    const ask = answer.replace(staleCacheSuffix, '')
+    if (feeds.some(feed => feed.awaitsOthers(ask, process!, ask !== answer))) return true
+    if (feeds.some(feed => feed.hasStaleCache)) request.url = request.url!.replace(answer, ask + staleCacheSuffix)
+    return false
   }
 
   /** Identifies the proxy behind a request. Returns undefined for other requests: a proxy sends its token only in `X-Consul-Token`. */

@@ -12,7 +12,7 @@ import { messageOf } from '../../../lib/errors.ts'
 import { KeyedMutex } from '../../../lib/keyed-mutex.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { makeDirectory } from '../../lib/make-directory.ts'
-import { replaceSecretFile } from '../../../lib/host/replace-file.ts'
+import { replaceSecretFile, syncFileState } from '../../../lib/host/replace-file.ts'
 import { nextSlice } from '../../../lib/time/slices.ts'
 import { lengthOf, syncText, textReader, type SnapshotText } from './snapshot-lines.ts'
 
@@ -49,6 +49,8 @@ export class SnapshotCache {
   readonly #locks = new KeyedMutex()
   /** Paths whose last write failed. */
   readonly #unwritten = new Set<string>()
+  /** The files that could be neither replaced nor deleted, with the error. */
+  readonly #stale = new Map<string, string>()
   #isFailing = false
 
   constructor(options: SnapshotCacheOptions) {
@@ -74,16 +76,21 @@ export class SnapshotCache {
     if (directory === undefined) return
     const path = this.#pathOf(this.#nameOf(owner))
     await this.#attempt(path, async () => {
-      makeDirectory(directory)
       const isNew = (await sizeOf(path)) === undefined
-      await replaceSecretFile(
-        path,
-        withChecksum(`${[...snapshot.resources.values()].map(({ text }) => text).join('\n')}\n${syncText(snapshot.revision)}`),
-      ).catch(async (error: unknown) => {
+      try {
+        makeDirectory(directory)
+        const lines = [...snapshot.resources.values()].map(({ text }) => text)
+        await replaceSecretFile(path, withChecksum(`${lines.join('\n')}\n${syncText(snapshot.revision)}`))
+        await syncFileState(path)
+      } catch (error) {
         this.#unwritten.add(path)
+        this.#stale.set(path, messageOf(error))
         await rm(path, { force: true })
+        await syncFileState(path)
+        this.#stale.delete(path)
         throw error
-      })
+      }
+      this.#stale.delete(path)
       this.#unwritten.delete(path)
       await setTime(path, snapshot.confirmedAtMs)
       if (isNew) await this.#prune(directory)
@@ -98,6 +105,11 @@ export class SnapshotCache {
       const path = this.#pathOf(this.#nameOf(owner))
       await (this.#unwritten.has(path) ? this.write(owner, snapshot) : this.#attempt(path, () => setTime(path, snapshot.confirmedAtMs)))
     }
+  }
+
+  /** Says why the file may have older rules than the last `write`. Undefined if it is up to date or deleted. */
+  problem(owner: SnapshotOwner): string | undefined {
+    return this.#stale.size === 0 ? undefined : this.#stale.get(this.#pathOf(this.#nameOf(owner)))
   }
 
   /** Deletes a snapshot that its token may no longer read. */

@@ -79,6 +79,9 @@ export class SnapshotFeed {
   #unwritten = false
   #hasUnwrittenRules = false
   #isWriting = false
+  /** The confirmation request whose rules have been written to the cache, or have failed to. The processes get no other. */
+  #settledAsk: unknown
+  #isWritingRules = false
   #writtenMs = Number.NEGATIVE_INFINITY
   #timeSetMs = 0
   #closed = false
@@ -162,11 +165,17 @@ export class SnapshotFeed {
   }
 
   /** Records the confirmation of one process. Returns true if other processes of the proxy have not confirmed yet. */
-  awaitsOthers(ask: string, process: string): boolean {
+  awaitsOthers(ask: string, process: string, hasStaleCache: boolean): boolean {
     // Withhold the answer to an outdated confirmation request, because it does not show that the other processes have confirmed.
     if (ask !== this.#asks?.['confirm']) return true
-    for (const reader of this.#readers) if (reader.process === process) reader.confirmed = ask
+    for (const reader of this.#readers) if (reader.process === process) Object.assign(reader, { confirmed: ask, hasStaleCache })
     return [...this.#readers].some(each => each.confirmed !== ask)
+  }
+
+  /** Whether the cache of this agent, or that of a process, may bring back older rules. */
+  get hasStaleCache(): boolean {
+    const { kept, owner } = this.#options
+    return kept.problem(owner) !== undefined || [...this.#readers].some(each => each.hasStaleCache)
   }
 
   get isFollowed(): boolean {
@@ -325,6 +334,7 @@ export class SnapshotFeed {
     else this.#confirm(this.#snapshot)
     const asksDiffer = !isSameJson(asks, this.#asks)
     this.#asks = asks
+    if (!this.#hasUnwrittenRules && !this.#isWritingRules) this.#settledAsk = asks?.['confirm']
     if (isChanged || asksDiffer || !wasConfirmed) this.#send(this.#readers)
   }
 
@@ -379,8 +389,15 @@ export class SnapshotFeed {
     const { revision, confirmedAtMs } = this.#snapshot
     const ageMs = Math.max(1, Math.round(this.#options.clock.nowMs() - confirmedAtMs))
     const nowMs = this.#options.clusterClock.nowMs()
-    const age = this.#isConfirmed && ageMs < freshMs ? { ageMs: 0, asks: this.#asks } : { ageMs }
+    const age = this.#isConfirmed && ageMs < freshMs ? { ageMs: 0, asks: this.#relayedAsks() } : { ageMs }
     return syncText(revision, { ...age, nowMs, namesKey })
+  }
+
+  /** The server's requests, and the problem of this agent's cache, which the proxy includes in its traffic report. */
+  #relayedAsks(): Asks | undefined {
+    const { kept, owner } = this.#options
+    const asks = this.#asks
+    return asks && { ...asks, confirm: asks['confirm'] && this.#settledAsk, staleCache: kept.problem(owner) }
   }
 
   /**
@@ -396,12 +413,19 @@ export class SnapshotFeed {
     this.#write?.cancel()
     const waitMs = this.#hasUnwrittenRules ? 0 : Math.max(writeAfterMs, this.#writtenMs + writeEveryMs - clock.monotonicMs())
     this.#write = clock.after(waitMs, () => {
+      const ask = this.#asks?.['confirm']
+      this.#isWritingRules = this.#hasUnwrittenRules
       this.#unwritten = this.#hasUnwrittenRules = false
       this.#isWriting = true
       this.#writtenMs = clock.monotonicMs()
       void kept.write(owner, this.#snapshot!).then(() => {
         this.#write = undefined
-        this.#isWriting = false
+        this.#isWriting = this.#isWritingRules = false
+        const settled = this.#hasUnwrittenRules ? ask : this.#asks?.['confirm']
+        if (settled !== undefined && settled !== this.#settledAsk) {
+          this.#settledAsk = settled
+          this.#send(this.#readers)
+        }
         if (this.#unwritten && !this.#closed) this.#writeSoon(false)
       })
     })
@@ -409,7 +433,8 @@ export class SnapshotFeed {
 
   #confirm(snapshot: SnapshotText): void {
     const { clock, kept, owner } = this.#options
-    if (this.#write || clock.monotonicMs() - this.#timeSetMs < confirmEveryMs) return
+    const everyMs = kept.problem(owner) === undefined ? confirmEveryMs : writeAfterMs
+    if (this.#write || clock.monotonicMs() - this.#timeSetMs < everyMs) return
     this.#timeSetMs = clock.monotonicMs()
     void kept.confirm(owner, snapshot)
   }
@@ -421,6 +446,7 @@ interface Reader {
   process: string | undefined
   /** The last `asks.confirm` value that this process has confirmed. */
   confirmed?: string
+  hasStaleCache?: boolean
   /** Version of each resource that was sent to this process, by key. */
   sent: Map<string, string>
 }

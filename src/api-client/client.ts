@@ -3,14 +3,17 @@
  * text and the next step, and never contain a token.
  */
 import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
+import { unescape } from 'node:querystring'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
-import { messageOf } from '../lib/errors.ts'
+import { messageOf, errorDetailHeader, errorHeader } from '../lib/errors.ts'
 import { readLimited } from '../lib/net/read-limited.ts'
+import { visible } from '../lib/text/escaped-text.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { UserStreams } from '../lib/host/user-input.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 import { isForHttps, needsHttps, unreachable, AnswerError } from './errors.ts'
 import { awaitOwnAgent } from './default-agent.ts'
+import { failureCode } from './next-steps.ts'
 import { requestAgent } from './request.ts'
 import { fromEnvironment, namedPartition, targetOf, tokenOf, type HttpFlags, type Target, type Environment } from './settings.ts'
 import { readToken, currentToken } from './token.ts'
@@ -177,9 +180,13 @@ export class AgentClient {
     }
     if (this.partition !== undefined && refusesPartitions(answer))
       return new UserError(`${this.#target.shown} has no admin partitions; upgrade it, or leave out --partition and CONSUL_PARTITION`)
-    const reason = answer.body.toString().trim()
-    const next = !this.hasToken && reason.includes('anonymous token lacks permission') ? `\nTo give a token, ${giveToken}.` : ''
-    return new AnswerError(`Unexpected response code: ${answer.status} (${reason})${next}`, answer.status, reason)
+    const body = answer.body.toString().trim()
+    const [sent, detail] = [errorHeader, errorDetailHeader].map(name => answer.headers[name.toLowerCase()]?.toString())
+    const reason = failureCode(sent, body)
+    const next = !this.hasToken && reason === 'token-required' ? `\nTo give a token, ${giveToken}.` : ''
+    // Scripts look for Consul's wording only in the errors of Consul's routes.
+    const text = sent && path.startsWith('/v1/isthmus/') ? body : `Unexpected response code: ${answer.status} (${body})`
+    return new AnswerError(text + next, answer.status, body, { reason, detail: detail && visible(unescape(detail)) })
   }
 
   /** If `write` is given, it receives the body of a successful response, and the body is not returned. */

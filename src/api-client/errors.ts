@@ -2,7 +2,7 @@
 import type { PeerCertificate } from 'node:tls'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
-import { withNextStep } from './next-steps.ts'
+import { withNextStep, type FailureCode } from './next-steps.ts'
 
 /** The agent that a command tried to reach. */
 export interface Dialled {
@@ -126,8 +126,14 @@ export class AnswerError extends UserError {
   /** The response body, if the agent has the endpoint. */
   readonly body: string | undefined
 
-  constructor(message: string, status: number, body?: string) {
+  /** A `FailureCode` or an `ErrorCode`. A later release may send others. */
+  readonly reason: string | undefined
+  readonly detail: string | undefined
+
+  constructor(message: string, status: number, body?: string, { reason, detail }: Partial<Pick<AnswerError, 'reason' | 'detail'>> = {}) {
     super(message)
+    this.reason = reason
+    this.detail = detail
     this.body = body
     this.status = status
   }
@@ -135,7 +141,15 @@ export class AnswerError extends UserError {
 
 /** Returns the HTTP status behind an error or its causes, or undefined if there was no response. */
 export function statusOf(error: unknown): number | undefined {
-  return error instanceof AnswerError ? error.status : error instanceof Error ? statusOf(error.cause) : undefined
+  return responseOf(error)?.status
+}
+
+export function responseOf(error: unknown): AnswerError | undefined {
+  return error instanceof AnswerError ? error : error instanceof Error ? responseOf(error.cause) : undefined
+}
+
+export function hasReason(error: unknown, reason: FailureCode): boolean {
+  return responseOf(error)?.reason === reason
 }
 
 /** Adds `Error <doing x>: ` to error messages of the agent or the network. */
@@ -143,7 +157,9 @@ export async function doing<T>(what: string, work: Promise<T>): Promise<T> {
   try {
     return await work
   } catch (error) {
-    throw new UserError(withNextStep(`Error ${what}: ${messageOf(error)}`), error instanceof UserError ? error.exitCode : 1, {
+    const { reason, detail } = responseOf(error) ?? {}
+    const message = `Error ${what}: ${messageOf(error)}${detail ? `\n${detail}` : ''}`
+    throw new UserError(withNextStep(message, reason), error instanceof UserError ? error.exitCode : 1, {
       cause: error,
     })
   }

@@ -1,39 +1,55 @@
 /** Advice for API errors that must have Consul's text, which gives none. The command line prints the advice on a separate line. */
+import type { ErrorReason } from '../lib/errors.ts'
 
-const steps: readonly [error: RegExp, next: string][] = [
-  [/\(No cluster leader\)$/, 'the cluster has no leader, usually because etcd is unavailable; check the server logs'],
+/** The validators of config entries return only Consul's text, so their errors have no reason on the wire. */
+export type FailureCode = ErrorReason | 'duplicate-source' | 'kind-missing'
+
+/** Consul's fixed texts, for a response without a reason, as Consul and earlier releases send it. */
+const consulTexts: readonly [FailureCode, RegExp][] = [
+  ['no-leader', /^No cluster leader/],
+  ['no-server', /No known Consul servers/],
+  ['no-gateway', /no mesh gateway instances are registered/],
+  ['token-required', /anonymous token lacks permission/],
+  ['already-bootstrapped', /no longer allowed \(reset index/],
+  ['needs-http', /incompatible with L7 intentions permissions|does not permit advanced routing/],
+  ['malformed-token', /failed to decode token|peering token server name value is empty/],
+  ['peering-token-refused', /a new peering token must be generated/],
+  ['duplicate-source', /Sources\[\d+\] defines .* more than once/],
+  ['kind-missing', /Payload does not contain a kind\/Kind key/],
+]
+
+const generalCodes = new Set<string | undefined>([undefined, 'invalid', 'bad-request', 'permission-denied', 'unavailable'])
+
+/** Returns the code of an error. `sent` is the value of the error header. */
+export function failureCode(sent: string | undefined, text: string): string | undefined {
+  return generalCodes.has(sent) ? (consulTexts.find(([, pattern]) => pattern.test(text))?.[0] ?? sent) : sent
+}
+
+const steps = new Map<string | undefined, string>([
+  ['no-leader', 'the cluster has no leader, usually because etcd is unavailable; check the server logs'],
   [
-    /^Error creating session: .*Missing node registration/,
+    'node-missing',
     "a session belongs to the node of the agent, which is not in this partition's catalog; ask a client agent of the partition",
   ],
   [
-    /^Error creating intention .* more than once/,
-    'this intention exists; add --replace to change it, which also removes its rules for paths, if it has any',
+    'duplicate-source',
+    'this intention exists; "isthmus intention create --replace" changes it, and also removes its rules for paths, if it has any',
   ],
   [
-    /incompatible with L7 intentions permissions|does not permit advanced routing/,
+    'needs-http',
     `set the protocol first: echo '{"Kind": "service-defaults", "Name": "SERVICE", "Protocol": "http"}' | isthmus config write -`,
   ],
+  ['kind-missing', 'a config entry needs Kind and Name; a file with a service is for "isthmus services register"'],
   [
-    /Payload does not contain a kind\/Kind key/,
-    'a config entry needs Kind and Name; a file with a service is for "isthmus services register"',
+    'malformed-token',
+    'this is not a peering token, but perhaps a join token; run "isthmus peering generate-token" in the other cluster, and give its output, or @FILE for a file that has it',
   ],
-  [
-    /illegal base64 data at input byte \d{1,2}\)$/,
-    'give the output of "isthmus peering generate-token" in the other cluster, or @FILE for a file that has it',
-  ],
-  [
-    /peering token server name value is empty/,
-    'this is not a peering token, but perhaps a join token; run "isthmus peering generate-token" in the other cluster',
-  ],
-  [/no mesh gateway instances are registered/, 'start "isthmus gateway --address HOST:PORT" first'],
-  [
-    /anonymous token lacks permission 'service:write'/,
-    'create a token for the service with "isthmus acl token create --service-identity NAME"',
-  ],
-]
+  ['no-gateway', 'start "isthmus gateway --address HOST:PORT" first'],
+] satisfies [FailureCode, string][])
 
-export function withNextStep(message: string): string {
-  const next = steps.find(([error]) => error.test(message))?.[1]
-  return next === undefined ? message : `${message}\nnext: ${next}`
+const serviceTokenStep = 'create a token for the service with "isthmus acl token create --service-identity NAME"'
+
+export function withNextStep(message: string, code = failureCode(undefined, message)): string {
+  const next = code === 'token-required' && message.includes("'service:write'") ? serviceTokenStep : steps.get(code)
+  return next === undefined || message.endsWith(next) ? message : `${message}\nnext: ${next}`
 }

@@ -26,8 +26,7 @@ export async function hostOperation<Result>(
       throw new UserError(
         `${flag} needs an agent of this release. Restart the agent with it; on a host of "isthmus up", repeat that command.`,
       )
-    // These operations answer in whole sentences, so the status adds nothing.
-    throw new UserError(error.status === 403 || !error.body ? withNextStep(error.message) : withFlags(error.body, sameAgent), 1, {
+    throw new UserError(withFlags(withNextStep(error.message, error.reason), sameAgent), 1, {
       cause: error,
     })
   }

@@ -2,7 +2,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { apiPath } from '../api-client/api-path.ts'
-import { doing } from '../api-client/errors.ts'
+import { doing, hasReason } from '../api-client/errors.ts'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { ServiceSource } from '../registration/service-file.ts'
@@ -133,5 +133,5 @@ async function applyProtocol({ client, flags, context }: AgentCall<ServiceFlags>
 const retryMs = 2000
 
 function lacksServers(error: unknown): boolean {
-  return messageOf(error).includes('No known Consul servers')
+  return hasReason(error, 'no-server')
 }

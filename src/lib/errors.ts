@@ -18,14 +18,40 @@ export type ErrorCode =
   | 'unsupported'
   | 'internal'
 
+/** The step at which a connection to another cluster has failed. */
+export const dialSteps = ['dns', 'egress-proxy', 'tcp', 'tls', 'tls-inspection', 'wrong-server', 'clock'] as const
+
+/** The causes that clients tell apart. docs/troubleshooting.md describes them. */
+export type ErrorReason =
+  | (typeof dialSteps)[number]
+  | 'no-leader'
+  | 'no-server'
+  | 'no-gateway'
+  | 'token-required'
+  | 'already-bootstrapped'
+  | 'node-missing'
+  | 'needs-http'
+  | 'malformed-token'
+  | 'peering-token-refused'
+
+/** Response headers of a failed request: the error's reason, or else its code, and its percent-encoded detail. */
+export const errorHeader = 'X-Isthmus-Error'
+export const errorDetailHeader = 'X-Isthmus-Error-Detail'
+
 /** An expected failure. The message names the thing and ends with the next step. It never contains a secret. */
 export class MeshError extends Error {
   override readonly name = 'MeshError'
   readonly code: ErrorCode
 
-  constructor(code: ErrorCode, message: string, options?: ErrorOptions) {
+  declare readonly reason?: ErrorReason
+  /** The cause and the next step, for an error whose message must be Consul's. */
+  declare readonly detail?: string
+
+  constructor(code: ErrorCode, message: string, options?: ErrorOptions & { reason?: ErrorReason; detail?: string }) {
     super(message, options)
     this.code = code
+    if (options?.reason) this.reason = options.reason
+    if (options?.detail) this.detail = options.detail
   }
 }
 

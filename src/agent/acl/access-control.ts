@@ -261,7 +261,9 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     if (done) {
       const reset = this.#resetIndex()
       if (reset === undefined) {
-        throw new MeshError('permission-denied', `Permission denied: ACL bootstrap no longer allowed (reset index: ${done.modifyIndex})`)
+        throw new MeshError('permission-denied', `Permission denied: ACL bootstrap no longer allowed (reset index: ${done.modifyIndex})`, {
+          reason: 'already-bootstrapped',
+        })
       }
       if (reset !== done.modifyIndex) {
         throw invalid(`Invalid bootstrap reset index (specified ${reset}, reset index: ${done.modifyIndex})`)

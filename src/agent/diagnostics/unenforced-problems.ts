@@ -2,6 +2,7 @@
  * Reports stored restrictions that no proxy enforces. They were written by an earlier release, restored from a backup, or left behind by a
  * deletion.
  */
+import { sentence } from '../../lib/text/sentence.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { configEntryName } from '../../mesh/validation/config-entry-check.ts'
@@ -59,6 +60,6 @@ export function problemOf(where: string, { text, advice }: Unenforced): Found {
     kind: 'not-enforced',
     severity: 'critical',
     text: `A restriction in ${where} is not enforced: ${text}.`,
-    advice: `${advice[0]!.toUpperCase()}${advice.slice(1)}.`,
+    advice: sentence(advice),
   }
 }

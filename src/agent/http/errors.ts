@@ -1,5 +1,5 @@
 /** Turns errors into HTTP status and body, for all endpoints. Bodies are plain text without internal details. */
-import { type ErrorCode, MeshError } from '../../lib/errors.ts'
+import { type ErrorCode, MeshError, errorDetailHeader, errorHeader } from '../../lib/errors.ts'
 
 /** Consul answers most invalid requests with 500, and clients match the body: do not change these to 400. */
 export const statuses: Readonly<Record<ErrorCode, number>> = {
@@ -25,6 +25,17 @@ export interface ErrorReply {
 export function errorReply(error: unknown): ErrorReply {
   if (error instanceof MeshError) return { status: statuses[error.code], body: error.message, expected: true }
   return { status: 500, body: 'internal error; see the log of this agent', expected: false }
+}
+
+/** The headers that let a client branch on an error without parsing its body. */
+export function errorHeaders(error: unknown): Record<string, string> {
+  if (!(error instanceof MeshError)) return { [errorHeader]: 'internal' }
+  const { code, reason = code, detail } = error
+  // The conversion replaces lone surrogates, which cannot be encoded.
+  return {
+    [errorHeader]: reason,
+    ...(detail && { [errorDetailHeader]: encodeURIComponent(Buffer.from(detail).toString('utf8', 0, 1000)) }),
+  }
 }
 
 export function badRequest(message: string): MeshError {

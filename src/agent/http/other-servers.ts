@@ -38,7 +38,7 @@ export interface OtherServers {
 
 /** The error for a cluster without a leader. It begins with Consul's text, which clients match. */
 export function noLeader(cause?: unknown): MeshError {
-  return new MeshError('invalid', `No cluster leader${cause === undefined ? '' : `: ${messageOf(cause)}`}`, { cause })
+  return new MeshError('invalid', `No cluster leader${cause === undefined ? '' : `: ${messageOf(cause)}`}`, { cause, reason: 'no-leader' })
 }
 
 /**

@@ -13,7 +13,7 @@ import { parseNetwork } from '../../lib/net/network.ts'
 import { type Origin, originText } from '../../lib/net/origin.ts'
 import { Dispatcher, type DispatchConfig, type Routed } from './dispatcher.ts'
 import { markEarlierCommand } from './earlier-command.ts'
-import { errorReply } from './errors.ts'
+import { errorReply, errorHeaders } from './errors.ts'
 import { guard, isLocal } from './guard.ts'
 import { HttpListeners, type HttpAddress, type HttpsListener } from './http-listeners.ts'
 import { refusalOf } from './https-server.ts'
@@ -264,7 +264,8 @@ class ApiServer {
     response: ServerResponse,
     { route, origin }: { route: Route | undefined; origin: Origin },
   ): Reply {
-    const { status, body, expected } = errorReply(this.#dispatcher.explained(error))
+    const explained = this.#dispatcher.explained(error)
+    const { status, body, expected } = errorReply(explained)
     if (!expected)
       this.#logger.error(
         { method: request.method, route: route?.path, error: messageOf(error), stack: (error as Error)?.stack },
@@ -273,7 +274,10 @@ class ApiServer {
     // Close the connection, because the rest of an oversized body is left unread.
     if (status === 413) response.setHeader('Connection', 'close')
     const read = route?.method === 'GET' && route.agentLocal !== true && status === 500
-    return text(isLocal(origin, request.headers) ? this.#withTokenFile(body) : body, status, read ? failedMeta : {})
+    return text(isLocal(origin, request.headers) ? this.#withTokenFile(body) : body, status, {
+      ...(read && failedMeta),
+      ...errorHeaders(explained),
+    })
   }
 
   #withTokenFile(body: string): string {

@@ -136,7 +136,7 @@ export class Sessions {
     const { tables } = this.#options
     const refuse = (text: string) => new MeshError('invalid', `apply failed: ${text}`)
     const node = tables.node(session.node).value
-    if (!node) throw refuse('Missing node registration')
+    if (!node) throw new MeshError('invalid', 'apply failed: Missing node registration', { reason: 'node-missing' })
     const compare = [unchanged(keys.node(node.node), node)]
     for (const id of checksOf(session)) {
       const check = tables.checkOf(session.node, id)

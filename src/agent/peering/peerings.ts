@@ -272,7 +272,9 @@ export class Peerings {
     if (roots.length === 0) throw invalid('CA has not finished initializing')
     const servers = serverAddresses(this.#options)
     if (servers.throughGateways && servers.value.length === 0) {
-      throw invalid('servers are configured to PeerThroughMeshGateways, but no mesh gateway instances are registered')
+      throw new MeshError('invalid', 'servers are configured to PeerThroughMeshGateways, but no mesh gateway instances are registered', {
+        reason: 'no-gateway',
+      })
     }
     checkWritable(tables.peering(name).value)
     const secret = newSecret()

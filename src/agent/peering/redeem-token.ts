@@ -3,6 +3,7 @@
  * texts. A refused secret is not tried again.
  */
 import { isLoopbackHost, splitHostPort } from '../../lib/net/address.ts'
+import { sentence } from '../../lib/text/sentence.ts'
 import { pause } from '../../lib/time/abort.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError } from '../../lib/errors.ts'
@@ -20,7 +21,7 @@ const connectMs = 5000
 
 export function readToken(text: string, own: { ownServerName: string; partition: string; allowPlaintext: boolean }): PeeringToken {
   const decoded = decodeToken(text)
-  if (!decoded.ok) throw invalid(decoded.message)
+  if (!decoded.ok) throw new MeshError('invalid', decoded.message, { reason: 'malformed-token' })
   const { token } = decoded
   if (token.serverName === own.ownServerName) {
     const nextStep = partitionOf(token.remote.partition) === own.partition ? '' : exportInstead(own.partition)
@@ -57,7 +58,11 @@ export async function redeemToken(token: PeeringToken, gateways: readonly string
   if (!result || (!result.ok && result.code !== grpcCodes.permissionDenied)) {
     result = await exchangeWithRetries(targets([...gateways, ...addresses]), token, options)
   }
-  if (!result.ok) throw exchangeError(result)
+  if (!result.ok) {
+    const isUnreached = result.code === grpcCodes.unavailable || result.code === grpcCodes.deadlineExceeded
+    const fault = isUnreached ? await options.transport.probe?.(targets(addresses)[0]!).catch(() => undefined) : undefined
+    throw exchangeError(result, fault && { reason: fault.step, detail: `${addresses[0]}: ${fault.text}. ${sentence(fault.advice)}` })
+  }
   if (result.streamSecret === '') throw invalid('failed to persist peering: invalid secret write request: missing secret ID')
   return result.streamSecret
 }
@@ -95,9 +100,11 @@ async function exchangeWithRetries(
   }
 }
 
-function exchangeError({ code, attempts }: Extract<Exchange, { ok: false }>): MeshError {
+function exchangeError({ code, attempts }: Extract<Exchange, { ok: false }>, cause?: Pick<MeshError, 'reason' | 'detail'>): MeshError {
   if (code === grpcCodes.permissionDenied) {
-    return new MeshError('permission-denied', `a new peering token must be generated: ${attempts.at(-1)?.error.message}`)
+    return new MeshError('permission-denied', `a new peering token must be generated: ${attempts.at(-1)?.error.message}`, {
+      reason: 'peering-token-refused',
+    })
   }
   // The last attempt at each address. Consul lists all of them.
   const last = new Map(attempts.map(({ address, error }) => [address, error]))
@@ -106,7 +113,7 @@ function exchangeError({ code, attempts }: Extract<Exchange, { ok: false }>): Me
       `\t* failed to exchange peering secret through address "${address}": rpc error: code = ${codeName(error.code)} desc = ${error.message}; ${nextStep(error, address)}\n`,
   )
   const text = `${lines.length} error${lines.length === 1 ? '' : 's'} occurred:\n${lines.join('')}\n`
-  return new MeshError(code === grpcCodes.unavailable ? 'unavailable' : 'invalid', text)
+  return new MeshError(code === grpcCodes.unavailable ? 'unavailable' : 'invalid', text, cause)
 }
 
 function nextStep({ code, message }: Status, address: string): string {

@@ -5,6 +5,7 @@
 import { createSecureContext } from 'node:tls'
 import { credentials, Metadata, type ClientDuplexStream, type ServiceError } from '@grpc/grpc-js'
 import type { Clock } from '../../lib/clock.ts'
+import type { DialFault } from '../../lib/dial/dial-fault.ts'
 import { grpcReason } from '../lib/grpc-reason.ts'
 import { dialer } from '../../lib/dial/dialer.ts'
 import { trustOnly } from '../../lib/tls/tls-trust.ts'
@@ -13,6 +14,7 @@ import type { ExchangeSecretRequest, ReplicationMessage } from '../../wire/gen/p
 import { grpcCodes, messageLimits, peerStreamService } from '../../wire/peer-stream.ts'
 import { monitorDialled } from './grpc-sessions.ts'
 import type { Link, StreamHandler } from './driver.ts'
+import { probeServer } from './server-probe.ts'
 import type { Status } from './session-state.ts'
 
 export interface Target {
@@ -43,6 +45,8 @@ export interface PeerTransport {
     clock: Clock,
     over: (status: Status) => void,
   ): { link: Link; ended: Promise<void> }
+  /** Says at which step a connection fails. */
+  probe?: (target: Target) => Promise<DialFault | undefined>
   /** Whether the address accepts a TCP connection within the timeout. */
   reaches(host: string, port: number, timeoutMs: number): Promise<boolean>
 }
@@ -57,6 +61,8 @@ const exchangeMs = 20_000
 const { exchangeSecret, streamResources } = peerStreamService
 
 export const grpcTransport: PeerTransport = {
+  probe: probeServer,
+
   exchange(target, request, connectMs) {
     const client = connect(target)
     return new Promise(resolve => {

@@ -2,8 +2,8 @@
 import type { Command } from 'commander'
 import { apiPath } from '../../api-client/api-path.ts'
 import type { AgentClient } from '../../api-client/client.ts'
-import { doing } from '../../api-client/errors.ts'
-import { messageOf } from '../../lib/errors.ts'
+import { doing, hasReason, responseOf, statusOf } from '../../api-client/errors.ts'
+import { messageOf, dialSteps } from '../../lib/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { decodeInvitation, invitationsPath, type Invitation, type InviteResult } from '../../wire/invitation.ts'
 import { sharesPath, type ShareRow, shareStateOf } from '../../wire/shares.ts'
@@ -72,7 +72,7 @@ export async function accept(
     await client.call('POST', '/v1/peering/establish', { body: { PeerName: name, PeeringToken: invitation.peeringToken } })
   } catch (error) {
     if (!isKnown && !(await isMissing(client, path))) await client.call('DELETE', path).then(() => poll(() => isMissing(client, path)))
-    throw new UserError(explain(messageOf(error), invitation), 1, { cause: error })
+    throw new UserError(explain(error, invitation), 1, { cause: error })
   }
   if (!(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE'))))
     return `The invitation is accepted, but ${name} is not connected yet. To find the cause: isthmus check`
@@ -89,22 +89,14 @@ async function hasAccess(client: AgentClient, peer: string): Promise<boolean> {
   return isImported || shares.some(row => row.Peer === peer && shareStateOf(row) !== 'denied')
 }
 
-/** The API reports every failure to establish a peering with Consul's status 500, so only the text has the cause. */
-const dialCauses: readonly [RegExp, string][] = [
-  [/ENOTFOUND|EAI_AGAIN/, 'that name has no address in DNS'],
-  [/ECONNREFUSED/, 'the connection is refused, so isthmus does not run there, or a firewall rejects the port'],
-  [/E(?:NET|HOST)UNREACH/, 'this host has no route to that address'],
-  [/ETIMEDOUT|timed? ?out|deadline|within/i, 'nothing answers, so a firewall drops the port, or the address is wrong'],
-  [/certificate|SSL|TLS|ECONNRESET/, 'another server answers there'],
-]
-
-function explain(failure: string, { inviter, expiresAt, token }: Invitation): string {
-  if (failure.includes('a new peering token must be generated')) {
+function explain(error: unknown, { inviter, expiresAt }: Invitation): string {
+  if (hasReason(error, 'peering-token-refused')) {
     const cause = Date.parse(expiresAt) <= Date.now() ? `expired at ${expiresAt}` : 'has been used already, or was replaced or withdrawn'
     return `The invitation ${cause}. Ask ${inviter} for a new one.`
   }
-  const detail = [...failure.matchAll(/desc = (.*?); /g)].at(-1)?.[1]
-  if (detail === undefined) return `Error accepting the invitation: ${failure}`
-  const cause = detail.includes('egress proxy') ? detail : (dialCauses.find(([pattern]) => pattern.test(detail))?.[1] ?? detail)
-  return `Cannot reach ${inviter} at ${token.serverAddresses.join(', ')}: ${cause}.\nRepeat this command once the port is reachable. If the address is wrong, ${inviter} corrects it with "isthmus up --public HOST:PORT", and invites you again.`
+  const { detail, body = messageOf(error) } = responseOf(error) ?? {}
+  if (!dialSteps.some(step => hasReason(error, step)))
+    return `Error accepting the invitation: ${statusOf(error) === 403 ? messageOf(error) : body}`
+  const ifWrong = ` If the address is wrong, ${inviter} corrects it with "isthmus up --public HOST:PORT", and invites you again.`
+  return `Cannot reach ${inviter} at ${detail}\nThen repeat this command.${hasReason(error, 'egress-proxy') || hasReason(error, 'clock') ? '' : ifWrong}`
 }

@@ -20,6 +20,7 @@ export interface DialFailure {
   reset: 'remote connection failure' | 'connection timeout'
   /** The error code of the system, such as `ECONNREFUSED`, followed by the problem of the egress proxy if that was tried. */
   cause?: string | undefined
+  proxyProblem?: string
   /** The other end accepted the connection, and then did not finish the handshake in time. */
   wasAccepted?: boolean
   /** Set if the server's certificate is refused for its dates. */
@@ -80,7 +81,7 @@ export async function dialTcp(
     return { ok: true, stream: socket, connectMs }
   } catch (error) {
     const failure = deadline.signal.aborted ? timedOut : { ...refused, cause: (error as NodeJS.ErrnoException).code }
-    return proxyProblem === undefined ? failure : { ...failure, cause: `${failure.cause ?? failure.reason}; ${proxyProblem}` }
+    return proxyProblem === undefined ? failure : { ...failure, proxyProblem, cause: `${failure.cause ?? failure.reason}; ${proxyProblem}` }
   } finally {
     clearTimeout(timer)
   }

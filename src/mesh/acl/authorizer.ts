@@ -98,5 +98,5 @@ export function describe({ accessorId, resource, access, name = '' }: Denial): s
 }
 
 export function denied(denial: Denial): MeshError {
-  return new MeshError('permission-denied', describe(denial))
+  return new MeshError('permission-denied', describe(denial), denial.accessorId === anonymousAccessorId ? { reason: 'token-required' } : {})
 }

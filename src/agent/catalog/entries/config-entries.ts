@@ -523,5 +523,6 @@ function refuseOnBytes(service: string, protocol: string): void {
   throw new MeshError(
     'invalid',
     `service ${JSON.stringify(service)} has protocol ${JSON.stringify(protocol)}, which is incompatible with L7 intentions permissions`,
+    { reason: 'needs-http' },
   )
 }

@@ -12,7 +12,7 @@ import {
 } from 'node:http'
 import type { Duplex } from 'node:stream'
 import { systemClock, type Clock } from '../../../lib/clock.ts'
-import { messageOf } from '../../../lib/errors.ts'
+import { messageOf, type ErrorReason, errorHeader } from '../../../lib/errors.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { proxyNode } from '../../../wire/internal-api.ts'
 import { endAnswer } from '../../../lib/net/whole-request.ts'
@@ -117,7 +117,7 @@ export class Relay {
       // The server has stopped, or is stopping. Retry the read, which another server may answer.
       if (wasSent && isRead && attempt < maxReads) return void clock.after(againMs, () => this.#whenUp(request, response, attempt + 1))
       const text = `${noServer}: ${messageOf(error)}${wasSent && !isRead ? '; the request was sent, and may still take effect' : ''}`
-      response.writeHead(500, plainText(text))
+      response.writeHead(500, { ...plainText(text), [errorHeader]: 'no-server' satisfies ErrorReason })
       endAnswer(request, response, text)
     }
     if (!link.isUp) return failed(new Error('this agent has no connection to a server and keeps trying; its log says why'), false)

@@ -1,6 +1,6 @@
 /** `isthmus acl`: bootstrap, agent tokens, and the subcommands for tokens, policies, roles and logins. */
 import type { Command } from 'commander'
-import { doing } from '../../../api-client/errors.ts'
+import { doing, hasReason } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { registerAuthMethods, registerBindingRules } from './login.ts'
 import { registerAclMode } from './mode.ts'
@@ -33,7 +33,7 @@ export function registerAcl(program: Command, context: CliContext): void {
     const body = source === undefined ? undefined : { BootstrapSecret: (await readTextValue(source, 'the secret', context)).trim() }
     const token = await call.client.json<TokenView>('PUT', '/v1/acl/bootstrap', { body }).catch((error: Error) => {
       // Keep the advice on the same line, because scripts extract the reset index from the whole output.
-      const next = error.message.includes('no longer allowed (reset index')
+      const next = hasReason(error, 'already-bootstrapped')
         ? '; if the management token is lost, write that number into the file acl-bootstrap-reset in the data_dir of this server, and try again (docs/acl.md)'
         : ''
       throw new UserError(`Failed ACL bootstrapping: ${error.message}${next}`)

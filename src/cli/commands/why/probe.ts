@@ -13,7 +13,7 @@ import type { WhyCode } from '../../../mesh/records/failure-reasons.ts'
 import { isHostRefusal } from '../../../mesh/match/host-rewrite.ts'
 import { hostOf } from '../../../mesh/plan/mesh-names.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
-import { probeEndpoints, type EndpointProbe } from './endpoint-probe.ts'
+import { type EndpointProbe, probeEndpoints } from '../../../proxy/control/endpoint-probe.ts'
 import { connectAs } from './pod-call.ts'
 
 const limits = {

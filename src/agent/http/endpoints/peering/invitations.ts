@@ -1,5 +1,6 @@
 /** POST /v1/isthmus/invitations: a peering token that expires, and that passes on the access of a used name only on request. */
 import { noAddress } from '../../../../lib/net/address.ts'
+import { peerNamePattern } from '../../../../mesh/names/service-name.ts'
 import { encodeInvitation, invitationsPath, InviteRequest, decodeInvitation, type InviteResult } from '../../../../wire/invitation.ts'
 import { wanAddress } from '../../../../mesh/catalog/service.ts'
 import { tokenNotes } from '../../../peering/ways.ts'
@@ -17,6 +18,16 @@ const maxTtlMs = 365 * 86_400_000
 
 async function invite(call: Call): Promise<Reply> {
   const { peerName, ttlMs, renew } = decodeBody(call.body, InviteRequest, { prefix: 'Request decode failed' })
+  if (!peerNamePattern.test(peerName)) {
+    const example =
+      peerName
+        .toLowerCase()
+        .match(/[a-z0-9]+/g)
+        ?.join('-') ?? ''
+    throw badRequest(
+      `${JSON.stringify(peerName)} is not a valid peer name; use lower-case letters, digits and dashes, such as ${peerNamePattern.test(example) ? example : 'acme'}`,
+    )
+  }
   if (ttlMs < 1000 || ttlMs > maxTtlMs) throw badRequest('an invitation lasts between 1s and 365d')
   const older = call.agent.servers.olderThan(revocationsFormat)
   if (older.length > 0) throw badRequest(`the servers ${older.join(', ')} would not let an invitation expire; update them first`)

@@ -4,14 +4,15 @@
  */
 import type { X509Certificate } from 'node:crypto'
 import type { ConnectionOptions } from 'node:tls'
-import { hostPort } from '../../../lib/net/address.ts'
-import { visible } from '../../../lib/text/escaped-text.ts'
-import type { WhyProbe } from '../../../mesh/explain/why-report.ts'
-import type { WhyCode } from '../../../mesh/records/failure-reasons.ts'
-import { isHttp2 } from '../../../mesh/config/protocol.ts'
-import { authenticate, dateFault, readBundle, spiffeUriOf } from '../../../proxy/identity/peer-identity.ts'
-import { probeProtocol, probeRefusal } from '../../../wire/gateway-probe.ts'
-import { handshake, resetsAnyData, type Handshake } from './handshake.ts'
+import { connectFault, inspectionAdvice, isNotTls, issuerOf } from '../../lib/dial/dial-fault.ts'
+import { type Handshake, handshake, resetsAnyData } from '../../lib/dial/handshake.ts'
+import { hostPort } from '../../lib/net/address.ts'
+import { isHttp2 } from '../../mesh/config/protocol.ts'
+import type { WhyProbe } from '../../mesh/explain/why-report.ts'
+import type { WhyCode } from '../../mesh/records/failure-reasons.ts'
+import { probeProtocol, probeRefusal } from '../../wire/gateway-probe.ts'
+import { presentedChain } from '../identity/peer-chain.ts'
+import { authenticate, dateFault, readBundle, spiffeUriOf } from '../identity/peer-identity.ts'
 
 const limits = { handshakeMs: 5000, partialMs: 1500, endpoints: 16 } as const
 
@@ -73,7 +74,7 @@ class Probe {
     let first = await this.#try()
     // A Connect-native service, which terminates mTLS itself, may reject ALPN protocols that it does not know. Retry without ALPN.
     if (first.end === 'closed' && first.cause.includes('NO_APPLICATION_PROTOCOL')) first = await this.#try({ ALPNProtocols: [] })
-    if (first.end === 'unconnected') return this.#unconnected(first.cause)
+    if (first.end === 'unconnected') return this.#unconnected(first)
     if (first.end === 'silent') return this.#afterSilence()
     if (first.end === 'closed') return this.#afterClose(first)
     const found = this.#certificate(first.chain)
@@ -81,7 +82,12 @@ class Probe {
   }
 
   #try(options: ConnectionOptions = {}): Promise<Handshake> {
-    return handshake(this.#place, { servername: this.#target.sni, ALPNProtocols: this.#protocols, ...options }, limits.handshakeMs)
+    return handshake(
+      this.#place,
+      { servername: this.#target.sni, ALPNProtocols: this.#protocols, ...options },
+      limits.handshakeMs,
+      presentedChain,
+    )
   }
 
   /**
@@ -95,8 +101,11 @@ class Probe {
     return again.end === 'silent' && isAnswer(control)
   }
 
-  #unconnected(cause: string | undefined): Finding {
+  #unconnected(attempt: Extract<Handshake, { end: 'unconnected' }>): Finding {
     const isGateway = this.#target.peer !== ''
+    const { cause } = attempt
+    const { step, text, advice } = connectFault(attempt, this.at)
+    if (isGateway && step !== 'tcp') return { code: 'gateway-unreachable', text: `cannot be reached: ${text}`, next: advice }
     const meaning =
       cause === undefined
         ? `no response ${silence}, so a firewall drops the packets silently, or the host is down`
@@ -135,7 +144,7 @@ class Probe {
   }
 
   async #afterClose({ cause, isReset }: Extract<Handshake, { end: 'closed' }>): Promise<Finding> {
-    if (/WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG|RECORD_LAYER_FAILURE/.test(cause) && this.#target.leavesCluster)
+    if (isNotTls(cause) && this.#target.leavesCluster)
       return {
         code: 'tls-intercepted',
         text: 'does not answer with TLS: a web filter or another program responds in place of the gateway',
@@ -195,7 +204,7 @@ class Probe {
   }
 
   get #exempt(): string {
-    return `exempt ${this.at} from TLS inspection, and let load balancers pass TCP through`
+    return inspectionAdvice(this.at)
   }
 
   get #askOperator(): string {
@@ -206,10 +215,6 @@ class Probe {
 
 function isAnswer({ end }: Handshake): boolean {
   return end === 'closed' || end === 'certificate'
-}
-
-function issuerOf({ issuer = '' }: Partial<X509Certificate>): string {
-  return `"${visible(issuer.replaceAll('\n', ', ').slice(0, 200))}"`
 }
 
 function checkCertificate({ trustDomain, rootPems, spiffeIds }: ProbeTarget, chain: X509Certificate[]): [string, WhyCode?] {

@@ -1,13 +1,14 @@
 /** Performs one diagnostic TLS handshake without a client certificate. No data reaches an app. */
 import type { X509Certificate } from 'node:crypto'
-import { connect as connectTls, type ConnectionOptions } from 'node:tls'
-import { type PlainTarget, dialTcp } from '../../../lib/dial/connect.ts'
-import { presentedChain } from '../../../proxy/identity/peer-chain.ts'
+import { connect as connectTls, type ConnectionOptions, type TLSSocket } from 'node:tls'
+import { peerLeaf } from '../tls/peer-leaf.ts'
+import { type PlainTarget, dialTcp } from './connect.ts'
 
 export type Handshake =
   /** `cause` is undefined after a timeout. */
-  | { end: 'unconnected'; cause: string | undefined }
-  | { end: 'certificate'; chain: X509Certificate[] }
+  | { end: 'unconnected'; cause: string | undefined; proxyProblem: string | undefined }
+  /** `verifyError` is the code of Node's own verification, if that has failed. */
+  | { end: 'certificate'; chain: X509Certificate[]; verifyError?: string }
   /** `isReset` is true after a TCP reset, and false after an orderly close or a TLS alert. */
   | { end: 'closed'; cause: string; isReset: boolean }
   | { end: 'silent' }
@@ -15,9 +16,14 @@ export type Handshake =
 /** A reset after this fraction of the timeout counts as no response. */
 const lateShare = 0.8
 
-export async function handshake(at: PlainTarget, options: ConnectionOptions, timeoutMs: number): Promise<Handshake> {
+export async function handshake(
+  at: PlainTarget,
+  options: ConnectionOptions,
+  timeoutMs: number,
+  presentedChain = (socket: TLSSocket) => [peerLeaf(socket) ?? []].flat(),
+): Promise<Handshake> {
   const dialed = await dialTcp(at, timeoutMs)
-  if (!dialed.ok) return { end: 'unconnected', cause: dialed.cause }
+  if (!dialed.ok) return { end: 'unconnected', cause: dialed.cause, proxyProblem: dialed.proxyProblem }
   return new Promise(resolve => {
     // The caller verifies the certificate, in the same way as a sidecar.
     const socket = connectTls({ ...options, socket: dialed.stream, rejectUnauthorized: false })
@@ -35,7 +41,9 @@ export async function handshake(at: PlainTarget, options: ConnectionOptions, tim
       const chain = presentedChain(socket)
       done(chain.length > 0 ? { end: 'certificate', chain } : { end: 'closed', cause: code ?? message!, isReset: syscall !== undefined })
     }
-    socket.once('secureConnect', () => done({ end: 'certificate', chain: presentedChain(socket) }))
+    socket.once('secureConnect', () =>
+      done({ end: 'certificate', chain: presentedChain(socket), verifyError: socket.authorizationError?.toString() }),
+    )
     socket.prependListener('_tlsError', closed).on('error', closed)
     socket.on('close', () => closed({ message: 'the connection was closed' }))
   })

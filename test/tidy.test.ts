@@ -157,6 +157,7 @@ const table: Row[] = [
       'src/agent/agentless',
       'src/agent/backup/backup-status.ts',
       'src/agent/ca/condition.ts',
+      'src/agent/sharing',
       'src/agent/peering/guest-certificates.ts',
     ],
     packages: ['node:*', 'lru-cache'],

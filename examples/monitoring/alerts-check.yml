@@ -3,11 +3,53 @@ rule_files: [alerts.yml]
 evaluation_interval: 10s
 
 tests:
+  - name: Problem, not one with its own alert
+    interval: 10s
+    input_series:
+      - { series: 'isthmus_problems{kind="peer-copied", severity="critical", peer="acme"}', values: 1+0x40 }
+      - { series: 'isthmus_problems{kind="peer-silent", severity="critical", peer="west"}', values: 1+0x40 }
+    alert_rule_test:
+      - alertname: IsthmusProblem
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, kind: peer-copied, peer: acme }
+            exp_annotations:
+              summary: peer-copied with acme.
+              description: isthmus status --problems has the cause and its repair.
+
+  - name: CacheStale, not a current one
+    interval: 10s
+    input_series:
+      - { series: 'isthmus_proxy_cache_stale{instance="h1"}', values: 1+0x40 }
+      - { series: 'isthmus_proxy_cache_stale{instance="h2"}', values: 0+0x40 }
+    alert_rule_test:
+      - alertname: IsthmusCacheStale
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: h1 }
+            exp_annotations:
+              summary: A proxy at h1 cannot update its cache, so a restart may undo revocations.
+              description: isthmus status --problems has the cause and its repair.
+
+  - name: ProxySilent, one of two
+    interval: 10s
+    input_series:
+      - { series: 'isthmus_host_proxy_scraped{instance="h1", proxy="a"}', values: 1+0x40 }
+      - { series: 'isthmus_host_proxy_scraped{instance="h1", proxy="b"}', values: 0+0x40 }
+    alert_rule_test:
+      - alertname: IsthmusProxySilent
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: h1 }
+            exp_annotations:
+              summary: A proxy at h1 does not answer its agent.
+              description: isthmus status --problems has the cause and its repair.
+
   - name: GatewayDown, only a cluster without any gateway
     interval: 10s
     input_series:
-      - { series: 'isthmus_mesh_gateways{datacenter="east", state="up"}', values: 0+0x40 }
-      - { series: 'isthmus_mesh_gateways{datacenter="west", state="up"}', values: 1+0x40 }
+      - { series: 'isthmus_problems{kind="gateway-down", severity="critical", datacenter="east"}', values: 1+0x40 }
+      - { series: 'isthmus_problems{kind="gateway-down", severity="warning", datacenter="west"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusGatewayDown
         eval_time: 6m
@@ -15,13 +57,13 @@ tests:
           - exp_labels: { severity: critical, datacenter: east }
             exp_annotations:
               summary: No mesh gateway of east is up.
-              description: Start one with isthmus gateway.
+              description: isthmus status says how to start one.
 
-  - name: PeerGatewayDown, one alert for all servers
+  - name: PeerGatewayDown, not the own one
     interval: 10s
     input_series:
-      - { series: 'isthmus_mesh_gateways{instance="s1", peer="west", state="up"}', values: 0+0x40 }
-      - { series: 'isthmus_mesh_gateways{instance="s2", peer="west", state="up"}', values: 0+0x40 }
+      - { series: 'isthmus_problems{kind="gateway-down", severity="critical", peer="west"}', values: 1+0x40 }
+      - { series: 'isthmus_problems{kind="gateway-down", severity="critical", service="gateway"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusPeerGatewayDown
         eval_time: 6m
@@ -211,9 +253,11 @@ tests:
               summary: Over 5% of the calls from web to api@west fail.
               description: isthmus top names the cause, if a proxy knows it.
 
-  - name: CallsUnreachable, not for a caller that gives up
+  - name: CallsUnreachable, not for a caller that gives up, nor for a lost peer
     interval: 10s
     input_series:
+      - { series: 'isthmus_problems{kind="peer-silent", severity="critical", peer="north"}', values: 1+0x40 }
+      - { series: 'isthmus_proxy_failures_total{service="web", upstream="db?peer=north", reason="gateway-unreachable"}', values: 0+1x40 }
       - { series: 'isthmus_proxy_failures_total{service="web", upstream="db?peer=west", reason="gateway-unreachable"}', values: 0+1x40 }
       - { series: 'isthmus_proxy_failures_total{service="db", reason="app-unreachable"}', values: 0+1x40 }
       - { series: 'isthmus_proxy_failures_total{service="web", upstream="api", reason="client-abort"}', values: 0+1x40 }
@@ -233,7 +277,7 @@ tests:
   - name: UpstreamClosed, by a peer or by a port that is taken
     interval: 10s
     input_series:
-      - { series: 'isthmus_mesh_closed_upstreams{peer="west"}', values: 1+0x40 }
+      - { series: 'isthmus_problems{kind="upstream-closed", severity="critical", peer="west"}', values: 1+0x40 }
       - { series: 'isthmus_proxy_unbound_upstreams{service="web"}', values: 1+0x40 }
       - { series: 'isthmus_proxy_unbound_upstreams{service="api"}', values: 0+0x40 }
     alert_rule_test:
@@ -249,12 +293,10 @@ tests:
               summary: 'Upstreams of web have no port, so apps cannot connect.'
               description: isthmus top names them and the cause.
 
-  - name: PeerSilent, also after the stream has ended, and not for a token that waits
+  - name: PeerSilent, also while the server restarts
     interval: 10s
     input_series:
-      - { series: 'isthmus_peering_age_seconds{peer="west"}', values: 0+10x34 stale }
-      - { series: 'isthmus_peering_state{peer="west"}', values: 3+0x34 4+0x5 }
-      - { series: 'isthmus_peering_state{peer="new"}', values: 1+0x40 }
+      - { series: 'isthmus_problems{kind="peer-silent", severity="critical", peer="west"}', values: 1+0x30 stale }
     alert_rule_test:
       - alertname: IsthmusPeerSilent
         eval_time: 6m
@@ -262,13 +304,13 @@ tests:
           - exp_labels: { severity: critical, peer: west }
             exp_annotations:
               summary: Peer west is silent or not connected.
-              description: isthmus peering read says why.
+              description: isthmus status says why.
 
-  - name: PeerFrozen, not a quiet Consul
+  - name: PeerFrozen, not a lost peer
     interval: 10s
     input_series:
-      - { series: 'isthmus_peering_freshness_state{peer="west"}', values: 2+0x40 }
-      - { series: 'isthmus_peering_freshness_state{peer="consul"}', values: 1+0x40 }
+      - { series: 'isthmus_problems{kind="peer-silent", severity="warning", peer="west"}', values: 1+0x40 }
+      - { series: 'isthmus_problems{kind="peer-silent", severity="critical", peer="north"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusPeerFrozen
         eval_time: 6m
@@ -276,7 +318,7 @@ tests:
           - exp_labels: { severity: warning, peer: west }
             exp_annotations:
               summary: Peer west does not confirm its services.
-              description: isthmus peering read says why.
+              description: isthmus status says why.
 
   - name: ProxyDetached, an old snapshot
     interval: 10s

@@ -1,19 +1,58 @@
 # Alert rules for the jobs of prometheus.yml. Tested by: promtool test rules alerts-check.yml
 # Alerts of another admin partition than default have the label `partition`: route them to its team by that.
+# keep_firing_for bridges a restart of the server, and needs Prometheus 2.42.
 groups:
   - name: isthmus
     rules:
+      - record: isthmus:peer_outages
+        expr: max by (datacenter, partition, peer) (isthmus_problems{severity="critical", peer!="", kind=~"peer-ended|peer-silent|trust-refused|gateway-down"})
+
+      # The upstreams whose failures follow from a problem that has its own alert.
+      - record: isthmus:explained_upstreams
+        expr: |
+          label_replace(count by (datacenter, partition, upstream) (isthmus_proxy_failures_total), "peer", "$1", "upstream", ".*[?]peer=([^&]+).*")
+            and on (datacenter, partition, peer) (isthmus:peer_outages or isthmus_problems{kind=~"import-down|upstream-closed"})
+
+      # The problems of isthmus status that have no alert of their own, with the severity that it gives them.
+      - alert: IsthmusProblem
+        expr: |
+          max by (datacenter, partition, kind, severity, peer, service) (
+            isthmus_problems{kind!~"gateway-down|peer-silent|upstream-closed|clock-skew|certificate-.*|proxy-detached|store-failing"}
+          )
+        for: 1m
+        keep_firing_for: 2m
+        annotations:
+          summary: '{{ $labels.kind }}{{ with $labels.service }} of {{ . }}{{ end }}{{ with $labels.peer }} with {{ . }}{{ end }}.'
+          description: isthmus status --problems has the cause and its repair.
+
+      - alert: IsthmusCacheStale
+        expr: max by (datacenter, partition, instance) (isthmus_proxy_cache_stale) == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: 'A proxy at {{ $labels.instance }} cannot update its cache, so a restart may undo revocations.'
+          description: isthmus status --problems has the cause and its repair.
+
+      - alert: IsthmusProxySilent
+        expr: min by (datacenter, instance) (isthmus_host_proxy_scraped) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'A proxy at {{ $labels.instance }} does not answer its agent.'
+          description: isthmus status --problems has the cause and its repair.
+
       - alert: IsthmusGatewayDown
-        expr: max by (datacenter, partition) (isthmus_mesh_gateways{peer="", state="up"}) == 0
+        expr: max by (datacenter, partition) (isthmus_problems{kind="gateway-down", severity="critical", peer=""})
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: 'No mesh gateway of {{ $labels.datacenter }} is up.'
-          description: Start one with isthmus gateway.
+          description: isthmus status says how to start one.
 
       - alert: IsthmusPeerGatewayDown
-        expr: max by (datacenter, partition, peer) (isthmus_mesh_gateways{peer!="", state="up"}) == 0
+        expr: max by (datacenter, partition, peer) (isthmus_problems{kind="gateway-down", peer!=""})
         for: 30s
+        keep_firing_for: 2m
         labels: { severity: critical }
         annotations:
           summary: 'Peer {{ $labels.peer }} has no healthy mesh gateway.'
@@ -23,6 +62,7 @@ groups:
         expr: |
           max by (datacenter, partition, peer) (isthmus_proxy_reverse_sessions) == 0
             and max by (datacenter, partition, peer) (isthmus_peering_outgoing_reverse) == 1
+            unless on (datacenter, partition, peer) isthmus:peer_outages
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -119,6 +159,7 @@ groups:
         expr: |
           sum by (datacenter, partition, service, upstream) (rate(isthmus_proxy_requests_total{door="outbound", class=~"5xx|none"}[1m]))
             / sum by (datacenter, partition, service, upstream) (rate(isthmus_proxy_requests_total{door="outbound"}[1m])) > 0.05
+            unless on (datacenter, partition, upstream) isthmus:explained_upstreams
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -129,6 +170,7 @@ groups:
         expr: |
           # TCP, too. The upstream is empty where a sidecar cannot reach its own app.
           sum by (datacenter, partition, service, upstream, reason) (rate(isthmus_proxy_failures_total{reason=~".*unreachable.*|no-.*|certificate-.*|wrong-.*"}[1m])) > 0
+            unless on (datacenter, partition, upstream) isthmus:explained_upstreams
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -137,7 +179,7 @@ groups:
 
       - alert: IsthmusUpstreamClosed
         expr: |
-          max by (datacenter, partition, peer) (isthmus_mesh_closed_upstreams) > 0
+          max by (datacenter, partition, peer) (isthmus_problems{kind="upstream-closed"})
             or max by (datacenter, partition, service) (isthmus_proxy_unbound_upstreams) > 0
         for: 30s
         labels: { severity: critical }
@@ -146,22 +188,21 @@ groups:
           description: isthmus top names them and the cause.
 
       - alert: IsthmusPeerSilent
-        expr: |
-          # Two heartbeats are missing, or the peering is FAILING.
-          max by (datacenter, partition, peer) (isthmus_peering_age_seconds > 35 or isthmus_peering_state == 4)
+        expr: max by (datacenter, partition, peer) (isthmus_problems{kind="peer-silent", severity="critical"})
         for: 20s
+        keep_firing_for: 2m
         labels: { severity: critical }
         annotations:
           summary: 'Peer {{ $labels.peer }} is silent or not connected.'
-          description: isthmus peering read says why.
+          description: isthmus status says why.
 
       - alert: IsthmusPeerFrozen
-        expr: max by (datacenter, partition, peer) (isthmus_peering_freshness_state) == 2
+        expr: max by (datacenter, partition, peer) (isthmus_problems{kind="peer-silent", severity="warning"})
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: 'Peer {{ $labels.peer }} does not confirm its services.'
-          description: isthmus peering read says why.
+          description: isthmus status says why.
 
       - alert: IsthmusProxyDetached
         expr: isthmus_proxy_snapshot_age_seconds > 60
@@ -222,7 +263,7 @@ groups:
       - alert: IsthmusProxiesNotScraped
         expr: |
           max by (datacenter, partition) (isthmus_mesh_sidecars{state="up"}) > 0
-            unless count by (datacenter, partition) (up{job="isthmus-proxy"})
+            unless count by (datacenter, partition) (up{job=~"isthmus-(proxy|host)"})
         for: 2m
         labels: { severity: warning }
         annotations:

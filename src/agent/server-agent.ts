@@ -12,8 +12,10 @@ import { hostService, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
 import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
 import { ManagedServices } from './apps/managed-services.ts'
 import { SidecarsToken } from './apps/sidecars-token.ts'
+import { keepDailyBackups } from './backup/daily-backups.ts'
 import { activateStagedRoots } from './ca/root-activation.ts'
 import { collectPending } from './catalog/pending-changes.ts'
+import { serveHostMetrics } from './host-metrics.ts'
 import { awaitedParties } from './http/access/roots.ts'
 import { CertificateAuthority } from './ca/authority.ts'
 import { Backup } from './backup/backup.ts'
@@ -264,7 +266,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       ? undefined
       : openOthers({ servers, tables, ca, datacenter, defaultToken: serving.defaultToken, clock, logger }, closing)
     const health = () => clusterHealth({ servers, others, roster, tables })
-    const traffic: Traffic = services.openTraffic({ servers, others, writes, health, backup, roster: () => roster })
+    const traffic: Traffic = services.openTraffic({ servers, others, writes, health, backup, roster: () => roster, nodes: () => nodes })
     const access = {
       ...names,
       store,
@@ -335,6 +337,9 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
     await closing.keep(backup).completeRestore({ isAlone: servers.isAlone })
     void managed.start()
+    closing.keep(serveHostMetrics(config.telemetry.hostMetricsAddress, parts, logger))
+    const clusterName = () => `${datacenter}-${ca.trustDomain.slice(0, 8)}`
+    if (config.backupDir) closing.keep(keepDailyBackups({ directory: config.backupDir, backup, clusterName, clock, logger }))
     return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {
     await closing.close()

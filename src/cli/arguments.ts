@@ -35,7 +35,7 @@ export function normaliseArguments(args: readonly string[], program: Command): s
     }
     const [, name, value] = flag as unknown as [string, string, string | undefined]
     if (option?.isBoolean() || option?.negate) out.push(...booleanFlag(command, name, value))
-    else if (option && value === undefined && args[i + 1] !== undefined) {
+    else if (option && value === undefined && args[i + 1] !== undefined && !(option.optional && args[i + 1]!.startsWith('-'))) {
       // Join the flag and its value with `=`, because the value may begin with a dash.
       out.push(`--${name}=${args[i + 1]}`)
       i += 1

@@ -80,6 +80,16 @@ export const commands: readonly CommandGroup[] = [
     listed: ['status [options] [partner]', 'Show each partner: its connection, shares, last call and problems'],
     load: async () => (await import('./commands/status.ts')).registerStatus,
   },
+  {
+    names: ['replace-keys'],
+    listed: ['replace-keys [options]', 'Replace the keys of this host, after it was copied'],
+    load: async () => (await import('./commands/up/replace-keys.ts')).registerReplaceKeys,
+  },
+  {
+    names: ['debug'],
+    listed: ['debug [options] [partner]', "Write a report without secrets, for a partner's support"],
+    load: async () => (await import('./commands/debug/debug.ts')).registerDebug,
+  },
   { names: ['ui'], load: async () => (await import('./commands/ui.ts')).registerUi },
   {
     names: ['check'],

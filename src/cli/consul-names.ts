@@ -20,7 +20,6 @@ export function withoutNamespaces(command: Command): Command {
 }
 
 const absent: Readonly<Record<string, string>> = {
-  debug: 'isthmus monitor, isthmus info and GET /v1/agent/metrics show what an agent does',
   exec: 'agents do not run commands for clients',
   keyring: 'write another key of encrypt into the files of the servers, then into those of new hosts',
   rtt: 'agents do not gossip, so they do not measure round trip times',

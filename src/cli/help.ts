@@ -5,9 +5,9 @@ import { connectionHeading } from './http-flags.ts'
 const tasks = {
   'Share services with a partner:': 'up invite accept share import status ui unshare unimport remove-app down',
   'Run a cluster and its services:': 'dev agent run sidecar gateway join-token services inject preflight',
-  'Manage partners:': 'peering guest audit',
+  'Manage partners:': 'peering guest audit replace-keys',
   'Control traffic and access:': 'intention config connect acl login logout evict partition',
-  'Observe and diagnose:': 'check top why tap whatif catalog members monitor info',
+  'Observe and diagnose:': 'check debug top why tap whatif catalog members monitor info',
   'Operate:': 'snapshot operator validate reload maint leave force-leave tls keygen',
   'Store and coordinate:': 'kv lock watch event',
 }

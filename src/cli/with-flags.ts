@@ -2,8 +2,8 @@
 
 /** The commands that advice means for the same agent. Others, such as `check` and `services`, are advised for other clusters and hosts. */
 const commands = [
-  'sidecar|gateway|share|unshare|remove-app|import|unimport|evict|force-leave|members|audit',
-  'peering (?:read|establish|offboard|generate-token(?= --name))',
+  'sidecar|gateway|share|unshare|remove-app|import|unimport|evict|force-leave|members|audit|invite(?= [a-z\\d])|accept',
+  'peering (?:read|establish|offboard|forget-copy|generate-token(?= --name))',
   '(?:guest|config|snapshot|join-token|connect ca|acl token|operator autopilot|operator key) [a-z-]+',
   'intention create|acl (?:mode|report)|(?<=See why: isthmus )why',
 ]

@@ -21,7 +21,7 @@ export type ErrorCode =
 /** The step at which a connection to another cluster has failed. */
 export const dialSteps = ['dns', 'egress-proxy', 'tcp', 'tls', 'tls-inspection', 'wrong-server', 'clock'] as const
 
-/** The causes that clients tell apart. docs/troubleshooting.md describes them. */
+/** The causes that clients tell apart. docs/api.md describes them. */
 export type ErrorReason =
   | (typeof dialSteps)[number]
   | 'no-leader'

@@ -46,7 +46,23 @@ export interface LogOptions {
   stream?: DestinationStream
 }
 
+const recentLimits = { lines: 200, length: 2048 }
+/** Child loggers inherit this property. */
+const recentKey = Symbol('recent warnings')
+
+/** Returns the last warnings and errors of a logger from `createLogger` and of its children, for `isthmus debug`. */
+export function recentWarnings(logger: Logger): string[] {
+  return (logger as { [recentKey]?: string[] })[recentKey] ?? []
+}
+
 export function createLogger(options: LogOptions = {}): Logger {
+  const recent: string[] = []
+  const streamWrite = (line: string) => {
+    const isKept = /^\{"level":"(?:warn|error|fatal)"/.test(line) && line.length <= recentLimits.length
+    if (isKept && recent.push(line) > recentLimits.lines) recent.shift()
+    // JSON does not escape C1 control characters or bidirectional marks, so they are escaped here.
+    return visibleLines(line)
+  }
   const logger = pino(
     {
       level: logLevel(options.level ?? 'info') ?? 'info',
@@ -54,13 +70,12 @@ export function createLogger(options: LogOptions = {}): Logger {
       timestamp: pino.stdTimeFunctions.isoTime,
       formatters: { level: label => ({ level: label }) },
       redact: { paths: secretPaths, censor: '[secret]' },
-      // JSON does not escape C1 control characters or bidirectional marks, so they are escaped here.
-      hooks: { streamWrite: visibleLines },
+      hooks: { streamWrite },
     },
     options.stream ?? new LogOutput(2),
   )
   if (options.stream instanceof LogTap) options.stream.follow(logger)
-  return logger
+  return Object.assign(logger, { [recentKey]: recent })
 }
 
 /** A logger that writes nothing, for embedding and tests. */
@@ -97,6 +112,10 @@ export class LogTap implements DestinationStream {
     const isLowered = this.#logger !== undefined && this.#logger.level !== this.#level
     if (!isLowered || isAtLeast(/^\{"level":"([a-z]+)"/.exec(line)?.[1] ?? 'fatal', this.#level)) this.#beneath.write(line)
     for (const listener of this.#listeners.keys()) listener(line)
+  }
+
+  get recent(): string[] {
+    return this.#logger ? recentWarnings(this.#logger) : []
   }
 
   /** Sets the logger that writes to this stream. */

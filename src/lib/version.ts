@@ -14,3 +14,6 @@ declare const ISTHMUS_COMMIT: string | undefined
  * tracked files had changes.
  */
 export const commit = typeof ISTHMUS_COMMIT === 'string' ? ISTHMUS_COMMIT : ''
+
+/** The version as partners see it. */
+export const buildName = commit === '' ? version : `${version}+${commit.slice(0, 7)}`

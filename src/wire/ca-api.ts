@@ -10,6 +10,14 @@ export const RotateRequest = z.object({ dryRun: z.boolean().optional() })
 export const dropRootsPath = '/v1/isthmus/ca/drop-roots'
 export const DropRequest = z.object({ active: z.boolean(), dryRun: z.boolean().optional() })
 
+/** POST RotateRequest -> KeyReplacement. Drops all roots, and the secrets of the peerings that this cluster dials. */
+export const replaceKeysPath = '/v1/isthmus/ca/replace-keys'
+
+export interface KeyReplacement extends RootChange {
+  /** The peers that must send a new invitation. `IsTold` is false if a peer may still accept the former keys. */
+  Inviters: { Name: string; IsTold: boolean }[]
+}
+
 export interface RootChange {
   ActiveRootID: string
   /** The staged root, which becomes active once all peers, hosts and proxies have it. */

@@ -14,6 +14,7 @@
  * Apart from the Open, no extra field is sent to a peer that has not sent the mark. All input is untrusted.
  */
 import { BinaryReader, BinaryWriter, WireType } from '@bufbuild/protobuf/wire'
+import { buildName } from '../lib/version.ts'
 import type { ReplicationMessage, ReplicationMessage_Open } from './gen/peerstream.ts'
 
 /** The field numbers are far from Consul's, and outside the range that protobuf reserves. */
@@ -28,6 +29,7 @@ const clockField = 1004
 const termsField = 1005
 const generationField = 1006
 const seenField = 1007
+const buildField = 1008
 const tagOf = (field: number, type: number) => (field << 3) | type
 const markTag = tagOf(markField, WireType.Varint)
 const termTag = tagOf(termField, WireType.Varint)
@@ -39,6 +41,7 @@ const requestTag = tagOf(requestField, WireType.Varint)
 const answerTag = tagOf(answerField, WireType.Varint)
 const clockTag = tagOf(clockField, WireType.Varint)
 const generationTag = tagOf(generationField, WireType.Varint)
+const buildTag = tagOf(buildField, WireType.LengthDelimited)
 const seenTag = tagOf(seenField, WireType.Varint)
 
 /** Version of the digest's format and coverage. */
@@ -72,10 +75,14 @@ export interface Generations {
   seen: number
 }
 
-/** Adds the generations to an Open or a marked Heartbeat. */
+/** Adds the generations and the version of this build to an Open or a marked Heartbeat. */
 export function withGenerations(message: ReplicationMessage, { own = 0, seen }: Generations): ReplicationMessage {
   const { $case, value } = message.Payload!
-  const fields = { [generationTag]: [new BinaryWriter().uint64(own).finish()], [seenTag]: [new BinaryWriter().uint64(seen).finish()] }
+  const fields = {
+    [generationTag]: [new BinaryWriter().uint64(own).finish()],
+    [seenTag]: [new BinaryWriter().uint64(seen).finish()],
+    [buildTag]: [bytes(Buffer.from(buildName))],
+  }
   return { Payload: { $case, value: { ...value, _unknownFields: { ...value._unknownFields, ...fields } } } } as ReplicationMessage
 }
 
@@ -85,6 +92,11 @@ export function generationsOf({ _unknownFields: fields }: Pick<ReplicationMessag
     return raw && Math.min(Number(new BinaryReader(raw).uint64()), Number.MAX_SAFE_INTEGER)
   })
   return { own, seen }
+}
+
+/** Returns the version in an Open or a marked Heartbeat, unless it is absent or malformed. */
+export function peerVersionOf({ _unknownFields: fields }: Pick<ReplicationMessage_Open, '_unknownFields'>): string | undefined {
+  return /^\d[\w.+-]{0,47}$/.exec(Buffer.from(bytesOf(fields?.[buildTag]) ?? []).toString('latin1'))?.[0]
 }
 
 export function isMarked(open: ReplicationMessage_Open): boolean {

@@ -6,6 +6,7 @@ import * as z from 'zod'
 import { MeshError } from '../lib/errors.ts'
 import { duration } from '../lib/shape.ts'
 import { decodeToken, type PeeringToken } from '../mesh/peering/peering-token.ts'
+import type { AccessReport } from './access-report.ts'
 
 /** POST InviteRequest -> InviteResult. */
 export const invitationsPath = '/v1/isthmus/invitations'
@@ -15,6 +16,8 @@ export const InviteRequest = z.object({
   ttlMs: duration('TTL').default(7 * 86_400_000),
   /** Confirms that whoever accepts the invitation inherits the access of this name. */
   renew: z.boolean().optional(),
+  /** Like `renew`, and also ends the present peering and refuses its keys. That is the default after a copy was reported. */
+  newKeys: z.boolean().optional(),
 })
 
 export interface InviteResult {
@@ -23,6 +26,10 @@ export interface InviteResult {
   /** RFC 3339. */
   ExpiresAt: string
   Warnings: string[]
+  /** True if the partner's former keys are refused, so that it may have to replace them first. */
+  RefusesKeys?: boolean
+  /** Set if this request has refused them. */
+  Access?: AccessReport | undefined
 }
 
 export interface Invitation {
@@ -32,12 +39,18 @@ export interface Invitation {
   /** The `PeeringToken` for POST /v1/peering/establish. */
   peeringToken: string
   token: PeeringToken
+  /** Some of the keys that the inviter refuses (peer-keys.ts), so that a host with these keys does not use up the invitation. */
+  refusedKeys: string[]
 }
+
+const maxRefusedKeys = 8
 
 const [begin, end] = ['BEGIN ISTHMUS INVITATION', 'END ISTHMUS INVITATION']
 
-export function encodeInvitation(peeringToken: string, expiresAt: string): string {
-  const lines = btoa(`${expiresAt} ${atob(peeringToken)}`).match(/.{1,64}/g)!
+export function encodeInvitation(peeringToken: string, expiresAt: string, refusedKeys: readonly string[] = []): string {
+  // Earlier releases ignore the added member.
+  const added = refusedKeys.length === 0 ? '' : `"RefusedKeys":"${refusedKeys.slice(-maxRefusedKeys).join()}",`
+  const lines = btoa(`${expiresAt} {${added}${atob(peeringToken).slice(1)}`).match(/.{1,64}/g)!
   return [`-----${begin}-----`, ...lines, `-----${end}-----`].join('\n')
 }
 
@@ -50,7 +63,13 @@ export function decodeInvitation(text: string): Invitation {
   const decoded = decodeToken(peeringToken)
   if (!decoded.ok) throw new MeshError('invalid', `The invitation is incomplete or damaged. Copy all lines from "${begin}" to "${end}".`)
   const inviter = decoded.token.remote.datacenter.toLowerCase().replaceAll(/[^a-z0-9]/g, '-')
-  return { inviter, expiresAt, peeringToken, token: decoded.token }
+  return {
+    inviter,
+    expiresAt,
+    peeringToken,
+    token: decoded.token,
+    refusedKeys: /^\{"RefusedKeys":"([\w,-]+)"/.exec(json)?.[1]?.split(',') ?? [],
+  }
 }
 
 function fromBase64(text: string): string {

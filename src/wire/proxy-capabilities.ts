@@ -17,7 +17,15 @@ const withExposedChecks = ['exposed-checks', 'quotas', 'request-normalization'] 
 const withAppSettings = ['app-settings', 'imported-hosts'] as const
 /** The agent that serves an Envoy handles these settings, if only by refusing them. An Envoy has no other capability. */
 const ofEnvoy = [...withExposedChecks, ...withAppSettings, 'host-source', 'partner-header'] as const
-const declarable = [...ofEnvoy, 'called-names', 'traffic-reports', 'revoked-certificates', 'managed-apps', 'cached-plan'] as const
+const declarable = [
+  ...ofEnvoy,
+  'called-names',
+  'traffic-reports',
+  'revoked-certificates',
+  'managed-apps',
+  'queries',
+  'cached-plan',
+] as const
 
 export type Capability = (typeof declarable)[number] | 'confirmations' | 'envoy'
 export type Capabilities = ReadonlySet<Capability>

@@ -26,17 +26,24 @@ export interface PartnerStatus extends Called {
   Name: string
   /** A guest has no connection to report. `absent` means that shares or imports name a peer that does not exist. */
   State: 'connected' | 'disconnected' | 'invited' | 'connecting' | 'ended' | 'guest' | 'absent'
+  /** The version that the partner last stated. Absent for Consul, earlier releases and guests. */
+  Version?: string | undefined
+  /** Set while connected: whether each side has accepted the other's CA roots. */
+  IsTrusted?: boolean
   Shares: ShareStatus[]
   Imports: ImportStatus[]
   /** The partner's credentials that expire. Shares and imports have their own times. */
   Expiries: { What: string; At: string }[]
   Problems: StatusProblem[]
+  /** The warnings of `isthmus peering read`. `Problems` covers their causes. */
   Warnings: string[]
 }
 
 export interface Status {
   Name: string
   Time: string
+  /** The version of the leading server. Earlier releases send none, and find fewer problems. */
+  Version?: string
   Partners: PartnerStatus[]
   /** The apps of `share --app`. Earlier servers do not send them. */
   Apps?: AppRow[]
@@ -68,9 +75,15 @@ export const partnerStateTexts: Record<PartnerStatus['State'], string> = {
   absent: 'no peering',
 }
 
-/** Returns the warnings of the peering and the notes of its shares, which count as problems, too. */
-export function warningsOf({ Warnings, Shares }: Pick<PartnerStatus, 'Warnings' | 'Shares'>): string[] {
-  return [...Warnings, ...new Set(Shares.flatMap(row => row.Notes ?? []))]
+/** Counts outages and warnings separately, as in `no problems, 1 warning`. */
+export function problemCounts(problems: readonly Pick<StatusProblem, 'Severity'>[]): string {
+  const critical = problems.filter(each => each.Severity === 'critical').length
+  const warnings = problems.length - critical
+  return `${countText(critical, 'problem')}${warnings > 0 ? `, ${countText(warnings, 'warning')}` : ''}`
+}
+
+export function countText(count: number, noun: string): string {
+  return `${count || 'no'} ${noun}${count === 1 ? '' : 's'}`
 }
 
 /** Says what the caller of a share may do now. */

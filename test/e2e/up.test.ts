@@ -1,6 +1,5 @@
 // Two hosts of `isthmus up --foreground`, each on a loopback address of its own: mistakes, restarts and removal. docs/first-share.md has the
 // plain scenario, and scripts/systemd-hosts.sh runs it under systemd.
-import { randomInt } from 'node:crypto'
 import { once } from 'node:events'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
@@ -9,48 +8,21 @@ import t from 'tap'
 import { accessors } from '../../src/cli/commands/up/host.ts'
 import { connectError } from '../../src/cli/poll.ts'
 import { decodeInvitation, encodeInvitation } from '../../src/wire/invitation.ts'
-import { isthmus } from '../cli/harness.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { needsLinux } from '../support/needs.ts'
-import { call, cliPath, start, until, type Running } from '../support/processes.ts'
+import { until } from '../support/processes.ts'
+import { hostNamed, statusAt, stopHosts } from '../support/scenes/up-hosts.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
-const started: Running[] = []
-
-function hostNamed(name: string) {
-  const HOME = temporaryDirectory('up')
-  const address = `127.${randomInt(1, 255)}.${randomInt(256)}.1`
-  const directory = join(HOME, 'data')
-  const env = { HOME, ISTHMUS_DATA_DIR: directory, ISTHMUS_HTTP_ADDR: `https://${address}:8501` }
-  return {
-    address,
-    directory,
-    pids: () => ['agent', 'gateway', 'sidecars'].map(role => Number(readFileSync(join(directory, role, 'pid'), 'utf8'))),
-    run: (line: string, stdin = '') => isthmus(line.split(' '), { env, stdin }),
-    async up(...flags: string[]) {
-      const up = start(process.execPath, [cliPath, 'up', '--foreground', '--name', name, '--bind', address, ...flags], env)
-      started.push(up)
-      await until(`${name} is up or has failed`, async () => up.log().includes('\nNext') || up.child.stderr!.closed, 120_000)
-      return up
-    },
-  }
-}
-
 const refused = (stderr: RegExp) => ({ code: 1, stderr })
-const statusAt = (port: number) =>
-  call(port, '/').then(
-    each => each.status,
-    () => 0,
-  )
-
 t.setTimeout(400_000)
 
 await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, async t => {
   const [appPort, publicPort, port, closedPort] = (await freePorts(4)) as [number, number, number, number]
   const server = createServer((request, response) => request.resume().on('end', () => response.end('{}')))
   await once(server.listen(appPort, '127.0.0.1').unref(), 'listening')
-  t.teardown(() => Promise.all(started.map(each => each.stop())))
+  t.teardown(stopHosts)
   const app = `--app http://localhost:${appPort} --source-address 127.0.0.6`
   const [vendor, acme] = [hostNamed('vendor'), hostNamed('acme')]
   const file = join(temporaryDirectory('invitation'), 'acme.invite')
@@ -71,6 +43,7 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
   t.match(acmeUp.log(), 'Connected to vendor.')
 
   await t.test('invitations', async t => {
+    t.match(await vendor.run('invite Acme'), refused(/^Error inviting Acme: "Acme" is not a valid peer name; .* such as acme\n$/))
     await until('it has expired', async () => Date.now() > Date.parse(decodeInvitation(expiring).expiresAt))
     t.match(await acme.run('accept -', expiring), refused(/vendor belongs to a peer/), 'the name in it replaces no peer')
     t.match(await acme.run('accept - --name other', expiring), refused(/expired at/))
@@ -112,7 +85,7 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
 
   await t.test('side effects and mistakes are reported', async t => {
     await vendor.run('share apii --with acme')
-    t.same((await vendor.run('status')).stdout.match(/\w+ is shared, but/g), ['apii is shared, but'], 'a mistyped service')
+    t.same((await vendor.run('status')).stdout.match(/\w+(?= for \S+: no such service)/g), ['apii'], 'a mistyped service')
     t.match(await vendor.run(`share old ${app.replace('http', 'tcp')} --with web@acme`), { code: 0, stderr: /has changed.* now tcp at/ })
     t.match((await acme.run(`import api@vendor --listen ${closedPort}`)).stdout, `- 127.0.0.1:${port} leads`, 'the closed port')
     await acme.run(`import api@vendor --listen ${port}`)

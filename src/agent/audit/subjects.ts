@@ -56,6 +56,13 @@ export const subjects: readonly Subject[] = [
       ...(isObject(stored['guest']) && { Guest: guestCredentials(stored['guest'] as Guest) }),
     }),
   },
+  {
+    prefix: keys.peerKeys(''),
+    kind: 'peer-keys',
+    group: 'peerings',
+    applies: ({ copy, refused }) => copy !== undefined || (refused as string[]).length > 0,
+    value: only('copy', 'refused'),
+  },
   { prefix: keys.peeringSecrets(''), kind: 'peering-token', group: 'peerings', value: peeringToken },
   {
     prefix: keys.trustBundle(''),

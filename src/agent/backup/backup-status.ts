@@ -8,6 +8,8 @@ export interface BackupStatus {
   partialRestore: { atMs: number; missing: string[] } | undefined
   isBackupPartial: boolean
   latestBackup?: { atMs: number } | undefined
+  /** Why this server cannot write its daily backup. It is not stored. */
+  scheduleFailure?: string | undefined
 }
 
 export async function readBackupStatus(store: Pick<Store, 'get'>): Promise<BackupStatus> {

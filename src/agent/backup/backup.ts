@@ -79,6 +79,8 @@ const completeWithinMs = 600_000
 const isLocal = (key: string) => key.startsWith('local/')
 
 export class Backup {
+  /** Set by daily-backups.ts. */
+  scheduleFailure: string | undefined
   readonly #options: BackupOptions
   readonly #migrations: readonly Migration[]
   readonly #pending: PendingRestore
@@ -111,8 +113,9 @@ export class Backup {
     return records
   }
 
-  status(): Promise<BackupStatus> {
-    return readBackupStatus(this.#options.store)
+  async status(): Promise<BackupStatus> {
+    const { scheduleFailure } = this
+    return { ...(await readBackupStatus(this.#options.store)), ...(scheduleFailure && { scheduleFailure }) }
   }
 
   /** An archive of the store as of one revision, and that revision. */

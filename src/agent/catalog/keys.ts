@@ -41,6 +41,8 @@ export const keys = {
   peering: (name: string) => `peering/${name}`,
   /** -> the peering's secrets, see agent/peering. Never read by an API. */
   peeringSecrets: (peeringId: string) => `peering-secret/${part(peeringId)}`,
+  /** -> the former and the refused keys of a peer (peering/peer-keys.ts). No table reads it, and a restore keeps it. */
+  peerKeys: (peer: string) => `peer-keys/${peer}`,
   /** -> TrustBundle. */
   trustBundle: (peer: string) => `trust-bundle/${peer}`,
   /**

@@ -213,6 +213,8 @@ export const FileConfig = z.object({
   /** HTTPS instead of HTTP, ACLs that deny by default, and a management token for the user who runs the agent. */
   secure: z.boolean().default(false),
   telemetry: Telemetry.prefault({}),
+  /** The directory for seven daily backups. */
+  backupDir: ofServers(z.string().min(1).optional(), 'only a server has the data'),
   ...joinKeys,
 })
 export type FileConfig = z.infer<typeof FileConfig>

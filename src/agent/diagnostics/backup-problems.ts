@@ -4,6 +4,7 @@
  */
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
+import type { Facts } from './findings.ts'
 import type { Found } from './problems.ts'
 
 /** A partial restore is reported only for this long, because the operator may have accepted the loss. */
@@ -33,4 +34,28 @@ export function* backupProblems({ unfinishedRestore, partialRestore, isBackupPar
         "If you keep a copy of the key, add --without-key or ?without-key. Otherwise use a management token, or run as the agent's user: isthmus snapshot save FILE",
     }
   }
+}
+
+const backupEveryMs = 7 * 86_400_000
+
+/** A host of `up` that only dials out needs no backup, because one new invitation replaces it. */
+export function* missingBackup({ backup, scene: { peerings, nowMs }, isUp, isTemporary }: Facts): Generator<Found> {
+  if (!backup) return
+  const { latestBackup, scheduleFailure } = backup
+  const advice = isUp ? 'Keep daily backups, on another disk if you can: isthmus up --backup-dir DIR' : 'isthmus snapshot save FILE'
+  if (scheduleFailure !== undefined)
+    yield {
+      kind: 'backup-missing',
+      text: `The daily backup fails: ${scheduleFailure}`,
+      advice: 'Repair the directory or its disk; it is retried every minute.',
+    }
+  else if (isUp ? peerings.every(each => each.peerId) : isTemporary) return
+  else if (!latestBackup)
+    yield {
+      kind: 'backup-missing',
+      text: `No backup is on record.${isUp ? ' If this host is lost, every partner needs a new invitation.' : ''}`,
+      advice,
+    }
+  else if (nowMs - latestBackup.atMs >= backupEveryMs)
+    yield { kind: 'backup-missing', text: `The latest backup was requested ${shortTime(nowMs - latestBackup.atMs)} ago.`, advice }
 }

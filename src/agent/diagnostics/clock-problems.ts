@@ -1,5 +1,6 @@
 /** Names the nodes, proxies and peers whose clock differs from the leading server's. Each host verifies certificates by its own clock. */
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
+import type { AclToken } from '../../mesh/acl/records.ts'
 import type { PeerClock } from '../../mesh/peering/peering.ts'
 import { shortTime, skewLimitsMs } from '../../mesh/records/traffic-summary.ts'
 import type { Found } from './problems.ts'
@@ -66,4 +67,27 @@ function* skewProblem(name: string, aheadMs: number, peer = ''): Generator<Found
     text: `The clock of ${name} is ${shortTime(ms)} ${aheadMs < 0 ? 'behind' : 'ahead of'} that of the leading server.`,
     advice: 'Enable NTP on both: calls may fail when they differ by more than 30 minutes.',
   }
+}
+
+/** The credentials that a server has expired although their end is still ahead. */
+export interface EarlyTokens {
+  acl: readonly AclToken[]
+  join: readonly { id: string; expiresAt: number }[]
+}
+
+export function expiredEarly(end: string): string {
+  return `has expired although it ends at ${end}: the clock of a server was ahead, or is behind now`
+}
+
+export function* earlyTokenProblems({ acl, join }: EarlyTokens, by: Authorizer): Generator<Found> {
+  const found = (name: string, end: string, command: string): Found => ({
+    kind: 'expired-early',
+    severity: 'critical',
+    text: `${name} ${expiredEarly(end)}`,
+    advice: `if the clock is right now: isthmus ${command}`,
+  })
+  for (const { accessorId: id, description, expirationTime = '' } of by.allows('acl', 'read') ? acl : [])
+    yield found(`the token ${id}${description ? ` (${description})` : ''}`, expirationTime, `acl token reinstate --accessor-id ${id}`)
+  for (const { id, expiresAt } of by.allows('operator', 'read') ? join : [])
+    yield found(`the join token ${id}`, new Date(expiresAt).toISOString(), `join-token reinstate ${id}`)
 }

@@ -1,10 +1,10 @@
 /** Mesh metrics that a server computes from its tables at each scrape. Every server exposes them, so a change of leader leaves no gap. */
-import { X509Certificate } from 'node:crypto'
-import type { Clock } from '../../lib/clock.ts'
+import { type Clock, systemClock } from '../../lib/clock.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
+import { inTime } from '../../lib/time/abort.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import type { Peering } from '../../mesh/peering/peering.ts'
-import { skewLimitsMs } from '../../mesh/records/traffic-summary.ts'
+import { skewLimitsMs, type Problem } from '../../mesh/records/traffic-summary.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { CaCondition } from '../ca/condition.ts'
 import { describeCertificate } from '../peering/guest-certificates.ts'
@@ -13,11 +13,12 @@ import { caProblems } from './ca-problems.ts'
 import { closedUpstreams } from '../traffic/closed-upstreams.ts'
 import type { NodeClocks } from '../traffic/node-clocks.ts'
 import { exportsSidecars, gatewaysOf, isProxyDown, peersCalledBy, registeredProxies } from '../traffic/registered-proxies.ts'
+import { rootExpiryMs } from './peer-problems.ts'
 
 export interface MeshPart {
   tables: Tables
   peerings: { list(): { value: Peering[] } }
-  traffic: { clocks: Pick<NodeClocks, 'list'> }
+  traffic: { clocks: Pick<NodeClocks, 'list'>; knownCauses(): Promise<Problem[]> }
 }
 
 /** The inherited `tables` and `peerings` belong to the partition `default`. */
@@ -31,25 +32,33 @@ export interface MeshMetricsOptions extends MeshPart {
 type Series = [labels: Record<string, string>, value: number]
 
 export function meshMetrics(registry: Registry, options: MeshMetricsOptions): void {
-  const gauge = (name: string, help: string, labelNames: string[], read: () => Series[]) =>
+  const gauge = (name: string, help: string, labelNames: string[], read: () => Series[] | Promise<Series[]>) =>
     new Gauge({
       name,
       help,
       labelNames,
       registers: [registry],
-      collect() {
+      async collect() {
+        const series = await read()
         this.reset()
-        for (const [labels, value] of read()) this.set(labels, value)
+        for (const [labels, value] of series) this.set(labels, value)
       },
     })
-  const gaugeByPartition = (name: string, help: string, labelNames: string[], read: (part: MeshPart) => Series[]) =>
-    gauge(name, help, [...labelNames, 'partition'], () => [
-      ...read(options),
-      ...[...(options.partitions?.() ?? [])].flatMap(part => {
+  const gaugeByPartition = (name: string, help: string, labelNames: string[], read: (part: MeshPart) => Series[] | Promise<Series[]>) =>
+    gauge(name, help, [...labelNames, 'partition'], async () => {
+      const all = await read(options)
+      for (const part of options.partitions?.() ?? []) {
         const partition = part.tables.partitionName
-        return partition === defaultPartition ? [] : read(part).map(([labels, value]): Series => [{ ...labels, partition }, value])
-      }),
-    ])
+        if (partition !== defaultPartition) for (const [labels, value] of await read(part)) all.push([{ ...labels, partition }, value])
+      }
+      return all
+    })
+  gaugeByPartition(
+    'isthmus_problems',
+    '1 for the problems of isthmus status, except those that only proxies or other servers report. Only the leader has it.',
+    ['kind', 'severity', 'peer', 'service'],
+    problemSeries,
+  )
   const secondsUntil = (date: string) => Math.floor((Date.parse(date) - options.clock.nowMs()) / 1000)
   gauge('isthmus_ca_root_expiry_seconds', "Seconds until the active root of this cluster's CA expires; negative once it has.", [], () =>
     options.tables.caRoots().value.roots.flatMap(({ active, notAfter }): Series[] => (active ? [[{}, secondsUntil(notAfter)]] : [])),
@@ -68,9 +77,9 @@ export function meshMetrics(registry: Registry, options: MeshMetricsOptions): vo
     'Seconds until the last root in the trust bundle of the peer expires.',
     ['peer'],
     ({ tables }) =>
-      tables.trustBundles().value.flatMap(({ peer, rootPems }): Series[] => {
-        const left = rootPems.flatMap(pem => endOf(pem) ?? []).map(secondsUntil)
-        return left.length === 0 ? [] : [[{ peer }, Math.max(...left)]]
+      tables.trustBundles().value.flatMap((bundle): Series[] => {
+        const leftMs = rootExpiryMs(bundle) - options.clock.nowMs()
+        return leftMs === Infinity ? [] : [[{ peer: bundle.peer }, Math.floor(leftMs / 1000)]]
       }),
   )
   gaugeByPartition(
@@ -113,6 +122,16 @@ export function meshMetrics(registry: Registry, options: MeshMetricsOptions): vo
   )
 }
 
+/** A server that is cut off from its store must still be scraped. */
+const problemsMs = 2000
+
+async function problemSeries({ traffic }: MeshPart): Promise<Series[]> {
+  const problems = await inTime(systemClock, problemsMs, traffic.knownCauses(), () => new Error('timed out')).catch(() => [
+    { kind: 'store-failing', severity: 'critical', peer: '', service: '' },
+  ])
+  return problems.map(({ kind, severity, peer, service }) => [{ kind, severity, peer, service }, 1])
+}
+
 function sidecarSeries({ tables }: MeshPart): Series[] {
   const all = registeredProxies(tables).filter(({ service }) => service.kind === 'connect-proxy')
   return byState({}, all.length, all.filter(each => !isProxyDown(each)).length)
@@ -141,13 +160,4 @@ function byState(labels: Record<string, string>, all: number, up: number): Serie
     [{ ...labels, state: 'up' }, up],
     [{ ...labels, state: 'down' }, all - up],
   ]
-}
-
-/** Returns a certificate's expiry, or undefined if it cannot be parsed: invalid data from a peer must not fail the scrape. */
-function endOf(pem: string): string | undefined {
-  try {
-    return new X509Certificate(pem).validTo
-  } catch {
-    return undefined
-  }
 }

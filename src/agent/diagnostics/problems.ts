@@ -4,7 +4,7 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import { detailMarks, faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { failureReasons, type Explained } from '../../mesh/records/failure-reasons.ts'
 import { shown } from '../../mesh/names/service-name.ts'
-import { shortTime, type PeerCondition, type Problem, type ProxyCondition, type Rates } from '../../mesh/records/traffic-summary.ts'
+import { shortTime, type Problem, type ProxyCondition, type Rates } from '../../mesh/records/traffic-summary.ts'
 import { slowMs, type Target } from '../../wire/traffic-report.ts'
 import { proxyNodeLimits } from '../agentless/proxy-nodes.ts'
 import { ofUnreadyPods } from './unready-pods.ts'
@@ -29,23 +29,28 @@ export const problemLimits = {
 } as const
 
 export interface ClusterFacts {
-  /** True if services with sidecars are exported, but no mesh gateway is registered. */
+  /** True if peers need a mesh gateway of this cluster, but none is registered. */
   lacksGateway: boolean
+  isUp?: boolean
+  isNodeOfUp?: (node: string) => boolean
 }
+
+const startAgain = 'The log of this host has the cause. To start what has stopped: isthmus up'
 
 export type Found = Partial<Problem> & Pick<Problem, 'text' | 'advice'> & { kind: ProblemKind }
 
 const maxNamed = 3
 
-export function problemsOf({ services, peers }: TrafficRows, cluster: ClusterFacts, others: Iterable<Found>): Problem[] {
-  const found = [...others, ...ofCluster(cluster), ...peers.flatMap(each => [...ofPeer(each)])]
+export function problemsOf({ services }: TrafficRows, cluster: ClusterFacts, others: Iterable<Found>): Problem[] {
+  const found = [...others, ...ofCluster(cluster)]
+  const ofOwnProxies = (rows: ServiceRows) => ofProxies(rows, cluster)
   const recorded = new Map(found.flatMap(each => (each.kind === 'intention-missing' ? [[`${each.source} ${each.destination}`, each]] : [])))
   const cutOff = cutOffTargets(services)
   const timedOut = timedOutTargets(services)
   const ofOwnApp = (rows: ServiceRows) => ofApp(rows, timedOut)
   const ofCalls = (rows: ServiceRows) => ofUpstreams(rows, cutOff)
   for (const rows of services)
-    for (const of of [ofProxies, ofOwnApp, ofDenials, ofClosed, ofCalls])
+    for (const of of [ofOwnProxies, ofOwnApp, ofDenials, ofClosed, ofCalls])
       for (const each of of(rows)) {
         // Kubernetes may report the same denied call. Keep one problem, with the Kubernetes advice, which names the resource that would allow
         // it.
@@ -53,44 +58,33 @@ export function problemsOf({ services, peers }: TrafficRows, cluster: ClusterFac
         if (known) found.splice(found.indexOf(known), 1)
         found.push({ ...each, service: rows.traffic.service, advice: (known ?? each).advice })
       }
+  return inOrder(found)
+}
+
+/** Completes the problems, and sorts them: critical ones first, and causes before their symptoms. */
+export function inOrder(found: readonly (Found | Problem)[]): Problem[] {
+  const rank = ({ kind }: Problem) => problemKinds.indexOf(kind as ProblemKind)
   return found
     .map(each => ({ severity: 'warning' as const, service: '', peer: '', source: '', destination: '', ...each }))
-    .sort(
-      (a, b) =>
-        compareText(a.severity, b.severity) ||
-        problemKinds.indexOf(a.kind) - problemKinds.indexOf(b.kind) ||
-        compareText(a.service, b.service),
-    )
+    .sort((a, b) => compareText(a.severity, b.severity) || rank(a) - rank(b) || compareText(a.service, b.service))
 }
 
 export function expiresSoon({ certificateSeconds }: ProxyCondition): boolean {
   return certificateSeconds !== null && certificateSeconds < problemLimits.leafSeconds
 }
 
-function* ofCluster({ lacksGateway }: ClusterFacts): Generator<Found> {
+function* ofCluster({ lacksGateway, isUp }: ClusterFacts): Generator<Found> {
   if (lacksGateway) {
     const text = 'No mesh gateway is registered, so peers cannot call the exported services.'
-    const advice = 'Start one: isthmus gateway --address HOST:PORT; if one runs, see isthmus acl report.'
+    const advice = isUp ? startAgain : 'Start one: isthmus gateway --address HOST:PORT; if one runs, see isthmus acl report.'
     yield { kind: 'gateway-down', severity: 'critical', text, advice }
   }
 }
 
-function* ofPeer({ peer, state, silentSeconds, freshness, gateways, gatewaysUp }: PeerCondition): Generator<Found> {
-  if (state !== 'ACTIVE' && state !== 'FAILING') return
-  const silent = { kind: 'peer-silent', peer, advice: `See why: isthmus peering read --name ${peer}` } as const
-  if (state === 'FAILING' || (silentSeconds ?? 0) > problemLimits.peerSilentSeconds) {
-    const how = state === 'FAILING' ? 'is not connected' : `has been silent for ${shortTime(silentSeconds! * 1000)}`
-    yield { ...silent, severity: 'critical', text: `Peer ${peer} ${how}; calls use its last known instances.` }
-  } else if (freshness?.state === 'FROZEN') {
-    yield { ...silent, text: `Peer ${peer} is connected, but does not confirm its services; they may be out of date.` }
-  }
-  if (gatewaysUp === 0 && gateways > 0) {
-    const text = `Peer ${peer} has no healthy mesh gateway, so its services cannot be called.`
-    yield { kind: 'gateway-down', severity: 'critical', peer, text, advice: 'Tell its operator.' }
-  }
-}
-
-function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, appFault }: ServiceRows): Generator<Found> {
+function* ofProxies(
+  { traffic: { service, kind, proxiesUp }, proxies, appFault }: ServiceRows,
+  { isNodeOfUp }: ClusterFacts,
+): Generator<Found> {
   const proxy = kind === 'sidecar' && !proxies[0]!.isGateway ? `sidecar of ${service}` : `gateway ${service}`
   const refused = proxies.filter(({ isRefused }) => isRefused)
   if (refused.length > 0) {
@@ -99,6 +93,7 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, appFault }
       severity: 'critical',
       text: `The ${proxy} on ${nodesOf(refused)} runs, but its token is refused, so it gets no endpoints and no new certificate.`,
       advice: `Give it a token with service:write for ${service}.`,
+      ...(refused.every(each => isNodeOfUp?.(each.node)) && { advice: 'Restore its token: isthmus up', cause: 'token of up' }),
     }
   }
   const silent = proxies.filter(({ isAgentLost, isRefused }) => isAgentLost && !isRefused)
@@ -130,6 +125,8 @@ function* ofProxies({ traffic: { service, kind, proxiesUp }, proxies, appFault }
       severity: proxiesUp === 0 ? 'critical' : 'warning',
       text: `The ${proxy} is down on ${nodesOf(down)}; ${proxiesUp} of ${proxies.length} up.`,
       advice: 'Start it there, or deregister it. If it runs and its host has a new address, restart the agent there.',
+      // One process runs all sidecars of such a host.
+      ...(down.length === 1 && isNodeOfUp?.(down[0]!.node) && { advice: startAgain, cause: `${kind} on ${down[0]!.node}` }),
     }
   }
   const failing = proxies.filter(({ state, isAppDown }) => state !== 'down' && isAppDown)

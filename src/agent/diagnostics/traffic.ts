@@ -5,46 +5,50 @@
 import { LRUCache } from 'lru-cache'
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
-import { compareText } from '../../lib/collections/order.ts'
 import { encode } from '../../lib/shape.ts'
-import type { Authorizer } from '../../mesh/acl/authorizer.ts'
+import { type Authorizer, managementAuthorizer } from '../../mesh/acl/authorizer.ts'
+import type { ServiceName, WhyReport } from '../../mesh/explain/why-report.ts'
 import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
 import type { PeerClock, Peering } from '../../mesh/peering/peering.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
-import { TrafficSummary, type Problem, type ServiceTraffic } from '../../mesh/records/traffic-summary.ts'
+import { TrafficSummary, type Problem } from '../../mesh/records/traffic-summary.ts'
 import { serverApi, type ConcernedProxies, type ProxyStreams } from '../../wire/server-link.ts'
 import { HeardProxies, trafficWindowMs } from '../../wire/traffic-report.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
+import { chainNames } from '../catalog/entries/chains.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { Servers } from '../servers/servers.ts'
-import { backupProblems } from './backup-problems.ts'
-import { clockProblems, peerClockProblems } from './clock-problems.ts'
+import { proxiesOfRoutes } from '../sharing/sharing-view.ts'
+import { proxyStreams } from '../traffic/confirm-change.ts'
 import { Confirmations, isConcerned } from '../traffic/confirmations.ts'
-import { guestProblems } from './guest-problems.ts'
-import { leftSidecarProblems, type LeftNode } from './left-sidecars.ts'
-import { memberProblems } from './member-problems.ts'
+import { ProxyQueries } from '../traffic/proxy-queries.ts'
+import type { EarlyTokens } from './clock-problems.ts'
+import { type Facts, type View, viewOf } from './findings.ts'
+import { type LeftNode } from './left-sidecars.ts'
 import { NodeClocks } from '../traffic/node-clocks.ts'
-import { expiresSoon, problemsOf, type ClusterFacts, type Found } from './problems.ts'
+import { expiresSoon, type Found } from './problems.ts'
 import { ProxyReports } from '../traffic/proxy-reports.ts'
 import { RefusedProxies } from '../traffic/refused-proxies.ts'
-import { exportsSidecars } from '../traffic/registered-proxies.ts'
-import { replacedProblem, serverProblems, serverProblemsForTeams, type ServerFacts, type ServersHealth } from './server-problems.ts'
-import { trafficRows, type TrafficRows, type TrafficScene } from '../traffic/traffic-rows.ts'
+import { type ServerFacts, type ServersHealth } from './server-problems.ts'
+import { type TrafficScene } from '../traffic/traffic-rows.ts'
 import { Taps } from '../traffic/taps.ts'
 import type { WriteFailures } from '../traffic/write-failures.ts'
 import type { CaCondition } from '../ca/condition.ts'
-import { caProblems, sharedAnchorProblems } from './ca-problems.ts'
-import { dormantProblems } from './dormant-entries.ts'
-import { unenforcedProblems } from './unenforced-problems.ts'
-import { capabilityProblems } from './capability-problems.ts'
-import { runtimeProblems } from './runtime-problems.ts'
-import { orphanedAccess } from './orphaned-access.ts'
 
 export interface TrafficOptions {
   tables: Tables
   servers: Servers
   others: { ask<T>(path: string, answer: { parse(value: unknown): T }, body?: object): Promise<Map<string, T>> } | undefined
-  peerings: { list(): { value: Peering[] }; silentMs(id: string): number | undefined; clocks(): PeerClock[] }
+  peerings: {
+    list(): { value: Peering[] }
+    silentMs(id: string): number | undefined
+    clocks(): PeerClock[]
+    health(peerings: readonly Peering[], mayProbe: boolean): Promise<Facts['peerHealth']>
+  }
+  earlyTokens: () => Promise<EarlyTokens>
+  explain: Facts['explain']
+  isUp: boolean
+  isTemporary: boolean
   writes: Pick<WriteFailures, 'message'>
   /** Returns the servers' health. This may take a second, and fails if no etcd member responds. Only the partition `default` calls it. */
   health: () => Promise<ServersHealth>
@@ -63,21 +67,13 @@ export interface Selection {
   names: readonly string[]
   /** Selects the problems of one peer. */
   peer?: string
+  /** Lists the `causes` of the view instead of its `problems`. */
+  isCauses?: boolean
   /** The maximum number of rows in each list. */
   limit: number
 }
 
-type View = TrafficRows & { problems: Problem[] }
-
-interface Round {
-  scene: TrafficScene
-  servers: ServerFacts
-  left: LeftNode[]
-  peerClocks: PeerClock[]
-  backup: BackupStatus | undefined
-  ca: CaCondition
-  namesServer: (name: string) => boolean
-  ofPlatform: Found[]
+interface Round extends Facts {
   /** Cached rows and problems, keyed by the authorizer's id. */
   views: LRUCache<string, View>
   /** Cached JSON responses, keyed by the authorizer's id and the selection. */
@@ -96,10 +92,14 @@ export class Traffic {
   readonly taps: Taps
   readonly clocks: NodeClocks
   readonly confirmations: Confirmations
+  readonly queries = new ProxyQueries()
   readonly #options: TrafficOptions
   /** The partition's name, or undefined for `default`. */
   readonly #partition: string | undefined
   #round: Promise<Round> | undefined
+  #roundRevision = 0
+  /** The results of `why`, which stay valid until the tables change. */
+  #explained = { revision: -1, reports: new Map<string, WhyReport>() }
   #health: { value: ServerFacts['health']; atMs: number } | undefined
 
   constructor(options: TrafficOptions) {
@@ -120,10 +120,10 @@ export class Traffic {
   }
 
   /** Returns this server's contribution to a summary, and asks its proxies to keep reporting. */
-  heard(): HeardProxies {
+  heard(reports = this.reports.read()): HeardProxies {
     const { servers, clock, writes } = this.#options
     return {
-      ...this.reports.read(),
+      ...reports,
       refused: this.refusals.list(),
       ...(this.refusals.isReplaced && { isReplaced: true }),
       writeFailure: servers.storeProblem ?? writes.message,
@@ -143,6 +143,20 @@ export class Traffic {
     return this.#options.left()
   }
 
+  /** Makes the next summary show all writes so far, as a command needs that follows a repair. */
+  refresh(): void {
+    if (this.#roundRevision !== this.#options.tables.revision) this.#round = undefined
+  }
+
+  async causes(by: Authorizer): Promise<Problem[]> {
+    return cachedView(await (this.#round ??= this.#gather()), by).causes()
+  }
+
+  /** Like `causes`, but asks no proxy, peer or other server, and so omits the problems that only their answers show. */
+  async knownCauses(): Promise<Problem[]> {
+    return this.#options.servers.isLeading ? viewOf(await this.#facts(false), managementAuthorizer).causes() : []
+  }
+
   /** A `TrafficSummary` as JSON. */
   async summary(by: Authorizer, selection: Selection): Promise<string> {
     const round = await (this.#round ??= this.#gather())
@@ -150,12 +164,14 @@ export class Traffic {
     const key = JSON.stringify([by.id, selection])
     const known = texts.get(key)
     if (known !== undefined) return known
+    const isProbing = [...round.peerHealth.values()].some(each => each.fault === 'pending')
     const summary: TrafficSummary = {
       datacenter: this.#options.datacenter,
       partition: this.#partition,
       time: new Date(scene.nowMs).toISOString(),
       windowSeconds: trafficWindowMs / 1000,
-      complete: scene.heard.every(each => each.complete),
+      complete: scene.heard.every(each => each.complete) && !(selection.isCauses && isProbing),
+      ...(selection.isCauses && { isCauses: true }),
       ...select(cachedView(round, by), selection),
     }
     const text = JSON.stringify(encode(TrafficSummary, summary))
@@ -175,41 +191,11 @@ export class Traffic {
   }
 
   async #gather(): Promise<Round> {
-    const { tables, servers, others, peerings, clock } = this.#options
+    const { tables, clock } = this.#options
+    this.#roundRevision = tables.revision
     try {
-      const [answers, left, health, backup, ofPlatform = []] = await Promise.all([
-        others?.ask(serverApi.traffic, HeardProxies),
-        this.left().catch(() => []),
-        this.#partition === undefined ? this.#serversHealth() : undefined,
-        // Ignore a store error here, because a failing store is reported as a separate problem.
-        this.#options.backup?.status().catch(() => undefined),
-        this.#options.observations?.platform?.problems().catch(() => undefined),
-      ])
-      const told = answers ?? new Map<string, HeardProxies>()
-      told.set(servers.own.id, this.heard())
-      const living = servers.list().value
-      const silent = living.filter(({ id }) => !told.has(id)).map(({ node }) => node)
-      const writeFailures = living.flatMap(({ id, node }) => {
-        const message = told.get(id)?.writeFailure
-        return message === undefined ? [] : [{ node, message }]
-      })
       return {
-        scene: {
-          tables,
-          datacenter: this.#options.datacenter,
-          peerings: peerings.list().value,
-          silentMs: id => peerings.silentMs(id),
-          heard: [...told.values()],
-          silentServers: silent,
-          nowMs: clock.nowMs(),
-        },
-        servers: { ownNode: servers.own.node, health, silent, writeFailures },
-        left,
-        peerClocks: peerings.clocks(),
-        backup,
-        ofPlatform,
-        ca: this.#options.ca.condition,
-        namesServer: name => this.#options.ca.namesServer?.(name) === true,
+        ...(await this.#facts(true)),
         views: new LRUCache({ max: 8 }),
         texts: new LRUCache({ maxSize: 8 * 1024 * 1024, sizeCalculation: (text, key) => text.length + key.length }),
       }
@@ -217,6 +203,64 @@ export class Traffic {
       const { leastMs, msPerService, mostMs } = roundTime
       clock.after(Math.min(mostMs, leastMs + tables.services().value.size * msPerService), () => (this.#round = undefined))
     }
+  }
+
+  async #facts(mayAsk: boolean): Promise<Facts> {
+    const { tables, servers, peerings, ca, datacenter, isUp, isTemporary, clock } = this.#options
+    const others = mayAsk ? this.#options.others : undefined
+    const routing = proxiesOfRoutes({ tables, datacenter }, chainNames(tables).value)
+    const all = peerings.list().value
+    // Store errors are ignored here, because a failing store is reported as a separate problem.
+    const [answers, left, health, backup, ofPlatform = [], peerHealth, earlyTokens, routed] = await Promise.all([
+      others?.ask(serverApi.traffic, HeardProxies),
+      this.left().catch(() => []),
+      this.#partition === undefined && mayAsk ? this.#serversHealth() : undefined,
+      this.#options.backup?.status().catch(() => undefined),
+      this.#options.observations?.platform?.problems().catch(() => undefined),
+      peerings.health(all, mayAsk),
+      this.#options.earlyTokens().catch(() => ({ acl: [], join: [] })),
+      routing && proxyStreams({ tables, servers, others, traffic: this }, routing),
+    ])
+    const told = answers ?? new Map<string, HeardProxies>()
+    told.set(servers.own.id, this.heard(mayAsk ? this.reports.read() : this.reports.streams()))
+    const living = servers.list().value
+    const silent = living.filter(({ id }) => !told.has(id)).map(({ node }) => node)
+    const writeFailures = living.flatMap(({ id, node }) => {
+      const message = told.get(id)?.writeFailure
+      return message === undefined ? [] : [{ node, message }]
+    })
+    return {
+      scene: {
+        tables,
+        datacenter,
+        peerings: all,
+        silentMs: id => peerings.silentMs(id),
+        heard: [...told.values()],
+        silentServers: silent,
+        nowMs: clock.nowMs(),
+      },
+      servers: { ownNode: servers.own.node, health, silent: mayAsk ? silent : [], writeFailures },
+      left,
+      peerClocks: peerings.clocks(),
+      peerHealth,
+      backup,
+      ofPlatform,
+      earlyTokens,
+      isUp,
+      isTemporary,
+      streams: routed?.streams ?? [],
+      ca: ca.condition,
+      namesServer: name => ca.namesServer?.(name) === true,
+      explain: (source, service) => this.#explain(source, service),
+    }
+  }
+
+  #explain(source: ServiceName, service: string): WhyReport {
+    const { tables, explain } = this.#options
+    if (this.#explained.revision !== tables.revision) this.#explained = { revision: tables.revision, reports: new Map() }
+    const { reports } = this.#explained
+    if (!reports.has(service)) reports.set(service, explain(source, service))
+    return reports.get(service)!
   }
 
   async #serversHealth(): Promise<ServerFacts['health']> {
@@ -232,58 +276,14 @@ function cachedView(round: Round, by: Authorizer): View {
   return round.views.get(by.id)!
 }
 
-function viewOf({ scene, servers, left, peerClocks, backup, ca, namesServer, ofPlatform }: Round, by: Authorizer): View {
-  const rows = trafficRows(scene, by)
-  const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
-  const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
-  const isOperator = scene.tables.partitionName === defaultPartition && by.allows('operator', 'read')
-  const problems = problemsOf(rows, clusterFacts(scene, by), [
-    ...ofServers,
-    ...(scene.heard.some(each => each.isReplaced) ? [replacedProblem] : []),
-    ...clockProblems(scene, by),
-    ...peerClockProblems(peerClocks, by),
-    ...dormantProblems(scene.tables, by),
-    ...memberProblems(scene.tables, by),
-    ...ofBackups,
-    ...runtimeProblems(rows, scene, by),
-    ...orphanedAccess(scene.tables, by),
-    ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
-    ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
-    ...guestProblems(scene, by, namesServer),
-    ...leftSidecarProblems(left, by),
-    ...capabilityProblems(scene, by),
-    ...unenforcedProblems(scene.tables, by),
-    ...ofPlatform.filter(({ service }) =>
-      service ? by.allows('service', 'read', service) && by.allows('intention', 'read', service) : by.allows('mesh', 'read'),
-    ),
-  ])
-  const troubled = new Set(problems.map(({ service }) => service))
-  rows.services.sort(
-    ({ traffic: a }, { traffic: b }) =>
-      Number(troubled.has(b.service)) - Number(troubled.has(a.service)) || loadOf(b) - loadOf(a) || compareText(a.service, b.service),
-  )
-  return { ...rows, problems }
-}
-
-function loadOf({ requests, connections, upstreams }: ServiceTraffic): number {
-  return upstreams.reduce((sum, each) => sum + (each.requests || each.connections), requests || connections)
-}
-
-function clusterFacts({ tables, peerings }: TrafficScene, by: Authorizer): ClusterFacts {
-  return {
-    lacksGateway:
-      by.allows('peering', 'read') && tables.gateways().value.length === 0 && peerings.some(each => exportsSidecars(each, tables)),
-  }
-}
-
 function select(
   view: View,
-  { names, peer, limit }: Selection,
+  { names, peer, limit, isCauses }: Selection,
 ): Pick<TrafficSummary, 'problems' | 'services' | 'proxies' | 'peers' | 'omitted'> {
   const keys = new Set(names.map(nameKey))
   const isSelected = (service: string) => keys.size === 0 || keys.has(nameKey(service))
   const services = view.services.filter(({ traffic }) => isSelected(traffic.service))
-  const problems = view.problems
+  const problems = (isCauses ? view.causes() : view.problems)
     .filter(each => !peer || each.peer === peer)
     .filter(each => each.service === '' || [each.service, each.source, each.destination].some(isSelected))
   const proxies = services

@@ -24,6 +24,7 @@ const unaudited = new Set(
     ...['register', 'deregister/*', 'pass/*', 'warn/*', 'fail/*', 'update/*'].map(each => `agent/check/${each}`),
     ...['traffic', 'tap', 'serving', 'names', 'sign', 'default-call', 'observed'].map(each => `internal/isthmus/${each}/:proxy`),
     'internal/isthmus/proxy-node/:node',
+    'internal/isthmus/answer/:id',
     'internal/isthmus/confirm/:ask/:process/:proxy',
   ].map(path => `/v1/${path}`),
 )

@@ -19,7 +19,10 @@ const scopes: readonly (readonly [RegExp, Route['scope']])[] = [
   [/^isthmus\/audit$/, 'partition'],
   [/^operator\/join-token/, 'partition'],
   [/^internal\/(?:ui|isthmus|acl|service-virtual-ip)/, 'partition'],
-  [/^isthmus\/(?:shares|guests|imports|why|whatif|traffic|suggestions|scrape-targets|tap|evict|offboard)/, 'partition'],
+  [
+    /^isthmus\/(?:shares|guests|imports|why|whatif|traffic|suggestions|scrape-targets|tap|evict|offboard|invitations|copies|status|probe)/,
+    'partition',
+  ],
 ]
 
 export function withScope(route: Route): Route {

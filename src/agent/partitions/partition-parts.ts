@@ -67,7 +67,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const services = partitionServices(config, { node: '', tables, leaderStore, writers, acl, ca, peerings, clock, logger }, closing)
   const { snapshots, names } = services
   const others = cluster.parts.others && askingFor(partition, cluster.parts.others)
-  const traffic: Traffic = services.openTraffic({ servers, others, writes, health, roster: () => roster })
+  const traffic: Traffic = services.openTraffic({ servers, others, writes, health, roster: () => roster, nodes: () => nodes })
   const { nodes, roster } = cluster.ofPartition({ ...names, store, members, catalog, acl, traffic, snapshots, logger }, closing)
 
   const memory = { events: new UserEvents(), coordinates: new Coordinates() }

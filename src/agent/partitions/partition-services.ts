@@ -3,6 +3,11 @@ import type { Clock } from '../../lib/clock.ts'
 import type { Closing } from '../../lib/closing.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { isEarly } from '../../lib/time/expiry.ts'
+import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
+import type { ServiceName } from '../../mesh/explain/why-report.ts'
+import { explain } from '../../mesh/explain/why.ts'
+import { requestFacts } from '../../mesh/routing/forwarded.ts'
 import type { AccessControl } from '../acl/access-control.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import { Catalog } from '../catalog/catalog.ts'
@@ -26,7 +31,7 @@ interface PartitionServicesOptions {
   tables: Tables
   leaderStore: Store
   writers: ReturnType<typeof openWriters>
-  acl: Pick<AccessControl, 'defaultIntention' | 'isReporting' | 'resolver' | 'logins'>
+  acl: Pick<AccessControl, 'defaultIntention' | 'isReporting' | 'resolver' | 'logins' | 'tokens'>
   ca: CertificateAuthority
   peerings: Peerings
   clock: Clock
@@ -36,6 +41,7 @@ interface PartitionServicesOptions {
 interface TrafficSources extends Pick<TrafficOptions, 'servers' | 'others' | 'writes' | 'health' | 'backup'> {
   /** A function, because the roster is created after the traffic reports, which it needs. */
   roster: () => ServerParts['roster']
+  nodes: () => ServerParts['nodes']
 }
 
 export function partitionServices(config: AgentConfig, options: PartitionServicesOptions, closing: Closing) {
@@ -72,9 +78,31 @@ export function partitionServices(config: AgentConfig, options: PartitionService
   const peeringDuties: Duty[] =
     config.peering.enabled && config.connect.enabled ? [{ start: term => peerings.start(term), stop: () => peerings.halt() }] : []
   /** A separate step, because the default partition opens its links to the other servers only after its duties have started. */
-  const openTraffic = ({ roster, ...sources }: TrafficSources): Traffic => {
+  const openTraffic = ({ roster, nodes, ...sources }: TrafficSources): Traffic => {
     const left = () => leftNodes(roster().list(), lostProxies, ca.leafTtlMs, clock.nowMs())
-    const traffic = new Traffic({ ...sources, tables, peerings, left, ca, observations, logins: acl.logins, datacenter, clock })
+    const earlyTokens = async () => ({
+      acl: acl.tokens.expiredEarly(),
+      join: (await nodes().joinTokens.list()).filter(
+        each => each.hasExpired && isEarly(each.expiresAt, clock.nowMs()) && each.used < each.uses,
+      ),
+    })
+    const explainShare = (source: ServiceName, service: string) => {
+      const question = snapshots.asRegistered({ source, destination: { service, peer: '' }, request: requestFacts('GET', '/', []) })
+      return explain(question, snapshots.why(question, peerings))
+    }
+    const forRules = { earlyTokens, explain: explainShare, isUp: isHostOfUp(config.nodeMeta), isTemporary: dataPlace(config) === undefined }
+    const traffic = new Traffic({
+      ...sources,
+      ...forRules,
+      tables,
+      peerings,
+      left,
+      ca,
+      observations,
+      logins: acl.logins,
+      datacenter,
+      clock,
+    })
     closing.keep(traffic.reports)
     return traffic
   }

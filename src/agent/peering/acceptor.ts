@@ -14,7 +14,7 @@ import {
   type ReplicationMessage_Open,
 } from '../../wire/gen/peerstream.ts'
 import { PeeringServerAddresses } from '../../wire/gen/peering.ts'
-import { generationsOf, isMarked, termOf, wantsTerms } from '../../wire/freshness.ts'
+import { generationsOf, isMarked, termOf, wantsTerms, peerVersionOf } from '../../wire/freshness.ts'
 import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert } from '../../wire/peer-stream.ts'
 import type { SessionMonitor } from '../lib/session-monitor.ts'
 import { actingAs, refineActor } from '../audit/actor.ts'
@@ -47,7 +47,7 @@ export interface AcceptorOptions {
   addresses: () => string[]
   /** False until the certificate authority has a root. */
   ready: () => boolean
-  /** Whether this peering has a live stream that a dialer with this leadership term must not replace. */
+  /** Whether this peering has a live stream that a dialer with this leadership term must not replace. Repeated calls detect a copy. */
   isBusy: (peeringId: string, term: number) => boolean
   /** Returns the acceptor of another partition, if that partition has a peering with this id. */
   elsewhere?: (peeringId: string) => Acceptor | undefined
@@ -207,6 +207,8 @@ export class Acceptor implements PeerStreamHandlers {
       stream.close({ code: grpcCodes.unknown, message: text })
       return
     }
+    // The stream must also open while the store cannot write.
+    this.#options.records.noteVersion(peering, peerVersionOf(open)).catch(() => {})
     // The peering may have been deleted, or the stream may have ended, while the secret was being read.
     const { state } = tables.peeringById(peering.id) ?? { state: 'DELETING' }
     if (state === 'DELETING' || state === 'TERMINATED') stream.close(deleted(peering.id))
@@ -246,7 +248,7 @@ export class Acceptor implements PeerStreamHandlers {
     }
     if (!authorized.promoted) return this.#replaced(peering, open) ?? { peering, anew: false, open }
     // Only the first Open after a token was redeemed stores the peer's location; later ones do not change it.
-    const next = { ...peering, remote: remoteOf(open), peerGeneration: undefined }
+    const next = { ...peering, remote: remoteOf(open), peerGeneration: undefined, peerVersion: peerVersionOf(open) }
     const stored = await this.#options.records.swapSecrets(id, authorized.secrets, modRevision, { from: peering, to: next })
     return stored
       ? { peering: next, anew: true, open }
@@ -259,6 +261,8 @@ export class Acceptor implements PeerStreamHandlers {
     const { own = Infinity, seen } = generationsOf(open)
     const side = seen > tables.generation ? 'accepting' : own < peerGeneration ? 'dialling' : undefined
     if (side === undefined) return undefined
+    // A replaced server that keeps dialling beside its successor counts as a copy. The successor may come from a stolen backup.
+    if (side === 'dialling') this.#options.isBusy(open.PeerID, 0)
     const message = `the ${side} server was replaced by another one, which was restored from its backup. ${replacedAdvice}`
     if (!this.#replacedLogged.has(name)) logger.warn({ peer: name }, `refused a peering stream: ${message}`)
     this.#replacedLogged.add(name)

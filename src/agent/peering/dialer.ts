@@ -12,6 +12,7 @@ import { readHeartbeat } from '../../wire/freshness.ts'
 import { grpcCodes, typeUrls } from '../../wire/peer-stream.ts'
 import type { Link, StreamHandler } from './driver.ts'
 import { OutageLog } from './outage-log.ts'
+import { RecentProbe } from './server-probe.ts'
 import type { Status } from './session-state.ts'
 import type { PeerTransport, Target } from './transport.ts'
 
@@ -80,10 +81,14 @@ export class Dialer {
   #doubledTimer: Timer | undefined
   #stopped = false
   readonly #outage: OutageLog
+  readonly #probe: RecentProbe
+  /** The status with which the last stream ended. */
+  lastStatus: Status | undefined
 
   constructor(options: DialerOptions) {
     this.#options = options
     this.#outage = new OutageLog(options)
+    this.#probe = new RecentProbe(options.clock)
     this.#backoffs = {
       ordinary: new Backoff(waits.ordinary, options.random),
       again: new Backoff(waits.again, options.random),
@@ -105,6 +110,13 @@ export class Dialer {
     this.#doubledTimer?.cancel()
     if (cancel) this.#current?.link.close({ code: grpcCodes.cancelled, message: 'the dialer stops' })
     await this.#current?.ended
+  }
+
+  /** Says why the peer cannot be reached. Call this only while it does not answer. */
+  fault(): ReturnType<RecentProbe['read']> {
+    const { probe } = this.#options.transport
+    const target = this.#options.targets().find(each => !each.isLocal)
+    return probe && target && this.#probe.read(() => probe(target))
   }
 
   /** Call when the addresses have changed. */
@@ -188,6 +200,7 @@ export class Dialer {
 
   #over(target: Target, status: Status): void {
     this.#current = undefined
+    this.lastStatus = status
     if (this.#hasLived) for (const backoff of Object.values(this.#backoffs)) backoff.reset()
     this.#failures = this.#hasLived ? 1 : this.#failures + 1
     this.#hasLived = false

@@ -5,6 +5,7 @@
  */
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
+import { refusedKeysText } from '../../mesh/peering/peering-health.ts'
 import { isHostPort } from '../../mesh/peering/peering-token.ts'
 import { rememberTerms } from '../../mesh/sharing/terms.ts'
 import type { Catalog } from '../catalog/catalog.ts'
@@ -164,7 +165,12 @@ export class Importer {
     const remote = tables.peering(peer).value?.remote
     if ((!stored || this.mayChangeTrustDomain) && (remote?.partition || remote?.datacenter) && partitionOf(remote.partition) !== partition)
       return `it is of the partition "${partition}", but the peering was made with "${clip(partitionOf(remote.partition))}"; peer again with a token as it was generated`
-    await records.putTrustBundle({ peer, trustDomain, rootPems, exportedPartition })
+    const bundle = { peer, trustDomain, rootPems, exportedPartition }
+    if (stored?.trustDomain !== trustDomain || String(stored.rootPems) !== String(rootPems)) {
+      if (await records.peerKeys.refuses(bundle, stored === undefined)) return refusedKeysText
+      await records.peerKeys.remember(stored)
+    }
+    await records.putTrustBundle(bundle)
     this.mayChangeTrustDomain = false
     return undefined
   }

@@ -7,6 +7,7 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Locality } from '../../mesh/catalog/node.ts'
 import { dialledServers, type Peering, type StoredPeering } from '../../mesh/peering/peering.ts'
+import { actingAs } from '../audit/actor.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import { Catalog } from '../catalog/catalog.ts'
 import type { Term } from '../store/leader-election.ts'
@@ -20,7 +21,7 @@ import type { DialerSecrets } from './secrets.ts'
 import type { Identity } from './session-state.ts'
 import type { PeerTransport, Target } from './transport.ts'
 import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
-import { generationsOf } from '../../wire/freshness.ts'
+import { generationsOf, peerVersionOf } from '../../wire/freshness.ts'
 import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
 
 export interface PeerStreamsOptions extends PeeringServersOptions {
@@ -126,16 +127,18 @@ export class PeerStreams {
       random,
       logger,
       onTerminated: () => onTerminated(runtime),
+      onCopy: () => void this.#reportCopy(peering.name),
     })
     this.#runtimes.set(peering.id, runtime)
     return runtime
   }
 
-  /** Stores the peer's generation, and forgets its former addresses once a currently listed one has responded. */
+  /** Stores the peer's generation and version, and forgets its former addresses once a currently listed one has responded. */
   async #answered(peering: Peering, { address, former }: Target, { Payload: first }: ReplicationMessage): Promise<void> {
     const { id, name } = peering
     const generation = first?.$case === 'heartbeat' && generationsOf(first.value).own
     if (generation) await this.records.noteGeneration(peering, generation)
+    await this.records.noteVersion(peering, first?.$case === 'heartbeat' ? peerVersionOf(first.value) : undefined)
     const { tables, logger } = this.#options
     const current: StoredPeering | undefined = tables.peeringById(id)
     if (!current?.formerServerAddresses) return
@@ -149,6 +152,17 @@ export class PeerStreams {
       const { formerServerAddresses: _former, ...rest } = stored
       return rest
     })
+  }
+
+  async #reportCopy(peer: string): Promise<void> {
+    const { clock, logger } = this.#options
+    try {
+      const report = () => this.records.peerKeys.reportCopy(peer, { atMs: clock.nowMs() })
+      if (await actingAs({ operation: 'peering copy', name: `peer ${peer}` }, report))
+        logger.warn({ peer }, 'two servers connect with the secret of one peer; see isthmus status')
+    } catch (error) {
+      logger.warn({ peer, error: messageOf(error) }, 'failed to store the report of a copied peer; retrying at its next attempt')
+    }
   }
 
   #targets(peering: Peering, secrets: DialerSecrets): Target[] {

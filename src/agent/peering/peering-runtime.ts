@@ -5,7 +5,9 @@
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { freshnessLimits } from '../../mesh/peering/freshness.ts'
+import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
 import { hasEnded, type Peering, type PeeringState, type StreamStatus } from '../../mesh/peering/peering.ts'
+import { grpcCodes } from '../../wire/peer-stream.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { Term } from '../store/leader-election.ts'
 import { Dialer, type DialerOptions } from './dialer.ts'
@@ -28,6 +30,8 @@ export interface LiveOptions {
   random: () => number
   logger: Logger
   onTerminated: () => void
+  /** Called each time that a second dialer is noticed. */
+  onCopy: () => void
 }
 
 /** Facts from a dialer's Open message. */
@@ -102,7 +106,10 @@ export class PeeringRuntime {
     if (this.#driver === undefined || this.#driver.silentMs >= presumedDeadMs || term > this.#peerTerm) return false
     const nowMs = this.#options.clock.monotonicMs()
     // A restarted dialer is refused too, but its former stream stays silent between the attempts.
-    if (nowMs - this.#driver.silentMs > this.#refusedAtMs) this.#duplicateAtMs = nowMs
+    if (nowMs - this.#driver.silentMs > this.#refusedAtMs) {
+      this.#duplicateAtMs = nowMs
+      this.#options.onCopy()
+    }
     this.#refusedAtMs = nowMs
     return true
   }
@@ -110,6 +117,14 @@ export class PeeringRuntime {
   /** Whether a second dialer with the peer's secret keeps connecting, as the copy of a virtual machine does. */
   get hasDuplicate(): boolean {
     return this.#options.clock.monotonicMs() - this.#duplicateAtMs < duplicateMs
+  }
+
+  forgetDuplicate(): void {
+    this.#duplicateAtMs = -Infinity
+  }
+
+  dialFault(): PeeringHealth['fault'] {
+    return this.#dialer?.fault()
   }
 
   /** Starts a session on a stream and ends the previous one. */
@@ -143,14 +158,15 @@ export class PeeringRuntime {
     }
   }
 
-  /** Tells the peer that the peering is deleted, if connected. Resolves when the stream has ended, within a second. */
-  async terminate(): Promise<void> {
+  /** Tells the peer that the peering is deleted, if connected. Resolves when the stream has ended, within a second. Returns true if the dialled peer has acknowledged it. */
+  async terminate(): Promise<boolean> {
     this.#closed = true
     const driver = this.#driver
     const stopped = this.#dialer?.stop({ cancel: false })
     driver?.dispatch({ type: 'terminate' })
     await stopped
     await this.#importer.close()
+    return driver !== undefined && this.#dialer?.lastStatus?.code === grpcCodes.ok
   }
 
   /** Stops dialling and storing. A stream that is closing may finish, unless `cancel` is set. */

@@ -1,15 +1,17 @@
 /** Peerings as the API shows them: the stored record with the current state of its stream. Read-only. */
 import type { Clock } from '../../lib/clock.ts'
 import { unknownFreshness, type Freshness, type FreshnessFacts } from '../../mesh/peering/freshness.ts'
-import { hasEnded, type PeerClock, type Peering, type StoredPeering, type StreamStatus } from '../../mesh/peering/peering.ts'
+import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
+import { hasEnded, type PeerClock, type Peering, type StoredPeering, type StreamStatus, isAway } from '../../mesh/peering/peering.ts'
 import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { PeeringTrustBundle } from '../../wire/gen/peering.ts'
+import { typeUrls } from '../../wire/peer-stream.ts'
 import type { Reading, Tables } from '../catalog/tables/tables.ts'
 import { factsOf, importedFreshness, peeringFreshness, setFreshness, summarize, toldFreshness } from './peering-freshness.ts'
 import { streamStatusOf, type PeeringRuntime } from './peering-runtime.ts'
 import type { PeeringCondition } from './metrics.ts'
 import type { SessionStatus } from './session-state.ts'
-import { duplicateWarning, isDateError, tokenWarning, warningsOf } from './warnings.ts'
+import { duplicateWarning, isDateError, tokenWarning, warningsOf, lostUpdates, streamRefusal } from './warnings.ts'
 import { waysOf } from './ways.ts'
 
 export interface PeeringStatusOptions {
@@ -50,6 +52,23 @@ export class PeeringStatus {
   list(): Reading<Peering[]> {
     const reading = this.#options.tables.peerings()
     return { ...reading, value: reading.value.map(peering => this.#seen(peering)) }
+  }
+
+  /** Returns the part of a peering's health that is in memory. With `mayProbe`, a peer that does not answer is probed. */
+  health({ id, state }: Peering, mayProbe: boolean): PeeringHealth {
+    const live = hasEnded({ state }) ? undefined : this.#options.live(id)
+    const { status, lastError: error } = live ?? {}
+    const refusal = streamRefusal(error)
+    return {
+      error,
+      refusal,
+      fault: mayProbe && state !== 'ACTIVE' && !refusal ? live?.dialFault() : undefined,
+      needsToken: this.#options.needsToken(id),
+      refusedBundle: status?.refusedBundle,
+      refusedOwnBundle: status?.lastNack?.url === typeUrls.bundle ? status.lastNack.message : undefined,
+      lostUpdates: status ? [...lostUpdates(status)] : [],
+      isCopyActive: live?.hasDuplicate === true,
+    }
   }
 
   silentMs(id: string): number | undefined {
@@ -105,7 +124,8 @@ export class PeeringStatus {
       const { state, streamStatus, ways } = this.#seen(peering)
       return {
         name: peering.name,
-        state,
+        // After a restart, the API shows the stored state until the peer connects, as Consul does. That must not end an alert.
+        state: isAway({ state }, this.#options.tables.trustBundle(peering.name).value) ? 'FAILING' : state,
         ways,
         silentMs: live?.silentMs,
         rttMs: streamStatus.rttMs,

@@ -8,6 +8,7 @@ import type { Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Registry } from '../../lib/metrics.ts'
+import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
 import { sleepAware } from '../lib/sleep-aware-clock.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
 import type { Freshness } from '../../mesh/peering/freshness.ts'
@@ -23,6 +24,7 @@ import type { Store } from '../store/store.ts'
 import type { Term } from '../store/leader-election.ts'
 import { Acceptor, type PeerStreamHandlers } from './acceptor.ts'
 import { localGatewayAddresses, serverAddresses, type PeeringServersOptions } from './addresses.ts'
+import { PeerKeys } from './peer-keys.ts'
 import { dialledAddresses, readToken, redeemToken, type RedeemOptions } from './redeem-token.ts'
 import type { ImportLimits } from './importer.ts'
 import { LeaderWatch } from './leader-watch.ts'
@@ -71,6 +73,7 @@ export interface PeeringsOptions extends PeeringServersOptions {
 }
 
 export class Peerings {
+  readonly peerKeys: PeerKeys
   readonly #options: PeeringsOptions
   readonly #transport: PeerTransport
   readonly #random: () => number
@@ -95,6 +98,7 @@ export class Peerings {
   constructor(options: PeeringsOptions) {
     const clock = sleepAware(options.clock)
     this.#options = { ...options, clock }
+    this.peerKeys = new PeerKeys(options.store)
     this.#transport = options.transport ?? grpcTransport
     this.#random = options.random ?? Math.random
     this.#present = this.#streamsWithoutTerm()
@@ -190,6 +194,10 @@ export class Peerings {
     const peering = this.#options.tables.peering(name).value
     // A request may have deleted or started the peering already.
     if (!peering || this.#streams.get(peering.id)) return
+    // A restore may have brought back the peering of a stolen copy.
+    const bundle = hasEnded(peering) ? undefined : this.#options.tables.trustBundle(name).value
+    if (bundle && (await this.peerKeys.read(name))?.refused.length && (await this.peerKeys.refuses(bundle, false)))
+      return this.#shutOut(peering)
     await this.#checkSecrets(peering)
     if (peering.state === 'DELETING') this.#clean(peering)
     else if (peering.state === 'TERMINATED') this.#work(peering, () => this.#forgetRest(name))
@@ -263,8 +271,9 @@ export class Peerings {
 
   /**
    * Generates a peering token. With `convertsGuest`, the peer's name belongs to a guest, which becomes a peer once the token is redeemed.
+   * With `refusesKeys`, the present peering ends, and all keys that the peer has used are refused.
    */
-  async generateToken(request: GenerateTokenRequest, { convertsGuest = false } = {}): Promise<string> {
+  async generateToken(request: GenerateTokenRequest, { convertsGuest = false, refusesKeys = false } = {}): Promise<string> {
     const { tables, ca, datacenter } = this.#options
     checkTokenRequest(request, this.#options.enabled)
     const name = request.peerName
@@ -281,7 +290,11 @@ export class Peerings {
     const peering = await this.#locks.run(name, async () => {
       if (convertsGuest) await markConverting(name, this.#records)
       else refuseGuest(tables.peering(name).value)
-      return this.#acceptorFor(request, secret)
+      const current = tables.peering(name).value
+      if (!refusesKeys || (current && isDialer(current))) return this.#acceptorFor(request, secret)
+      if (current) await this.#shutOut(current)
+      await this.#records.peerKeys.refuseFormer(name)
+      return this.#acceptorFor({ meta: current?.meta, ...request }, secret)
     })
     return encodeToken({
       ca: roots.map(root => withNewline(root.rootCert)),
@@ -319,6 +332,37 @@ export class Peerings {
       ])
       if (stored?.id === created.id) return created
     }
+  }
+
+  /** Ends a peering without telling the peer. Its stream secret and its certificates are no longer accepted; its shares stay. */
+  async #shutOut({ id, name }: Peering): Promise<void> {
+    await this.#records.update(name, current =>
+      current?.id === id && !hasEnded(current) ? { ...current, state: 'TERMINATED' } : undefined,
+    )
+    await this.#streams.get(id)?.stop({ cancel: true })
+    await this.#forgetImports(name)
+  }
+
+  /**
+   * Gives up the stream secrets of the peerings that this cluster dials, because a copy of it has them. Each connected peer is told to end
+   * the peering. Returns, by peer, whether it has acknowledged that.
+   */
+  async abandonSecrets(): Promise<Map<string, boolean>> {
+    const abandon = async ({ id, name }: Peering) => {
+      const isTold = (await this.#streams.get(id)?.terminate()) === true
+      this.#streams.forget(id)
+      await this.#records.remove(keys.peeringSecrets(id))
+      this.#needToken.add(id)
+      return [name, isTold] as const
+    }
+    const dialled = this.#options.tables.peerings().value.filter(each => isDialer(each) && !hasEnded(each))
+    return new Map(await Promise.all(dialled.map(each => this.#locks.run(each.name, () => abandon(each)))))
+  }
+
+  /** Returns false if there was nothing to clear. */
+  forgetCopy(name: string, acceptsRefused: boolean): Promise<boolean> {
+    this.#streams.get(this.#options.tables.peering(name).value?.id ?? '')?.forgetDuplicate()
+    return this.#records.peerKeys.clear(name, acceptsRefused).finally(() => this.#askForRefusedBundles())
   }
 
   async establish(request: EstablishRequest): Promise<void> {
@@ -448,9 +492,14 @@ export class Peerings {
    */
   async #forgetImports(name: string): Promise<void> {
     await this.#streams.catalog.purgeImported(name)
+    await this.#records.peerKeys.remember(this.#options.tables.trustBundle(name).value)
     await this.#records.remove(keys.trustBundle(name))
-    // The peer's trust domain is free again. Peers whose trust bundle was refused for using it must reconnect, because they do not send a
-    // bundle twice on one stream.
+    // The peer's trust domain is free again.
+    this.#askForRefusedBundles()
+  }
+
+  /** Peers whose trust bundle was refused must reconnect, because they do not send a bundle twice on one stream. */
+  #askForRefusedBundles(): void {
     for (const live of this.#streams.all()) if (live.status?.refusedBundle !== undefined) live.leave()
   }
 
@@ -501,6 +550,17 @@ export class Peerings {
   async invitationExpiryMs(id: string): Promise<number | undefined> {
     const { secrets } = this.#needToken.has(id) ? {} : await this.#records.secrets(id)
     return secrets?.role === 'acceptor' && secrets.establishment ? secrets.expiresAtMs : undefined
+  }
+
+  /** Returns the health of these peerings by name. A failing store leaves out the stored parts. */
+  async health(peerings: readonly Peering[], mayProbe: boolean): Promise<Map<string, PeeringHealth>> {
+    const all = peerings.map(each => [each, this.#view.health(each, mayProbe)] as const)
+    const stored = all.length === 0 ? undefined : await this.peerKeys.list().catch(() => undefined)
+    for (const [{ id, name, state }, health] of all) {
+      health.copy = stored?.get(name)?.copy
+      if (state === 'PENDING') health.invitationExpiryMs = await this.invitationExpiryMs(id).catch(() => undefined)
+    }
+    return new Map(all.map(([{ name }, health]) => [name, health]))
   }
 
   silentMs(id: string): number | undefined {

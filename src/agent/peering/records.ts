@@ -8,13 +8,16 @@ import { commit, isSameRecord, putRecord, unchanged, type Proposal } from '../ca
 import { keys } from '../catalog/keys.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { Op, Store } from '../store/store.ts'
+import { PeerKeys } from './peer-keys.ts'
 import { PeeringSecrets } from './secrets.ts'
 
 export class PeeringRecords {
+  readonly peerKeys: PeerKeys
   readonly #store: Store
   readonly #tables: Tables
 
   constructor(store: Store, tables: Tables) {
+    this.peerKeys = new PeerKeys(store)
     this.#store = store
     this.#tables = tables
   }
@@ -48,6 +51,11 @@ export class PeeringRecords {
     await this.update(name, current =>
       current?.id === id && peerGeneration > (current.peerGeneration ?? 0) ? { ...current, peerGeneration } : undefined,
     )
+  }
+
+  async noteVersion({ id, name }: StoredPeering, peerVersion: string | undefined): Promise<void> {
+    if (this.#tables.peering(name).value?.peerVersion === peerVersion) return
+    await this.update(name, current => (current?.id === id ? { ...current, peerVersion } : undefined))
   }
 
   async secrets(peeringId: string): Promise<{ secrets: PeeringSecrets | undefined; modRevision: number }> {

@@ -1,16 +1,30 @@
 /** Warnings of a peering for operators: what is missing or refused, and what to do about it. */
 import { listed } from '../../lib/text/listed.ts'
+import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
 import type { Peering, PeeringFreshness } from '../../mesh/peering/peering.ts'
 import { messageLimits } from '../../wire/peer-stream.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { SessionStatus } from './session-state.ts'
 
+/** Classifies the peer's refusal of a stream. Consul's protocol tells these apart only by their fixed texts. */
+export function streamRefusal(error = ''): PeeringHealth['refusal'] {
+  if (/unknown PeerID|marked as deleted/.test(error)) return 'deleted'
+  if (/invalid peering stream secret|must be re-established/.test(error)) return 'secret'
+  if (error.includes('there is an active stream')) return 'duplicate'
+  return error.includes('server was replaced by another one') ? 'replaced' : undefined
+}
+
+const refusalAdvice = {
+  deleted: '; it was deleted there: delete it here, or establish it again with a new token',
+  secret: '; establish it again with a new token',
+  duplicate: '; if that lasts, a copy of this server is running: stop one of the two',
+  replaced: '',
+}
+
 /** The next step, for errors that only an operator can resolve. */
 function adviceOn(error: string): string {
-  if (/unknown PeerID|marked as deleted/.test(error))
-    return '; it was deleted there: delete it here, or establish it again with a new token'
-  if (/invalid peering stream secret|must be re-established/.test(error)) return '; establish it again with a new token'
-  if (error.includes('there is an active stream')) return '; if that lasts, a copy of this server is running: stop one of the two'
+  const refusal = streamRefusal(error)
+  if (refusal) return refusalAdvice[refusal]
   return isDateError(error) ? '; check the clock of this server and of the peer' : ''
 }
 
@@ -29,7 +43,7 @@ export function tokenWarning({ name, peerId = '' }: Peering): string {
 }
 
 export function duplicateWarning({ name }: Peering): string {
-  return `two servers connect with the secret of ${name}, as when a machine was cloned; both can make and receive calls. Ask its operator to stop the copy; if the copy is not theirs, run: isthmus peering offboard --name ${name}`
+  return `two servers connect with the secret of ${name}, as when a machine was cloned; both can make and receive calls. Ask its operator to stop the copy; if the copy is not theirs, refuse the former keys: isthmus invite ${name} --new-keys`
 }
 
 export function warningsOf(
@@ -48,20 +62,12 @@ export function warningsOf(
   }
   if (!status.connected && status.error)
     warnings.push(`the stream to the peer ended: ${status.error.message}${adviceOn(status.error.message)}`)
-  for (const { id, bytes } of status.oversized) {
-    warnings.push(
-      `${id} is not exported: its definitions take ${bytes} bytes and a message at most ${messageLimits.sent}; register fewer or smaller instances under this name`,
-    )
-  }
   if (status.refusedBundle !== undefined) {
     warnings.push(
       `the trust bundle of the peer is refused: ${status.refusedBundle}; its services cannot be called until its operator changes that`,
     )
   }
-  const { lastNack, lastRefusal } = status
-  if (lastNack) warnings.push(`the peer refused the last update: ${lastNack.message}`)
-  if (lastRefusal && lastRefusal.message !== status.refusedBundle)
-    warnings.push(`refused ${lastRefusal.id} from the peer: ${lastRefusal.message}`)
+  warnings.push(...lostUpdates(status))
   // Services that are still being stored or deleted are not missing.
   const imported = status.storing ? [] : (status.importedServices ?? [])
   const empty = imported.filter(name => tables.instances(name, peer).value.length === 0)
@@ -71,4 +77,11 @@ export function warningsOf(
     )
   }
   return warnings
+}
+
+export function* lostUpdates({ oversized, lastNack, lastRefusal, refusedBundle }: SessionStatus): Generator<string> {
+  for (const { id, bytes } of oversized)
+    yield `${id} is not exported: its definitions take ${bytes} bytes and a message at most ${messageLimits.sent}; register fewer or smaller instances under this name`
+  if (lastNack) yield `the peer refused the last update: ${lastNack.message}`
+  if (lastRefusal && lastRefusal.message !== refusedBundle) yield `refused ${lastRefusal.id} from the peer: ${lastRefusal.message}`
 }

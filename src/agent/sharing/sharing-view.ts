@@ -1,9 +1,9 @@
 /** The effective access of partners in one partition, as one reader may see it. A view does not follow later changes of config entries. */
 import { PartnerAccess, routedEntries } from '../../mesh/access/partner-access.ts'
 import type { NoteContext } from '../../mesh/access/route-notes.ts'
-import { isExportedToPeer, terminatesTls } from '../../mesh/routing/exported.ts'
+import { isExportedToPeer, terminatesTls, hasConsumer } from '../../mesh/routing/exported.ts'
 import type { EntrySet } from '../../mesh/validation/entry-set.ts'
-import type { ProxyStream } from '../../wire/server-link.ts'
+import type { ProxyStream, ConcernedProxies } from '../../wire/server-link.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import { CheckServiceNode } from '../../mesh/catalog/service.ts'
 
@@ -43,4 +43,14 @@ export function sharingView(
     return found && `${proxy} ${found.isEnvoy ? 'is an Envoy' : 'or its agent runs an earlier release'}`
   }
   return { tables, access, mayRead, incapableProxy, isExported: (service, peer) => isExportedToPeer(exports, service, peer) }
+}
+
+/** Selects the proxies that apply the shares of these names across routes. Undefined if there are no such routes. */
+export function proxiesOfRoutes(source: SharingSource, names: readonly string[]): ConcernedProxies | undefined {
+  const { tables, access } = sharingView(source)
+  const exports = tables.configEntry('exported-services', tables.partitionName).value
+  const targets = names.filter(name => hasConsumer(exports, name, () => true)).flatMap(name => access.otherTargets(name))
+  if (targets.length === 0) return undefined
+  const services = [...new Set([...targets, ...tables.configEntries('terminating-gateway').value.map(each => each.name)])]
+  return { services, meshGateways: true, revision: 0 }
 }

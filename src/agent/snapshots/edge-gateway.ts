@@ -3,6 +3,7 @@
  * name.
  */
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
+import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
 import type { IngressGateway } from '../../mesh/config/gateway-entry.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { apiListeners } from '../../mesh/edge/api-gateway.ts'
@@ -88,7 +89,11 @@ function selfOf(instance: CheckServiceNode, listeners: readonly EdgeListener[], 
   const { tables, datacenter, ca } = context
   const { service } = instance
   const { config } = service.proxy
-  const metrics = metricsSettings(config, builder.read(tables.configEntry('proxy-defaults', 'global'))?.config)
+  const metrics = metricsSettings(
+    config,
+    builder.read(tables.configEntry('proxy-defaults', 'global'))?.config,
+    isHostOfUp(instance.node.meta),
+  )
   const defaults = builder.read(tables.configEntry('service-defaults', service.service))
   const dnsNames = ingressNames(listeners, datacenter, tables.partitionName).filter(
     name => tables.partitionName === defaultPartition || !ca.namesServer?.(name),

@@ -32,7 +32,7 @@ import { addExportedToPartitions, addImportedFrom, exportersTo } from './partiti
 import { placeOf } from './place.ts'
 import { addServers, carriesStreamsOfOthers } from './server-routes.ts'
 import { addGuest, guestSettingsOf } from './guests.ts'
-import { wanBindKey } from '../../mesh/catalog/single-host.ts'
+import { wanBindKey, isHostOfUp } from '../../mesh/catalog/single-host.ts'
 import { type Passthrough, addPassthrough } from './passthrough.ts'
 
 /** Option in the gateway's Proxy.Config, for gateways with a single address. */
@@ -66,7 +66,11 @@ export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder,
 /** Builds the gateway's own settings. `dialsOthers` is true if it has routes to peers, to other partitions, or to their peers. */
 function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: SnapshotBuilder, context: SnapshotContext): Self {
   const { service } = instance
-  const metrics = metricsSettings(service.proxy.config, builder.read(context.tables.configEntry('proxy-defaults', 'global'))?.config)
+  const metrics = metricsSettings(
+    service.proxy.config,
+    builder.read(context.tables.configEntry('proxy-defaults', 'global'))?.config,
+    isHostOfUp(instance.node.meta),
+  )
   const unreachable = unreachableServices(builder, context)
   const peerLimits = builder.read(context.tables.configEntry('mesh', 'mesh'))?.peerLimits
   const wanBind = service.proxy.config?.[wanBindKey]

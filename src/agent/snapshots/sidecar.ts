@@ -9,7 +9,7 @@ import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { clientOnlyId } from '../../mesh/catalog/client-only.ts'
 import { registeredUrl, appTlsOf } from '../../mesh/catalog/managed-service.ts'
 import { Node } from '../../mesh/catalog/node.ts'
-import { isManaged } from '../../mesh/catalog/single-host.ts'
+import { isManaged, isHostOfUp } from '../../mesh/catalog/single-host.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { providersOf } from '../../mesh/config/intention-entry.ts'
 import { compileSources } from '../../mesh/authorization/intention-sources.ts'
@@ -115,7 +115,7 @@ function sidecarSelf(
   // In a proxy's Config, 0 disables a timeout. In a field of a config entry, 0 means that the timeout is not set.
   const timeout = (name: string, central?: number) =>
     numberOf(proxy.config?.[name]) ?? positive(central) ?? numberOf(global?.config?.[name])
-  const metrics = metricsSettings(proxy.config, global?.config)
+  const metrics = metricsSettings(proxy.config, global?.config, isHostOfUp(instance.node.meta))
   const peerRoutes = inboundPeers.length === 0 ? undefined : peerRoutesOf(service, builder, context)
   const consumerExports = sidecarExports(service, builder, context)
   const inboundPartitions = builder.read(callingPartitions(tables, service, clusterOf(context)))

@@ -140,6 +140,16 @@ export class ProxyReports {
     const awaited = [...this.#awaited]
     const isAwaiting = awaited.some(([, each]) => !each.hasReported && each.silentMs < patienceMs)
     const complete = this.#streams.size === 0 || nowMs - sinceMs >= beginMs + (isAwaiting ? patienceMs + snapshotHeartbeatMs : 0)
+    return {
+      ...this.streams(),
+      complete,
+      reports,
+      silent: awaited.flatMap(([proxy, { silentMs }]) => (silentMs < patienceMs ? [] : proxy)),
+    }
+  }
+
+  /** Returns only what is known without reports, and asks for none. */
+  streams(): HeardProxies {
     const groups = new Map<string, { names: Capability[]; proxies: string[] }>()
     for (const [proxy, streams] of this.#streams)
       for (const [...names] of streams) {
@@ -150,10 +160,9 @@ export class ProxyReports {
     const proxiesBy = (name: Capability, has: boolean) =>
       capabilities.flatMap(each => (each.names.includes(name) === has ? each.proxies : []))
     return {
-      complete,
-      reports,
+      complete: false,
+      reports: [],
       following: [...this.#streams.keys()],
-      silent: awaited.flatMap(([proxy, { silentMs }]) => (silentMs < patienceMs ? [] : proxy)),
       signed: [...this.#signed],
       capabilities,
       outdated: proxiesBy('quotas', false),

@@ -1,6 +1,7 @@
 /** The proxies and gateways of the catalog, and whether their checks say that they run. */
 import { aggregateStatus, type HealthCheck } from '../../mesh/catalog/check.ts'
 import { podCheck, podMeta } from '../../mesh/catalog/kubernetes.ts'
+import { shownAppUrl } from '../../mesh/catalog/managed-service.ts'
 import { isManaged } from '../../mesh/catalog/single-host.ts'
 import { hasConsumer } from '../../mesh/routing/exported.ts'
 import { grantsAccess } from '../../mesh/sharing/shares.ts'
@@ -63,8 +64,11 @@ export interface AppFault {
   advice: string
 }
 
-/** Explains a failing health check of an app that runs, but listens on another address or has an unusable certificate. */
-export function appFaultOf({ node, service }: CheckServiceNode, tables: Pick<Tables, 'checksOfInstance'>): AppFault | undefined {
+/** Explains a failing health check of an app that listens on another address, has an unusable certificate, or was shared by its URL. */
+export function appFaultOf(
+  { node, service }: CheckServiceNode,
+  tables: Pick<Tables, 'checksOfInstance' | 'protocol'>,
+): AppFault | undefined {
   for (const { output } of tables.checksOfInstance(node.node, service.proxy.destinationServiceId ?? '')) {
     const address = otherListenerIn(output)
     if (address) return { text: `Its port is open only on ${address}.`, advice: otherListenerAdvice(address) }
@@ -75,7 +79,12 @@ export function appFaultOf({ node, service }: CheckServiceNode, tables: Pick<Tab
         advice: 'Renew it, or repeat the share command with --app and --app-ca FILE.',
       }
   }
-  return undefined
+  const url = isManaged(service) && shownAppUrl(service.proxy, tables.protocol(service.proxy.destinationServiceName ?? '').value)
+  if (!url) return undefined
+  return {
+    text: `The app does not answer at ${url}.`,
+    advice: 'Start the app. If it has moved, repeat the share command with the new --app.',
+  }
 }
 
 export interface GatewayCount {

@@ -6,16 +6,11 @@ import type { AgentClient } from '../../api-client/client.ts'
 import { doing } from '../../api-client/errors.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
 import { nearName } from '../../lib/text/near-name.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
 import { coversService } from '../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
-import { endAdvice, endText } from '../../mesh/sharing/terms.ts'
 import { importsPath, type ImportRow } from '../../wire/imports.ts'
 import { checkFormat, say, table, type AgentCall } from '../command.ts'
 import { printNotes } from '../known-names.ts'
-import { groupsOf, listedOnce, ok, warning, type Result } from './check/result.ts'
-
-const warnsMs = 7 * 86_400_000
 
 export const shareTexts = { expired: 'expired', withdrawn: 'withdrawn', none: 'not shared', unknown: 'unknown' } as const
 
@@ -81,28 +76,4 @@ export function allowedCaller(rows: readonly ImportRow[], service: string, usual
   if (own.every(row => row.Consent === 'open')) return usual
   const caller = own.find(row => row.Consent !== 'refused')?.Caller
   return caller === '*' ? usual : caller
-}
-
-/**
- * Reports shares that have ended, expire soon or are missing. `rows` must belong to one peer. Shares that end together, such as the members
- * of a clustered service, are one finding.
- */
-export function checkTerms(rows: readonly ImportRow[], nowMs: number): Result[] {
-  const allowed = rows.filter(each => each.Consent !== 'refused')
-  return groupsOf(allowed, row => `${row.Consent === 'listed'} ${row.Share} ${row.EndsAt}`).flatMap(group => {
-    const { Service, Peer, Caller, Consent, Share, EndsAt } = group[0]
-    const names = visible(listedOnce(group.map(row => `${row.Service}@${Peer} for ${row.Caller}`)))
-    const remove = visible(`or remove the import: isthmus unimport ${shellWord(`${Service}@${Peer}`)} --for ${shellWord(Caller)}`)
-    if (Share === 'active' && Date.parse(EndsAt) - nowMs < warnsMs)
-      return warning(`${names}: the share expires at ${EndsAt}`, `ask the operator of ${Peer} to extend it`)
-    if (Share === 'none' && Consent === 'listed')
-      return warning(`${names}: imported, but not shared`, `ask the operator of ${Peer} to share it, ${remove}`)
-    if (Share !== 'expired' && Share !== 'withdrawn') return []
-    const text = `${names}: ${endText({ how: Share, at: EndsAt }, Peer)}`
-    const advice = endAdvice({ how: Share }, Peer)
-    if (Consent === 'listed') return warning(text, `${advice}, ${remove}`)
-    // No import lists this service by name, so the user cannot clear the warning by removing one. The warning therefore stops `warnsMs`
-    // after the share has ended.
-    return nowMs - Date.parse(EndsAt) < warnsMs ? warning(text, advice) : ok(text)
-  })
 }

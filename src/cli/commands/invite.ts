@@ -4,9 +4,13 @@ import { apiPath } from '../../api-client/api-path.ts'
 import type { AgentClient } from '../../api-client/client.ts'
 import { doing, hasReason, responseOf, statusOf } from '../../api-client/errors.ts'
 import { messageOf, dialSteps } from '../../lib/errors.ts'
+import { visible } from '../../lib/text/escaped-text.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { decodeInvitation, invitationsPath, type Invitation, type InviteResult } from '../../wire/invitation.ts'
+import { keyIdsOfBundle } from '../../wire/peer-keys.ts'
 import { sharesPath, type ShareRow, shareStateOf } from '../../wire/shares.ts'
+import { type PartnerStatus, type Status, statusPath } from '../../wire/status.ts'
+import { printAccess } from '../access-report.ts'
 import { agentCommand, durationText, readTextValue, say } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { isMissing, printNotes } from '../known-names.ts'
@@ -19,23 +23,35 @@ interface AcceptFlags {
 }
 
 export function registerInvite(program: Command, context: CliContext): void {
-  agentCommand<{ for?: string; renew?: boolean }>(program, 'invite', 'Create an invitation for a partner', context, async call => {
-    const name = call.args[0]!
-    const body = { PeerName: name, TTL: call.flags.for, Renew: call.flags.renew }
-    const made = await doing(`inviting ${name}`, call.client.json<InviteResult>('POST', invitationsPath, { body }))
-    const use = `  isthmus up --name ${name} --accept FILE\nWhere isthmus runs already:\n  isthmus accept FILE`
-    say(
-      context,
-      `This invitation is a secret. It works once, until ${made.ExpiresAt}.\nSave it as a file, and run:\n${use}\n${made.Invitation}`,
-    )
-    printNotes(context, made.Warnings)
-    context.stderr.write(
-      `Send the invitation to ${name} over a private channel. It works once, until ${made.ExpiresAt}.\nNext: ${shareStep(name)}${call.sameAgent}\n`,
-    )
-  })
+  agentCommand<{ for?: string; renew?: boolean; newKeys?: boolean }>(
+    program,
+    'invite',
+    'Create an invitation for a partner',
+    context,
+    async call => {
+      const name = call.args[0]!
+      const body = { PeerName: name, TTL: call.flags.for, Renew: call.flags.renew, NewKeys: call.flags.newKeys }
+      const made = await doing(`inviting ${name}`, call.client.json<InviteResult>('POST', invitationsPath, { body }))
+      if (body.NewKeys && !made.RefusesKeys) throw new UserError('The agent runs an earlier release, which cannot refuse keys. Upgrade it.')
+      const isAgain = body.Renew || made.Access !== undefined
+      const steps = `${made.Access ? '  isthmus replace-keys\n' : ''}  isthmus accept FILE${isAgain ? ' --renew' : ''}`
+      const use = `  isthmus up --name ${name} --accept FILE\nWhere isthmus runs already:\n${steps}`
+      say(
+        context,
+        `This invitation is a secret. It works once, until ${made.ExpiresAt}.\nSave it as a file, and run:\n${use}\n${made.Invitation}`,
+      )
+      printNotes(context, made.Warnings)
+      context.stderr.write(
+        `Send the invitation to ${name} over a private channel. It works once, until ${made.ExpiresAt}.\nNext: ${isAgain ? `isthmus status ${name}` : shareStep(name)}${call.sameAgent}\n`,
+      )
+      if (made.Access) printAccess(call, [made.Access])
+      if (made.Access?.IsEnforced === false) throw new UserError('A proxy named above may still accept the former keys. Stop that proxy.')
+    },
+  )
     .argument('<name>', 'your name for the partner')
     .option('--for <duration>', 'how long the partner can accept it; default: 7d', durationText)
     .option('--renew', 'invite a present or former partner again; whoever accepts gets its shares')
+    .option('--new-keys', 'like --renew, but cut the partner off now, and refuse its keys for good; use it if its host was copied')
 
   agentCommand<AcceptFlags>(program, 'accept', "Accept a partner's invitation", context, async ({ client, args, flags }) =>
     say(context, await accept(client, await readInvitation(args[0]!, context), flags)),
@@ -60,6 +76,11 @@ export async function accept(
   const same = peerings.find(each => each.PeerID === invitation.token.peerId && each.State === 'ACTIVE')
   if (same && !(renew && same.Name === name))
     return `Already connected to ${same.Name}, so nothing was changed. To use a newer invitation: isthmus accept FILE --renew`
+  if (await hasRefusedKeys(client, invitation))
+    throw new UserError(
+      `${name} refuses the keys of this host, because a copy may have them. The invitation is still unused.\n` +
+        'If you are sure that it comes from that partner, replace the keys, and repeat this command: isthmus replace-keys',
+    )
   const isKnown = peerings.some(each => each.Name === name)
   if (!renew && (isKnown || (await hasAccess(client, name))))
     throw new UserError(
@@ -72,11 +93,34 @@ export async function accept(
     await client.call('POST', '/v1/peering/establish', { body: { PeerName: name, PeeringToken: invitation.peeringToken } })
   } catch (error) {
     if (!isKnown && !(await isMissing(client, path))) await client.call('DELETE', path).then(() => poll(() => isMissing(client, path)))
+    // The confirmation of that clean-up would read as a success.
+    client.accessHeaders.length = 0
     throw new UserError(explain(error, invitation), 1, { cause: error })
   }
   if (!(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE'))))
     return `The invitation is accepted, but ${name} is not connected yet. To find the cause: isthmus check`
+  await demandAcceptedKeys(client, name)
   return `Connected to ${name}.\nNext: isthmus import SERVICE@${name} --listen PORT\n  or: ${shareStep(name)}`
+}
+
+async function hasRefusedKeys(client: AgentClient, { refusedKeys }: Invitation): Promise<boolean> {
+  if (refusedKeys.length === 0) return false
+  const { TrustDomain, Roots } = await client.json<{ TrustDomain: string; Roots: { RootCert: string }[] }>('GET', '/v1/connect/ca/roots')
+  const own = { trustDomain: TrustDomain, exportedPartition: client.partition ?? '', rootPems: Roots.map(each => each.RootCert) }
+  return keyIdsOfBundle(own).some(id => refusedKeys.includes(id))
+}
+
+/** A peering is ACTIVE even if one side refuses the other's keys, and then no call passes. */
+async function demandAcceptedKeys(client: AgentClient, name: string): Promise<void> {
+  let partner: PartnerStatus | undefined
+  const refusal = () => partner?.Problems.find(each => each.Kind === 'trust-refused')
+  await poll(async () => {
+    // The token may lack the permission, and an earlier release the route.
+    partner = (await client.json<Status>('GET', statusPath).catch(() => undefined))?.Partners.find(each => each.Name === name)
+    return partner?.IsTrusted !== false || refusal() !== undefined
+  }, 10_000)
+  const found = refusal()
+  if (found) throw new UserError(`The invitation is accepted, but no call can pass. ${visible(found.Text)}\n${found.Advice}`)
 }
 
 function shareStep(peer: string): string {

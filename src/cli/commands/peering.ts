@@ -2,6 +2,7 @@
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
+import { copiesPath } from '../../wire/peer-keys.ts'
 import {
   agentCommand,
   type AgentCall,
@@ -107,6 +108,19 @@ function registerOffboard(peering: Command, context: CliContext): void {
     },
   )
   withFormat(command).option('--name <name>', 'name of the peering').option('--dry-run', 'show what would be removed')
+
+  const what = "Clear the report that a peer's host was copied, as after a restore drill"
+  agentCommand<{ name?: string; refusedKeys?: boolean }>(peering, 'forget-copy', what, context, async ({ client, flags }) => {
+    const name = nameOf(flags)
+    const query = { 'refused-keys': flags.refusedKeys ? 'true' : undefined }
+    await doing('clearing the report', client.call('DELETE', copiesPath + encodeURIComponent(name), { query }))
+    say(
+      context,
+      `The report about ${name} is cleared${flags.refusedKeys ? ', and its former keys are accepted again' : ''}. It returns if the copy still connects.`,
+    )
+  })
+    .option('--name <name>', 'name of the peering')
+    .option('--refused-keys', 'also accept the keys that an invitation has refused')
 }
 
 function registerGenerateToken(peering: Command, context: CliContext): void {

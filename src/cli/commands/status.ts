@@ -1,6 +1,9 @@
 /** `isthmus status`: shows each partner with its shares, imports, last calls and problems. Text may come from peers, so all of it is escaped. */
 import type { Command } from 'commander'
+import type { AgentClient } from '../../api-client/client.ts'
 import { doing } from '../../api-client/errors.ts'
+import { groupBy } from '../../lib/collections/group-by.ts'
+import { compareText } from '../../lib/collections/order.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
@@ -10,43 +13,82 @@ import {
   partnerStateTexts,
   shareAccessText,
   statusPath,
-  warningsOf,
   type ImportStatus,
   type PartnerStatus,
   type Status,
   type StatusProblem,
+  countText,
+  problemCounts,
 } from '../../wire/status.ts'
 import { agentCommand, checkFormat, say, table, withFormat, type AgentCall } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { printNotes } from '../known-names.ts'
+import { withFlags } from '../with-flags.ts'
 import { shareTexts } from './import-list.ts'
 import { completeSummary } from './top/top.ts'
 
 export function registerStatus(program: Command, context: CliContext): void {
-  withFormat(agentCommand(program, 'status [partner]', 'Show each partner: its connection, shares, last call and problems', context, print))
+  withFormat(
+    agentCommand(program, 'status [partner]', 'Show each partner: its connection, shares, last call and problems', context, print),
+  ).option('--problems', 'show only the problems and warnings, grouped where partners have the same')
 }
 
-async function print({ client, flags, args: [name], context }: AgentCall<{ format: string }>): Promise<void> {
-  const format = checkFormat(flags.format)
+export const earlierServerNote =
+  'the leading server runs an earlier release, which does not report the problems of shares, imports and backups'
+
+export async function completeStatus(client: AgentClient): Promise<Status> {
   // Proxies report their failures only on demand, so the problems would be incomplete without this wait.
-  await completeSummary(client, { limit: 1 })
-  const status = await doing('reading the status', client.json<Status>('GET', statusPath))
-  if (name !== undefined) {
-    status.Partners = status.Partners.filter(each => isSameName(each.Name, name))
-    const shared = status.Partners.flatMap(each => each.Shares.flatMap(row => [row.Service, ...(row.Targets ?? [])]))
-    status.Apps = status.Apps?.filter(app => shared.some(each => each === '*' || isSameName(each, app.Name)))
-    if (status.Partners.length === 0) throw new UserError(`there is no partner ${name}; "isthmus status" lists them`)
-  }
-  const lines = format === 'json' ? JSON.stringify(status, undefined, 2).split('\n') : statusLines(status)
+  await completeSummary(client, { limit: 1, causes: 'true' })
+  return doing('reading the status', client.json<Status>('GET', statusPath))
+}
+
+/** Keeps only one partner, and the apps that are shared with it. */
+export function statusOfPartner(status: Status, name: string): Status {
+  const Partners = status.Partners.filter(each => isSameName(each.Name, name))
+  if (Partners.length === 0) throw new UserError(`there is no partner ${name}; "isthmus status" lists them`)
+  const shared = Partners.flatMap(each => each.Shares.flatMap(row => [row.Service, ...(row.Targets ?? [])]))
+  return { ...status, Partners, Apps: status.Apps?.filter(app => shared.some(each => each === '*' || isSameName(each, app.Name))) }
+}
+
+async function print({
+  client,
+  flags,
+  args: [name],
+  context,
+  sameAgent,
+}: AgentCall<{ format: string; problems?: boolean }>): Promise<void> {
+  const format = checkFormat(flags.format)
+  const all = await completeStatus(client)
+  const status = name === undefined ? all : statusOfPartner(all, name)
+  const problems = [...status.Problems, ...status.Partners.flatMap(each => each.Problems)]
+  for (const each of problems) each.Advice = withFlags(each.Advice, sameAgent)
+  const head = `${status.Name}: ${countText(status.Partners.length, 'partner')}, ${problemCounts(problems)}`
+  if (flags.problems) status.Partners = status.Partners.filter(each => each.Problems.length > 0)
+  const lines =
+    format === 'json'
+      ? JSON.stringify(status, undefined, 2).split('\n')
+      : [head, ...(flags.problems ? groupedLines(problems) : statusLines(status))]
   say(context, lines.map(visible).join('\n'))
+  if (status.Version === undefined) printNotes(context, [earlierServerNote])
   if (client.wasFiltered) printNotes(context, ['the token may not read everything, so shares, ports, calls and problems may be missing'])
 }
 
-function statusLines({ Name, Time, Partners, Problems, Apps = [] }: Status): string[] {
-  const problems = Partners.reduce((sum, each) => sum + each.Problems.length + warningsOf(each).length, Problems.length)
-  const counted = (count: number, noun: string) => `${count || 'no'} ${noun}${count === 1 ? '' : 's'}`
+/** Problems that differ only in their partner and in numbers are printed once. */
+function groupedLines(problems: readonly StatusProblem[]): string[] {
+  const pattern = ({ Severity, Peer, Service, Destination, Text }: StatusProblem) =>
+    Peer
+      ? `${Severity} ${Service} ${Destination.split('@')[0]} ${Text.replaceAll(/[\w-]+/g, word => (word === Peer || /^\d/.test(word) ? '' : word))}`
+      : Text
+  const sorted = problems.toSorted((a, b) => compareText(a.Severity, b.Severity))
+  return [...groupBy(sorted, pattern).values()].flatMap(([first, ...others]) => {
+    const names = others.map(each => each.Peer).join(', ')
+    const more = others.length === 0 ? [] : `Likewise for ${others.length} more: ${names}`.match(/\S.{0,110}(?= |$)/g)!
+    return problemLines(first!).concat(more.map(line => `    ${line}`))
+  })
+}
+
+function statusLines({ Time, Partners, Problems, Apps = [] }: Status): string[] {
   return [
-    `${Name}: ${counted(Partners.length, 'partner')}, ${counted(problems, 'problem')}`,
     ...Problems.flatMap(problemLines),
     ...Partners.flatMap(each => partnerLines(each, Date.parse(Time))),
     ...(Partners.length === 0 ? ['To add one: isthmus invite NAME, or isthmus accept FILE'] : []),
@@ -59,7 +101,7 @@ function appTable(apps: readonly AppRow[]): string[] {
   return rows.length === 0 ? [] : ['', ...table([['App', 'Address', 'Host', 'Shared'], ...rows]).split('\n')]
 }
 
-function partnerLines({ Name, State, LastCall, Shares, Imports, Expiries, Problems, Warnings }: PartnerStatus, nowMs: number): string[] {
+function partnerLines({ Name, State, LastCall, Shares, Imports, Expiries, Problems, Version }: PartnerStatus, nowMs: number): string[] {
   const when = (time: string) => (time ? relativeTime(Date.parse(time) - nowMs) : '-')
   const section = (head: string[], rows: string[][]) =>
     rows.length === 0 ? [] : table([head, ...rows.map(row => row.map(visible))]).split('\n')
@@ -81,14 +123,19 @@ function partnerLines({ Name, State, LastCall, Shares, Imports, Expiries, Proble
     ),
     ...(Shares.length + Imports.length === 0 ? ['Nothing is shared in either direction.'] : []),
     ...Expiries.map(({ What, At }) => `The ${What} ${Date.parse(At) > nowMs ? 'expires' : 'expired'} ${when(At)}.`),
-    ...warningsOf({ Warnings, Shares }).map(each => `Problem: ${each}`),
   ]
   const called = LastCall
     ? `, last called ${when(LastCall)}`
     : Shares.length > 0 || State === 'guest'
       ? ', no successful call recorded'
       : ''
-  return ['', `${Name}: ${partnerStateTexts[State]}${called}`, ...details.map(line => `  ${line}`), ...Problems.flatMap(problemLines)]
+  const version = Version || State === 'connected' ? `, version ${Version ?? 'unknown'}` : ''
+  return [
+    '',
+    `${Name}: ${partnerStateTexts[State]}${called}${version}`,
+    ...details.map(line => `  ${line}`),
+    ...Problems.flatMap(problemLines),
+  ]
 }
 
 function importText({ Consent, Share, Access, Limits }: ImportStatus): string {
@@ -97,8 +144,8 @@ function importText({ Consent, Share, Access, Limits }: ImportStatus): string {
     .join('; ')
 }
 
-function problemLines({ Text, Advice }: StatusProblem): string[] {
-  return [`  Problem: ${Text}`, `    ${Advice}`]
+function problemLines({ Severity, Text, Advice }: StatusProblem): string[] {
+  return [`  ${Severity === 'critical' ? 'Problem' : 'Warning'}: ${Text}`, `    ${Advice}`]
 }
 
 function relativeTime(ms: number): string {

@@ -20,7 +20,7 @@ export function connectFault({ cause, proxyProblem }: Extract<Handshake, { end: 
     return {
       step: 'egress-proxy',
       text: `the ${proxyProblem}`,
-      advice: `correct that, or add ${splitHostPort(at)?.host} to NO_PROXY if it needs no proxy`,
+      advice: `if ${splitHostPort(at)?.host} needs no proxy, add it to NO_PROXY instead. A running isthmus keeps the variables that it was started with`,
     }
   if (code === 'ENOTFOUND' || code?.startsWith('EAI_'))
     return {

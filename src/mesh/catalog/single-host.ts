@@ -13,6 +13,10 @@ export function isManaged(service: { tags: readonly string[] } | undefined): boo
 /** Key in the node's `Meta` with the accessor of the ACL token of the host's `sidecar --all`. Only `isthmus up` sets it. */
 export const sidecarsTokenMeta = 'isthmus-sidecars-token'
 
+export function isHostOfUp(nodeMeta: Readonly<Record<string, string>> | null | undefined): boolean {
+  return nodeMeta?.[sidecarsTokenMeta] !== undefined
+}
+
 /** Key in a mesh gateway's `Config`: the address on which it listens for peers, instead of the WAN address that it advertises. */
 export const wanBindKey = 'isthmus_wan_bind_address'
 

@@ -44,9 +44,10 @@ export const metricsKeys: Readonly<Record<string, (value: unknown) => string | u
 }
 
 /** Returns undefined if neither a Prometheus endpoint nor a sink is configured. */
-export function metricsSettings(own: Config, defaults: Config): MetricsSettings | undefined {
+export function metricsSettings(own: Config, defaults: Config, hasHostPort = false): MetricsSettings | undefined {
   const value = (key: string) => own?.[key] ?? defaults?.[key]
-  const scrape = addressOf(value('envoy_prometheus_bind_addr'))
+  // On a host of "isthmus up", the agent listens at the default address for all proxies.
+  const scrape = addressOf(hasHostPort ? own?.['envoy_prometheus_bind_addr'] : value('envoy_prometheus_bind_addr'))
   const statsd = urlOf(value('envoy_statsd_url'))
   const dogstatsd = urlOf(value('envoy_dogstatsd_url'))
   if (!scrape && !statsd && !dogstatsd) return undefined

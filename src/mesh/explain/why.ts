@@ -24,6 +24,7 @@ import { explainLink } from './why-linked.ts'
 import { parseServiceName, settle, type Provenance, type ServiceName, type WhyProbe, type WhyReport, type WhyStep } from './why-report.ts'
 import { explainRequest } from './why-request.ts'
 import { explainRoute, leadsTo, type ReachedTarget } from './why-route.ts'
+import { singleHostAdvice } from './why-single-host.ts'
 import { endpointViews, explainTarget, trustStep } from './why-target.ts'
 import { explainForeignTarget, explainWay, exportStep, protocolAt } from './why-partitions.ts'
 import { provenanceOf, type CallerFacts, type PeerFacts, type WhyScene } from './why-scene.ts'
@@ -66,6 +67,7 @@ export function explain(question: Question, scene: WhyScene): WhyReport {
   if (source.partition) walk.explainPartitionCaller(source.partition)
   else if (source.peer === '') walk.explainLocalCaller()
   else walk.explainPeerCaller()
+  for (const step of walk.steps) step.next &&= singleHostAdvice(step, question) ?? step.next
   if (origin === undefined) return settle(asked, walk.steps, walk.probe)
   const [only, ...more] = walk.services
   return settle({ ...asked, origin: originText(origin), destination: only && more.length === 0 ? only : originText(origin) }, walk.steps)

@@ -84,6 +84,8 @@ export type StoredPeering = Peering & {
   guest?: (Guest & { isConverting?: boolean }) | undefined
   /** The highest generation that the peer has stated since its token was redeemed. A server with a lower one was replaced. */
   peerGeneration?: number | undefined
+  /** The version that the peer last stated. Consul and earlier releases state none. */
+  peerVersion?: string | undefined
   /** Dialers only. If not empty, these addresses are dialled instead of `peerServerAddresses`. */
   manualServerAddresses?: string[]
   /** Dialers only: addresses that the peer no longer lists, kept until a listed one has answered. */
@@ -128,4 +130,9 @@ export interface PeerClock {
   peer: string
   /** How far the peer's clock is ahead. Absent if the peer's certificate was refused because of its validity dates. */
   skewMs?: number
+}
+
+/** True for a peering that should have a stream, but has none. A peer with a trust bundle has been connected before. */
+export function isAway({ state }: { state: string }, bundle: TrustBundle | undefined): boolean {
+  return state === 'FAILING' || (bundle !== undefined && state !== 'ACTIVE' && !hasEnded({ state }))
 }

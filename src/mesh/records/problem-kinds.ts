@@ -1,4 +1,4 @@
-/** Declares each kind of problem that `top`, `check` and the UI report. docs/monitoring.md describes their conditions. */
+/** Declares each kind of problem that `status`, `check`, `top` and the UI report. docs/monitoring.md describes their conditions. */
 import type { Problem } from './traffic-summary.ts'
 
 /** A section of the output of `check`. */
@@ -6,7 +6,7 @@ export type Section = 'agent' | 'certificates' | 'clocks' | 'backups' | 'peer' |
 
 interface Row {
   section: Section
-  /** The codes of `why` that this problem can cause. `check` reports both in one line. */
+  /** The codes of `why` that this problem can cause. */
   explains?: readonly string[]
   /** True if `check` omits the problem once a probe has found its cause. */
   isSymptom?: boolean
@@ -25,6 +25,8 @@ const rows = {
   'not-enforced': { section: 'traffic' },
   'cache-stale': { section: 'agent' },
   'clock-skew': { section: 'clocks' },
+  'expired-early': { section: 'clocks' },
+  'peer-copied': { section: 'peer' },
   'certificate-expired': { section: 'certificates', explains: ['certificate-expired'] },
   'gateway-down': { section: 'peer', explains: ['no-gateway'] },
   'gateway-silent': { section: 'traffic', affects: 'peer' },
@@ -32,12 +34,16 @@ const rows = {
   'guest-unserved': { section: 'guests', explains: ['guest-refused', 'gateway-route-missing'] },
   'guest-certificate': { section: 'guests', explains: ['gateway-route-missing'] },
   'guest-failing': { section: 'guests', affects: 'peer' },
+  'peer-ended': { section: 'peer' },
   'peer-silent': { section: 'peer' },
+  'trust-refused': { section: 'peer', affects: 'peer' },
   'agent-lost': { section: 'agent', explains: ['no-healthy-endpoint'] },
   'proxy-down': { section: 'traffic', explains: ['no-healthy-endpoint'] },
   'proxy-silent': { section: 'traffic', affects: 'proxy' },
   'keys-unavailable': { section: 'traffic', affects: 'service' },
   'app-down': { section: 'traffic', explains: ['no-healthy-endpoint'] },
+  'share-down': { section: 'shares' },
+  'import-down': { section: 'peer' },
   'plaintext-refused': { section: 'pods' },
   'port-closed': { section: 'pods' },
   'upstream-closed': { section: 'traffic', affects: 'pair' },
@@ -59,6 +65,14 @@ const rows = {
   'store-member-down': { section: 'agent' },
   'server-silent': { section: 'agent' },
   'backup-partial': { section: 'backups' },
+  'backup-missing': { section: 'backups' },
+  'peer-pending': { section: 'peer' },
+  'update-lost': { section: 'peer' },
+  'share-ended': { section: 'shares' },
+  'share-expiring': { section: 'shares' },
+  'share-mismatch': { section: 'shares' },
+  'import-unshared': { section: 'peer' },
+  'import-expiring': { section: 'peer' },
   'entry-dormant': { section: 'traffic' },
   'access-orphaned': { section: 'shares' },
   'member-mismatch': { section: 'shares' },
@@ -72,6 +86,15 @@ export type ProblemKind = keyof typeof rows
 
 /** The kinds in the order in which problems are listed: causes before their symptoms. */
 export const problemKinds = Object.keys(rows) as ProblemKind[]
+
+/** Each of these may fail all calls with its peer, and so explains the later ones. */
+export const peerOutages: readonly string[] = [
+  'peer-ended',
+  'peer-silent',
+  'trust-refused',
+  'gateway-down',
+  'sessions-missing',
+] satisfies ProblemKind[]
 
 /** A kind that a later release has added belongs to the last section. */
 export function kindOf({ kind }: { kind: string }): Row {

@@ -155,7 +155,7 @@ export const Problem = z.object({
   destination: z.string(),
   /** What is wrong, in one sentence. */
   text: z.string(),
-  /** Set if calls fail at a proxy, or an agent is lost: the part of `text` that is identical in all problems with the same cause. */
+  /** Identical in the problems of one peer that have the same cause, such as a lost agent. */
   cause: z.string().optional(),
   /** What to do or to look at next. */
   advice: z.string(),
@@ -174,6 +174,8 @@ export const TrafficSummary = z.object({
    * reporting, and the client should retry until then.
    */
   complete: z.boolean(),
+  /** True in the response to `?causes`. Earlier releases ignore that parameter. */
+  isCauses: z.boolean().optional(),
   /** The current problems, critical ones first. */
   problems: z.array(Problem),
   /** Services with problems come first, then the busiest. */

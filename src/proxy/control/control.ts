@@ -15,6 +15,7 @@ import { internalApi } from '../../wire/internal-api.ts'
 import type { AgentAddress } from '../../lib/net/agent-address.ts'
 import { partitionOf } from '../../mesh/names/partition-name.ts'
 import { InternalClient } from '../../api-client/internal-client.ts'
+import { QueryAnswers } from './query-answers.ts'
 import { Subscriptions } from './subscriptions.ts'
 import { DefaultCalls } from './default-calls.ts'
 import { ProxyCache } from './cache.ts'
@@ -100,6 +101,7 @@ export class Control {
         : undefined
     const onSnapshot = (resources: ReadonlyMap<string, Resource>, revision: number) => this.#apply(resources, revision, true)
     const traffic = new TrafficReporter({ ...options, state: this, signal: this.#abort.signal })
+    const answers = new QueryAnswers({ ...options, agent, signal: this.#abort.signal })
     this.#rules = new AccessRules({
       agent,
       logger,
@@ -135,6 +137,7 @@ export class Control {
         this.#leaf.checkExpiry()
         options.onAsks?.(asks)
         traffic.onSync(asks?.['traffic'], this.#cache?.problem ?? asks?.['staleCache'])
+        answers.onSync(asks?.['queries'])
       },
       onServersReturned: () => this.#leaf.serversReturned(),
       onUnknown: () => {
@@ -147,6 +150,7 @@ export class Control {
     const isDeregistered = () => this.#plan?.self.deregistered === true
     this.#leaf = new Leaf({ agent, proxyId, logger, isDeregistered, onLeaf: identity => this.#newLeaf(identity) })
     metrics.gauges.snapshotAgeSeconds = () => this.ageSeconds
+    metrics.gauges.cacheStale = () => (this.#cache?.problem === undefined ? 0 : 1)
     metrics.gauges.agentConnected = () => (this.#client.connected ? 1 : 0)
     metrics.gauges.leafExpirySeconds = () => (this.#leaf.identity ? (this.#leaf.identity.validBeforeMs - Date.now()) / 1000 : 0)
   }

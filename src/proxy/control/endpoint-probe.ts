@@ -11,21 +11,11 @@ import { isHttp2 } from '../../mesh/config/protocol.ts'
 import type { WhyProbe } from '../../mesh/explain/why-report.ts'
 import type { WhyCode } from '../../mesh/records/failure-reasons.ts'
 import { probeProtocol, probeRefusal } from '../../wire/gateway-probe.ts'
+import type { EndpointProbe } from '../../wire/proxy-queries.ts'
 import { presentedChain } from '../identity/peer-chain.ts'
 import { authenticate, dateFault, readBundle, spiffeUriOf } from '../identity/peer-identity.ts'
 
 const limits = { handshakeMs: 5000, partialMs: 1500, endpoints: 16 } as const
-
-export interface EndpointProbe {
-  at: string
-  target: string
-  code?: WhyCode
-  text: string
-  /** The next step for the operator. */
-  next?: string
-  /** `text` without the server name, so that it is the same for all services with this fault. */
-  fault?: string
-}
 
 type ProbeTarget = WhyProbe['targets'][number]
 type Finding = Omit<EndpointProbe, 'at' | 'target'>
@@ -40,16 +30,14 @@ const unknownName = { ...small, servername: 'probe.invalid' }
 
 const silence = `within ${limits.handshakeMs / 1000} s`
 
-/**
- * Probes the endpoints concurrently. `sized` holds the addresses that were already tested with large packets. Those addresses skip that
- * test, and newly tested ones are added to the set.
- */
-export function probeEndpoints({ targets, protocol }: WhyProbe, sized = new Set<string>()): Promise<EndpointProbe[]> {
+/** Probes the endpoints concurrently. With `withLargePackets`, each address is also tested once for an MTU black hole. */
+export function probeEndpoints({ targets, protocol }: WhyProbe, withLargePackets = true): Promise<EndpointProbe[]> {
+  const sized = new Set<string>()
   return Promise.all(
     targets.flatMap(target =>
       target.endpoints.slice(0, limits.endpoints).map(async ({ address, port }) => {
         const probe = new Probe(target, address, port, protocol)
-        const testsSize = !sized.has(probe.at)
+        const testsSize = withLargePackets && !sized.has(probe.at)
         sized.add(probe.at)
         return Object.assign({ at: probe.at, target: target.target }, await probe.run(testsSize))
       }),

@@ -2,12 +2,13 @@
  * Exports a proxy's metrics as its snapshot configures: on a dedicated port for Prometheus, and to statsd sinks. With several workers, the
  * supervisor runs these exporters. A failing exporter never keeps the proxy from serving.
  */
-import { createServer, type Server } from 'node:http'
+import { type Server } from 'node:http'
 import { hostPort } from '../../lib/net/address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { addUp, merged, metricsType, type MetricsJson } from '../../lib/metrics.ts'
+import { addUp, merged, type MetricsJson } from '../../lib/metrics.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
+import { scrapeServer } from '../../lib/net/scrape-server.ts'
 import { StatsdSink } from '../../lib/output/statsd.ts'
 import { sinkAddress, type MetricsSettings } from '../../mesh/config/metrics-settings.ts'
 import type { ListeningSockets, OutletSettings } from '../sockets/listening-sockets.ts'
@@ -24,15 +25,12 @@ export interface MetricsOutletsOptions {
 export const metricsSocket = 'metrics'
 
 const retryMs = 5000
-/** The scrape response is cached for this long, so that other hosts cannot keep the proxy busy by scraping. */
-const sameTextMs = 250
 
 export class MetricsOutlets {
   readonly #options: MetricsOutletsOptions
   #settings: OutletSettings | undefined
   #port: ScrapePort | undefined
   #sinks: StatsdSink[] = []
-  #text: Promise<string> | undefined
   #closed = false
 
   constructor(options: MetricsOutletsOptions) {
@@ -83,11 +81,8 @@ export class MetricsOutlets {
     })
   }
 
-  #scrape(): Promise<string> {
-    return (this.#text ??= this.#options
-      .read()
-      .then(parts => addUp(parts, { service: this.#settings!.service }))
-      .finally(() => setTimeout(() => (this.#text = undefined), sameTextMs).unref()))
+  async #scrape(): Promise<string> {
+    return addUp(await this.#options.read(), { service: this.#settings!.service })
   }
 }
 
@@ -118,7 +113,7 @@ class ScrapePort {
     const address = hostPort(at.host, at.port)
     if (sockets.stopped) return
     try {
-      this.#server = await sockets.listen(socketName, { address: at.host, port: at.port }, () => this.#makeServer())
+      this.#server = await sockets.listen(socketName, { address: at.host, port: at.port }, () => scrapeServer(this.#text))
       this.#server.on('error', error => logger.warn({ address, error: error.message }, 'accepting a connection failed'))
       if (this.#closed) this.close()
       else logger.info({ address }, 'serving metrics for Prometheus')
@@ -128,20 +123,5 @@ class ScrapePort {
       if (!this.#retry) logger.warn({ address, error: messageOf(error) }, `cannot listen on envoy_prometheus_bind_addr: ${next}`)
       this.#retry = setTimeout(() => void this.#listen(at), retryMs).unref()
     }
-  }
-
-  #makeServer(): Server {
-    const server = createServer({ requestTimeout: 10_000, headersTimeout: 5000, maxHeaderSize: 16_384 }, ({ method, url }, response) => {
-      const send = (status: number, type: string, body: string) =>
-        void response.writeHead(status, { 'content-type': type, 'x-content-type-options': 'nosniff' }).end(body)
-      if (method !== 'GET' && method !== 'HEAD') return send(405, 'text/plain', 'only GET\n')
-      if (url?.split('?', 1)[0] !== '/metrics') return send(404, 'text/plain', 'only /metrics\n')
-      this.#text().then(
-        text => send(200, metricsType, text),
-        (error: Error) => response.destroy(error),
-      )
-    })
-    server.maxConnections = 64
-    return server.setTimeout(30_000)
   }
 }

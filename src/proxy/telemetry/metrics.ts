@@ -92,6 +92,7 @@ export class ProxyMetrics {
     leafExpirySeconds: (): number => 0,
     snapshotAgeSeconds: (): number => 0,
     agentConnected: (): number => 0,
+    cacheStale: (): number => 0,
     /** Names of the upstreams whose port cannot be bound. */
     unbound: (): readonly string[] => [],
     open: new Map<Direction, () => number>(),
@@ -182,6 +183,9 @@ export class ProxyMetrics {
       gauges.snapshotAgeSeconds(),
     )
     gauge('isthmus_proxy_agent_connected', '1 while connected to the agent, else 0.', 'min', () => gauges.agentConnected())
+    gauge('isthmus_proxy_cache_stale', '1 while the cached rules can be neither updated nor deleted, else 0.', 'max', () =>
+      gauges.cacheStale(),
+    )
     gauge('isthmus_proxy_unbound_upstreams', 'Upstreams whose local port cannot be bound.', 'max', () => gauges.unbound().length)
     gauge('isthmus_proxy_pool_idle_streams', 'Idle pooled connections to endpoints and the app.', 'sum', () => gauges.pool.idle())
     gauge('isthmus_proxy_pool_busy_streams', 'Pooled connections in use.', 'sum', () => gauges.pool.busy())

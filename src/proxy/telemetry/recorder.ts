@@ -214,7 +214,7 @@ export class Recorder {
 
   #logDenial({ caller, peerUri, service, intention, reason }: CallFacts, record: RequestRecord): void {
     const text = `denied a call from ${caller || peerUri} to ${service}: ${intention === '' ? reason : `${reason} (${intention})`}`
-    this.#failures.report('info', '', text, record)
+    this.#failures.report('warn', '', text, record)
   }
 }
 

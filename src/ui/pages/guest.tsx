@@ -54,7 +54,7 @@ function useGuest({ name, modifyIndex }: Peering): Loaded<GuestView[]> {
 
 export function Guest(peering: Peering) {
   const { name } = peering
-  const problems = useView('traffic', { peer: name }).value?.Problems.filter(each => each.Peer === name) ?? []
+  const problems = useView('traffic', { peer: name, causes: 'true' }).value?.Problems.filter(each => each.Peer === name) ?? []
   return (
     <>
       {problems.length > 0 && (

@@ -1,4 +1,5 @@
 /** The overview page: the size of the cluster, its partners, current problems and traffic. */
+import { problemCounts } from '../../wire/status.ts'
 import type { HealthView, TrafficView } from '../../wire/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { Icon } from '../parts/icon.tsx'
@@ -7,11 +8,11 @@ import { ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { BadRate, callRate, hasTraffic, nameOf, Problems } from '../parts/traffic.tsx'
 import { href } from '../route.ts'
-import { counted, duration, number } from '../text.ts'
+import { duration, number } from '../text.ts'
 import { PeerTable } from './peers.tsx'
 
 export function OverviewPage() {
-  const traffic = useView('traffic')
+  const traffic = useView('traffic', { causes: 'true' })
   const health = useView('health').value
   const peers = useView('peers')
   const link = (page: string, count: number | undefined, q?: string) =>
@@ -61,7 +62,7 @@ function ProblemList({ Problems: problems, Omitted, Complete }: TrafficView) {
         <span class={`tinted ${tone}`}>
           <Icon name={tone} />
         </span>
-        {problems.length > 0 ? counted(problems.length + Omitted.Problems, 'problem') : calm}
+        {problems.length > 0 ? problemCounts(problems) : calm}
       </p>
       {problems.length > 0 && <Problems problems={problems} />}
       {Omitted.Problems > 0 && <p class="calm muted">and {number(Omitted.Problems)} more</p>}

@@ -25,7 +25,7 @@ export function PeerPage({ get }: Route) {
   const partner = usePartner(peering?.name ?? '')
   const about = peering && (
     <>
-      <PartnerState {...peering} />
+      <PartnerState {...peering} partner={partner} />
       {partner && (partner.Shares.length > 0 || peering.isGuest) && (
         <span>
           Its last successful call: <LastCall at={partner.LastCall} />
@@ -89,7 +89,7 @@ function Actions(peering: Peering) {
 
 function Peer(peering: Peering) {
   const { name, warnings = [], streamStatus: stream, remote, peerId, peerServerAddresses, meta, ways } = peering
-  const problems = useView('traffic', { peer: name }).value?.Problems.filter(each => each.Peer === name) ?? []
+  const problems = useView('traffic', { peer: name, causes: 'true' }).value?.Problems.filter(each => each.Peer === name) ?? []
   return (
     <>
       {usePartner(name)?.Expiries.map(({ What, At }) => (

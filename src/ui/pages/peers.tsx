@@ -1,6 +1,6 @@
 /** The partners of this cluster: whether each is connected, what is shared in both directions, its last call and its problems. */
 import type { Evidence, Freshness } from '../../mesh/peering/freshness.ts'
-import { warningsOf, type ImportStatus, type PartnerStatus, type ShareStatus } from '../../wire/status.ts'
+import { type ImportStatus, type PartnerStatus, type ShareStatus } from '../../wire/status.ts'
 import type { PeerRow } from '../../wire/ui-views.ts'
 import { addCredential } from '../forms/guest.tsx'
 import { enterPeeringToken, invite } from '../forms/peering.tsx'
@@ -67,8 +67,8 @@ function servicesOf(rows: readonly { Service: string }[] = []): string {
 }
 
 function problemCount(partner: PartnerStatus | undefined) {
-  const count = partner && partner.Problems.length + warningsOf(partner).length
-  return count ? <Status of="warning">{count}</Status> : (count ?? '–')
+  const count = partner?.Problems.length
+  return count ? <Status of={partner.Problems[0]!.Severity}>{count}</Status> : (count ?? '–')
 }
 
 export function PeerTable({ peers }: { peers: PeerRow[] }) {
@@ -89,7 +89,7 @@ export function PeerTable({ peers }: { peers: PeerRow[] }) {
       empty={empty}
       columns={[
         { title: 'Partner', cell: row => <a href={href('peer', { name: row.id })}>{row.id}</a> },
-        { title: 'State', cell: row => <PartnerState {...row} /> },
+        { title: 'State', cell: row => <PartnerState {...row} partner={partners.get(row.id)} /> },
         { title: 'It may call', class: 'wide-only', cell: row => servicesOf(partners.get(row.id)?.Shares.filter(isOpen)) },
         { title: 'We may call', class: 'wide-only', cell: row => servicesOf(partners.get(row.id)?.Imports.filter(isUsable)) },
         { title: 'Its last call', class: 'wide-only', cell: row => <LastCall at={partners.get(row.id)?.LastCall} /> },

@@ -9,7 +9,9 @@ export function usePartner(name: string): PartnerStatus | undefined {
   return useView('partners').value?.find(each => each.Name === name)
 }
 
-export function PartnerState(peering: Parameters<typeof partnerStateOf>[0]) {
+export function PartnerState({ partner, ...peering }: Parameters<typeof partnerStateOf>[0] & { partner: PartnerStatus | undefined }) {
+  // After a restart of the server, only the partner's status tells a lost peer from an invited one.
+  if (partner?.State === 'disconnected' && ['PENDING', 'ESTABLISHING'].includes(peering.state)) peering.state = 'FAILING'
   const state = partnerStateOf(peering)
   return state === 'guest' ? <span class="tag">Guest</span> : <Status of={peering.state}>{label(partnerStateTexts[state])}</Status>
 }

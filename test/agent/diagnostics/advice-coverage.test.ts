@@ -9,13 +9,15 @@ const kinds = {
   withCommands: words(`
     access-orphaned agent-lost backup-partial certificate-expired certificate-expiring certificate-source certificate-staged
     entry-dormant gateway-down guest-certificate guest-unserved host-rejected member-mismatch not-enforced restore-partial server-down
-    upstream-closed upstream-failing`),
+    upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-pending peer-silent share-down
+    share-ended share-expiring share-mismatch trust-refused`),
   /** test/kubernetes/adoption.test.ts applies their fixes. */
   ofPods: words('drain-lost intention-missing name-shared plaintext-allowed plaintext-refused port-closed'),
   /** Their advice has no command, or one that changes nothing. */
   withoutCommands: words(`
     app-down app-failing app-slow calls-denied certificate-shared clock-skew gateway-silent guest-failing guest-refused keys-unavailable
-    peer-silent proxy-detached proxy-down proxy-silent server-replaced server-silent sessions-missing store-failing store-member-down
+    cache-stale import-down import-expiring update-lost
+    proxy-detached proxy-down proxy-silent server-replaced server-silent sessions-missing store-failing store-member-down
     token-refused upstream-failover upstream-refusing upstream-slow`),
 }
 
@@ -24,7 +26,11 @@ const mention = { notRun: 'names a command without its arguments' }
 
 /** For each file and command: text from the end-to-end test that runs it, or why none does. */
 const advised: Record<string, Record<string, string | { notRun: string }>> = {
-  'backup-problems': { 'snapshot restore': 'an interrupted restore', 'snapshot save': 'a partial backup' },
+  'backup-problems': {
+    'snapshot restore': 'an interrupted restore',
+    'snapshot save': 'a partial backup',
+    up: 'logs, backups and versions',
+  },
   'ca-problems': { 'connect ca rotate': 'an issuer that Vault does not renew', 'connect ca set-config': 'a supplied CA that expires' },
   'capability-problems': { up: mention },
   'dormant-entries': { 'config write': 'entry-dormant' },
@@ -36,7 +42,12 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   },
   'left-sidecars': { 'force-leave': 'a node that has left' },
   'orphaned-access': { unshare: 'access-orphaned' },
-  problems: { 'force-leave': 'agent-lost', gateway: 'a missing mesh gateway', 'peering limit': mention },
+  problems: {
+    'force-leave': 'agent-lost',
+    gateway: 'a missing mesh gateway',
+    'peering limit': mention,
+    up: 'the token of the sidecars is deleted',
+  },
   'server-problems': { 'force-leave': 'removes the lost server' },
   'share-command': { share: 'host-rejected' },
   'unenforced-problems': { 'connect redirect-traffic': mention },
@@ -54,6 +65,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   report: { 'peering offboard': 'a deleted peering', unshare: 'the advised command ends that' },
   restore: { 'guest configure': 'restored guest settings' },
   roots: {
+    invite: 'the customer replaces its keys',
     'join-token create': 'returns with the advised token',
     'peering generate-token': 'the advised peering token',
     'snapshot save': 'no backup',
@@ -79,20 +91,27 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   'share-notes': { gateway: 'a missing mesh gateway', 'guest update': 'an unknown caller of a guest' },
   'share-request': { intention: mention },
   effects: { share: { notRun: 'only lists the shares' } },
-  checks: {
-    share: 'a share that expires',
-    'snapshot save': 'no backup',
-    unimport: 'imports without a peering',
-    unshare: 'an audited denial',
+  checks: { up: mention },
+  'share-problems': { share: 'a share that expires', unshare: 'an audited denial' },
+  'import-problems': { unimport: 'imports without a peering' },
+  'peer-problems': {
+    accept: 'the vendor offboards the customer',
+    invite: 'refuse the former keys',
+    'peering establish': 'the advised peering token',
+    'peering forget-copy': 'the operator clears',
+    'peering generate-token': 'the advised peering token',
+    'peering offboard': 'its invitation expires',
+    'replace-keys': 'a copy stays out',
   },
 }
 
 const folders = words(`
   agent/backup agent/diagnostics agent/http/access agent/http/endpoints/operator agent/sharing agent/traffic cli/commands/check mesh/access`)
 const testFiles = words(`
-  e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/traffic/lost-servers agent/traffic/targets`)
+  e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/traffic/lost-servers agent/traffic/targets
+  e2e/diagnostics/outages e2e/security/copied-host`)
 const command = /(?<!of |this )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
-const changesNothing = /\b(?:catalog|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
+const changesNothing = /\b(?:catalog|status|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
 
 t.test('each kind of problem is classified', async t => {
   t.same(Object.values(kinds).flat().sort(), problemKinds.toSorted())

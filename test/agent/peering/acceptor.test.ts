@@ -111,7 +111,7 @@ void t.test('a copy of the dialer is reported, and a restarted dialer is not', a
   first.call.write(heartbeat)
   await until(() => Boolean(read().streamStatus.lastHeartbeat))
   await caller.stream(open(id, secret)).ended
-  t.match(read().warnings, [/two servers connect .* offboard --name fake-dialer/])
+  t.match(read().warnings, [/two servers connect .* invite fake-dialer --new-keys/])
 })
 
 void t.test('a stream that carries nothing is not active', async t => {

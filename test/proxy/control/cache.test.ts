@@ -1,5 +1,5 @@
 // The cache of a proxy never gives it altered or outdated rules.
-import { mkdirSync, readdirSync, readFileSync, rmdirSync, statSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readdirSync, readFileSync, rmdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
@@ -180,4 +180,26 @@ t.test('a process that stops does not merge its endpoints over later changes', a
   cache.saveChanges(revoked, 8)
   sibling.merge()
   t.equal(cache.loadResources()?.revision, 8, 'later rules stay')
+})
+
+t.test('a change is confirmed only if the cache cannot bring older rules back', async t => {
+  const { cache, sibling, path, overwrite } = shared(t)
+  t.equal(await cache.settle(() => 5), 'current')
+  overwrite(3)
+  t.equal(await cache.settle(() => 5), 'pending', 'not while another process has written older rules')
+  sibling.saveResources(large(), 9)
+  t.equal(await cache.settle(() => 5), 'pending', 'nor a revision that the agent has not reached')
+  t.equal(await cache.settle(() => 9), 'current')
+
+  rmSync(path)
+  mkdirSync(path)
+  cache.saveResources(large(), 10)
+  t.equal(await cache.settle(() => 10), 'stale', 'a file that can be neither replaced nor deleted')
+  rmdirSync(path)
+  t.equal(await cache.settle(() => 10), 'current', 'the write is retried')
+  t.equal(cache.loadResources()?.revision, 10)
+
+  rmSync(dirname(path), { recursive: true })
+  cache.saveResources(large(), 11)
+  t.equal(await cache.settle(() => 11), 'current', 'a deleted cache confirms')
 })

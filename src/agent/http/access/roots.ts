@@ -3,6 +3,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { selfIssued } from '../../../lib/tls/self-issued.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
+import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { hasEnded } from '../../../mesh/peering/peering.ts'
 import type { AccessReport } from '../../../wire/access-report.ts'
@@ -35,15 +36,15 @@ interface Party {
 /** How long to wait for connected parties to confirm the roots. Hosts renew their certificates before they confirm. */
 const patienceMs = 10_000
 
-function partitionsOf(cluster: AgentParts): (AgentParts | PartitionParts)[] {
+export function partitionsOf(cluster: AgentParts): (AgentParts | PartitionParts)[] {
   return [cluster, ...Array.from(cluster.partitions?.all() ?? [], each => each.parts)]
 }
 
 function partiesOf(cluster: AgentParts): Party[] {
   const roots = cluster.ca.roots().value.roots.map(root => root.rootCert)
   const [current, exported] = [rootsDigest(roots), rootsDigest(roots.map(selfIssued))]
-  return partitionsOf(cluster).flatMap(({ tables: { partitionName }, peerings, roster }) => {
-    const [where, flag] = placeOf(partitionName)
+  return partitionsOf(cluster).flatMap(({ tables, peerings, roster }) => {
+    const [where, flag] = placeOf(tables.partitionName)
     const peers = peerings.list().value.filter(each => !hasEnded(each) && !each.isGuest)
     const hosts = [...roster.list(), ...roster.absent()].filter(each => !each.isServer && !each.isForcedOut)
     return [
@@ -55,7 +56,9 @@ function partiesOf(cluster: AgentParts): Party[] {
         // A peering whose token was never used is PENDING. So is an established one after a restart, until the peer reconnects, but that
         // one has a remote datacenter.
         isAwaited: each.state !== 'PENDING' || each.remote.datacenter !== '',
-        repair: `a new token: isthmus peering generate-token --name ${shellWord(each.name)}${flag}`,
+        repair: isHostOfUp(cluster.config.nodeMeta)
+          ? `a new invitation: isthmus invite ${shellWord(each.name)} --renew${flag}`
+          : `a new token: isthmus peering generate-token --name ${shellWord(each.name)}${flag}`,
       })),
       ...hosts.map(each => ({
         name: `the host ${each.name}${where}`,
@@ -111,8 +114,14 @@ export function absentParties(cluster: AgentParts): string[] {
  * Reports who lacks the new roots; call it after they have changed. `isDrop` means that a compromised root was dropped, which those parties
  * still trust.
  */
-export async function reportRoots(cluster: AgentParts, isDrop: boolean, nowMs: number, signal: AbortSignal): Promise<AccessReport> {
-  const lacking = () => partiesOf(cluster).filter(each => !each.hasRoots)
+export async function reportRoots(
+  cluster: AgentParts,
+  isDrop: boolean,
+  nowMs: number,
+  signal: AbortSignal,
+  { withDialled = true } = {},
+): Promise<AccessReport> {
+  const lacking = () => partiesOf(cluster).filter(each => !each.hasRoots && (withDialled || each.dialsUs))
   const endMs = performance.now() + patienceMs
   const proxies = await confirmProxies(cluster, signal)
   while (lacking().some(each => each.isConnected) && performance.now() < endMs && !signal.aborted) await delay(100)

@@ -6,9 +6,8 @@ import { type EnforcingParts, proxyStreams } from '../../traffic/confirm-change.
 import type { Call } from '../route.ts'
 import { chainNames } from '../../catalog/entries/chains.ts'
 import { shareRows, suspensionRows } from '../../sharing/share-rows.ts'
-import { type SharingSource, sharingView } from '../../sharing/sharing-view.ts'
+import { type SharingSource, sharingView, proxiesOfRoutes } from '../../sharing/sharing-view.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
-import { hasConsumer } from '../../../mesh/routing/exported.ts'
 import type { ShareRow } from '../../../wire/shares.ts'
 
 type Reading = Pick<Call, 'agent' | 'unfiltered' | 'caller'>
@@ -34,12 +33,8 @@ export function sharingSource(call: Reading): SharingSource {
 /** Like `sharingSource`, with the proxies of all servers that apply shares across routes. Without such routes, no server is asked. */
 export async function sourceWithProxies(call: Reading, names = chainNames(call.unfiltered).value): Promise<SharingSource> {
   const source = sharingSource(call)
-  const { tables, access } = sharingView(source)
-  const exports = tables.configEntry('exported-services', tables.partitionName).value
-  const targets = names.filter(name => hasConsumer(exports, name, () => true)).flatMap(name => access.otherTargets(name))
-  if (targets.length === 0) return source
-  const services = [...new Set([...targets, ...tables.configEntries('terminating-gateway').value.map(each => each.name)])]
-  return { ...source, proxies: (await proxyStreams(partsOf(call), { services, meshGateways: true, revision: 0 })).streams }
+  const concerned = proxiesOfRoutes(source, names)
+  return concerned ? { ...source, proxies: (await proxyStreams(partsOf(call), concerned)).streams } : source
 }
 
 /** Lists the shares and suspensions that the client may read. */

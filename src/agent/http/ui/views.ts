@@ -59,6 +59,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
         names: query.all('name'),
         peer: query.get('peer'),
         limit: trafficRows,
+        isCauses: query.has('causes'),
       })
       return { ...(JSON.parse(text) as Views['traffic']), Time: undefined, Proxies: undefined }
     },

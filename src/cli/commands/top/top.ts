@@ -46,7 +46,7 @@ export function registerTop(program: Command, context: CliContext): void {
     .addOption(new Option('--sort <order>', 'order of the services in the table').choices(sortOrders).default('problems'))
 }
 
-type Query = { name?: string[]; limit: number }
+type Query = { name?: string[]; limit: number; causes?: 'true' }
 
 /** Polls the summary until all proxies have begun to report, or until `waitMs` has passed. */
 export async function completeSummary(client: AgentClient, query: Query, waitMs = completeMs): ReturnType<typeof ask> {

@@ -48,6 +48,7 @@ export function registerDown(program: Command, context: CliContext): void {
       runner.uninstall()
       host.remove()
       say(context, `${name} is removed from this host.`)
+      if (host.settings.backupDir) say(context, `Its backups in ${host.settings.backupDir} stay, and hold its keys.`)
     })
 }
 

@@ -21,6 +21,9 @@ export interface Settings {
   /** The address that partners dial, and the local address on which that port listens. */
   public?: (HostPort & { bind: string }) | undefined
   bind: string
+  /** The address of the Prometheus target. */
+  metrics?: HostPort | undefined
+  backupDir?: string | undefined
   /** Digests of the invitations that `up` has accepted. */
   accepted: string[]
   /** Digests of the configuration that each process was started with, and of the installed program. Absent until `up` has succeeded. */
@@ -83,6 +86,11 @@ export class Host {
     if (found) throw new UserError(`${this.path(found)} exists, and "isthmus up" has not created it. Choose another --data-dir.`)
   }
 
+  /** Whether `remove` would delete this absolute path. */
+  owns(path: string): boolean {
+    return path === this.directory || entries.some(name => `${path}/`.startsWith(`${this.path(name)}/`))
+  }
+
   save(): void {
     this.write('host.json', asJson(this.settings), 0o644)
     this.write('agent.d/00-up.json', this.configuration('agent'), 0o644)
@@ -101,12 +109,12 @@ export class Host {
   }
 
   /** A loopback address for `bind` replaces 127.0.0.1, so that one machine can run several hosts. */
-  get #loopback(): string {
+  get loopback(): string {
     return isLoopbackHost(this.settings.bind) ? this.settings.bind : ipv4Loopback
   }
 
   get agentUrl(): string {
-    return `https://${hostPort(this.#loopback, ports.https)}`
+    return `https://${hostPort(this.loopback, ports.https)}`
   }
 
   get caFile(): string {
@@ -120,8 +128,9 @@ export class Host {
 
   /** The fixed addresses on which a process listens, with the flag that moves each. */
   listeners(role: Role): (HostPort & { flag: string })[] {
-    const { bind: host, public: wan } = this.settings
+    const { bind: host, public: wan, metrics } = this.settings
     const own = { agent: Object.values(ports), gateway: [gatewayPort], sidecars: [] }[role].map(port => ({ host, port, flag: '--bind' }))
+    if (role === 'agent' && metrics) own.push({ ...metrics, flag: '--metrics' })
     return role === 'gateway' && wan ? [...own, { host: wan.bind, port: wan.port, flag: '--public' }] : own
   }
 
@@ -145,16 +154,18 @@ export class Host {
   }
 
   configuration(role: Role): string {
-    const { name, bind, public: wan = { host: noAddress, port: gatewayPort, bind } } = this.settings
+    const { name, bind, metrics, backupDir, public: wan = { host: noAddress, port: gatewayPort, bind } } = this.settings
     const agent = {
       secure: true,
       datacenter: name,
       node_name: name,
       node_meta: { [sidecarsTokenMeta]: accessors.sidecars },
       bind_addr: bind,
-      client_addr: [...new Set([this.#loopback, bind])].join(' '),
+      client_addr: [...new Set([this.loopback, bind])].join(' '),
       ports: { ...ports, dns: -1 },
       ui_config: { enabled: true },
+      telemetry: metrics && { host_metrics_address: hostPort(metrics.host, metrics.port) },
+      backup_dir: backupDir,
     }
     const service = {
       kind: 'mesh-gateway',

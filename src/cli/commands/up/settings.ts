@@ -10,8 +10,9 @@ import type { CliContext } from '../../context.ts'
 import { roles, type Host, type Runner } from './host.ts'
 import { fromEnvironment } from '../../../api-client/settings.ts'
 import { listeningAddresses } from '../../../lib/dial/listeners.ts'
+import { type OperationFlags, applyOperationFlags } from './operation.ts'
 
-export interface SettingFlags {
+export interface SettingFlags extends OperationFlags {
   name?: string
   /** False for --no-public. */
   public?: HostPort | false
@@ -30,9 +31,20 @@ export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags
   const held = new Set(roles.filter(role => runner.isRunning(role)).flatMap(role => host.listeners(role).map(each => each.port)))
   const wan = flags.public ? { ...flags.public, bind: await listenHost(flags.public, context) } : settings.public
   host.settings = { ...settings, name, bind, public: flags.public === false ? undefined : wan }
+  applyOperationFlags(host, flags)
   const listeners = roles.flatMap(role => host.listeners(role))
-  if (new Set(listeners.map(each => each.port)).size < listeners.length)
-    throw new UserError(`isthmus needs port ${wan?.port} itself. Choose another one for --public, such as 8443.`)
+  const clash = listeners.find(each => each.flag !== '--bind' && listeners.some(other => other !== each && other.port === each.port))
+  if (clash)
+    throw new UserError(
+      `isthmus needs port ${clash.port} itself. Choose another one for ${clash.flag}, such as ${clash.flag === '--public' ? 8443 : 9102}.`,
+    )
+  // The agent retries a taken metrics port, so a stored one does not stop the host. It may also have opened that port for proxy-defaults.
+  const { metrics } = host.settings
+  if (
+    metrics &&
+    (metrics.port === settings.metrics?.port || (runner.isRunning('agent') && (await isCentralMetricsPort(host, metrics.port))))
+  )
+    held.add(metrics.port)
   for (const each of listeners) await checkListenable(held.has(each.port) ? { ...each, port: 0 } : each, each.flag)
   const [before, now] = [settings.public, host.settings.public].map(each => each && hostPort(each.host, each.port))
   if (before && before !== now)
@@ -40,6 +52,14 @@ export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags
       `Warning: partners and unused invitations still dial ${before}. If that no longer leads here, run for each: isthmus invite PARTNER --renew\n`,
     )
   await warnOfOtherAgent(host, context)
+}
+
+async function isCentralMetricsPort(host: Host, port: number): Promise<boolean> {
+  const entry = await host
+    .client()
+    .json<{ Config?: Record<string, unknown> }>('GET', '/v1/config/proxy-defaults/global')
+    .catch(() => undefined)
+  return String(entry?.Config?.['envoy_prometheus_bind_addr']).endsWith(`:${port}`)
 }
 
 /** The next commands would change another cluster if a variable or the default port leads to it. */

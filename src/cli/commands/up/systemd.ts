@@ -65,6 +65,7 @@ export class Systemd implements Runner {
       replaceFile(unitPath(role), this.#unit(role), 0o644)
       chmodSync(unitPath(role), 0o644)
     }
+    this.#giveBackups(unitName('agent'))
     // Enabling also makes systemd read the units again.
     if (changed.length > 0 || roles.some(role => attempt('systemctl', 'is-enabled', unitName(role)).status !== 0))
       run('systemctl', 'enable', ...roles.map(unitName))
@@ -93,7 +94,35 @@ export class Systemd implements Runner {
     return Promise.resolve()
   }
 
+  /** A file system without owners refuses this. The agent then reports whether it can write there. */
+  #giveBackups(user: string): void {
+    const { backupDir } = this.#host.settings
+    if (backupDir)
+      attempt(
+        'find',
+        '-H',
+        backupDir,
+        '-maxdepth',
+        '1',
+        '(',
+        '-path',
+        backupDir,
+        '-o',
+        '-name',
+        '*.snap',
+        ')',
+        '-exec',
+        'chown',
+        '-h',
+        `${user}:`,
+        '{}',
+        '+',
+      )
+  }
+
   uninstall(): void {
+    // The next user that is created may get the agent's id.
+    this.#giveBackups('root')
     for (const role of roles) if (userOf(role).includes(userComment)) run('userdel', unitName(role))
     for (const role of ownRoles()) {
       attempt('systemctl', 'reset-failed', unitName(role))

@@ -35,7 +35,8 @@ UMask=0077`
 const isHidden = (path: string) => /^\/(?:home|root|run\/user|tmp|var\/tmp)\//.test(path)
 
 export function unitFile(host: Host, role: Role, node: string, program: string): string {
-  const odd = [host.directory, node, program].find(path => !/^[\p{L}\d /_.@+~=,-]+$/u.test(path))
+  const backups = role === 'agent' ? [host.settings.backupDir ?? []].flat() : []
+  const odd = [host.directory, node, program, ...backups].find(path => !/^[\p{L}\d /_.@+~=,-]+$/u.test(path))
   if (odd) throw new UserError(`A systemd unit cannot name ${JSON.stringify(odd)}. Use a path without special characters.`)
   // An upgrade replaces the package's directory, so the mount must be above it.
   const installed = /^.*?\/node_modules(?=\/)/.exec(program)?.[0] ?? resolve(program, '../../..')
@@ -67,7 +68,7 @@ LimitNOFILE=1048576
 User=${unitName(role)}
 CacheDirectory=${unitName(role)}
 ${isHidden(host.directory) ? 'BindPaths' : 'ReadWritePaths'}=${words([host.path(role)])}
-${visible.map(path => `BindReadOnlyPaths=${words([path])}\n`).join('')}
+${backups.map(path => `${isHidden(path) ? 'BindPaths' : 'ReadWritePaths'}=${words([`-${path}`])}\n`).join('')}${visible.map(path => `BindReadOnlyPaths=${words([path])}\n`).join('')}
 CapabilityBoundingSet=${capability}
 AmbientCapabilities=${capability}
 ${protections}

@@ -17,8 +17,10 @@ import { converge, digest } from './converge.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
 import { Foreground, Supervised, supervisorOf } from './foreground.ts'
 import type { Host, Runner } from './host.ts'
+import { backupFailure, operationLines, withOperationFlags } from './operation.ts'
 import { applyFlags, type SettingFlags } from './settings.ts'
 import { hasSystemd, installedDirectory, Systemd } from './systemd.ts'
+import { unitName } from './unit-file.ts'
 
 interface Flags extends SettingFlags {
   accept?: string
@@ -27,7 +29,7 @@ interface Flags extends SettingFlags {
 }
 
 export function registerUp(program: Command, context: CliContext): void {
-  program
+  const command = program
     .command('up')
     .description('Set up this host for sharing, or apply an upgrade')
     .option('--name <name>', 'the name that partners see; needed the first time')
@@ -36,6 +38,7 @@ export function registerUp(program: Command, context: CliContext): void {
     .option('--accept <file>', "accept a partner's invitation; - for standard input")
     .option('--foreground', 'run until stopped, without systemd or root')
     .option('--bind <ip>', 'a fixed address of this host, at which further hosts can join the cluster')
+  withOperationFlags(command)
     .option(...dataDirFlag)
     .action(async (flags: Flags) => {
       const host = findHost(flags, context)
@@ -49,7 +52,17 @@ export function registerUp(program: Command, context: CliContext): void {
         return void context.stderr.write(`Warning: --accept has no effect: ${messageOf(error)}\n`)
       }
       const invitation = flags.accept === undefined ? undefined : await readInvitation(flags.accept, context).catch(onRefused)
-      const connect = async () => invitation && acceptOnce(host, invitation).catch(onRefused)
+      const connect = async () => {
+        const failure = flags.backupDir && (await backupFailure(host))
+        const text = `The daily backup fails: ${failure}. Repair that, or choose another --backup-dir.`
+        if (failure && !isRestart) throw new UserError(text)
+        if (failure) context.stderr.write(`Warning: ${text}\n`)
+        const logPlace =
+          runner instanceof Systemd ? `the journal: journalctl -u ${unitName('sidecars')}` : 'the output of "isthmus up --foreground"'
+        const lines = await operationLines(host, flags, logPlace)
+        const accepted = invitation && (await acceptOnce(host, invitation).catch(onRefused))
+        return [...lines, accepted ?? `Next: ${await nextStep(host)}`].join('\n')
+      }
       if (!(runner instanceof Foreground)) {
         const { signal, close } = interruption()
         return say(context, await bringUp(host, runner, connect, signal).finally(close))
@@ -74,7 +87,7 @@ function chooseRunner(host: Host, { foreground }: Flags, context: CliContext): R
 }
 
 /** Returns the text to print. */
-async function bringUp(host: Host, runner: Runner, connect: () => Promise<string | undefined>, stopped: AbortSignal): Promise<string> {
+async function bringUp(host: Host, runner: Runner, connect: () => Promise<string>, stopped: AbortSignal): Promise<string> {
   const isNew = !host.exists
   try {
     const hasChanged = await converge(host, runner, stopped)
@@ -83,7 +96,7 @@ async function bringUp(host: Host, runner: Runner, connect: () => Promise<string
     const reach = wan
       ? `Partners reach it at ${hostPort(wan.host, wan.port)}; let TCP port ${wan.port} through your firewall.`
       : 'It only dials out.'
-    return `${name} is up${hasChanged ? '' : ' already'}. ${reach}\n${(await connect()) ?? `Next: ${await nextStep(host)}`}`
+    return `${name} is up${hasChanged ? '' : ' already'}. ${reach}\n${await connect()}`
   } catch (error) {
     if (isNew || runner instanceof Foreground) await runner.stop()
     if (!isNew) throw error

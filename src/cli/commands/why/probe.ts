@@ -13,7 +13,8 @@ import type { WhyCode } from '../../../mesh/records/failure-reasons.ts'
 import { isHostRefusal } from '../../../mesh/match/host-rewrite.ts'
 import { hostOf } from '../../../mesh/plan/mesh-names.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
-import { type EndpointProbe, probeEndpoints } from '../../../proxy/control/endpoint-probe.ts'
+import { probeEndpoints } from '../../../proxy/control/endpoint-probe.ts'
+import type { EndpointProbe } from '../../../wire/proxy-queries.ts'
 import { connectAs } from './pod-call.ts'
 
 const limits = {
@@ -65,7 +66,13 @@ interface Outcome {
 /** The outcome if the test request times out. The verdict is unknown, because the call's own timeout may be longer. */
 const stillWaiting: Outcome = { verdict: 'unknown', text: `no answer yet after ${limits.requestMs / 1000} s` }
 
-export async function probe(report: WhyReport, path: string, headers: readonly string[], client?: AgentClient): Promise<ProbeReport> {
+export async function probe(
+  report: WhyReport,
+  path: string,
+  headers: readonly string[],
+  client?: AgentClient,
+  handshakes = probeEndpoints,
+): Promise<ProbeReport> {
   const { probe: facts, request } = report
   const sent = `${request.method} ${path}`
   const notSent: Outcome = {
@@ -76,7 +83,7 @@ export async function probe(report: WhyReport, path: string, headers: readonly s
   const hasListener = !facts.isFromPod && (facts.listen.port !== 0 || facts.listen.socketPath !== undefined)
   const sending =
     facts.isFromPod && client ? sendAs(report, path, headers, client) : hasListener ? send(facts, request.method, path, headers) : notSent
-  const [answer, endpoints] = await Promise.all([sending, probeEndpoints(facts)])
+  const [answer, endpoints] = await Promise.all([sending, handshakes(facts)])
   // A 404 may also come from the app, so it counts as a missing route only if the explanation predicted one.
   const outcome: Outcome =
     answer.status === 404 && report.code === 'no-route'

@@ -13,6 +13,7 @@ import type { CliContext } from '../../context.ts'
 import { warnOfDetached } from '../../detached-proxies.ts'
 import { completeSummary } from '../top/top.ts'
 import { doubtForeignAnswer, probe } from './probe.ts'
+import { probeAsProxy } from './proxy-probe.ts'
 import { probeText, reportText, recentLines } from './text.ts'
 import { problemsOfCall } from '../../../mesh/records/problem-kinds.ts'
 
@@ -38,7 +39,10 @@ export function registerWhy(program: Command, context: CliContext): void {
       throw new UserError(`this version cannot read the response of ${client.address}: unexpected ${decoded.issues[0]!.path}`)
     const path = url ? (parseUrl(url.url)?.target ?? '/') : query.path
     const [probed, recent] = flags.live
-      ? await Promise.all([probe(decoded.value, path, flags.header ?? [], client), recentProblems(client, decoded.value)])
+      ? await Promise.all([
+          probe(decoded.value, path, flags.header ?? [], client, facts => probeAsProxy(client, query, facts)),
+          recentProblems(client, decoded.value),
+        ])
       : []
     const live = probed && doubtForeignAnswer(probed, recent!)
     const json = live === undefined ? answer : { ...answer, Live: { ...live, recent } }

@@ -1,5 +1,5 @@
 /** Proxies of a host get their snapshots also while no server answers, and only what changes when one is back. */
-import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
+import { readdirSync, readFileSync, statSync, writeFileSync, mkdirSync, rmSync } from 'node:fs'
 import { createServer, request as send, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
@@ -64,8 +64,9 @@ class Server {
     response.write(`${JSON.stringify({ kind: 'sync', revision: 8, isHeld })}\n`)
   }
 
-  tell(lines: Line[], streams: Iterable<ServerResponse> = this.streams): void {
-    for (const stream of streams) stream.write([...lines, { kind: 'sync', revision: 7 }].map(each => `${JSON.stringify(each)}\n`).join(''))
+  tell(lines: Line[], streams: Iterable<ServerResponse> = this.streams, asks?: object): void {
+    for (const stream of streams)
+      stream.write([...lines, { kind: 'sync', revision: 7, asks }].map(each => `${JSON.stringify(each)}\n`).join(''))
   }
 
   end(): void {
@@ -105,9 +106,9 @@ async function scene(
       clusterClock: new ClusterClock(options.clock ?? systemClock),
       logger: silentLogger(),
     })
-    const port = await listen(t, (request, response) => void snapshots.serve(request, response))
+    const port = await listen(t, (request, response) => void (snapshots.serve(request, response) || response.end(`relayed ${request.url}`)))
     t.teardown(() => snapshots.close())
-    return { snapshots, follow: (token = '', id = proxyId) => follow(t, port, token, id) }
+    return { snapshots, port, follow: (token = '', id = proxyId) => follow(t, port, token, id) }
   }
   const cut = () => {
     link.cut()
@@ -128,7 +129,7 @@ function follow(t: Test, port: number, token: string, id: string) {
         .split('\n')
         .map(each => JSON.parse(each) as Line),
   }
-  const headers = token === '' ? {} : { 'x-consul-token': token }
+  const headers = { 'x-isthmus-confirms': 'process', ...(token && { 'x-consul-token': token }) }
   const request = send({ host: '127.0.0.1', port, path: `/v1/internal/isthmus/snapshot/${id}`, headers, agent: false }, answer => {
     seen.status = answer.statusCode ?? 0
     answer.on('data', (chunk: Buffer) => (seen.text += chunk.toString()))
@@ -319,4 +320,28 @@ t.test('a resource that takes longer to arrive than the allowed silence does not
     await clock.advance(300)
   }
   t.equal(server.asked.length, 1)
+})
+
+t.test("a proxy is asked to confirm only once the agent's cache has the rules, and a stale cache is reported", async t => {
+  const { server, directory, open } = await scene(t)
+  const agent = await open()
+  const proxy = agent.follow()
+  await proxy.arrived()
+  const path = () => join(directory, readdirSync(directory)[0]!)
+  const change = async (version: string) => {
+    server.tell([{ ...self, version }], undefined, { confirm: `ask.${version}` })
+    await eventually(() => proxy.seen.text.includes(`ask.${version}`))
+  }
+  const confirm = async (ask: string) =>
+    (await fetch(`http://127.0.0.1:${agent.port}/v1/internal/isthmus/confirm/${ask}/process/${proxyId}`, { method: 'PUT' })).text()
+  await change('s2')
+  t.match(readFileSync(path(), 'utf8'), '"s2"')
+  t.match(proxy.seen.text, /"s2".*\n(?!.*ask\.s2).*"sync"/, 'the rules themselves do not wait for the disk')
+  t.match(await confirm('ask.s2'), /^relayed .*ask\.s2\//)
+  const blocked = path()
+  rmSync(blocked)
+  mkdirSync(blocked)
+  await change('s3')
+  t.match(await confirm('ask.s3'), /^relayed .*ask\.s3\.stale\//)
+  t.match(proxy.seen.text, '"staleCache":"EISDIR', 'the proxy gets the cause for its report')
 })

@@ -1,8 +1,18 @@
 /** /v1/isthmus/ca: rotates the CA's root or drops compromised roots, and reports the peers, hosts and proxies that lack the new roots. */
+import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import type { AccessReport } from '../../../../wire/access-report.ts'
-import { DropRequest, dropRootsPath, RotateRequest, rotatePath, type RootChange } from '../../../../wire/ca-api.ts'
-import { absentParties, reportRoots } from '../../access/roots.ts'
-import { permission } from '../../needs.ts'
+import {
+  DropRequest,
+  dropRootsPath,
+  RotateRequest,
+  rotatePath,
+  type RootChange,
+  type KeyReplacement,
+  replaceKeysPath,
+} from '../../../../wire/ca-api.ts'
+import { isDialer } from '../../../peering/peer-streams.ts'
+import { absentParties, reportRoots, partitionsOf } from '../../access/roots.ts'
+import { permission, permissions } from '../../needs.ts'
 import type { AgentParts } from '../../parts.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
@@ -21,7 +31,7 @@ export async function withRootReport(call: Call, change: () => Promise<void>): P
   return inUse() === before ? undefined : reportRoots(agent, false, Date.now(), call.signal)
 }
 
-function reply({ agent }: Call, change: Partial<RootChange>): Reply {
+function reply({ agent }: Call, change: Partial<KeyReplacement>): Reply {
   const { activeRootId, roots } = agent.ca.roots().value
   return json({
     ActiveRootID: activeRootId,
@@ -44,6 +54,27 @@ async function drop(call: Call): Promise<Reply> {
   return reply(call, { Dropped, Access: await reportRoots(clusterOf(call), true, Date.now(), call.signal) })
 }
 
+async function replaceKeys(call: Call): Promise<Reply> {
+  const { dryRun } = decodeBody(call.body, RotateRequest, decoding)
+  const cluster = clusterOf(call)
+  const dropped = await cluster.ca.dropRoots(true, true)
+  const Inviters: KeyReplacement['Inviters'] = []
+  // The streams end first, because a peer refuses all keys that have arrived over a stream whose secret was copied.
+  for (const { peerings, tables } of partitionsOf(cluster)) {
+    const dialled = peerings.list().value.filter(isDialer)
+    const health = await peerings.health(dialled, false)
+    const told = dryRun ? undefined : await peerings.abandonSecrets()
+    const where = tables.partitionName === defaultPartition ? '' : ` (partition ${tables.partitionName})`
+    for (const { name, state } of dialled) {
+      const hasEndedThere = state === 'TERMINATED' || health.get(name)?.refusal === 'deleted'
+      Inviters.push({ Name: name + where, IsTold: hasEndedThere || (told ? told.get(name) === true : state === 'ACTIVE') })
+    }
+  }
+  const Dropped = (dryRun ? dropped : await cluster.ca.dropRoots(true)).map(root => root.id)
+  if (dryRun) return reply(call, { Dropped, Inviters, Absent: absentParties(cluster) })
+  return reply(call, { Dropped, Inviters, Access: await reportRoots(cluster, true, Date.now(), call.signal, { withDialled: false }) })
+}
+
 const common = { method: 'POST', needs: permission('operator', 'write'), atLeader: true, notRelayed: caNotRelayed } as const
 
 export const caRootRoutes: Route[] = [
@@ -60,5 +91,16 @@ export const caRootRoutes: Route[] = [
     body: DropRequest,
     what: 'stops trusting compromised roots at once, and names who still does',
     handler: drop,
+  },
+  {
+    ...common,
+    path: replaceKeysPath,
+    needs: permissions(() => [
+      { resource: 'operator', access: 'write' },
+      { resource: 'peering', access: 'write' },
+    ]),
+    body: RotateRequest,
+    what: 'drops all roots and the secrets of dialled peerings, after a server was copied',
+    handler: replaceKeys,
   },
 ]

@@ -49,8 +49,8 @@ async function restore(call: Call): Promise<Reply> {
 }
 
 async function latest({ agent }: Call): Promise<Reply> {
-  const { latestBackup } = await agent.backup.status()
-  return json({ SavedAt: latestBackup && new Date(latestBackup.atMs).toISOString() })
+  const { latestBackup, scheduleFailure } = await agent.backup.status()
+  return json({ SavedAt: latestBackup && new Date(latestBackup.atMs).toISOString(), Failure: scheduleFailure })
 }
 
 function key(call: Call): Reply {

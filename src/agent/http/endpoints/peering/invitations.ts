@@ -1,15 +1,18 @@
 /** POST /v1/isthmus/invitations: a peering token that expires, and that passes on the access of a used name only on request. */
+import { MeshError } from '../../../../lib/errors.ts'
 import { noAddress } from '../../../../lib/net/address.ts'
 import { peerNamePattern } from '../../../../mesh/names/service-name.ts'
 import { encodeInvitation, invitationsPath, InviteRequest, decodeInvitation, type InviteResult } from '../../../../wire/invitation.ts'
 import { wanAddress } from '../../../../mesh/catalog/service.ts'
+import { copiesPath } from '../../../../wire/peer-keys.ts'
 import { tokenNotes } from '../../../peering/ways.ts'
+import { reportAccess } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
-import { revocationsFormat } from '../../../catalog/open-store.ts'
+import { revocationsFormat, appsFormat } from '../../../catalog/open-store.ts'
 import { sharingSource } from '../../access/sharing.ts'
 import { shareRows } from '../../../sharing/share-rows.ts'
 import { sharingView } from '../../../sharing/sharing-view.ts'
@@ -17,7 +20,7 @@ import { sharingView } from '../../../sharing/sharing-view.ts'
 const maxTtlMs = 365 * 86_400_000
 
 async function invite(call: Call): Promise<Reply> {
-  const { peerName, ttlMs, renew } = decodeBody(call.body, InviteRequest, { prefix: 'Request decode failed' })
+  const { peerName, ttlMs, newKeys = false, renew } = decodeBody(call.body, InviteRequest, { prefix: 'Request decode failed' })
   if (!peerNamePattern.test(peerName)) {
     const example =
       peerName
@@ -29,20 +32,46 @@ async function invite(call: Call): Promise<Reply> {
     )
   }
   if (ttlMs < 1000 || ttlMs > maxTtlMs) throw badRequest('an invitation lasts between 1s and 365d')
-  const older = call.agent.servers.olderThan(revocationsFormat)
-  if (older.length > 0) throw badRequest(`the servers ${older.join(', ')} would not let an invitation expire; update them first`)
+  const older = call.agent.servers.olderThan(newKeys ? appsFormat : revocationsFormat)
+  if (older.length > 0)
+    throw badRequest(
+      `the servers ${older.join(', ')} would not ${newKeys ? 'refuse the former keys' : 'let an invitation expire'}; update them first`,
+    )
   const gateways = call.unfiltered.gateways().value
   if (gateways.length > 0 && gateways.every(each => wanAddress(each).address === noAddress))
     throw badRequest('no partner can reach this cluster. Let the partner invite you, or open a port: isthmus up --public HOST:PORT')
-  const use = renew ? undefined : formerUse(call, peerName)
+  const use = renew || newKeys ? undefined : formerUse(call, peerName)
   if (use)
     throw badRequest(
       `${use}, and whoever accepts the invitation gets that access. For the same partner, add --renew. For another one, choose another name, or first run: isthmus peering offboard --name ${peerName}`,
     )
   const ExpiresAt = new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
-  const token = await call.agent.peerings.generateToken({ peerName, expiresAtMs: Date.parse(ExpiresAt) })
-  const Invitation = encodeInvitation(token, ExpiresAt)
-  return json({ Invitation, ExpiresAt, Warnings: tokenNotes(decodeInvitation(Invitation).token.serverAddresses) } satisfies InviteResult)
+  const { peerings } = call.agent
+  const known = await peerings.peerKeys.read(peerName)
+  if (newKeys && !known && !call.unfiltered.trustBundle(peerName).value)
+    throw badRequest(
+      `no keys of ${peerName} are on record, so none can be refused. Check the name, or leave out --new-keys and ask the partner to run: isthmus replace-keys`,
+    )
+  const refusesKeys = newKeys || known?.copy !== undefined
+  const token = await peerings.generateToken({ peerName, expiresAtMs: Date.parse(ExpiresAt) }, { refusesKeys })
+  const { refused = [] } = (await peerings.peerKeys.read(peerName)) ?? {}
+  const Invitation = encodeInvitation(token, ExpiresAt, refused)
+  const Warnings = tokenNotes(decodeInvitation(Invitation).token.serverAddresses)
+  if (!refusesKeys)
+    return json({ Invitation, ExpiresAt, Warnings, ...(refused.length > 0 && { RefusesKeys: true }) } satisfies InviteResult)
+  Warnings.push(
+    `the former keys of ${peerName} are refused from now on, so no call passes until it has run "isthmus replace-keys" and accepted this invitation`,
+  )
+  // The shares stay on purpose, so only the confirmations are reported.
+  const { IsEnforced, Confirmed, Unconfirmed } = (await reportAccess(call, { concerned: { services: ['*'], meshGateways: true } }))!
+  const Access = { IsEnforced, Confirmed, Unconfirmed, Open: [], Omitted: 0 }
+  return json({ Invitation, ExpiresAt, Warnings, RefusesKeys: true, Access } satisfies InviteResult)
+}
+
+async function forgetCopy({ agent, rest, query }: Call): Promise<Reply> {
+  const name = rest.toLowerCase()
+  if (peerNamePattern.test(name) && (await agent.peerings.forgetCopy(name, query.has('refused-keys')))) return json({})
+  throw new MeshError('not-found', `no copy of ${JSON.stringify(name)} is reported; "isthmus status --problems" lists the reports`)
 }
 
 /** Says how the name has been in use. An invitation that nobody has accepted may be replaced, with the shares that were made for it. */
@@ -67,4 +96,14 @@ export const invitationRoute: Route = {
   body: InviteRequest,
   what: 'creates an invitation: a peering token that expires',
   handler: invite,
+}
+
+export const forgetCopyRoute: Route = {
+  method: 'DELETE',
+  path: `${copiesPath}*`,
+  atLeader: true,
+  needs: permission('peering', 'write'),
+  takes: ['refused-keys'],
+  what: "clears the report that a peer's host was copied",
+  handler: forgetCopy,
 }

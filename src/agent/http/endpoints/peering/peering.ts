@@ -13,7 +13,7 @@ import { empty, json, metaHeaders, noteHeader, type Reply } from '../../reply.ts
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { permission } from '../../needs.ts'
-import { invitationRoute } from './invitations.ts'
+import { invitationRoute, forgetCopyRoute } from './invitations.ts'
 
 const shared = {
   peerName: z.string().default(''),
@@ -92,6 +92,7 @@ async function remove(call: Call): Promise<Reply> {
 
 export const peeringRoutes: Route[] = [
   invitationRoute,
+  forgetCopyRoute,
   {
     method: 'POST',
     path: '/v1/peering/token',

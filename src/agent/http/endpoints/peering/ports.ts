@@ -17,6 +17,7 @@ import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { demandFreePort, isPortOpen, requestedPort } from '../../../apps/local-port.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
 import { demandManagedName } from '../../../sharing/apps.ts'
+import { importRows } from '../../../sharing/import-rows.ts'
 import { closePorts, closedPortLine } from '../../../sharing/ports.ts'
 import { peerMetaOf } from '../../../snapshots/upstreams.ts'
 import { reportAccess } from '../../access/report.ts'
@@ -27,7 +28,6 @@ import { permission } from '../../needs.ts'
 import { type Reply, json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
-import { importRows } from './imports.ts'
 
 const texts = { prefix: 'Request decode failed' }
 

@@ -3,25 +3,22 @@ import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { compareText } from '../../../../lib/collections/order.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import { encode } from '../../../../lib/shape.ts'
-import { shellWord } from '../../../../lib/text/shell-word.ts'
+import { buildName } from '../../../../lib/version.ts'
 import type { Permission } from '../../../../mesh/acl/permission.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
-import type { StoredPeering } from '../../../../mesh/peering/peering.ts'
+import { type StoredPeering, isAway } from '../../../../mesh/peering/peering.ts'
 import { Problem } from '../../../../mesh/records/traffic-summary.ts'
-import type { ShareRow } from '../../../../wire/shares.ts'
 import { partnerStateOf, statusPath, type PartnerStatus, type Status, type StatusProblem } from '../../../../wire/status.ts'
 import { withPending } from '../../../catalog/pending-changes.ts'
-import { isRouted } from '../../../catalog/source-address-notes.ts'
 import { describeCertificate } from '../../../peering/guest-certificates.ts'
 import { appRows } from '../../../sharing/apps.ts'
+import { importRows } from '../../../sharing/import-rows.ts'
 import { sharingView } from '../../../sharing/sharing-view.ts'
 import { listenOf } from '../../../snapshots/upstreams.ts'
 import { listShares, viewerOf, sharingSource } from '../../access/sharing.ts'
 import { permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import type { Call, Route } from '../../route.ts'
-import { readTraffic } from '../../ui/usage-views.ts'
-import { importRows } from './imports.ts'
 
 type StatusCall = Pick<Call, 'agent' | 'unfiltered' | 'caller'>
 
@@ -32,8 +29,9 @@ export const readsStatus = (): Permission[] => [
 
 export async function readStatus(call: StatusCall): Promise<Status> {
   const { agent, unfiltered } = call
-  const [traffic, observed] = await Promise.all([readTraffic(call), agent.observations.list()])
-  const problems = traffic.problems.map(each => encode(Problem, each) as StatusProblem)
+  const [causes, observed] = await Promise.all([agent.traffic.causes(viewerOf(call)), agent.observations.list()])
+  const problems = causes.map(each => encode(Problem, each) as StatusProblem)
+  const ofPeers = groupBy(problems, each => each.Peer)
   const lastCalls = groupBy(
     observed
       .filter(({ service }) => viewerOf(call).allows('service', 'read', service))
@@ -48,6 +46,8 @@ export async function readStatus(call: StatusCall): Promise<Status> {
 
   const partner = async (name: string): Promise<PartnerStatus> => {
     const peering = agent.peerings.read(name).value
+    const bundle = unfiltered.trustBundle(name).value
+    const State = peering ? (isAway(peering, bundle) ? 'disconnected' : partnerStateOf(peering)) : 'absent'
     const lastCall = (isInbound: boolean, services: string[], remote: string) => {
       const calls = lastCalls.get(peering?.id ?? '') ?? []
       const found = calls.filter(
@@ -60,7 +60,9 @@ export async function readStatus(call: StatusCall): Promise<Status> {
     ]
     return {
       Name: name,
-      State: peering ? partnerStateOf(peering) : 'absent',
+      State,
+      Version: unfiltered.peering(name).value?.peerVersion,
+      ...(State === 'connected' && { IsTrusted: bundle !== undefined && agent.peerings.acknowledgedRoots(peering!.id).length > 0 }),
       LastCall: lastCall(true, ['*'], '*'),
       Shares: (shares.get(name) ?? []).map(row =>
         Object.assign(row, { LastCall: lastCall(true, [row.Service, ...(row.Targets ?? [])], row.Caller) }),
@@ -69,28 +71,18 @@ export async function readStatus(call: StatusCall): Promise<Status> {
         Object.assign(row, { Listen: listen(row.Service, row.Caller), LastCall: lastCall(false, [row.Caller], row.Service) }),
       ),
       Expiries: await expiriesOf(unfiltered.peering(name).value, call),
-      Problems: problems.filter(each => each.Peer === name),
-      Warnings: [...(peering?.warnings ?? []), ...missingServices(shares.get(name) ?? [], call)],
+      Problems: ofPeers.get(name) ?? [],
+      Warnings: peering?.warnings ?? [],
     }
   }
   return {
     Name: agent.config.datacenter,
     Time: new Date(agent.observations.nowMs()).toISOString(),
+    Version: buildName,
     Partners: await Promise.all([...names].sort(compareText).map(partner)),
     Apps: appRows(sharingView(sharingSource(call)), viewerOf(call)),
     Problems: problems.filter(each => !names.has(each.Peer)),
   }
-}
-
-function missingServices(rows: readonly ShareRow[], call: StatusCall): string[] {
-  const { unfiltered } = call
-  const shared = rows.filter(row => row.State === 'active' && row.Exported && row.Service !== '*' && !row.Targets).map(row => row.Service)
-  return [...new Set(shared)]
-    .filter(name => viewerOf(call).allows('service', 'read', name))
-    .filter(name => unfiltered.connectInstances(name).value.length === 0 && !isRouted(name, unfiltered))
-    .map(
-      name => `${name} is shared, but no such service has a sidecar, so calls fail; start it, or run: isthmus unshare ${shellWord(name)}`,
-    )
 }
 
 /** A row without a caller stands for all callers. */

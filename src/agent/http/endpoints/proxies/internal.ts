@@ -40,6 +40,7 @@ import { unrestricted, type Resolved } from '../../../acl/resolver.ts'
 import type { TokenView } from '../../../snapshots/token-tables.ts'
 import { coalesceMs } from '../../../snapshots/snapshots.ts'
 import type { Confirmations } from '../../../traffic/confirmations.ts'
+import type { ProxyQueries } from '../../../traffic/proxy-queries.ts'
 import { proxyNames } from '../../../traffic/registered-proxies.ts'
 import { badRequest } from '../../errors.ts'
 import { parseJson } from '../../json.ts'
@@ -60,6 +61,7 @@ import { isGranted, type Permission } from '../../../../mesh/acl/permission.ts'
 import { deltasHeader, DeltaWriter } from '../../../../wire/snapshot-deltas.ts'
 import { snapshotText } from '../../../../wire/snapshot-text.ts'
 import { capabilitiesOf } from '../../../../wire/proxy-capabilities.ts'
+import { proxyQueryRoutes } from './queries.ts'
 import { marksOf, recordHolder } from './record-holder.ts'
 import { accessRulesRoute } from './access-rules.ts'
 
@@ -161,6 +163,7 @@ async function snapshot(call: Call): Promise<Reply> {
       const capabilities = capabilitiesOf(name => call.header(name))
       let hasChecks = false
       let confirming: ReturnType<Confirmations['follow']> | undefined
+      let asking: ReturnType<ProxyQueries['follow']> | undefined
       // Reauthorize before sending: the change that revokes the token may wake the snapshot stream first. The proxy would then keep the
       // empty plan of a token that may read nothing.
       const send = (lines: SnapshotLine[]) => {
@@ -169,7 +172,7 @@ async function snapshot(call: Call): Promise<Reply> {
         writeLines(
           response,
           deltas ? lines.map(line => deltas.shorten(line)) : lines,
-          asksOf(call, proxyKey(node, proxyId), confirming?.ask()),
+          asksOf(call, proxyKey(node, proxyId), confirming?.ask(), asking?.ask()),
         )
         for (const line of lines) if (line.kind === 'self') hasChecks = line.value?.exposedChecks !== undefined
         expose?.(hasChecks && capabilities.has('exposed-checks'))
@@ -199,6 +202,7 @@ async function snapshot(call: Call): Promise<Reply> {
       const service = clientOnlyService(proxyId)
       const proxy = registered ? proxyNames(node, registered) : service && { proxyId, node, service, kind: 'sidecar' as const }
       if (proxy) confirming = traffic.confirmations.follow({ ...proxy, ...facts }, flush, stream)
+      if (proxy && registered && isLocalProxy && capabilities.has('queries')) asking = traffic.queries.follow(proxy, () => stream.flush())
       const release = proxy ? recordHolder(call, proxy, facts.process, capabilities.has('cached-plan')) : undefined
       const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
       // When a proxy is killed, this connection is the first to close, so run its health checks at once.
@@ -206,6 +210,7 @@ async function snapshot(call: Call): Promise<Reply> {
         stream.close()
         following.close()
         confirming?.close()
+        asking?.close()
         replaced?.close()
         release?.(isClosedByClient(socket))
         if (isOwn) localAgent.runChecksNow(proxyId)
@@ -265,10 +270,10 @@ function viewOf(call: Call): () => TokenView {
   }
 }
 
-function asksOf(call: Call, key: string, confirm: string | undefined): Asks | undefined {
+function asksOf(call: Call, key: string, confirm: string | undefined, queries: object | undefined): Asks | undefined {
   const traffic = call.agent.traffic.reports.askOf(key)
   const taps = call.agent.traffic.taps.askOf(() => serviceOfProxy(call))
-  return (traffic ?? taps ?? confirm) ? { traffic, taps, confirm } : undefined
+  return (traffic ?? taps ?? confirm ?? queries) ? { traffic, taps, confirm, queries } : undefined
 }
 
 function writeLines(response: ServerResponse, lines: SnapshotLine[], asks: Asks | undefined): void {
@@ -427,6 +432,7 @@ export const internalRoutes: Route[] = [
   ...proxyNodeRoutes,
   hostSidecarsRoute,
   confirmRoute,
+  ...proxyQueryRoutes,
   accessRulesRoute,
   {
     method: 'PUT',

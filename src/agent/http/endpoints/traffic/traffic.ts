@@ -11,7 +11,12 @@ const rows = { usual: 200, most: 10_000 } as const
 async function traffic({ agent, caller, query }: Call): Promise<Reply> {
   const limit = query.get('limit') || '0'
   if (!/^\d+$/.test(limit)) throw badRequest(`${JSON.stringify(limit)} is not a valid limit: give a number of rows up to ${rows.most}`)
-  const selection = { names: query.all('name').filter(name => name !== ''), limit: Math.min(Number(limit) || rows.usual, rows.most) }
+  const selection = {
+    names: query.all('name').filter(name => name !== ''),
+    limit: Math.min(Number(limit) || rows.usual, rows.most),
+    isCauses: query.has('causes'),
+  }
+  if (selection.isCauses) agent.traffic.refresh()
   const text = await agent.traffic.summary(caller.overlooks ? managementAuthorizer : caller.authorizer, selection)
   return encodedJson(text, { 'Cache-Control': 'no-store' })
 }
@@ -26,7 +31,7 @@ export const trafficRoutes: Route[] = [
     needs: filtered,
     what: 'returns recent rates, errors, denials and latency, and current problems',
     handler: traffic,
-    takes: ['name', 'limit'],
+    takes: ['name', 'limit', 'causes'],
   },
   {
     method: 'GET',

@@ -1,0 +1,110 @@
+/** Applies all rules to the facts of one moment, as far as one reader may see them. */
+import { compareText } from '../../lib/collections/order.ts'
+import type { Authorizer } from '../../mesh/acl/authorizer.ts'
+import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
+import type { ServiceName, WhyReport } from '../../mesh/explain/why-report.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
+import { type PeerClock, type Peering, hasEnded } from '../../mesh/peering/peering.ts'
+import type { Problem, ServiceTraffic } from '../../mesh/records/traffic-summary.ts'
+import type { ProxyStream } from '../../wire/server-link.ts'
+import type { BackupStatus } from '../backup/backup-status.ts'
+import type { CaCondition } from '../ca/condition.ts'
+import { exportsSidecars } from '../traffic/registered-proxies.ts'
+import { type TrafficRows, type TrafficScene, trafficRows } from '../traffic/traffic-rows.ts'
+import { backupProblems, missingBackup } from './backup-problems.ts'
+import { caProblems, sharedAnchorProblems } from './ca-problems.ts'
+import { capabilityProblems } from './capability-problems.ts'
+import { dialsOurGateway, withoutConsequences } from './causes.ts'
+import { type EarlyTokens, clockProblems, earlyTokenProblems, peerClockProblems } from './clock-problems.ts'
+import { dormantProblems } from './dormant-entries.ts'
+import { guestProblems } from './guest-problems.ts'
+import { importProblems } from './import-problems.ts'
+import { type LeftNode, leftSidecarProblems } from './left-sidecars.ts'
+import { memberProblems } from './member-problems.ts'
+import { orphanedAccess } from './orphaned-access.ts'
+import { peerProblems } from './peer-problems.ts'
+import { type Found, type ClusterFacts, inOrder, problemsOf } from './problems.ts'
+import { runtimeProblems } from './runtime-problems.ts'
+import { type ServerFacts, replacedProblem, serverProblems, serverProblemsForTeams } from './server-problems.ts'
+import { shareProblems } from './share-problems.ts'
+import { unenforcedProblems } from './unenforced-problems.ts'
+
+export interface Facts {
+  scene: TrafficScene
+  servers: ServerFacts
+  left: LeftNode[]
+  peerClocks: PeerClock[]
+  peerHealth: ReadonlyMap<string, PeeringHealth>
+  backup: BackupStatus | undefined
+  ca: CaCondition
+  namesServer: (name: string) => boolean
+  ofPlatform: Found[]
+  earlyTokens: EarlyTokens
+  /** True if `isthmus up` runs this server, whose operator gets advice in the terms of that command. */
+  isUp: boolean
+  /** True if the data is lost when the server stops. */
+  isTemporary: boolean
+  /** The streams of the proxies that apply shares across routes. */
+  streams: readonly ProxyStream[]
+  explain: (source: ServiceName, service: string) => WhyReport
+}
+
+/** `problems` is the live list of `top`. `causes` is the list of `status`, `check`, the UI and the alerts. */
+export type View = TrafficRows & { problems: Problem[]; causes: () => Problem[] }
+
+export function viewOf(facts: Facts, by: Authorizer): View {
+  const { scene, servers, left, peerClocks, backup, ca, namesServer, ofPlatform } = facts
+  const seesPartners = by.allows('mesh', 'read') && by.allows('peering', 'read')
+  const rows = trafficRows(scene, by)
+  const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
+  const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
+  const isOperator = scene.tables.partitionName === defaultPartition && by.allows('operator', 'read')
+  const problems = problemsOf(rows, clusterFacts(facts, by), [
+    ...peerProblems(rows.peers, facts),
+    ...ofServers,
+    ...(scene.heard.some(each => each.isReplaced) ? [replacedProblem] : []),
+    ...clockProblems(scene, by),
+    ...peerClockProblems(peerClocks, by),
+    ...dormantProblems(scene.tables, by),
+    ...memberProblems(scene.tables, by),
+    ...ofBackups,
+    ...runtimeProblems(rows, scene, by),
+    ...orphanedAccess(scene.tables, by),
+    ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
+    ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
+    ...guestProblems(scene, by, namesServer),
+    ...leftSidecarProblems(left, by),
+    ...capabilityProblems(scene, by),
+    ...unenforcedProblems(scene.tables, by),
+    ...ofPlatform.filter(({ service }) =>
+      service ? by.allows('service', 'read', service) && by.allows('intention', 'read', service) : by.allows('mesh', 'read'),
+    ),
+  ])
+  const troubled = new Set(problems.map(({ service }) => service))
+  rows.services.sort(
+    ({ traffic: a }, { traffic: b }) =>
+      Number(troubled.has(b.service)) - Number(troubled.has(a.service)) || loadOf(b) - loadOf(a) || compareText(a.service, b.service),
+  )
+  const standing = () => [
+    ...(seesPartners ? [...shareProblems(facts, problems, by), ...importProblems(scene, by)] : []),
+    ...(isOperator ? missingBackup(facts) : []),
+    ...earlyTokenProblems(facts.earlyTokens, by),
+  ]
+  let causes: Problem[] | undefined
+  return { ...rows, problems, causes: () => (causes ??= withoutConsequences(inOrder([...problems, ...standing()]), scene)) }
+}
+
+function loadOf({ requests, connections, upstreams }: ServiceTraffic): number {
+  return upstreams.reduce((sum, each) => sum + (each.requests || each.connections), requests || connections)
+}
+
+function clusterFacts({ scene: { tables, peerings }, isUp }: Facts, by: Authorizer): ClusterFacts {
+  const needsGateway = (each: Peering) =>
+    exportsSidecars(each, tables) || (!each.isGuest && !hasEnded(each) && (each.ways !== undefined || dialsOurGateway(each, tables)))
+  return {
+    lacksGateway: by.allows('peering', 'read') && tables.gateways().value.length === 0 && (isUp || peerings.some(needsGateway)),
+    isUp,
+    isNodeOfUp: node => isHostOfUp(tables.node(node).value?.meta),
+  }
+}

@@ -1,0 +1,152 @@
+/** Reports why a peering does not work, as far as this side can know it. A partner that has not accepted its invitation is no outage. */
+import { X509Certificate } from 'node:crypto'
+import { sentence } from '../../lib/text/sentence.ts'
+import { importEntryOf } from '../../mesh/authorization/imports.ts'
+import { type PeeringHealth, refusedKeysText } from '../../mesh/peering/peering-health.ts'
+import { type StoredPeering, type TrustBundle, dialledServers, hasEnded, isAway } from '../../mesh/peering/peering.ts'
+import { type PeerCondition, shortTime } from '../../mesh/records/traffic-summary.ts'
+import { namesExportedTo } from '../../mesh/routing/exported.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
+import type { Facts } from './findings.ts'
+import { type Found, problemLimits } from './problems.ts'
+
+export function* peerProblems(peers: readonly PeerCondition[], facts: Facts): Generator<Found> {
+  for (const condition of peers) {
+    const { peer } = condition
+    const [stored, health] = [facts.scene.tables.peering(peer).value, facts.peerHealth.get(peer)]
+    if (condition.isGuest || !stored || !health) continue
+    const link = { condition, stored, health, ...facts }
+    for (const each of [ofCopy(link), ofStream(link) ?? ofTrust(link), ofGateways(condition)]) if (each) yield { ...each, peer }
+    for (const text of health.lostUpdates)
+      yield { kind: 'update-lost', peer, text: `Peer ${peer}: ${text}.`, advice: `See the details: isthmus peering read --name ${peer}` }
+  }
+}
+
+type Link = Facts & { condition: PeerCondition; stored: StoredPeering; health: PeeringHealth }
+
+function renewal({ stored: { name, peerId }, isUp }: Link): string {
+  if (!peerId)
+    return isUp ? `invite it again: isthmus invite ${name} --renew` : `give it a new token: isthmus peering generate-token --name ${name}`
+  return isUp
+    ? `ask its operator for a new invitation, and run: isthmus accept FILE --name ${name} --renew`
+    : `ask its operator for a new token, and run: isthmus peering establish --name ${name} --peering-token TOKEN`
+}
+
+function ofCopy({ stored: { name }, health: { copy, isCopyActive } }: Link): Found | undefined {
+  if (!copy && !isCopyActive) return undefined
+  return {
+    kind: 'peer-copied',
+    severity: isCopyActive ? 'critical' : 'warning',
+    text: isCopyActive
+      ? `Two servers connect with the keys of ${name}, as when a machine was cloned; the copy can make and receive calls.`
+      : `A copy of ${name} connected at ${new Date(copy!.atMs).toISOString()}, and may still have valid keys.`,
+    advice: `Ask its operator. If the copy is theirs and has been stopped: isthmus peering forget-copy --name ${name}; otherwise refuse the former keys: isthmus invite ${name} --new-keys`,
+  }
+}
+
+function ofStream(link: Link): Found | undefined {
+  const { condition, stored, health, scene } = link
+  const { peer, state, silentSeconds, freshness } = condition
+  if (state === 'DELETING') return undefined
+  if (state === 'TERMINATED' || health.refusal === 'deleted')
+    return {
+      kind: 'peer-ended',
+      severity: state !== 'TERMINATED' || isInUse(peer, scene.tables) ? 'critical' : 'warning',
+      text: `The peering with ${peer} has ended, so no call passes: that side deleted it, or one side's keys were replaced or refused.`,
+      advice: `If the partnership is over: isthmus peering offboard --name ${peer}; otherwise ${renewal(link)}`,
+    }
+  if (isAway(condition, scene.tables.trustBundle(peer).value)) return { kind: 'peer-silent', severity: 'critical', ...whyAway(link) }
+  if (state !== 'ACTIVE' && stored.peerId)
+    return { kind: 'peer-pending', text: `The peering with ${peer} is not established.`, advice: `If that lasts, ${renewal(link)}` }
+  if ((health.invitationExpiryMs ?? Infinity) <= scene.nowMs)
+    return {
+      kind: 'peer-pending',
+      text: `The invitation of ${peer} has expired unused.`,
+      advice: `Send a new one: isthmus invite ${peer}; or withdraw it: isthmus peering offboard --name ${peer}`,
+    }
+  if (state !== 'ACTIVE') return undefined
+  const silent = { kind: 'peer-silent', advice: askOperator(link) } as const
+  if ((silentSeconds ?? 0) > problemLimits.peerSilentSeconds)
+    return { ...silent, severity: 'critical', text: `Peer ${peer} has been silent for ${shortTime(silentSeconds! * 1000)}${effect(link)}.` }
+  if (freshness?.state !== 'FROZEN') return undefined
+  return ofTrust(link) ?? { ...silent, text: `Peer ${peer} is connected, but does not confirm its services; they may be out of date.` }
+}
+
+function isInUse(peer: string, tables: Tables): boolean {
+  const imports = importEntryOf(tables.configEntries('imported-services').value, peer)
+  const exports = tables.configEntry('exported-services', tables.partitionName).value
+  return (imports?.name === peer && imports.services.some(each => each.callers.length > 0)) || namesExportedTo(exports, peer).size > 0
+}
+
+/** On a single host, the stream and the calls fail together. */
+const effect = ({ isUp }: Link) => (isUp ? '' : '; calls use its last known instances')
+
+function askOperator({ stored: { name, peerId }, isUp }: Link): string {
+  if (!isUp) return `See why: isthmus peering read --name ${name}`
+  return `Ask its operator whether the host runs; "isthmus status" there names the cause.${peerId ? '' : " If all partners are affected, check this host's public port."}`
+}
+
+function whyAway(link: Link): Pick<Found, 'text' | 'advice'> {
+  const { name, peerId } = link.stored
+  const { needsToken, refusal, fault, error } = link.health
+  const away = (cause: string, advice: string) => ({ text: `Peer ${name} is not connected${effect(link)}. ${cause}`.trim(), advice })
+  if (needsToken) return away('The secret of this peering was given up or lost here.', `To reconnect, ${renewal(link)}`)
+  if (refusal === 'secret')
+    return away('It refuses the secret of this server, as after a restore of an older backup.', `To reconnect, ${renewal(link)}`)
+  const ifStolen = 'If the other one is not yours, tell the partner, and run: isthmus replace-keys'
+  if (refusal === 'duplicate')
+    return away(
+      'It has another connection with the keys of this server.',
+      `If that lasts for a minute, a copy of this host is running: stop it. ${ifStolen}`,
+    )
+  if (refusal === 'replaced') return away(`It says: ${error}`, `Stop the replaced server. ${ifStolen}`)
+  if (typeof fault !== 'object')
+    return away(peerId && error ? `The last attempt ended with: ${error.slice(0, 300)}` : '', askOperator(link))
+  return away(`At ${dialledServers(link.stored).addresses[0]}, ${fault.text}.`, sentence(fault.advice))
+}
+
+function ofTrust({ condition: { peer, state }, health: { refusedBundle, refusedOwnBundle }, scene }: Link): Found | undefined {
+  if (state !== 'ACTIVE') return undefined
+  const refused = (text: string, advice: string): Found => ({ kind: 'trust-refused', severity: 'critical', text, advice })
+  if (refusedBundle === refusedKeysText)
+    return refused(
+      `${peer} has connected with its former keys, which are refused because a copy may have them.`,
+      `Ask its operator to run "isthmus replace-keys", and send a new invitation: isthmus invite ${peer} --renew`,
+    )
+  if (refusedOwnBundle?.includes(refusedKeysText))
+    return refused(
+      `${peer} refuses the keys of this host, because a copy may have them.`,
+      'Ask it for a new invitation, and first run: isthmus replace-keys',
+    )
+  if (refusedBundle !== undefined) return refused(`The CA roots of ${peer} are refused: ${refusedBundle}.`, 'Tell its operator.')
+  if (refusedOwnBundle !== undefined)
+    return refused(`${peer} refuses the CA roots of this cluster: ${refusedOwnBundle}.`, 'Tell its operator.')
+  const bundle = scene.tables.trustBundle(peer).value
+  if (!bundle || scene.nowMs < rootExpiryMs(bundle)) return undefined
+  return refused(`All CA roots of ${peer} have expired.`, "Check this host's clock, and ask its operator to rotate the CA.")
+}
+
+const rootExpiries = new WeakMap<TrustBundle, number>()
+
+/** When the last root of a bundle expires. Infinity if it has none that can be parsed. */
+export function rootExpiryMs(bundle: TrustBundle): number {
+  if (!rootExpiries.has(bundle)) {
+    const ends = bundle.rootPems.flatMap(endOf)
+    rootExpiries.set(bundle, ends.length === 0 ? Infinity : Math.max(...ends))
+  }
+  return rootExpiries.get(bundle)!
+}
+
+function endOf(pem: string): number[] {
+  try {
+    return [Date.parse(new X509Certificate(pem).validTo)]
+  } catch {
+    return []
+  }
+}
+
+function ofGateways({ peer, state, gateways, gatewaysUp }: PeerCondition): Found | undefined {
+  if (gatewaysUp > 0 || gateways === 0 || hasEnded({ state })) return undefined
+  const text = `Peer ${peer} has no healthy mesh gateway, so its services cannot be called.`
+  return { kind: 'gateway-down', severity: 'critical', text, advice: 'Tell its operator.' }
+}

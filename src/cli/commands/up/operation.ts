@@ -1,0 +1,90 @@
+/** The flags of `isthmus up` for operating a host: metrics, the access log and daily backups. */
+import type { Command } from 'commander'
+import { existsSync, mkdirSync, readdirSync, statSync } from 'node:fs'
+import { dirname, join, resolve } from 'node:path'
+import { messageOf } from '../../../lib/errors.ts'
+import { type HostPort, hostPort, isLoopbackHost } from '../../../lib/net/address.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { parseHostPort } from '../../address.ts'
+import { parsePort } from '../../command.ts'
+import { editEntry } from '../../edit-entry.ts'
+import { poll } from '../../poll.ts'
+import type { Host } from './host.ts'
+
+/** A flag is false for its --no- form. */
+export interface OperationFlags {
+  metrics?: HostPort | boolean
+  accessLog?: boolean
+  backupDir?: string | false
+}
+
+const metricsPort = 9102
+
+export function withOperationFlags(command: Command): Command {
+  const address = (text: string) => (/^\d+$/.test(text) ? { host: '', port: parsePort(text) } : parseHostPort(text))
+  return command
+    .option('--metrics [host:port]', `serve all metrics of this host to Prometheus; default: 127.0.0.1:${metricsPort}`, address)
+    .option('--no-metrics', 'close the metrics port again')
+    .option('--access-log', "log each call with the partner's name, to the journal or to standard output")
+    .option('--no-access-log', 'log only denied and failed calls again')
+    .option('--backup-dir <dir>', 'keep seven daily backups in this directory; they hold all keys of the host')
+    .option('--no-backup-dir', 'stop the daily backups, and keep their files')
+}
+
+/** Changes the settings in memory. */
+export function applyOperationFlags(host: Host, { metrics, backupDir }: OperationFlags): void {
+  const at = metrics === true ? (host.settings.metrics ?? { host: '', port: metricsPort }) : metrics
+  if (at && at.port === 0) throw new UserError(`--metrics needs a fixed port, such as ${metricsPort}.`)
+  if (at !== undefined) host.settings.metrics = at ? { host: at.host || host.loopback, port: at.port } : undefined
+  if (backupDir !== undefined) host.settings.backupDir = backupDir === false ? undefined : checkedDirectory(host, backupDir)
+}
+
+/** Under systemd, the agent's user becomes the owner of the directory, so it must hold nothing else. */
+function checkedDirectory(host: Host, given: string): string {
+  if (given === '') throw new UserError('--backup-dir is empty. Name a directory, such as /var/backups/isthmus.')
+  const path = resolve(given)
+  if (path === host.settings.backupDir) return path
+  if (host.owns(path)) throw new UserError(`${path} holds the data of this host. Choose another --backup-dir, on another disk if you can.`)
+  try {
+    mkdirSync(dirname(path), { recursive: true })
+    mkdirSync(path, { recursive: true, mode: 0o700 })
+    if (readdirSync(path).every(name => /\.snap(?:\.new)?$|^lost\+found$/.test(name))) return path
+  } catch (error) {
+    throw new UserError(`Cannot use ${path} (${messageOf(error)}). Choose another --backup-dir.`, 1, { cause: error })
+  }
+  throw new UserError(`${path} has other files. Give the backups their own directory: --backup-dir ${shellWord(join(path, 'isthmus'))}`)
+}
+
+/** Completes and verifies what the flags ask of a running host. Returns the lines to print. */
+export async function operationLines(host: Host, flags: OperationFlags, logPlace: string): Promise<string[]> {
+  const { metrics, backupDir } = host.settings
+  const { accessLog: Enabled } = flags
+  const lines: string[] = []
+  if (Enabled !== undefined)
+    await editEntry<{ AccessLogs: { Enabled: boolean; Path?: string } }>(host.client(), 'proxy-defaults', 'global', ({ AccessLogs }) => {
+      if (Enabled) lines[0] = `Each call is logged to ${AccessLogs?.Path || logPlace}.`
+      return Boolean(AccessLogs?.Enabled) === Enabled ? undefined : { AccessLogs: { ...AccessLogs, Enabled } }
+    })
+  if (flags.metrics && metrics) {
+    lines.push(`Prometheus can scrape http://${hostPort(metrics.host, metrics.port)}/metrics`)
+    if (!isLoopbackHost(metrics.host))
+      lines.push('Warning: that port asks for no password, and reveals the names of partners and services.')
+  }
+  if (flags.backupDir && backupDir)
+    lines.push(`Daily backups go to ${backupDir}.`, 'Warning: they hold all keys of this host, so protect them like a private key.')
+  return lines
+}
+
+/** Waits for the backup that the agent writes at its start. Returns why there is none. */
+export async function backupFailure(host: Host): Promise<string | undefined> {
+  const directory = host.settings.backupDir!
+  let failure: string | undefined
+  const isDone = await poll(async () => {
+    const { SavedAt = '', Failure } = await host.client().json<{ SavedAt?: string; Failure?: string }>('GET', '/v1/operator/backup')
+    failure = Failure
+    const isRecent = (name: string) => name.endsWith('.snap') && Date.now() - statSync(join(directory, name)).mtimeMs < 7_200_000
+    return failure !== undefined || (SavedAt !== '' && existsSync(directory) && readdirSync(directory).some(isRecent))
+  })
+  return isDone ? failure : `${directory} has no recent one`
+}

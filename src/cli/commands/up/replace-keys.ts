@@ -1,0 +1,95 @@
+/** `isthmus replace-keys`: replaces the secrets that a copy of this host has. Apps, shares and imported ports stay. */
+import type { Command } from 'commander'
+import { apiPath } from '../../../api-client/api-path.ts'
+import { doing } from '../../../api-client/errors.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { type KeyReplacement, replaceKeysPath } from '../../../wire/ca-api.ts'
+import { printAccess } from '../../access-report.ts'
+import { agentCommand, say } from '../../command.ts'
+import type { CliContext } from '../../context.ts'
+import { poll } from '../../poll.ts'
+import { converge } from './converge.ts'
+import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
+import { Supervised, supervisorOf } from './foreground.ts'
+import { type Host, accessors } from './host.ts'
+import { Systemd, installedDirectory } from './systemd.ts'
+
+export function registerReplaceKeys(program: Command, context: CliContext): void {
+  agentCommand<{ dryRun?: boolean; dataDir?: string }>(
+    program,
+    'replace-keys',
+    'Replace the keys of this host, after it was copied',
+    context,
+    async call => {
+      const { flags } = call
+      const found = findHost(flags, context)
+      const host = found.exists && (flags.dataDir !== undefined || found.agentUrl === call.client.address) ? found : undefined
+      if (!host && flags.dataDir !== undefined)
+        throw new UserError(`"isthmus up" has set up nothing in ${found.directory}. Correct --data-dir.`)
+      if (host && !supervisorOf(host) && installedDirectory() === host.directory) demandRoot()
+      // The tokens go first, because a copied one could fetch a backup with the new keys.
+      if (host && !flags.dryRun) await doing('replacing the tokens', replaceOwnSecrets(host, context))
+      const client = host?.client() ?? call.client
+      const others = await client.json<{ AccessorID: string }[]>('GET', '/v1/acl/tokens').catch(() => [])
+      const result = await doing(
+        'replacing the keys',
+        client.json<KeyReplacement>('POST', replaceKeysPath, { body: { DryRun: flags.dryRun } }),
+      )
+      say(context, resultLines(result).join('\n'))
+      if (!result.Access) return
+      // A host of `up` has the anonymous token, the management token and those of its proxies.
+      if (others.length > (host ? 2 + Object.keys(accessors).length : 0)) result.Access.Open.push(host ? otherTokens : allTokens)
+      printAccess(call, [result.Access])
+      if (!result.Access.IsEnforced || result.Inviters.some(each => !each.IsTold))
+        throw new UserError('The keys are replaced here, but the former ones may still work elsewhere. Take the steps above.')
+    },
+  )
+    .option('--dry-run', 'change nothing, and name the partners that would have to act')
+    .option(...dataDirFlag)
+}
+
+const otherTokens = { Text: 'a copy has the ACL tokens that you created.', Advice: 'Replace them: isthmus acl token list' }
+const allTokens = {
+  Text: 'a copy has the ACL tokens and the cluster key.',
+  Advice: 'Replace them: isthmus acl token list, and isthmus operator key rotate',
+}
+
+function resultLines({ Inviters, Absent }: KeyReplacement): string[] {
+  if (Absent)
+    return [
+      ...Inviters.map(({ Name }) => `Would need a new invitation from ${Name}.`),
+      ...Absent.map(name => `Would miss the change: ${name}`),
+      'Dry run: nothing was changed.',
+    ]
+  return [
+    'The keys are replaced. Apps, shares and imported ports stay.',
+    ...Inviters.map(({ Name, IsTold }) =>
+      IsTold
+        ? `${Name} no longer accepts the former keys.`
+        : `${Name} could not be told, so a copy may still call it and answer its calls.`,
+    ),
+    ...(Inviters.length === 0
+      ? []
+      : [
+          'No call with these partners passes until you accept a new invitation. Unless they have sent one, ask for: isthmus invite YOUR_NAME --new-keys',
+          'Next: isthmus accept FILE --renew',
+        ]),
+  ]
+}
+
+/** Replaces the management token, the tokens of the proxies and the cluster key, and restarts the host's processes with them. */
+async function replaceOwnSecrets(host: Host, context: CliContext): Promise<void> {
+  const before = host.client()
+  const listPeers = () => host.client().json<{ Name: string; State: string }[]>('GET', '/v1/peerings')
+  const connected = new Set((await listPeers()).flatMap(each => (each.State === 'ACTIVE' ? each.Name : [])))
+  const { AccessorID, Description, Policies } = await before.json<Record<string, unknown>>('GET', '/v1/acl/token/self')
+  const { SecretID } = await before.json<{ SecretID: string }>('PUT', '/v1/acl/token', { body: { Description, Policies } })
+  host.write('agent/management-token', `${SecretID}\n`, 0o600)
+  for (const id of [String(AccessorID), ...Object.values(accessors)])
+    await host.client().call('DELETE', apiPath`/v1/acl/token/${id}`, {}, [403, 404])
+  const { addNewKey, keyFileOf } = await import('../../../agent/store/cluster-key.ts')
+  addNewKey(keyFileOf(host.path('agent')))
+  host.settings.applied &&= { ...host.settings.applied, agent: '', gateway: '', sidecars: '' }
+  await converge(host, supervisorOf(host) ? new Supervised(host) : new Systemd(host, context))
+  await poll(async () => (await listPeers()).every(each => each.State === 'ACTIVE' || !connected.has(each.Name)), 15_000)
+}

@@ -1,0 +1,46 @@
+/** The advice of `why` for the caller `host`, whose operator uses `up`, `share` and `import` instead of registrations and config entries. */
+import { shellWord } from '../../lib/text/shell-word.ts'
+import { hostService } from '../catalog/single-host.ts'
+import type { ServiceName, WhyStep } from './why-report.ts'
+
+/** Returns undefined if the step's own advice applies. */
+export function singleHostAdvice(
+  { code, next = '' }: WhyStep,
+  { source, destination }: Record<'source' | 'destination', ServiceName>,
+): string | undefined {
+  const peer = source.peer || destination.peer
+  if (source.service !== hostService || peer === '') return undefined
+  const service = shellWord(destination.service)
+  switch (code) {
+    case 'unknown-source':
+    case 'upstream-missing':
+      return `open a port for it: isthmus import ${shellWord(`${destination.service}@${peer}`)} --listen PORT`
+    case 'unknown-peer':
+      return '"isthmus status" lists the partners; to add one: isthmus invite NAME, or isthmus accept FILE'
+    case 'sidecar-down':
+    case 'peering-down':
+    case 'peering-stale':
+      return `for the cause and its repair: isthmus status ${peer}`
+    case 'no-gateway':
+    case 'no-endpoint':
+    case 'no-healthy-endpoint':
+    case 'gateway-route-missing':
+      return source.peer
+        ? 'for the cause and its repair: isthmus status'
+        : `see isthmus status ${peer}, and ask the operator of ${peer} to run isthmus status there`
+    case 'not-exported':
+      // An ended share has its own advice.
+      if (!next.includes('exported-services/')) return undefined
+      return source.peer
+        ? `share it: isthmus share ${service} --with ${peer}`
+        : `ask the operator of ${peer} to share it: isthmus share ${service} --with YOUR_NAME`
+    case 'denied':
+    case 'denied-permission':
+    case 'denied-by-default':
+      return next.includes('isthmus share')
+        ? undefined
+        : `"isthmus share ${service}" shows the terms; to change them: isthmus share ${service} --with ${peer} --path PATH --method METHOD`
+    default:
+      return undefined
+  }
+}

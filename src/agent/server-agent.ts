@@ -339,7 +339,8 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     void managed.start()
     closing.keep(serveHostMetrics(config.telemetry.hostMetricsAddress, parts, logger))
     const clusterName = () => `${datacenter}-${ca.trustDomain.slice(0, 8)}`
-    if (config.backupDir) closing.keep(keepDailyBackups({ directory: config.backupDir, backup, clusterName, clock, logger }))
+    const accessVersion = () => [tables.caRoots(), tables.trustBundles(), tables.configEntries()].map(each => each.index).join()
+    if (config.backupDir) closing.keep(keepDailyBackups({ directory: config.backupDir, backup, clusterName, accessVersion, clock, logger }))
     return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {
     await closing.close()

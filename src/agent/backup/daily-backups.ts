@@ -1,5 +1,6 @@
 /**
- * Keeps one complete backup for each of the last seven days on which the server ran. The file of the present day is renewed every hour.
+ * Keeps one complete backup for each of the last seven days on which the server ran. The file of the present day is renewed every hour,
+ * and within seconds after a change of access, so that a restore loses no partner and revives no revoked one.
  * File names have the cluster's id, so that a new cluster on a replaced host neither overwrites nor deletes the backups of the former one.
  */
 import { mkdir, readdir, rm } from 'node:fs/promises'
@@ -13,28 +14,43 @@ import type { Backup } from './backup.ts'
 
 const keptFiles = 7
 const everyMs = 3_600_000
-const retryMs = 60_000
+const checkMs = 10_000
 
 interface DailyBackupOptions {
   directory: string
   backup: Pick<Backup, 'save' | 'scheduleFailure'>
   /** Identifies the cluster. A restore may change it. */
   clusterName: () => string
+  /** Returns a text that changes with the CA, the peers and the config entries. */
+  accessVersion: () => string
   clock: Clock
   logger: Logger
 }
 
 export function keepDailyBackups(options: DailyBackupOptions): { close(): Promise<void> } {
-  const { backup, clock, logger } = options
+  const { backup, accessVersion, clock, logger } = options
   let timer: Timer | undefined
+  let saved = { version: '', atMs: -Infinity }
+  const saveIfDue = async () => {
+    const now = { version: accessVersion(), atMs: clock.monotonicMs() }
+    if (now.version === saved.version && now.atMs - saved.atMs < everyMs) return
+    await saveAndPrune(options)
+    saved = now
+  }
   const run = async () => {
-    const failure = await saveAndPrune(options).then(() => undefined, messageOf)
-    if (failure && !backup.scheduleFailure) logger.error({ error: failure }, 'the daily backup failed; retrying every minute')
+    const failure = await saveIfDue().then(() => undefined, messageOf)
+    if (failure && !backup.scheduleFailure) logger.error({ error: failure }, 'the daily backup failed; retrying')
     backup.scheduleFailure = failure
-    timer = clock.after(failure ? retryMs : everyMs, () => void (running = run()))
+    timer = clock.after(checkMs, () => void (running = run()))
   }
   let running = run()
-  return { close: () => running.then(() => timer?.cancel()) }
+  return {
+    async close() {
+      await running
+      timer?.cancel()
+      await saveIfDue().catch(() => {})
+    },
+  }
 }
 
 async function saveAndPrune({ directory, backup, clusterName, clock }: DailyBackupOptions): Promise<void> {

@@ -42,6 +42,7 @@ export function* guestProblems(scene: TrafficScene, by: Authorizer, namesServer:
   for (const { service, peer } of exports)
     if (service !== '*' && by.allows('service', 'read', service)) yield* ofExport(service, peer, tables)
   yield* ofUnknownCallers(tables, by, guests)
+  for (const peer of new Set(exports.map(each => each.peer))) yield* ofUnusableCallers(guests.get(peer)!, nowMs)
 }
 
 function changeCommand({ name, meta }: GuestPeering, flags: string): string {
@@ -202,6 +203,22 @@ function* ofExport(service: string, peer: string, tables: Tables): Generator<Fou
     peer,
     text: `The guest ${peer} cannot call ${service}: ${hostProblem ?? 'it is a tcp service'}.`,
     advice: `${hostProblem ? 'Share it under another name, with a service-resolver' : 'If it speaks HTTP or gRPC, set its protocol'}. To end the share: ${unshare}`,
+  }
+}
+
+function* ofUnusableCallers(peering: GuestPeering, nowMs: number): Generator<Found> {
+  const { name: peer, guest } = peering
+  const unserved = (text: string, advice: string): Found => ({ kind: 'guest-unserved', severity: 'critical', peer, text, advice })
+  if (guest.callers.length === 0)
+    yield unserved(`The guest ${peer} has no callers.`, `Add one: ${changeCommand(peering, '--caller NAME=@FILE')}`)
+  for (const { name, certificates, subjectAltNames } of guest.callers) {
+    const all = [...certificates, ...(subjectAltNames.length > 0 ? guest.cas : [])].map(pem => describeCertificate(pem))
+    const from = all.flatMap(each => (Date.parse(each.NotAfter) > nowMs ? each.NotBefore : [])).sort()[0]
+    if (from !== undefined && Date.parse(from) > nowMs)
+      yield unserved(
+        `The certificate of ${name}@${peer} is valid only from ${from}.`,
+        'Wait until then, or have the partner set its clock and make a new one.',
+      )
   }
 }
 

@@ -64,6 +64,12 @@ function ofStream(link: Link): Found | undefined {
       text: `The invitation of ${peer} has expired unused.`,
       advice: `Send a new one: isthmus invite ${peer}; or withdraw it: isthmus peering offboard --name ${peer}`,
     }
+  if (state !== 'ACTIVE' && health.hasRefusedKeys)
+    return {
+      kind: 'peer-pending',
+      text: `The former keys of ${peer} are refused, and it has not accepted the new invitation yet.`,
+      advice: 'Its operator runs "isthmus replace-keys", and then "isthmus accept FILE --renew".',
+    }
   if (state !== 'ACTIVE') return undefined
   const silent = { kind: 'peer-silent', advice: askOperator(link) } as const
   if ((silentSeconds ?? 0) > problemLimits.peerSilentSeconds)
@@ -90,7 +96,11 @@ function whyAway(link: Link): Pick<Found, 'text' | 'advice'> {
   const { name, peerId } = link.stored
   const { needsToken, refusal, fault, error } = link.health
   const away = (cause: string, advice: string) => ({ text: `Peer ${name} is not connected${effect(link)}. ${cause}`.trim(), advice })
-  if (needsToken) return away('The secret of this peering was given up or lost here.', `To reconnect, ${renewal(link)}`)
+  if (needsToken)
+    return away(
+      'The secret of this peering was given up or lost here. If this host was copied, the copy may have access until an invitation with --new-keys.',
+      `To reconnect, ${renewal(link)}`,
+    )
   if (refusal === 'secret')
     return away('It refuses the secret of this server, as after a restore of an older backup.', `To reconnect, ${renewal(link)}`)
   const ifStolen = 'If the other one is not yours, tell the partner, and run: isthmus replace-keys'
@@ -118,9 +128,12 @@ function ofTrust({ condition: { peer, state }, health: { refusedBundle, refusedO
       `${peer} refuses the keys of this host, because a copy may have them.`,
       'Ask it for a new invitation, and first run: isthmus replace-keys',
     )
-  if (refusedBundle !== undefined) return refused(`The CA roots of ${peer} are refused: ${refusedBundle}.`, 'Tell its operator.')
-  if (refusedOwnBundle !== undefined)
-    return refused(`${peer} refuses the CA roots of this cluster: ${refusedOwnBundle}.`, 'Tell its operator.')
+  // Hosts that were cloned from one image after `up` have the same trust domain.
+  const advice = (refusedBundle ?? refusedOwnBundle)?.endsWith('belongs to another peer')
+    ? 'One cluster cannot be two partners. Offboard its other name; or, if the hosts come from one image, purge and set up the later one anew.'
+    : 'Tell its operator.'
+  if (refusedBundle !== undefined) return refused(`The CA roots of ${peer} are refused: ${refusedBundle}.`, advice)
+  if (refusedOwnBundle !== undefined) return refused(`${peer} refuses the CA roots of this cluster: ${refusedOwnBundle}.`, advice)
   const bundle = scene.tables.trustBundle(peer).value
   if (!bundle || scene.nowMs < rootExpiryMs(bundle)) return undefined
   return refused(`All CA roots of ${peer} have expired.`, "Check this host's clock, and ask its operator to rotate the CA.")

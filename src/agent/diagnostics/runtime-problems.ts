@@ -3,6 +3,7 @@ import { groupBy } from '../../lib/collections/group-by.ts'
 import { listed } from '../../lib/text/listed.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
+import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { ServiceRows, TrafficRows, TrafficScene } from '../traffic/traffic-rows.ts'
 import { nodesOf, type Found } from './problems.ts'
@@ -10,7 +11,7 @@ import { shareAgain } from './share-command.ts'
 import { hostHeaderMeta } from '../../mesh/match/host-rewrite.ts'
 
 export function* runtimeProblems({ services }: TrafficRows, scene: TrafficScene, by: Authorizer): Generator<Found> {
-  for (const rows of services) yield* [...ofSilent(rows), ...ofKeys(rows, by), ...ofHost(rows, scene, by)]
+  for (const rows of services) yield* [...ofSilent(rows, scene), ...ofKeys(rows, by), ...ofHost(rows, scene, by)]
   yield* ofCaches(services)
   for (const name of new Set(by.allows('acl', 'read') ? scene.heard.flatMap(each => each.failingAuthMethods ?? []) : [])) {
     const text = `A server cannot fetch the keys of the auth method ${name}, so logins use the last keys, even revoked ones.`
@@ -24,7 +25,8 @@ export function* runtimeProblems({ services }: TrafficRows, scene: TrafficScene,
   if (isKnown && by.allows('peering', 'read') && scene.heard.every(each => each.complete)) yield* ofReverseSessions(gateways, scene)
 }
 
-function* ofSilent({ traffic: { service, kind, proxiesUp }, proxies }: ServiceRows): Generator<Found> {
+function* ofSilent({ traffic: { service, kind, proxiesUp }, proxies }: ServiceRows, { tables }: TrafficScene): Generator<Found> {
+  const role = kind === 'sidecar' ? 'sidecars' : 'gateway'
   const silent = proxies.filter(each => each.isSilent)
   if (silent.length === 0) return
   yield {
@@ -33,6 +35,10 @@ function* ofSilent({ traffic: { service, kind, proxiesUp }, proxies }: ServiceRo
     service,
     text: `The ${kind === 'sidecar' ? 'proxy of' : 'gateway'} ${service} on ${nodesOf(silent)} passes its checks, but does not answer the servers: it or its agent hangs, or is cut off.`,
     advice: 'Check its host, and restart it.',
+    ...(silent.every(each => isHostOfUp(tables.node(each.node).value?.meta)) && {
+      cause: `${role} of up`,
+      advice: `Kill its process with kill -9, and it is started again. The file ${role}/pid in the data directory has its id.`,
+    }),
   }
 }
 

@@ -294,7 +294,7 @@ export class Peerings {
       if (!refusesKeys || (current && isDialer(current))) return this.#acceptorFor(request, secret)
       if (current) await this.#shutOut(current)
       await this.#records.peerKeys.refuseFormer(name)
-      return this.#acceptorFor({ meta: current?.meta, ...request }, secret)
+      return this.#acceptorFor({ meta: current?.meta, ...request }, secret, { terms: current?.terms, found: current?.found })
     })
     return encodeToken({
       ca: roots.map(root => withNewline(root.rootCert)),
@@ -309,9 +309,13 @@ export class Peerings {
 
   /**
    * Creates the acceptor's record or reuses it, with a new establishment secret. A peering that the peer terminated is recreated under a
-   * new id.
+   * new id, with the members of `kept`.
    */
-  async #acceptorFor({ peerName: name, meta, expiresAtMs }: GenerateTokenRequest, secret: string): Promise<Peering> {
+  async #acceptorFor(
+    { peerName: name, meta, expiresAtMs }: GenerateTokenRequest,
+    secret: string,
+    kept: Partial<StoredPeering> = {},
+  ): Promise<Peering> {
     const { tables } = this.#options
     for (;;) {
       const current = tables.peering(name).value
@@ -326,7 +330,7 @@ export class Peerings {
         return current
       }
       if (current) await this.#forget(current)
-      const created = newPeering(name, meta)
+      const created = { ...newPeering(name, meta), ...kept }
       const stored = await this.#records.update(name, found => (found && found.state !== 'TERMINATED' ? undefined : created), [
         putSecrets(created.id, withToken(undefined, secret, expiresAtMs)),
       ])
@@ -558,6 +562,7 @@ export class Peerings {
     const stored = all.length === 0 ? undefined : await this.peerKeys.list().catch(() => undefined)
     for (const [{ id, name, state }, health] of all) {
       health.copy = stored?.get(name)?.copy
+      health.hasRefusedKeys = Boolean(stored?.get(name)?.refused.length)
       if (state === 'PENDING') health.invitationExpiryMs = await this.invitationExpiryMs(id).catch(() => undefined)
     }
     return new Map(all.map(([{ name }, health]) => [name, health]))

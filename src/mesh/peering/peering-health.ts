@@ -19,6 +19,7 @@ export interface PeeringHealth {
   lostUpdates: string[]
   isCopyActive: boolean
   copy?: CopyReport | undefined
+  hasRefusedKeys?: boolean
   invitationExpiryMs?: number | undefined
 }
 

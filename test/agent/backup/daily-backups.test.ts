@@ -12,13 +12,22 @@ t.test('seven days are kept, and no file of another cluster is touched', async t
   const directory = join(t.testdir({ backups: Object.fromEntries(foreign.map(name => [name, ''])) }), 'backups')
   const clock = new FakeClock(Date.UTC(2026, 0, 1))
   const backup = { scheduleFailure: undefined, save: async () => ({ archive: Readable.from(['state']), revision: 1 }) }
-  const running = keepDailyBackups({ directory, backup, clusterName: () => 'own', clock, logger: silentLogger() })
-  const after = async (ms: number) => {
+  let version = 1
+  const running = keepDailyBackups({
+    directory,
+    backup,
+    accessVersion: () => String(version),
+    clusterName: () => 'own',
+    clock,
+    logger: silentLogger(),
+  })
+  const after = async (ms: number, isChanged = false) => {
+    if (isChanged) version += 1
     await clock.advance(ms)
     await until('the backup has ended', async () => clock.timers === 1)
   }
   await after(0)
-  for (let day = 0; day < 9; day += 1) await after(86_400_000)
+  for (let day = 0; day < 9; day += 1) await after(86_400_000, true)
   const own = readdirSync(directory).filter(name => !foreign.includes(name))
   t.same(
     own,
@@ -28,10 +37,15 @@ t.test('seven days are kept, and no file of another cluster is touched', async t
 
   renameSync(directory, `${directory}.away`)
   writeFileSync(directory, '')
-  await after(3_600_000)
+  await after(60_000)
   t.match(backup.scheduleFailure, /EEXIST/, 'a failure is reported')
   rmSync(directory)
   await after(60_000)
   t.equal(backup.scheduleFailure, undefined, 'and retried after a minute')
+  rmSync(directory, { recursive: true })
+  await after(60_000)
+  t.throws(() => readdirSync(directory), 'without a change, nothing is written within the hour')
+  await after(60_000, true)
+  t.equal(readdirSync(directory).length, 1, 'a change of access is saved within a minute')
   await running.close()
 })

@@ -80,6 +80,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'services deregister': 'whose service stays registered',
   },
   operator: { leave: inError },
+  snapshot: { up: 'the token of the sidecars is deleted' },
   backup: { 'snapshot restore': 'an interrupted restore' },
   'guest-notes': { 'guest convert': 'a conversion that a restore has undone', 'guest update': 'a restored certificate of a guest' },
   'restore-plan': {

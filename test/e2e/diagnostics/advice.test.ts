@@ -224,7 +224,7 @@ const cases: Record<string, Case> = {
     steps: [`guest update acme --caller billing=@${file(issue('billing', { notAfterMs: Date.now() + dayMs }).cert)}`],
     problem: /certificate of billing .* expires/,
   },
-  'no backup': { steps: [], problem: /none is on record/, fill: { FILE: file() } },
+  'no backup': { steps: [], problem: /No backup is on record/, fill: { FILE: file() } },
   'a restored share': {
     steps: [`snapshot save ${backup}`, 'unshare api --with web@east', `snapshot restore ${backup}`],
     report: /web@east may call api/,
@@ -295,7 +295,7 @@ const cases: Record<string, Case> = {
   },
   'a peering that the peer has ended': {
     steps: [() => east.run('peering delete --name west')],
-    problem: /web@east.* is TERMINATED/,
+    problem: /peering with east has ended/,
     before: ofEast,
     after: ofEast,
     undo: peerAgain,

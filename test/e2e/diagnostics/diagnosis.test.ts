@@ -110,7 +110,7 @@ await t.test('an app on another address is one cause for all its shares', async 
   await register('plain', port, { Check: { TCP: `127.0.0.1:${port}`, Interval: '1s' } })
   const lines = await found(west, /plain (?:for|is critical)/, /open only on 127.0.0.9.*LocalServiceAddress/s)
   t.equal(lines.length, 1)
-  t.match(lines[0], `plain for job@${eastName}, plain for web@${eastName}: `)
+  t.match(lines[0], 'A check of plain is critical')
   await west.api('PUT', '/v1/agent/check/deregister/service:plain')
   await found(west, /plain/, /cannot connect to the app.*open only on 127.0.0.9/, () => call(portOf('plain'), '/'))
 })
@@ -123,6 +123,6 @@ await t.test('a server of TLS 1.2, which refuses a handshake without a client ce
 
 await t.test('a stopped gateway is one failure on each side', async t => {
   await west.proxies.get('gateway')!.stop('SIGKILL')
-  t.equal((await found(west, /gateway/, /files for.*and \d+ more/s)).length, 1, 'in west')
-  t.equal((await found(east, /gateway|cannot be reached/, /files@west.*Peer west has no healthy mesh gateway/)).length, 1, 'in east')
+  t.equal((await found(west, /gateway/, /gateway mesh-gateway is down/)).length, 1, 'in west')
+  t.equal((await found(east, /gateway|cannot be reached/, /Peer west has no healthy mesh gateway.*files@west/s)).length, 1, 'in east')
 })

@@ -146,7 +146,10 @@ await t.test('outages', { skip: needsLinux('further loopback addresses') }, asyn
       acme: /^critical peer-silent: .*the connection is refused.*$/,
     },
     'a firewall inspects TLS': {
-      cause: () => Promise.all([clearInterval(calling), occupy(publicPort, createTlsServer(issue('Watchtower')))]),
+      cause() {
+        clearInterval(calling)
+        return occupy(publicPort, createTlsServer(issue('Watchtower')))
+      },
       vendor: 'stopped',
       acme: /^critical peer-silent: .*Watchtower.*Exempt .* from TLS inspection.*$/,
     },
@@ -163,7 +166,7 @@ await t.test('outages', { skip: needsLinux('further loopback addresses') }, asyn
     },
     'the customer replaces its keys': {
       isSlow: true,
-      cause: acme.replaceKeys,
+      cause: () => acme.replaceKeys(),
       vendor: /^critical peer-ended: .*$/,
       acme: /^critical peer-silent: .*given up.*$/,
       repair: async seen => accept(seen.acme, await vendor.must(advised(seen.vendor, /invite it again/))),

@@ -25,10 +25,10 @@ await t.test('both sides show the terms, the port and the last call, for HTTP an
   t.match(await east.cli('status', 'wset'), { code: 1, stderr: /no partner wset/ })
 })
 
-await t.test('a denied call is a problem', async t => {
+await t.test('a denied call is a warning', async t => {
   await west.cli('share', 'api', '--with', `web@${eastName}`, '--path', '/v1')
   await until('it is shown', async () => (await call(apiPort, '/')).status === 403 && (await partnerOf(west)).Problems.length > 0)
-  t.match((await west.cli('status')).stdout, /Problem: .*web@/)
+  t.match((await west.cli('status')).stdout, /Warning: .*web@/)
 })
 
 await t.test('an audited denial is shown as open, and an invitation with its expiry', async t => {
@@ -36,7 +36,7 @@ await t.test('an audited denial is shown as open, and an invitation with its exp
   await west.api('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'db', Meta: { 'isthmus-audit': 'true' }, Sources })
   await west.api('POST', '/v1/isthmus/invitations', { PeerName: 'zeta' })
   const { stdout } = await west.cli('status')
-  t.match(stdout, /db +web +open: .*Problem: [^\n]*audit/s)
+  t.match(stdout, /db +web +open: .*Warning: [^\n]*audit/s)
   t.match(stdout, /zeta: invited\n.*\n +The invitation expires in 6d/)
 })
 
@@ -45,4 +45,15 @@ await t.test('a lost partner is a problem', async t => {
   await until('west notices', async () => (await partnerOf(west)).Problems[0]?.Kind === 'peer-silent')
   const { Partners } = JSON.parse((await west.cli('status', '--format', 'json')).stdout) as Status
   t.match(Partners, [{ State: 'disconnected', Problems: [{ Kind: 'peer-silent' }] }])
+})
+
+await t.test('--problems prints the problem of many partners once', async t => {
+  const names = Array.from({ length: 200 }, (_, i) => `customer-${i}`)
+  for (const PeerName of names) await west.api('POST', '/v1/isthmus/invitations', { PeerName, TTL: '1s' })
+  const text = await until('all invitations have expired', async () => {
+    const { stdout } = await west.cli('status', '--problems')
+    return stdout.includes('Likewise for 199 more') && stdout
+  })
+  t.same(text.match(/expired unused/g), ['expired unused'])
+  t.equal(new Set(text.match(/customer-\d+/g)).size, 200, 'each partner is named')
 })

@@ -47,6 +47,6 @@ await t.test('check examines the guests of a service together, and still finds t
   await west.api('PUT', '/v1/isthmus/guests/g7', { Callers: [{ Name: 'job', Certificates: [early.cert] }] })
   const { code, stdout } = await scene.cli('check')
   t.equal(code, 1, 'check fails')
-  t.match(stdout, /failed +api for job@g7: .* valid only from /, 'it names the guest')
+  t.match(stdout, /failed +The certificate of job@g7 is valid only from /, 'it names the guest')
   t.match(stdout, new RegExp(`ok +api for job@.* and ${names.length - 5} more has a gateway`), 'one line covers all others')
 })

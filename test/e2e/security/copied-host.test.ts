@@ -93,6 +93,7 @@ await t.test('two hosts', { skip: needsLinux('further loopback addresses') }, as
     const invitation = await vendor.must(advised(Advice, /refuse the former keys/))
     const isCopyOut = async () => (await statusAt(copyPort!)) !== 200 && (await call(dbPort, '/').catch(() => undefined))?.text !== 'stolen'
     t.ok(await isCopyOut(), 'the invitation cuts the copy off')
+    t.match(await vendor.must('status --problems'), 'Warning: The former keys of acme are refused')
     t.match(await acme.run('accept - --renew', invitation), { code: 1, stderr: /still unused.*isthmus replace-keys/s })
     const { peeringToken, expiresAt } = decodeInvitation(invitation)
     const stripped = encodeInvitation(btoa(atob(peeringToken).replace(/"RefusedKeys":"[^"]*",/, '')), expiresAt)

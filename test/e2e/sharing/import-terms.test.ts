@@ -104,10 +104,10 @@ await t.test('without an export, the call says whether the share expired or was 
   }
   t.match((await call(apiPort, '/')).text, /the share expired at 20.*ask the operator of west to renew it/, 'an expiry is named')
   t.match(await run(east, 'why', 'web', 'api@west'), 'west does not export api to us: the share expired', 'by why, too')
-  t.match(await run(east, 'check'), 'api@west for web: the share expired', 'and by check')
+  t.match(await run(east, 'check'), 'its upstream api@west: the share expired', 'and by check')
   await run(east, 'unimport', 'api@west')
   await run(east, 'import', 'a*@west', '--for', 'web')
-  t.match(await run(east, 'check'), /warning +api@west for web: the share expired/, 'as a warning, also under a pattern')
+  t.equal((await run(east, 'check')).match(/api@west.*the share expired/g)?.length, 1, 'once, also under a pattern')
   await east.restartAgent()
   t.match(await run(east, 'import', 'api@west'), /api@west +web +- +expired/, 'the importer remembers it')
 })
@@ -146,9 +146,5 @@ await t.test('the list says what the terms cannot show', async t => {
   t.match(await run(east, 'import'), 'it may still deny single ones', 'a denial below a share with all')
   await run(west, 'peering', 'delete', '--name', eastName)
   await until('the peering has ended', async () => (await east.api('GET', '/v1/peering/west')).text.includes('TERMINATED'))
-  t.match(
-    await run(east, 'check'),
-    /failed +the peering is TERMINATED.*the calls that its imports allow fail/,
-    'check fails without the peering',
-  )
+  t.match(await run(east, 'check'), /failed +The peering with west has ended, so no call passes/, 'check fails without the peering')
 })

@@ -148,7 +148,7 @@ await t.test('check names a TCP quota and a dead gateway', async t => {
 
   await gateway.stop('SIGKILL')
   const report = await checked(west, /gateway .* is down/)
-  t.match(report, /failed +db for web@east: no mesh gateway of this cluster is healthy/)
+  t.match(report, /failed +The gateway mesh-gateway is down/)
   const remote = await checked(east, /has no healthy mesh gateway[^]*proxies and traffic\n +ok/)
   t.match(remote, 'no other problem')
 })

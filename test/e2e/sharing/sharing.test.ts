@@ -158,7 +158,7 @@ await t.test('a write that omits a restriction keeps it, and an empty value remo
 await t.test('check passes on both sides', async t => {
   await must(`snapshot save ${west.directory}/backup`)
   t.match((await cli('check')).stdout, /ok +the latest one.*peer east\n +ok +the peering is ACTIVE.*ok +db for web@north has a gateway/s)
-  t.match((await east.cluster.cli('check')).stdout, /warning +none is on record.*ok +db@west is reachable through 127.0.0.1/s)
+  t.match((await east.cluster.cli('check')).stdout, /warning +No backup is on record.*ok +db@west is reachable through 127.0.0.1/s)
 })
 
 await t.test('a quota holds across workers, and only for its caller', async t => {

@@ -68,6 +68,7 @@ export async function* runChecks(client: AgentClient): AsyncGenerator<[subject: 
     ]
     yield* await Promise.all(peers.splice(0, peersAtOnce).map(check))
   }
+  for (const peer of imports.keys()) yield [`peer ${peer}`, causes.take('peer', each => each.peer === peer)]
   yield ['guests', checkGuests(summary, causes)]
   yield ['shares', [...(await workingShares(client, summary).catch(unchecked)), ...causes.take('shares')]]
   yield ['pods', causes.take('pods')]
@@ -178,7 +179,8 @@ async function checkImports(
 }
 
 /** Lists the shares that no problem concerns. */
-async function workingShares(client: AgentClient, { problems, isCauses }: TrafficSummary): Promise<Result[]> {
+async function workingShares(client: AgentClient, { problems, peers, isCauses }: TrafficSummary): Promise<Result[]> {
+  const guests = new Set(peers.flatMap(each => (each.isGuest ? each.peer : [])))
   const serious = problems.filter(each => each.severity === 'critical' || kindOf(each).section === 'shares')
   const concerns = ({ Service, Peer, Targets = [] }: ShareRow, { kind, peer, service, cause }: Problem) =>
     [Peer, ''].includes(peer) && (cause !== undefined || kind.startsWith('gateway-') || ['', Service, ...Targets].includes(service))
@@ -190,8 +192,8 @@ async function workingShares(client: AgentClient, { problems, isCauses }: Traffi
     const { verdict, steps } = await askWhy(client, { source: `${Caller.replace('*', '') || someCaller}@${Peer}`, destination: Service })
     const isUnchecked = steps.some(step => step.endpoints?.some(each => each.health === noAppCheck))
     const health = isUnchecked ? 'a proxy, but its app has no health check' : 'a healthy instance'
-    if (verdict !== 'unreachable')
-      results.push(ok(`${Service} for ${listedOnce(group.map(each => `${each.Caller}@${each.Peer}`))} has a gateway and ${health}`))
+    for (const some of verdict === 'unreachable' ? [] : groupsOf(group, row => guests.has(row.Peer) || row))
+      results.push(ok(`${Service} for ${listedOnce(some.map(each => `${each.Caller}@${each.Peer}`))} has a gateway and ${health}`))
   }
   return results
 }

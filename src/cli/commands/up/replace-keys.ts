@@ -8,6 +8,7 @@ import { printAccess } from '../../access-report.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { poll } from '../../poll.ts'
+import { completeSummary } from '../top/top.ts'
 import { converge } from './converge.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
 import { Supervised, supervisorOf } from './foreground.ts'
@@ -59,6 +60,7 @@ function resultLines({ Inviters, Absent }: KeyReplacement): string[] {
     return [
       ...Inviters.map(({ Name }) => `Would need a new invitation from ${Name}.`),
       ...Absent.map(name => `Would miss the change: ${name}`),
+      'Would replace the keys, and close all open connections.',
       'Dry run: nothing was changed.',
     ]
   return [
@@ -66,12 +68,12 @@ function resultLines({ Inviters, Absent }: KeyReplacement): string[] {
     ...Inviters.map(({ Name, IsTold }) =>
       IsTold
         ? `${Name} no longer accepts the former keys.`
-        : `${Name} could not be told, so a copy may still call it and answer its calls.`,
+        : `${Name} could not be told, so a copy may still call it and answer its calls. Contact its operator now.`,
     ),
     ...(Inviters.length === 0
       ? []
       : [
-          'No call with these partners passes until you accept a new invitation. Unless they have sent one, ask for: isthmus invite YOUR_NAME --new-keys',
+          'This host needs a new invitation from each. Unless they have sent one, ask for: isthmus invite YOUR_NAME --new-keys',
           'Next: isthmus accept FILE --renew',
         ]),
   ]
@@ -82,14 +84,20 @@ async function replaceOwnSecrets(host: Host, context: CliContext): Promise<void>
   const before = host.client()
   const listPeers = () => host.client().json<{ Name: string; State: string }[]>('GET', '/v1/peerings')
   const connected = new Set((await listPeers()).flatMap(each => (each.State === 'ACTIVE' ? each.Name : [])))
-  const { AccessorID, Description, Policies } = await before.json<Record<string, unknown>>('GET', '/v1/acl/token/self')
+  const { Description, Policies } = await before.json<Record<string, unknown>>('GET', '/v1/acl/token/self')
+  // After a move, the cluster also has the management token of the former machine.
+  const tokens = await before.json<{ AccessorID: string; Description: string }[]>('GET', '/v1/acl/tokens')
+  const former = tokens.flatMap(each => (each.Description === Description ? each.AccessorID : []))
   const { SecretID } = await before.json<{ SecretID: string }>('PUT', '/v1/acl/token', { body: { Description, Policies } })
   host.write('agent/management-token', `${SecretID}\n`, 0o600)
-  for (const id of [String(AccessorID), ...Object.values(accessors)])
+  for (const id of [...former, ...Object.values(accessors)])
     await host.client().call('DELETE', apiPath`/v1/acl/token/${id}`, {}, [403, 404])
   const { addNewKey, keyFileOf } = await import('../../../agent/store/cluster-key.ts')
   addNewKey(keyFileOf(host.path('agent')))
   host.settings.applied &&= { ...host.settings.applied, agent: '', gateway: '', sidecars: '' }
   await converge(host, supervisorOf(host) ? new Supervised(host) : new Systemd(host, context))
+  const proxiesFollow = async () =>
+    (await completeSummary(host.client(), { limit: 1000 })).summary.proxies.every(each => each.state === 'up')
+  await poll(proxiesFollow, 30_000)
   await poll(async () => (await listPeers()).every(each => each.State === 'ACTIVE' || !connected.has(each.Name)), 15_000)
 }

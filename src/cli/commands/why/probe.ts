@@ -79,6 +79,8 @@ export async function probe(
     verdict: 'unknown',
     text: 'not sent: the source has no upstream listener here; send it with curl, under "isthmus run --as SRC" for a mesh name',
   }
+  if (facts === undefined && report.source.includes('@')) notSent.text = "not sent: run this on the caller's host"
+  else if (facts === undefined && report.verdict === 'unreachable') notSent.text = 'not sent: the call stops at the failed step above'
   if (facts === undefined) return { sent, outcome: notSent.text, verdict: 'unknown', agrees: false, differs: '', endpoints: [] }
   const hasListener = !facts.isFromPod && (facts.listen.port !== 0 || facts.listen.socketPath !== undefined)
   const sending =

@@ -4,6 +4,7 @@
  * that key. No response contains the cluster key.
  */
 import { pipeline } from 'node:stream'
+import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
 import { watchRestore } from '../../access/restore.ts'
 import { isEarlierCommand } from '../../earlier-command.ts'
 import { empty, json, metaHeaders, text, type Reply } from '../../reply.ts'
@@ -45,6 +46,8 @@ async function restore(call: Call): Promise<Reply> {
   const accessNotes = watchRestore(call)
   const notes = await call.agent.backup.restore(call.upload!, { keyProof: call.query.get('key-proof'), isManagement: isManagement(call) })
   notes.push(...(await accessNotes()))
+  if (isHostOfUp(call.agent.config.nodeMeta))
+    notes.push('Before any step above, give the proxies of this host their restored tokens: isthmus up')
   return notes.length === 0 ? empty() : text(`${notes.join('\n')}\n`, 200)
 }
 

@@ -5,6 +5,7 @@ import { peerNamePattern } from '../../../../mesh/names/service-name.ts'
 import { encodeInvitation, invitationsPath, InviteRequest, decodeInvitation, type InviteResult } from '../../../../wire/invitation.ts'
 import { wanAddress } from '../../../../mesh/catalog/service.ts'
 import { copiesPath } from '../../../../wire/peer-keys.ts'
+import { currentActor } from '../../../audit/actor.ts'
 import { tokenNotes } from '../../../peering/ways.ts'
 import { reportAccess } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
@@ -54,6 +55,8 @@ async function invite(call: Call): Promise<Reply> {
     )
   const refusesKeys = newKeys || known?.copy !== undefined
   const token = await peerings.generateToken({ peerName, expiresAtMs: Date.parse(ExpiresAt) }, { refusesKeys })
+  // The shares of a replaced peering stay on purpose, so they are not reported as open access.
+  currentActor()?.changes?.splice(0)
   const { refused = [] } = (await peerings.peerKeys.read(peerName)) ?? {}
   const Invitation = encodeInvitation(token, ExpiresAt, refused)
   const Warnings = tokenNotes(decodeInvitation(Invitation).token.serverAddresses)
@@ -62,9 +65,10 @@ async function invite(call: Call): Promise<Reply> {
   Warnings.push(
     `the former keys of ${peerName} are refused from now on, so no call passes until it has run "isthmus replace-keys" and accepted this invitation`,
   )
-  // The shares stay on purpose, so only the confirmations are reported.
-  const { IsEnforced, Confirmed, Unconfirmed } = (await reportAccess(call, { concerned: { services: ['*'], meshGateways: true } }))!
-  const Access = { IsEnforced, Confirmed, Unconfirmed, Open: [], Omitted: 0 }
+  Warnings.push(
+    'a new host that is restored from an earlier backup accepts them again; unless you use --backup-dir, run: isthmus snapshot save FILE',
+  )
+  const Access = await reportAccess(call, { concerned: { services: ['*'], meshGateways: true } })
   return json({ Invitation, ExpiresAt, Warnings, RefusesKeys: true, Access } satisfies InviteResult)
 }
 

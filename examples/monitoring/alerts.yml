@@ -18,6 +18,7 @@ groups:
         expr: |
           max by (datacenter, partition, kind, severity, peer, service) (
             isthmus_problems{kind!~"gateway-down|peer-silent|upstream-closed|clock-skew|certificate-.*|proxy-detached|store-failing"}
+              or isthmus_problems{kind="certificate-expired", service=""}
           )
         for: 1m
         keep_firing_for: 2m

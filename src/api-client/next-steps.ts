@@ -40,10 +40,7 @@ const steps = new Map<string | undefined, string>([
     `set the protocol first: echo '{"Kind": "service-defaults", "Name": "SERVICE", "Protocol": "http"}' | isthmus config write -`,
   ],
   ['kind-missing', 'a config entry needs Kind and Name; a file with a service is for "isthmus services register"'],
-  [
-    'malformed-token',
-    'this is not a peering token, but perhaps a join token; run "isthmus peering generate-token" in the other cluster, and give its output, or @FILE for a file that has it',
-  ],
+  ['malformed-token', 'give the output of "isthmus peering generate-token" in the other cluster, or @FILE for a file that has it'],
   ['no-gateway', 'start "isthmus gateway --address HOST:PORT" first'],
 ] satisfies [FailureCode, string][])
 
@@ -51,5 +48,5 @@ const serviceTokenStep = 'create a token for the service with "isthmus acl token
 
 export function withNextStep(message: string, code = failureCode(undefined, message)): string {
   const next = code === 'token-required' && message.includes("'service:write'") ? serviceTokenStep : steps.get(code)
-  return next === undefined || message.endsWith(next) ? message : `${message}\nnext: ${next}`
+  return next === undefined || message.endsWith(next) || message.includes('No cluster leader: ') ? message : `${message}\nnext: ${next}`
 }

@@ -35,7 +35,11 @@ export async function checkListenable(address: HostPort, flag: string): Promise<
         : code === 'EADDRNOTAVAIL'
           ? `this machine has no such address; ${flag} is one of its own`
           : `choose another ${flag}`
-    throw new UserError(`cannot listen on ${hostPort(address.host, address.port)} (${code}): ${next}`, 1, { cause: error })
+    throw new UserError(
+      `cannot listen on ${address.port === 0 ? address.host : hostPort(address.host, address.port)} (${code}): ${next}`,
+      1,
+      { cause: error },
+    )
   }
   await new Promise(resolve => server.close(resolve))
 }

@@ -118,20 +118,16 @@ async function applyProtocol({ client, flags, context }: AgentCall<ServiceFlags>
     try {
       await setting()
     } catch (error) {
-      if (!lacksServers(error)) return say(messageOf(error))
+      if (!hasReason(error, 'no-server')) return say(messageOf(error))
       return delay(retryMs, undefined, { ref: false }).then(settingLater)
     }
   }
   if (isCached) return void settingLater()
   await withStartingAgent(setting, { cacheDir, say }).catch((error: unknown) => {
-    if (!lacksServers(error)) throw error
+    if (!hasReason(error, 'no-server')) throw error
     say(`The agent reaches no server. The protocol of ${name} will be set to ${Protocol} as soon as it does.`)
     void settingLater()
   })
 }
 
 const retryMs = 2000
-
-function lacksServers(error: unknown): boolean {
-  return hasReason(error, 'no-server')
-}

@@ -35,7 +35,7 @@ export interface PartnerStatus extends Called {
   /** The partner's credentials that expire. Shares and imports have their own times. */
   Expiries: { What: string; At: string }[]
   Problems: StatusProblem[]
-  /** The warnings of `isthmus peering read`. `Problems` covers their causes. */
+  /** The warnings of `isthmus peering read`, and the shared services that are missing. The problems cover both. */
   Warnings: string[]
 }
 

@@ -18,7 +18,7 @@ const checkMs = 10_000
 
 interface DailyBackupOptions {
   directory: string
-  backup: Pick<Backup, 'save' | 'scheduleFailure'>
+  backup: Pick<Backup, 'save' | 'status' | 'scheduleFailure'>
   /** Identifies the cluster. A restore may change it. */
   clusterName: () => string
   /** Returns a text that changes with the CA, the peers and the config entries. */
@@ -34,6 +34,8 @@ export function keepDailyBackups(options: DailyBackupOptions): { close(): Promis
   const saveIfDue = async () => {
     const now = { version: accessVersion(), atMs: clock.monotonicMs() }
     if (now.version === saved.version && now.atMs - saved.atMs < everyMs) return
+    // A mix of former and restored data must not replace a good backup.
+    if ((await backup.status()).unfinishedRestore) return
     await saveAndPrune(options)
     saved = now
   }

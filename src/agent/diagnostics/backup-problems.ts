@@ -47,7 +47,7 @@ export function* missingBackup({ backup, scene: { peerings, nowMs }, isUp, isTem
     yield {
       kind: 'backup-missing',
       text: `The daily backup fails: ${scheduleFailure}`,
-      advice: 'Repair the directory or its disk; it is retried every few seconds.',
+      advice: `Repair the directory or its disk${isUp ? ', and then run: isthmus up' : '; the backup is retried every few seconds.'}`,
     }
   else if (isUp ? peerings.every(each => each.peerId) : isTemporary) return
   else if (!latestBackup)

@@ -158,7 +158,10 @@ export class PeeringRuntime {
     }
   }
 
-  /** Tells the peer that the peering is deleted, if connected. Resolves when the stream has ended, within a second. Returns true if the dialled peer has acknowledged it. */
+  /**
+   * Tells the peer that the peering is deleted, if connected. Resolves when the stream has ended, within a second. Returns true if the
+   * dialled peer has acknowledged it.
+   */
   async terminate(): Promise<boolean> {
     this.#closed = true
     const driver = this.#driver

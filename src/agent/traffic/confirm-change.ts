@@ -30,7 +30,10 @@ export interface EnforcingParts {
 }
 
 export interface Unconfirmed extends OpenAccess {
-  /** The kind of proxy that lacks the change. `maybe` means that the proxy is down, has a stale cache, or runs a release that sends no confirmations. */
+  /**
+   * The kind of proxy that lacks the change. `maybe` means that the proxy is down, has a stale cache, or runs a release that sends no
+   * confirmations.
+   */
   lacking: 'sidecar' | 'gateway' | 'maybe'
   /** The proxy's description, with which `Text` begins. */
   subject?: string
@@ -74,7 +77,7 @@ const reasons: Record<Reason, (node: string, id: string) => [text: string, advic
   ],
   staleCache: () => [
     'enforces the change, but cannot update its cache; if it restarts while no server answers, the former rules return',
-    'Make the cache writable; isthmus check names its path.',
+    'Make the cache writable; within seconds, isthmus check names its path.',
   ],
   left: node => [
     'was running when its node left or went silent, and may follow its last rules',

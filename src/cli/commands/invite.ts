@@ -34,7 +34,8 @@ export function registerInvite(program: Command, context: CliContext): void {
       const made = await doing(`inviting ${name}`, call.client.json<InviteResult>('POST', invitationsPath, { body }))
       if (body.NewKeys && !made.RefusesKeys) throw new UserError('The agent runs an earlier release, which cannot refuse keys. Upgrade it.')
       const isAgain = body.Renew || made.Access !== undefined
-      const steps = `${made.Access ? '  isthmus replace-keys\n' : ''}  isthmus accept FILE${isAgain ? ' --renew' : ''}`
+      const replace = '  isthmus replace-keys   # if your release lacks it: isthmus connect ca drop-roots --all\n'
+      const steps = `${made.Access ? replace : ''}  isthmus accept FILE${isAgain ? ' --renew' : ''}`
       const use = `  isthmus up --name ${name} --accept FILE\nWhere isthmus runs already:\n${steps}`
       say(
         context,

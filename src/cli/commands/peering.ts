@@ -174,12 +174,13 @@ function registerEstablish(peering: Command, context: CliContext): void {
     if (!flags.peeringToken) throw new UserError('Missing the required -peering-token flag')
     const token = (await readTextValue(flags.peeringToken, 'the peering token', context)).trim()
     const body = { PeerName: name, PeeringToken: token, ...(flags.meta ? { Meta: flags.meta } : {}) }
-    const establishing = client.call('POST', '/v1/peering/establish', { body }).catch((error: unknown) => {
+    const establishing = client.call('POST', '/v1/peering/establish', { body })
+    await doing(`establishing peering for ${name}`, establishing).catch((error: unknown) => {
       if (!isCutShort(token)) throw error
       const exitCode = error instanceof UserError ? error.exitCode : 1
-      throw new UserError(`${messageOf(error)}; the token is incomplete: copy all of it, or generate a new one`, exitCode, { cause: error })
+      const [first] = messageOf(error).split('\n')
+      throw new UserError(`${first}; the token is incomplete: copy all of it, or generate a new one`, exitCode, { cause: error })
     })
-    await doing(`establishing peering for ${name}`, establishing)
     say(context, `Successfully established peering connection with ${name}`)
   })
     .option('--name <name>', 'name of the peering in this cluster')

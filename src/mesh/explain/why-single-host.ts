@@ -1,4 +1,6 @@
-/** The advice of `why` for the caller `host`, whose operator uses `up`, `share` and `import` instead of registrations and config entries. */
+/**
+ * The advice of `why` for the caller `host`, whose operator uses `up`, `share` and `import` instead of registrations and config entries.
+ */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { hostService } from '../catalog/single-host.ts'
 import type { ServiceName, WhyStep } from './why-report.ts'

@@ -128,7 +128,10 @@ export class ProxyCache {
     if (!this.#saveEndpoints(resources, revision)) this.saveResources(resources, revision)
   }
 
-  /** Syncs the snapshot, or its deletion, to disk. Call this before confirming a change. `agentRevision` returns the agent's latest revision. */
+  /**
+   * Syncs the snapshot, or its deletion, to disk. Call this before confirming a change. `agentRevision` returns the agent's latest
+   * revision.
+   */
   async settle(agentRevision: () => number): Promise<CacheState> {
     const path = this.#path('snapshot')
     // Another process may have written a snapshot since this one deleted the file.

@@ -45,6 +45,7 @@ export class TrafficReporter {
   /** The value of `metrics.activity()` at the last sample. */
   #activity = 0
   #isSending = false
+  #staleCache: unknown
 
   constructor(options: TrafficReporterOptions) {
     const { agent, metrics, signal } = options
@@ -66,6 +67,8 @@ export class TrafficReporter {
     // The proxies of a large cluster spread their reports over the interval.
     if (ask && ask.round !== this.#round) this.#dueMs = nowMs + Math.random() * Math.max(0, ask.everyMs - sampleMs.asked)
     this.#round = ask?.round
+    if (staleCache !== this.#staleCache) this.#dueMs = nowMs
+    this.#staleCache = staleCache
     const isDue = ask !== undefined && nowMs >= this.#dueMs && !this.#isSending
     const samples = this.#samples
     if (!isDue && nowMs - samples.at(-1)!.atMs < sampleMs.unasked) return

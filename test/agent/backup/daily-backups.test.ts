@@ -11,7 +11,9 @@ t.test('seven days are kept, and no file of another cluster is touched', async t
   const foreign = ['former-2025-01-01.snap', 'own-by-hand.snap']
   const directory = join(t.testdir({ backups: Object.fromEntries(foreign.map(name => [name, ''])) }), 'backups')
   const clock = new FakeClock(Date.UTC(2026, 0, 1))
-  const backup = { scheduleFailure: undefined, save: async () => ({ archive: Readable.from(['state']), revision: 1 }) }
+  let unfinishedRestore: { startedMs: number } | undefined
+  const status = async () => ({ unfinishedRestore, partialRestore: undefined, isBackupPartial: false })
+  const backup = { scheduleFailure: undefined, status, save: async () => ({ archive: Readable.from(['state']), revision: 1 }) }
   let version = 1
   const running = keepDailyBackups({
     directory,
@@ -45,7 +47,11 @@ t.test('seven days are kept, and no file of another cluster is touched', async t
   rmSync(directory, { recursive: true })
   await after(60_000)
   t.throws(() => readdirSync(directory), 'without a change, nothing is written within the hour')
+  unfinishedRestore = { startedMs: 1 }
   await after(60_000, true)
+  t.throws(() => readdirSync(directory), 'nor during a restore')
+  unfinishedRestore = undefined
+  await after(60_000)
   t.equal(readdirSync(directory).length, 1, 'a change of access is saved within a minute')
   await running.close()
 })

@@ -1,5 +1,5 @@
 // A copy of a customer's host runs elsewhere. Also what the operator of a host sees of it: metrics, logs, backups and the debug file.
-import { cpSync, readdirSync, readFileSync, statSync } from 'node:fs'
+import { cpSync, mkdirSync, readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { decodeInvitation, encodeInvitation } from '../../../src/wire/invitation.ts'
@@ -8,6 +8,7 @@ import { call, until } from '../../support/processes.ts'
 import { advised } from '../../support/scenes/advised.ts'
 import { hostNamed, startApp, startPartnership, statusAt, stopHosts } from '../../support/scenes/up-hosts.ts'
 import { freePorts } from '../../support/free-ports.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 t.setTimeout(600_000)
 
@@ -44,6 +45,14 @@ await t.test('two hosts', { skip: needsLinux('further loopback addresses') }, as
       'one backup exists, for its owner only',
     )
     for (const host of [vendor, acme]) t.match(await host.must('status'), /: connected.*, version \d+\.\d+/)
+  })
+
+  await t.test('a backup directory that fails does not replace one that works', async t => {
+    const broken = temporaryDirectory('backups')
+    mkdirSync(join(broken, readdirSync(backups)[0]!))
+    t.match((await vendor.up('--backup-dir', broken)).log(), `Backups still go to ${backups}.`)
+    await until('the former directory is in use', async () => (await vendor.problems()).length === 0)
+    await working()
   })
 
   await t.test('the debug file has no secret, and nothing about other partners', async t => {

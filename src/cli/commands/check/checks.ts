@@ -141,7 +141,7 @@ async function checkPeer(
   const problems = causes.take('peer', each => each.peer === peer)
   const trip = rttMs === undefined ? '' : `, with a round trip of ${shortTime(rttMs)}`
   const own = state === 'ACTIVE' ? [ok(`the peering is ACTIVE${trip}`)] : []
-  if (state === 'PENDING' && problems.length + outages.length === 0) own.push(ok('it has not accepted its invitation or token yet'))
+  if (state === 'PENDING' && problems.length + outages.length === 0) return [ok('it has not accepted its invitation or token yet')]
   const lines = await checkImports(client, peer, rows, summary, causes).catch(unchecked)
   if (outages.length === 0) return [...own, ...problems, ...lines]
   // A failed probe only adds detail to a known outage.
@@ -178,9 +178,10 @@ async function checkImports(
   ]
 }
 
-/** Lists the shares that no problem concerns. */
+/** Checks the shares that no problem concerns. */
 async function workingShares(client: AgentClient, { problems, peers, isCauses }: TrafficSummary): Promise<Result[]> {
   const guests = new Set(peers.flatMap(each => (each.isGuest ? each.peer : [])))
+  const connected = new Set(peers.flatMap(each => (each.state === 'ACTIVE' ? each.peer : [])))
   const serious = problems.filter(each => each.severity === 'critical' || kindOf(each).section === 'shares')
   const concerns = ({ Service, Peer, Targets = [] }: ShareRow, { kind, peer, service, cause }: Problem) =>
     [Peer, ''].includes(peer) && (cause !== undefined || kind.startsWith('gateway-') || ['', Service, ...Targets].includes(service))
@@ -189,7 +190,9 @@ async function workingShares(client: AgentClient, { problems, peers, isCauses }:
   const results: Result[] = []
   for (const group of groupsOf(working, row => row.Service)) {
     const { Service, Caller, Peer } = group[0]
-    const { verdict, steps } = await askWhy(client, { source: `${Caller.replace('*', '') || someCaller}@${Peer}`, destination: Service })
+    const source = `${Caller.replace('*', '') || someCaller}@${Peer}`
+    const { verdict, steps, text, next } = await askWhy(client, { source, destination: Service })
+    if (verdict === 'unreachable' && connected.has(Peer)) results.push(failed(`${Service} for ${Caller}@${Peer}: ${text}`, next))
     const isUnchecked = steps.some(step => step.endpoints?.some(each => each.health === noAppCheck))
     const health = isUnchecked ? 'a proxy, but its app has no health check' : 'a healthy instance'
     for (const some of verdict === 'unreachable' ? [] : groupsOf(group, row => guests.has(row.Peer) || row))

@@ -72,7 +72,7 @@ async function offboardAll(host: Host, runner: Runner, context: CliContext): Pro
     const { Name } = peering
     await client.call('POST', offboardPath, { body: { Peer: Name } })
     await poll(() => isMissing(client, apiPath`/v1/peering/${Name}`))
-    const advice = `It is not connected, so ask its operator to run: isthmus peering offboard --name ${host.settings.name}`
+    const advice = 'It is not connected, so ask its operator to run, with its own name for this host: isthmus peering offboard --name NAME'
     say(context, `Offboarded ${Name}.${isReached(peering) ? '' : ` ${advice}`}`)
   }
   const { Config } = await client.json<{ Config: { NodeName: string } }>('GET', '/v1/agent/self')

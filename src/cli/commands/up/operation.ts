@@ -1,6 +1,6 @@
 /** The flags of `isthmus up` for operating a host: metrics, the access log and daily backups. */
 import type { Command } from 'commander'
-import { existsSync, mkdirSync, readdirSync, statSync } from 'node:fs'
+import { existsSync, mkdirSync, readdirSync, statSync, realpathSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { messageOf } from '../../../lib/errors.ts'
 import { type HostPort, hostPort, isLoopbackHost } from '../../../lib/net/address.ts'
@@ -10,7 +10,10 @@ import { parseHostPort } from '../../address.ts'
 import { parsePort } from '../../command.ts'
 import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
-import type { Host } from './host.ts'
+import { converge } from './converge.ts'
+import type { Host, Runner } from './host.ts'
+import { Systemd } from './systemd.ts'
+import { unitName } from './unit-file.ts'
 
 /** A flag is false for its --no- form. */
 export interface OperationFlags {
@@ -43,7 +46,7 @@ export function applyOperationFlags(host: Host, { metrics, backupDir }: Operatio
 /** Under systemd, the agent's user becomes the owner of the directory, so it must hold nothing else. */
 function checkedDirectory(host: Host, given: string): string {
   if (given === '') throw new UserError('--backup-dir is empty. Name a directory, such as /var/backups/isthmus.')
-  const path = resolve(given)
+  const path = existsSync(given) ? realpathSync(given) : resolve(given)
   if (path === host.settings.backupDir) return path
   if (host.owns(path)) throw new UserError(`${path} holds the data of this host. Choose another --backup-dir, on another disk if you can.`)
   try {
@@ -76,9 +79,27 @@ export async function operationLines(host: Host, flags: OperationFlags, logPlace
   return lines
 }
 
+/** Returns a message if the daily backup fails. A new directory that fails does not replace the `former` one. */
+export async function verifyBackups(host: Host, runner: Runner, former: string | undefined): Promise<string | undefined> {
+  const directory = host.settings.backupDir
+  if (!directory) return undefined
+  let failure = await backupFailure(host, directory)
+  if (failure && directory === former && runner instanceof Systemd) {
+    // A unit can only write to a directory that existed at its start.
+    await runner.restart('agent')
+    failure = await backupFailure(host, directory)
+  }
+  if (!failure) return undefined
+  const user = runner instanceof Systemd ? `the user ${unitName('agent')}` : 'this user'
+  const text = `The daily backup fails: ${failure}. Let ${user} write there and enter the parent directories, or choose another --backup-dir.`
+  if (!former || directory === former) return text
+  host.settings.backupDir = former
+  await converge(host, runner)
+  return `${text} Backups still go to ${former}.`
+}
+
 /** Waits for the backup that the agent writes at its start. Returns why there is none. */
-export async function backupFailure(host: Host): Promise<string | undefined> {
-  const directory = host.settings.backupDir!
+async function backupFailure(host: Host, directory: string): Promise<string | undefined> {
   let failure: string | undefined
   const isDone = await poll(async () => {
     const { SavedAt = '', Failure } = await host.client().json<{ SavedAt?: string; Failure?: string }>('GET', '/v1/operator/backup')

@@ -8,6 +8,7 @@ import { printAccess } from '../../access-report.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { poll } from '../../poll.ts'
+import { listedOnce } from '../check/result.ts'
 import { completeSummary } from '../top/top.ts'
 import { converge } from './converge.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
@@ -73,7 +74,8 @@ function resultLines({ Inviters, Absent }: KeyReplacement): string[] {
     ...(Inviters.length === 0
       ? []
       : [
-          'This host needs a new invitation from each. Unless they have sent one, ask for: isthmus invite YOUR_NAME --new-keys',
+          `This host needs a new invitation from ${listedOnce(Inviters.map(each => each.Name))}. If you have none, ask for: isthmus invite YOUR_NAME --new-keys`,
+          'An inviter whose release lacks that flag uses --renew, which cuts the copy off only when you accept.',
           'Next: isthmus accept FILE --renew',
         ]),
   ]

@@ -1,6 +1,6 @@
 /** Runs the processes of a host as systemd units, each with its own user. It changes no unit or user that it has not created. */
 import { spawnSync } from 'node:child_process'
-import { chmodSync, existsSync, readFileSync, rmSync } from 'node:fs'
+import { chmodSync, existsSync, readFileSync, rmSync, readdirSync } from 'node:fs'
 import { replaceFile } from '../../../lib/host/replace-file.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { CliContext } from '../../context.ts'
@@ -29,9 +29,11 @@ export class Systemd implements Runner {
   readonly #host: Host
   /** Units do not inherit the shell's variables, so the settings of an egress proxy are stored. */
   readonly #environment: string
+  #formerBackupDir: string | undefined
 
   constructor(host: Host, { env }: CliContext) {
     this.#host = host
+    this.#formerBackupDir = host.settings.backupDir
     const proxies = Object.entries(env).filter(([name, value]) => /^(?:https|all|no)_proxy$/i.test(name) && value)
     const lines = proxies.map(([name, value]) => `${name}=${JSON.stringify(value)}\n`)
     this.#environment = host.exists ? host.read('environment') : lines.join('')
@@ -65,7 +67,9 @@ export class Systemd implements Runner {
       replaceFile(unitPath(role), this.#unit(role), 0o644)
       chmodSync(unitPath(role), 0o644)
     }
-    this.#giveBackups(unitName('agent'))
+    if (this.#formerBackupDir !== host.settings.backupDir) giveBackups(this.#formerBackupDir, 'root')
+    giveBackups(host.settings.backupDir, unitName('agent'))
+    this.#formerBackupDir = host.settings.backupDir
     // Enabling also makes systemd read the units again.
     if (changed.length > 0 || roles.some(role => attempt('systemctl', 'is-enabled', unitName(role)).status !== 0))
       run('systemctl', 'enable', ...roles.map(unitName))
@@ -94,35 +98,9 @@ export class Systemd implements Runner {
     return Promise.resolve()
   }
 
-  /** A file system without owners refuses this. The agent then reports whether it can write there. */
-  #giveBackups(user: string): void {
-    const { backupDir } = this.#host.settings
-    if (backupDir)
-      attempt(
-        'find',
-        '-H',
-        backupDir,
-        '-maxdepth',
-        '1',
-        '(',
-        '-path',
-        backupDir,
-        '-o',
-        '-name',
-        '*.snap',
-        ')',
-        '-exec',
-        'chown',
-        '-h',
-        `${user}:`,
-        '{}',
-        '+',
-      )
-  }
-
   uninstall(): void {
     // The next user that is created may get the agent's id.
-    this.#giveBackups('root')
+    giveBackups(this.#host.settings.backupDir, 'root')
     for (const role of roles) if (userOf(role).includes(userComment)) run('userdel', unitName(role))
     for (const role of ownRoles()) {
       attempt('systemctl', 'reset-failed', unitName(role))
@@ -134,6 +112,13 @@ export class Systemd implements Runner {
   #unit(role: Role): string {
     return unitFile(this.#host, role, process.execPath, programPath())
   }
+}
+
+/** A file system without owners refuses this. The agent then reports whether it can write there. */
+function giveBackups(directory: string | undefined, user: string): void {
+  if (!directory || !existsSync(directory)) return
+  const names = ['.', ...readdirSync(directory).filter(name => name.endsWith('.snap'))]
+  attempt('chown', '-h', `${user}:`, ...names.map(name => `${directory}/${name}`))
 }
 
 function attempt(program: string, ...args: string[]) {

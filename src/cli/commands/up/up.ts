@@ -17,7 +17,7 @@ import { converge, digest } from './converge.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
 import { Foreground, Supervised, supervisorOf } from './foreground.ts'
 import type { Host, Runner } from './host.ts'
-import { backupFailure, operationLines, withOperationFlags } from './operation.ts'
+import { operationLines, withOperationFlags, verifyBackups } from './operation.ts'
 import { applyFlags, type SettingFlags } from './settings.ts'
 import { hasSystemd, installedDirectory, Systemd } from './systemd.ts'
 import { unitName } from './unit-file.ts'
@@ -44,6 +44,7 @@ export function registerUp(program: Command, context: CliContext): void {
       const host = findHost(flags, context)
       const runner = chooseRunner(host, flags, context)
       host.refuseForeignFiles()
+      const formerBackupDir = host.settings.backupDir
       await applyFlags(host, runner, flags, context)
       // A container repeats its command line at each start, so an invitation that is gone or refused must not stop a working host.
       const isRestart = runner instanceof Foreground && host.settings.applied !== undefined
@@ -53,10 +54,11 @@ export function registerUp(program: Command, context: CliContext): void {
       }
       const invitation = flags.accept === undefined ? undefined : await readInvitation(flags.accept, context).catch(onRefused)
       const connect = async () => {
-        const failure = flags.backupDir && (await backupFailure(host))
-        const text = `The daily backup fails: ${failure}. Repair that, or choose another --backup-dir.`
-        if (failure && !isRestart) throw new UserError(text)
-        if (failure) context.stderr.write(`Warning: ${text}\n`)
+        const failure = await verifyBackups(host, runner, formerBackupDir)
+        if (failure && flags.backupDir && !isRestart) throw new UserError(failure)
+        if (failure) context.stderr.write(`Warning: ${failure}\n`)
+        if (formerBackupDir && formerBackupDir !== host.settings.backupDir)
+          context.stderr.write(`Warning: the backups in ${formerBackupDir} stay, and hold the keys of this host.\n`)
         const logPlace =
           runner instanceof Systemd ? `the journal: journalctl -u ${unitName('sidecars')}` : 'the output of "isthmus up --foreground"'
         const lines = await operationLines(host, flags, logPlace)

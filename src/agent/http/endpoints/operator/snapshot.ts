@@ -46,8 +46,7 @@ async function restore(call: Call): Promise<Reply> {
   const accessNotes = watchRestore(call)
   const notes = await call.agent.backup.restore(call.upload!, { keyProof: call.query.get('key-proof'), isManagement: isManagement(call) })
   notes.push(...(await accessNotes()))
-  if (isHostOfUp(call.agent.config.nodeMeta))
-    notes.push('Before any step above, give the proxies of this host their restored tokens: isthmus up')
+  if (isHostOfUp(call.agent.config.nodeMeta)) notes.unshift('First give the proxies of this host their restored tokens: isthmus up')
   return notes.length === 0 ? empty() : text(`${notes.join('\n')}\n`, 200)
 }
 

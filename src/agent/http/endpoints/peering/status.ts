@@ -32,6 +32,7 @@ export async function readStatus(call: StatusCall): Promise<Status> {
   const [causes, observed] = await Promise.all([agent.traffic.causes(viewerOf(call)), agent.observations.list()])
   const problems = causes.map(each => encode(Problem, each) as StatusProblem)
   const ofPeers = groupBy(problems, each => each.Peer)
+  const unserved = new Map(causes.flatMap(each => (each.kind === 'share-down' ? [[each.service, `${each.text}; ${each.advice}`]] : [])))
   const lastCalls = groupBy(
     observed
       .filter(({ service }) => viewerOf(call).allows('service', 'read', service))
@@ -72,7 +73,10 @@ export async function readStatus(call: StatusCall): Promise<Status> {
       ),
       Expiries: await expiriesOf(unfiltered.peering(name).value, call),
       Problems: ofPeers.get(name) ?? [],
-      Warnings: peering?.warnings ?? [],
+      Warnings: [
+        ...(peering?.warnings ?? []),
+        ...new Set(shares.get(name)?.flatMap(row => (row.State === 'active' && unserved.get(row.Service)) || [])),
+      ],
     }
   }
   return {

@@ -1,4 +1,6 @@
-/** The routes that ask the proxies of a host, and the route of their answers. A client agent relays them to the server that has its streams. */
+/**
+ * The routes that ask the proxies of a host, and the route of their answers. A client agent relays them to the server that has its streams.
+ */
 import * as z from 'zod'
 import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { buildName } from '../../../../lib/version.ts'

@@ -1,3 +1,4 @@
+// The daily backups of a server: renewal, pruning and failures.
 import { readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { Readable } from 'node:stream'

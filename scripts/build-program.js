@@ -89,6 +89,9 @@ export async function buildProgram(dist, commit) {
     ...bundling,
     entryPoints: [join(source, 'cli', 'launcher.js')],
     outfile: join(bin, 'isthmus.js'),
+    // An old Node must be able to parse the file, to be told that it is too old.
+    target: 'node12',
+    ignoreAnnotations: true,
     format: 'cjs',
     define: { 'import.meta.dirname': '__dirname', 'import.meta.filename': '__filename' },
   })

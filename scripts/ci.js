@@ -97,7 +97,7 @@ async function runAll() {
   const envoy = await runJobs(step('an Envoy for the tests', 'node dist/test/support/envoy-binary.js'))
   const rest = await runJobs([
     // The scenario `store` repeats `services` with a whole application.
-    ...step('test:kubernetes', `${kubernetes} two-clusters services ports disruptions`, {
+    ...step('test:kubernetes', `${kubernetes} two-clusters customer services ports disruptions`, {
       needs: ['Kubernetes (see test/README.md)'],
       timeoutS: 2700,
       isVerbose: true,

@@ -5,7 +5,7 @@
 import { randomUUID } from 'node:crypto'
 import { chmodSync, existsSync, readFileSync } from 'node:fs'
 import { homedir } from 'node:os'
-import { join } from 'node:path'
+import { join, dirname } from 'node:path'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import type { Closing } from '../lib/closing.ts'
 import { messageOf } from '../lib/errors.ts'
@@ -14,6 +14,7 @@ import { OwnAgentFolder, systemAgentHome } from '../lib/host/own-agents.ts'
 import { createFiles, replaceFile } from '../lib/host/replace-file.ts'
 import { shellWord } from '../lib/text/shell-word.ts'
 import type { AclSettings } from '../mesh/acl/settings.ts'
+import { isHostOfUp } from '../mesh/catalog/single-host.ts'
 import type { AclTables } from './acl/acl-tables.ts'
 import type { ListenerAuthority } from './client/link/node-authority.ts'
 import type { AgentConfig } from './config/load.ts'
@@ -102,7 +103,9 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
   closing.keep(ca.onRootsChanged(onRootsChanged))
   try {
     const servedFile = config.tls.https.pair?.certFile
-    const folder = new OwnAgentFolder(unitHome ?? parts.home ?? homedir(), { url, token, pair, servedFile, ca: authoritiesOf(ca, caFile) })
+    const hostDirectory = config.dataDir && isHostOfUp(config.nodeMeta) ? dirname(config.dataDir) : undefined
+    const description = { url, token, pair, servedFile, hostDirectory, ca: authoritiesOf(ca, caFile) }
+    const folder = new OwnAgentFolder(unitHome ?? parts.home ?? homedir(), description)
     const roots = ca.onRootsChanged(() => folder.writeCa(authoritiesOf(ca, caFile)))
     closing.keep(roots)
     closing.keep(folder, each => each.remove())

@@ -8,6 +8,7 @@ import { systemClock } from '../lib/clock.ts'
 import { Closing } from '../lib/closing.ts'
 import { LogTap, type Logger } from '../lib/log.ts'
 import { createRegistry } from '../lib/metrics.ts'
+import { kubernetesBuildName } from '../lib/version.ts'
 import { hostService, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
 import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
 import { ManagedServices } from './apps/managed-services.ts'
@@ -156,7 +157,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       }),
     )
     const shared = servers.isAlone ? { store: leaderStore } : { store, servers }
-    const forPeers = { ...shared, tables, ca, datacenter, clock, logger, metrics }
+    const forPeers = { ...shared, tables, ca, datacenter, clock, logger, metrics, build: options.extension && kubernetesBuildName }
     const { peerings, peerPort } = await openPeering(config, forPeers, closing)
     const grpcTlsPort = peerPort?.port
 

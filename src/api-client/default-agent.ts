@@ -1,7 +1,7 @@
 /**
  * Finds the agent for a command without an address. The default is 127.0.0.1:8500. If nothing listens there, this user's agent on port
- * 8501, which runs with `secure = true`, is used. Agents on other ports must be named, so that no command reaches another cluster by
- * accident.
+ * 8501, which runs with `secure = true`, is used, or else the only agent of `isthmus up`. Other agents must be named, so that no command
+ * reaches another cluster by accident.
  */
 import { existsSync } from 'node:fs'
 import { connect } from 'node:net'
@@ -18,7 +18,9 @@ const pollMs = 500
 /** Returns the flags, with the address of the agent on port 8501 added if that agent is the default. */
 export async function withDefaultAgent(flags: HttpFlags, context: Environment, ports = usualPorts): Promise<HttpFlags> {
   if (namesAgent(flags, context)) return flags
-  const secure = ownAgents(context.env['HOME']).find(each => portOf(each.url) === ports.https)
+  const agents = ownAgents(context.env['HOME'])
+  const ofUp = agents.filter(each => each.hostDirectory !== undefined)
+  const secure = agents.find(each => portOf(each.url) === ports.https) ?? (ofUp.length === 1 ? ofUp[0] : undefined)
   return secure === undefined || (await listens(ports.http)) ? flags : { ...flags, httpAddr: secure.url }
 }
 

@@ -3,6 +3,7 @@
  * for reading input and printing.
  */
 import { Command, CommanderError, InvalidArgumentError } from 'commander'
+import { awaitStart } from '../lib/host/starting-host.ts'
 import type { ConfigFormat } from '../lib/text/document-format.ts'
 import type { HttpFlags } from '../api-client/settings.ts'
 import { formatDuration, parseDuration, readDuration } from '../lib/duration.ts'
@@ -94,6 +95,8 @@ export function agentCommand<Flags extends object>(
       if (/^eyJ.{100}/.test(flags.join)) throw new UserError('--join needs the name of a file that holds the token')
       Object.assign(flags, await enrol(await readTextValue(flags.join.replace(/^@?/, '@'), 'the enrolment file', context), flags, context))
     }
+    // The proxies that `up` waits for have token files.
+    if (flags.tokenFile === undefined) await awaitStart(context.env['HOME'])
     const client = new AgentClient({ ...(await withDefaultAgent(flags, context)), ...limited }, context)
     const call = { client, flags, args: command.args, context, sameAgent: addressFlags(flags) }
     try {

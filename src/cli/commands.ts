@@ -15,6 +15,11 @@ export const commands: readonly CommandGroup[] = [
     listed: ['down [options]', 'Stop sharing on this host, or remove its set-up'],
     load: async () => (await import('./commands/up/down.ts')).registerDown,
   },
+  {
+    names: ['apply'],
+    listed: ['apply [options] <file>', 'Share the apps and open the ports that a YAML file lists'],
+    load: async () => (await import('./commands/apply/apply.ts')).registerApply,
+  },
   { names: ['invite', 'accept'], load: async () => (await import('./commands/invite.ts')).registerInvite },
   {
     names: ['agent'],

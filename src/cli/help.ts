@@ -3,7 +3,7 @@ import { Help, type Command } from 'commander'
 import { connectionHeading } from './http-flags.ts'
 
 const tasks = {
-  'Share services with a partner:': 'up invite accept share import status ui unshare unimport remove-app down',
+  'Share services with a partner:': 'up invite accept share import apply status ui unshare unimport remove-app down',
   'Run a cluster and its services:': 'dev agent run sidecar gateway join-token services inject preflight',
   'Manage partners:': 'peering guest audit replace-keys',
   'Control traffic and access:': 'intention config connect acl login logout evict partition',

@@ -1,4 +1,5 @@
 /** Calls an operation on the apps and ports of the agent's host. */
+import type { AgentClient } from '../api-client/client.ts'
 import { AnswerError } from '../api-client/errors.ts'
 import { withNextStep } from '../api-client/next-steps.ts'
 import { hostOfUrl } from '../lib/net/address.ts'
@@ -8,6 +9,11 @@ import type { AgentCall } from './command.ts'
 import { withFlags } from './with-flags.ts'
 
 /** Throws unless the agent runs on this host, where the user expects `localhost` and a port to be. `flag` is named in the error. */
+export function demandOwnAgent({ address }: AgentClient, flag: string): void {
+  if (!address.startsWith('unix:') && !isOwnAddress(hostOfUrl(address)))
+    throw new UserError(`${flag} needs the agent of this host. Run the command on the host of ${address}.`)
+}
+
 export async function hostOperation<Result>(
   { client, sameAgent }: AgentCall,
   flag: string,
@@ -15,9 +21,7 @@ export async function hostOperation<Result>(
   path: string,
   body: object,
 ): Promise<Result> {
-  const { address } = client
-  if (!address.startsWith('unix:') && !isOwnAddress(hostOfUrl(address)))
-    throw new UserError(`${flag} needs the agent of this host. Run the command on the host of ${address}.`)
+  demandOwnAgent(client, flag)
   try {
     return await client.json<Result>(method, path, { body })
   } catch (error) {

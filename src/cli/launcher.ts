@@ -3,6 +3,7 @@
  * The entry point, built as dist/bin/isthmus.js. It runs the smallest bundle of main.ts that contains the command. The bundles are defined
  * in scripts/build-program.js.
  */
+import './node-version.ts'
 import { existsSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
 import { runCached } from './code-cache.ts'

@@ -29,7 +29,7 @@ export function quotaOf({ rate, burst, concurrency }: QuotaFlags): Record<string
   }
 }
 
-function parseRate(text: string): QuotaFlags['rate'] {
+export function parseRate(text: string): NonNullable<QuotaFlags['rate']> {
   const rate = readRate(text)
   if (rate === undefined) throw new InvalidArgumentError('write a rate such as 100/s, 600/m or 1000/h.')
   return rate

@@ -17,3 +17,10 @@ export const commit = typeof ISTHMUS_COMMIT === 'string' ? ISTHMUS_COMMIT : ''
 
 /** The version as partners see it. */
 export const buildName = commit === '' ? version : `${version}+${commit.slice(0, 7)}`
+
+/** A server of the Helm chart states this version instead, so that its partners print the steps that work with pods. */
+export const kubernetesBuildName = `${buildName}${commit === '' ? '+' : '.'}kubernetes`
+
+export function isKubernetesBuild(name: string | undefined): boolean {
+  return /[+.]kubernetes$/.test(name ?? '')
+}

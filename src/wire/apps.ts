@@ -18,6 +18,8 @@ export const AppRequest = ShareRequest.omit({ services: true, resume: true }).ex
   /** The CAs of an `https://` app, in PEM. If omitted, an app keeps them while its host name stays. The empty string selects the host's CAs. */
   ca: z.string().max(maxCaBytes).optional().meta({ wire: 'CA' }),
   sourceAddress: z.string().optional(),
+  /** Shares the app even if nothing listens at its address yet. */
+  mayBeDown: z.boolean().optional(),
 })
 export type AppRequest = z.infer<typeof AppRequest>
 

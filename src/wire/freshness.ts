@@ -76,12 +76,12 @@ export interface Generations {
 }
 
 /** Adds the generations and the version of this build to an Open or a marked Heartbeat. */
-export function withGenerations(message: ReplicationMessage, { own = 0, seen }: Generations): ReplicationMessage {
+export function withGenerations(message: ReplicationMessage, { own = 0, seen }: Generations, build = buildName): ReplicationMessage {
   const { $case, value } = message.Payload!
   const fields = {
     [generationTag]: [new BinaryWriter().uint64(own).finish()],
     [seenTag]: [new BinaryWriter().uint64(seen).finish()],
-    [buildTag]: [bytes(Buffer.from(buildName))],
+    [buildTag]: [bytes(Buffer.from(build))],
   }
   return { Payload: { $case, value: { ...value, _unknownFields: { ...value._unknownFields, ...fields } } } } as ReplicationMessage
 }

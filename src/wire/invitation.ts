@@ -26,6 +26,8 @@ export interface InviteResult {
   /** RFC 3339. */
   ExpiresAt: string
   Warnings: string[]
+  /** The version of the inviting server. */
+  Version?: string
   /** True if the partner's former keys are refused, so that it may have to replace them first. */
   RefusesKeys?: boolean
   /** Set if this request has refused them. */
@@ -56,6 +58,11 @@ export function encodeInvitation(peeringToken: string, expiresAt: string, refuse
 
 export function decodeInvitation(text: string): Invitation {
   const [, rest, another] = text.replaceAll(/[^A-Za-z0-9+/]/g, '').split(begin.replaceAll(' ', ''))
+  if (rest === undefined && decodeToken(text.trim()).ok)
+    throw new MeshError(
+      'invalid',
+      'This is a peering token, not an invitation. On a running host: isthmus peering establish --name PARTNER --peering-token @FILE',
+    )
   if (rest === undefined) throw new MeshError('invalid', `This is not an invitation of "isthmus invite": it has no line "${begin}".`)
   if (another !== undefined) throw new MeshError('invalid', 'This text holds several invitations. Keep only the newest.')
   const [, expiresAt = '', json = ''] = /^([\d:TZ-]{20}) (.*)$/s.exec(fromBase64(rest.split(end.replaceAll(' ', ''))[0]!)) ?? []
@@ -70,6 +77,11 @@ export function decodeInvitation(text: string): Invitation {
     token: decoded.token,
     refusedKeys: /^\{"RefusedKeys":"([\w,-]+)"/.exec(json)?.[1]?.split(',') ?? [],
   }
+}
+
+/** Returns the peering token of an invitation, and any other text unchanged. */
+export function peeringTokenIn(text: string): string {
+  return text.includes(begin) ? decodeInvitation(text).peeringToken : text
 }
 
 function fromBase64(text: string): string {

@@ -29,6 +29,8 @@ export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
   limits: Quota.optional(),
   replace: z.boolean().optional(),
   replaceRequests: z.boolean().optional(),
+  /** Refuses the request if one of its shares has ended, so that a change of terms cannot undo a concurrent revocation. */
+  mustBeActive: z.boolean().optional(),
   members: names,
   hostHeader: z.string().optional(),
   /** Peers whose suspension is lifted (mesh/sharing/suspension.ts). Such a request has no services or callers. */

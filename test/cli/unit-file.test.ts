@@ -1,4 +1,4 @@
-// The units that `isthmus up` writes. scripts/systemd-hosts.sh runs them.
+// The units that `isthmus up` writes. e2e/up-systemd.test.ts runs them.
 import { readFileSync } from 'node:fs'
 import t from 'tap'
 import { Host, roles } from '../../src/cli/commands/up/host.ts'
@@ -9,9 +9,8 @@ const host = new Host('/nonexistent/isthmus')
 
 for (const role of roles) {
   const example = readFileSync(`examples/systemd/isthmus-${role}.service`, 'utf8').replace('ProtectHome=yes', 'ProtectHome=tmpfs')
-  const lines = unitFile(host, role, node, program).split('\n')
-  const missing = example.match(/^(?:Protect|Private|Restrict|NoNew|Lock|SystemCall).*/gm)!.filter(each => !lines.includes(each))
-  t.same(missing, [], `the ${role} has the protections of the example`)
+  const protections = (unit: string) => unit.match(/^(?:Protect|Private|Restrict|Remove|NoNew|Lock|SystemCall).*/gm)!.sort()
+  t.same(protections(unitFile(host, role, node, program)), protections(example), `the ${role} has the protections of the example`)
 }
 
 t.same(

@@ -1,7 +1,7 @@
 // Two hosts of `isthmus up --foreground`, each on a loopback address of its own: mistakes, restarts and removal. docs/first-share.md has the
 // plain scenario, and scripts/systemd-hosts.sh runs it under systemd.
 import { once } from 'node:events'
-import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { chmodSync, existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { join } from 'node:path'
 import t from 'tap'
@@ -31,8 +31,12 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
 
   t.match((await vendor.up('--public', `127.0.0.1:${appPort}`)).log(), /EADDRINUSE.*--public/, 'a taken public port is refused')
   t.notOk(existsSync(vendor.directory), 'before anything is created')
-  await vendor.up('--public', `127.0.0.1:${publicPort}`)
-  const expiring = (await vendor.run('invite late --for 1s')).stdout
+  const starting = vendor.up('--public', `127.0.0.1:${publicPort}`)
+  await until('the start has begun', async () => existsSync(vendor.directory))
+  const expiring = await vendor.must('invite late --for 1s')
+  t.match(expiring, `to 127.0.0.1:${publicPort}\n`, 'a command during the start waits for it')
+  // As after the loss of a terminal under nohup. The remaining steps need the host.
+  ;(await starting).child.kill('SIGHUP')
   const invitation = (await vendor.run('invite acme')).stdout
 
   writeFileSync(file, forged(invitation, `:${publicPort}`, `:${closedPort}`))
@@ -52,6 +56,7 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     t.match(await acme.run('accept - --renew', invitation), refused(/used already/))
     await acme.run('share secret --with web@former')
     t.match(await acme.run('accept -', forged(expiring, '"vendor"', '"former"')), refused(/former has shares/))
+    t.match(await acme.run('accept -', decodeInvitation(expiring).peeringToken), refused(/isthmus peering establish/), 'a plain token')
     t.match(await acme.run('invite other'), refused(/up --public/), 'a host that only dials out cannot invite')
     t.match(await vendor.run('invite acme'), refused(/is a peer already.*--renew/))
     const renewal = await vendor.run('invite acme --renew')
@@ -125,11 +130,17 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     t.match((await vendor.run(`acl token read --accessor-id ${accessors.sidecars}`)).stdout, /\bapi\b/, 'with the identities of the apps')
   })
 
+  await t.test('down reports no success for a host that it cannot stop', async t => {
+    for (const name of ['supervisor', 'control/socket']) rmSync(join(acme.directory, name))
+    t.match(await acme.run('down --purge --yes'), refused(/is in use by process \d+, so calls may pass/))
+    t.match((await acme.up()).log(), 'is in use by another "isthmus up"', 'and a second supervisor is refused')
+    t.ok(existsSync(join(acme.directory, 'host.json')), 'the data stays')
+  })
+
   await t.test('after a kill, the same command line starts the host again', async t => {
     await acmeUp.stop('SIGKILL')
-    await until('its children have ended', async () =>
-      ['agent', 'gateway', 'sidecars'].every(role => !existsSync(join(acme.directory, role, 'pid'))),
-    )
+    // Kubernetes opens a volume to the pod's group at each mount.
+    chmodSync(join(acme.directory, 'sidecars'), 0o2770)
     t.notMatch((await acme.up('--accept', file)).log(), 'invitation', 'the used invitation is ignored')
     await until('the call passes', async () => (await statusAt(port)) === 200)
   })

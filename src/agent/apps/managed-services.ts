@@ -93,10 +93,14 @@ export class ManagedServices {
         `The share is stored, but this agent has not registered ${name} yet, and keeps trying: ${messageOf(cause)}`,
       )
     })
+    return result
+  }
+
+  async demandHealthy(name: string, signal: AbortSignal): Promise<void> {
     // The check may still show the state from before the app was started or moved.
     const isPassing = () => this.#options.localAgent.check(`service:${name}`)?.status !== 'critical'
     if (!isPassing()) this.#options.localAgent.runChecksNow(name)
-    if (await this.#waitFor(isPassing, signal, 5000)) return result
+    if (await this.#waitFor(isPassing, signal, 5000)) return
     throw new MeshError('unavailable', `The share is stored, but the health check of ${name} fails. To find the cause: isthmus check`)
   }
 

@@ -42,7 +42,8 @@ const databaseRefusal = /^(?:..\0\0\xff..|-DENIED )([ -~]{1,200})/s
 
 type DialectName = keyof typeof dialects
 
-const refusal = (text: string, advice: string) => new MeshError('bad-request', `${text}, so nothing was changed. ${advice}`)
+const refusal = (text: string, advice: string, reason?: 'tcp') =>
+  new MeshError('bad-request', `${text}, so nothing was changed. ${advice}`, reason && { reason })
 
 /** Returns warnings, or throws. `host` is the Host that the sidecar will send, if it sets one. */
 export async function probeApp(app: AppTarget, url: AppUrl, host: string | undefined): Promise<string[]> {
@@ -150,5 +151,6 @@ async function explainFailure({ cause, reason, wasAccepted }: DialFailure, app: 
   return refusal(
     `Nothing listens at ${hostPort(app.address, url.port)} (${[code, note].filter(Boolean).join('; ')})`,
     'Start the app, or correct its address.',
+    'tcp',
   )
 }

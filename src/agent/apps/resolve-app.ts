@@ -12,7 +12,7 @@ import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
 import { type App, registeredCa, registeredUrl, withChange, appPortOf } from '../../mesh/catalog/managed-service.ts'
 import { type NodeService, ProxyConfig, listenAddress } from '../../mesh/catalog/service.ts'
-import { hostService, wanBindKey } from '../../mesh/catalog/single-host.ts'
+import { hostService, wanBindKey, wanBindPortKey } from '../../mesh/catalog/single-host.ts'
 import { hostSource, unusableSourceAddress, sourceAddressOf } from '../../mesh/catalog/source-address.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { httpProxyPortKey, portOf } from '../../mesh/config/proxy-settings.ts'
@@ -35,7 +35,8 @@ export async function resolveApp(
 ): Promise<{ app: App; local: string[] }> {
   const { url, scheme, host, port } = parseAppUrl(request.url)
   const found = await lookup(host, { all: true }).catch((error: NodeJS.ErrnoException) => {
-    throw refusal(`The name ${host} has no address (${error.code}), so nothing was changed. Correct the app's address.`)
+    const text = `The name ${host} has no address (${error.code}), so nothing was changed. Correct the app's address.`
+    throw new MeshError('bad-request', text, { reason: 'dns' })
   })
   const addresses = found.map(({ address }) =>
     ['0.0.0.0', '::', '::1'].some(each => isSameAddress(each, address)) ? ipv4Loopback : address,
@@ -82,7 +83,7 @@ export function proxyPorts(
       return [
         { host: address, port },
         { host: ipv4Loopback, port: portOf(config?.[httpProxyPortKey]) ?? 0 },
-        wan ? { host: typeof wanBind === 'string' ? wanBind : wan.address, port: wan.port } : [],
+        wan ? { host: typeof wanBind === 'string' ? wanBind : wan.address, port: portOf(config?.[wanBindPortKey]) ?? wan.port } : [],
         metricsSettings(config, central)?.scrape ?? [],
       ].flat()
     })

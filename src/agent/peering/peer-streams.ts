@@ -25,6 +25,7 @@ import { generationsOf, peerVersionOf } from '../../wire/freshness.ts'
 import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
 
 export interface PeerStreamsOptions extends PeeringServersOptions {
+  build?: string | undefined
   term: Term
   ca: Pick<CertificateAuthority, 'trustDomain' | 'roots'>
   datacenter: string
@@ -116,6 +117,7 @@ export class PeerStreams {
       serverAddresses: isDialer(peering) ? undefined : () => serverAddresses(this.#options),
     })
     const runtime: PeeringRuntime = new PeeringRuntime({
+      build: this.#options.build,
       id: peering.id,
       name: peering.name,
       term,

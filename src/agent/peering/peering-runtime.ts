@@ -18,6 +18,7 @@ import { followClock, type Identity, type SessionStatus } from './session-state.
 import type { PeerTransport, Target } from './transport.ts'
 
 export interface LiveOptions {
+  build?: string | undefined
   id: string
   name: string
   /** This server's leadership term. The streams close when it is over. */
@@ -135,7 +136,11 @@ export class PeeringRuntime {
     this.#driver?.dispatch({ type: 'ended', error: { code: 2, message: 'replaced by a new stream of the same peer' } })
     const { term, tables, exporter, clock, logger } = this.#options
     const driver: SessionDriver = new SessionDriver({
-      identity: { ...identity, generations: { own: tables.generation, seen: tables.peering(this.name).value?.peerGeneration ?? 0 } },
+      identity: {
+        ...identity,
+        build: this.#options.build,
+        generations: { own: tables.generation, seen: tables.peering(this.name).value?.peerGeneration ?? 0 },
+      },
       link,
       term,
       tables,

@@ -1,5 +1,6 @@
 /** Peerings as the API shows them: the stored record with the current state of its stream. Read-only. */
 import type { Clock } from '../../lib/clock.ts'
+import { isKubernetesBuild } from '../../lib/version.ts'
 import { unknownFreshness, type Freshness, type FreshnessFacts } from '../../mesh/peering/freshness.ts'
 import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
 import { hasEnded, type PeerClock, type Peering, type StoredPeering, type StreamStatus, isAway } from '../../mesh/peering/peering.ts'
@@ -149,7 +150,7 @@ export class PeeringStatus {
     const ways = hasEnded(peering) ? undefined : waysOf(peering, this.#options.tables)
     const rttMs = state === 'ACTIVE' ? live?.rttMs : undefined
     const streamStatus = { ...this.#streamStatus(peering, live?.status), ...(rttMs !== undefined && { rttMs }) }
-    return { ...peering, state, ...(ways && { ways }), streamStatus }
+    return { ...peering, state, ...(ways && { ways }), ...(isKubernetesBuild(peering.peerVersion) && { isKubernetes: true }), streamStatus }
   }
 
   #streamStatus(peering: Peering, status: SessionStatus | undefined): StreamStatus {

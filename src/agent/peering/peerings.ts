@@ -8,6 +8,7 @@ import type { Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Registry } from '../../lib/metrics.ts'
+import { buildName } from '../../lib/version.ts'
 import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
 import { sleepAware } from '../lib/sleep-aware-clock.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
@@ -54,6 +55,8 @@ import { markConverting, putGuest, refuseGuest } from './guests.ts'
 
 /** If `servers` is set, this server is the leader between the calls of `start` and `halt`. Otherwise it is always the leader. */
 export interface PeeringsOptions extends PeeringServersOptions {
+  /** The version that peers are told. Default: `buildName`. */
+  build?: string | undefined
   store: Store
   ca: Pick<CertificateAuthority, 'trustDomain' | 'roots'>
   datacenter: string
@@ -134,6 +137,10 @@ export class Peerings {
 
   get handlers(): PeerStreamHandlers {
     return this.#acceptor
+  }
+
+  get build(): string {
+    return this.#options.build ?? buildName
   }
 
   /** Number of open, authenticated streams that peers have dialled, in all partitions. */

@@ -29,6 +29,7 @@ export interface Identity {
   /** This server's leadership term, which dialers send in Open. */
   term?: number
   generations?: Generations
+  build?: string | undefined
 }
 
 /** Monotonic time for ages, wall-clock time for dates. */

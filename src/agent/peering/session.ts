@@ -103,9 +103,9 @@ function wake(state: SessionState, now: Now): void {
 
 function open(state: SessionState, marked: boolean, effects: Effect[], now: Now): void {
   if (state.phase !== 'new') return
-  const { role, peerId, streamSecret, remote, term, generations } = state.identity
+  const { role, peerId, streamSecret, remote, term, generations, build } = state.identity
   const greet = (message: ReplicationMessage) =>
-    effects.push({ type: 'send', message: generations ? withGenerations(message, generations) : message })
+    effects.push({ type: 'send', message: generations ? withGenerations(message, generations, build) : message })
   state.phase = 'open'
   state.status.connected = true
   state.nextHeartbeatMs = now.monoMs + heartbeatMs

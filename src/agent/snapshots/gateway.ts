@@ -10,6 +10,7 @@ import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import type { ServiceDefaults } from '../../mesh/config/config-entry.ts'
+import { portOf } from '../../mesh/config/proxy-settings.ts'
 import { exportsToPartitions, neverExported, withinCluster, terminatesTls } from '../../mesh/routing/exported.ts'
 import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
 import { listenAddress, wanAddress, type CheckServiceNode } from '../../mesh/catalog/service.ts'
@@ -32,7 +33,7 @@ import { addExportedToPartitions, addImportedFrom, exportersTo } from './partiti
 import { placeOf } from './place.ts'
 import { addServers, carriesStreamsOfOthers } from './server-routes.ts'
 import { addGuest, guestSettingsOf } from './guests.ts'
-import { wanBindKey, isHostOfUp } from '../../mesh/catalog/single-host.ts'
+import { wanBindKey, isHostOfUp, wanBindPortKey } from '../../mesh/catalog/single-host.ts'
 import { type Passthrough, addPassthrough } from './passthrough.ts'
 
 /** Option in the gateway's Proxy.Config, for gateways with a single address. */
@@ -74,6 +75,7 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
   const unreachable = unreachableServices(builder, context)
   const peerLimits = builder.read(context.tables.configEntry('mesh', 'mesh'))?.peerLimits
   const wanBind = service.proxy.config?.[wanBindKey]
+  const wanPort = portOf(service.proxy.config?.[wanBindPortKey])
   return {
     proxyId: service.id,
     kind: 'mesh-gateway',
@@ -83,7 +85,11 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
     spiffeId: meshGatewayId(context.ca.trustDomain, context.datacenter, context.tables.partitionName),
     protocol: 'tcp',
     listen: listenAddress(instance),
-    wan: { ...wanAddress(instance), ...(typeof wanBind === 'string' && wanBind !== '' && { address: wanBind }) },
+    wan: {
+      ...wanAddress(instance),
+      ...(typeof wanBind === 'string' && wanBind !== '' && { address: wanBind }),
+      ...(wanPort && { port: wanPort }),
+    },
     lanNamesOnWan: service.proxy.config?.[lanNamesOnWan] === true,
     expose: [],
     defaultAction: 'deny',

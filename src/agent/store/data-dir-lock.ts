@@ -69,6 +69,14 @@ export async function lockDataDir(dir: string, logger: Logger): Promise<DataDirL
   }
 }
 
+/** Names the other process that holds the lock of `dir`, if there is one. */
+export async function holderOfDataDir(dir: string): Promise<string | undefined> {
+  const path = join(dir, 'isthmus.lock')
+  const holder = parse(read(path) ?? '')
+  if (!holder || (isOfThisRealm(holder) && holder.pid === process.pid)) return undefined
+  return (await isAliveAnywhere(holder, { dir, path })) ? nameOf(holder) : undefined
+}
+
 type Describe = (path: string, who: string) => string
 
 /** Takes a short-lived lock, without waiting. `describe` builds the message of the error that is thrown if a process holds the lock. */
@@ -180,7 +188,7 @@ function isAlive(holder: Holder): boolean {
   return processExists(holder.pid) && holder.start === startOfProcess(holder.pid)
 }
 
-async function isAliveAnywhere(holder: Holder, { dir, path, logger }: { dir: string; path: string; logger: Logger }): Promise<boolean> {
+async function isAliveAnywhere(holder: Holder, { dir, path, logger }: { dir: string; path: string; logger?: Logger }): Promise<boolean> {
   if (isOfThisRealm(holder)) return staysAlive(holder, dir)
   // The probe needs a shared kernel, which knows whether the socket is open, so both processes must be of the same boot.
   const isOfThisBoot = holder.realm.split('/')[0] === pidRealm().split('/')[0]
@@ -203,10 +211,10 @@ async function staysAlive(holder: Holder, dir: string): Promise<boolean> {
 }
 
 /** Returns true at the holder's next heartbeat, or false after `silenceMs` without one. */
-async function hasHeartbeat(path: string, logger: Logger): Promise<boolean> {
+async function hasHeartbeat(path: string, logger: Logger | undefined): Promise<boolean> {
   const first = modifiedMs(path)
   if (silenceOf(path) >= silenceMs) return false
-  logger.info(
+  logger?.info(
     { path },
     `the data directory was locked by another container or before a reboot; waiting up to ${silenceMs / 1000} s for its heartbeat`,
   )

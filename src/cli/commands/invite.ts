@@ -6,6 +6,7 @@ import { doing, hasReason, responseOf, statusOf } from '../../api-client/errors.
 import { messageOf, dialSteps } from '../../lib/errors.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
 import { UserError } from '../../lib/user-error.ts'
+import { isKubernetesBuild } from '../../lib/version.ts'
 import { decodeInvitation, invitationsPath, type Invitation, type InviteResult } from '../../wire/invitation.ts'
 import { keyIdsOfBundle } from '../../wire/peer-keys.ts'
 import { sharesPath, type ShareRow, shareStateOf } from '../../wire/shares.ts'
@@ -39,11 +40,11 @@ export function registerInvite(program: Command, context: CliContext): void {
       const use = `  isthmus up --name ${name} --accept FILE\nWhere isthmus runs already:\n${steps}`
       say(
         context,
-        `This invitation is a secret. It works once, until ${made.ExpiresAt}.\nSave it as a file, and run:\n${use}\n${made.Invitation}`,
+        `This invitation is a secret. It works once, until ${made.ExpiresAt}.\nSave it as a file, and run:\n${use}\n${firewallText(made.Invitation)}\n${made.Invitation}`,
       )
       printNotes(context, made.Warnings)
       context.stderr.write(
-        `Send the invitation to ${name} over a private channel. It works once, until ${made.ExpiresAt}.\nNext: ${isAgain ? `isthmus status ${name}` : shareStep(name)}${call.sameAgent}\n`,
+        `Send the invitation to ${name} over a private channel. It works once, until ${made.ExpiresAt}.\nNext: ${isAgain ? `isthmus status ${name}` : shareStep(name, made.Version)}${call.sameAgent}\n`,
       )
       if (made.Access) printAccess(call, [made.Access])
       if (made.Access?.IsEnforced === false) throw new UserError('A proxy named above may still accept the former keys. Stop that proxy.')
@@ -60,6 +61,15 @@ export function registerInvite(program: Command, context: CliContext): void {
     .argument('<file>', 'the invitation, or - for standard input')
     .option('--name <name>', 'your name for the partner; default: the name in the invitation')
     .option('--renew', 'let the inviter replace the present or former partner of that name, and get its shares')
+}
+
+function firewallText(invitation: string): string {
+  const { serverAddresses, serverName } = decodeInvitation(invitation).token
+  return [
+    'Your firewall or proxy must allow outgoing TLS, without inspecting it,',
+    `  to ${serverAddresses.join(', ')}`,
+    `  with server names (SNI) that end in .${serverName.split('.').slice(-2).join('.')}`,
+  ].join('\n')
 }
 
 export async function readInvitation(file: string, context: CliContext): Promise<Invitation> {
@@ -100,8 +110,9 @@ export async function accept(
   }
   if (!(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE'))))
     return `The invitation is accepted, but ${name} is not connected yet. To find the cause: isthmus check`
-  await demandAcceptedKeys(client, name)
-  return `Connected to ${name}.\nNext: isthmus import SERVICE@${name} --listen PORT\n  or: ${shareStep(name)}`
+  const { own, partner } = await demandAcceptedKeys(client, name)
+  const use = isKubernetesBuild(own) ? '--for YOUR_SERVICE' : '--listen PORT'
+  return `Connected to ${name}.\nNext: isthmus import SERVICE@${name} ${use}\n  or: ${shareStep(name, own, partner)}`
 }
 
 async function hasRefusedKeys(client: AgentClient, { refusedKeys }: Invitation): Promise<boolean> {
@@ -111,21 +122,25 @@ async function hasRefusedKeys(client: AgentClient, { refusedKeys }: Invitation):
   return keyIdsOfBundle(own).some(id => refusedKeys.includes(id))
 }
 
-/** A peering is ACTIVE even if one side refuses the other's keys, and then no call passes. */
-async function demandAcceptedKeys(client: AgentClient, name: string): Promise<void> {
+/** A peering is ACTIVE even if one side refuses the other's keys, and then no call passes. Returns the versions of both sides. */
+async function demandAcceptedKeys(client: AgentClient, name: string): Promise<Record<'own' | 'partner', string | undefined>> {
+  let status: Status | undefined
   let partner: PartnerStatus | undefined
   const refusal = () => partner?.Problems.find(each => each.Kind === 'trust-refused')
   await poll(async () => {
     // The token may lack the permission, and an earlier release the route.
-    partner = (await client.json<Status>('GET', statusPath).catch(() => undefined))?.Partners.find(each => each.Name === name)
+    status = await client.json<Status>('GET', statusPath).catch(() => undefined)
+    partner = status?.Partners.find(each => each.Name === name)
     return partner?.IsTrusted !== false || refusal() !== undefined
   }, 10_000)
   const found = refusal()
   if (found) throw new UserError(`The invitation is accepted, but no call can pass. ${visible(found.Text)}\n${found.Advice}`)
+  return { own: status?.Version, partner: partner?.Version }
 }
 
-function shareStep(peer: string): string {
-  return `isthmus share SERVICE --app http://localhost:PORT --with ${peer}`
+function shareStep(peer: string, ownVersion: string | undefined, peerVersion?: string): string {
+  const app = isKubernetesBuild(ownVersion) ? '' : ' --app http://localhost:PORT'
+  return `isthmus share SERVICE${app} --with ${isKubernetesBuild(peerVersion) ? 'ITS_SERVICE@' : ''}${peer}`
 }
 
 async function hasAccess(client: AgentClient, peer: string): Promise<boolean> {

@@ -24,11 +24,16 @@ export async function appFields({ flags, args, context }: AgentCall<AppFlags>): 
     throw new UserError(`${appCa === undefined ? '--source-address' : '--app-ca'} needs --app URL`)
   }
   const { url } = parseAppUrl(app)
-  const CA = appCa && certificateBlocks(await readText(appCa, context)).join('\n')
-  if (appCa && !CA) throw new UserError(`${appCa} has no certificate in PEM. To convert one in DER: openssl x509 -inform der -in FILE`)
-  if (CA && CA.length > maxCaBytes)
-    throw new UserError(`${appCa} has more than ${maxCaBytes / 1024} KiB of certificates. Give only the CA of the app.`)
+  const CA = appCa && certificatesOfFile(appCa, await readText(appCa, context))
   return { Name: args.join(), URL: url, CA, SourceAddress: sourceAddress }
+}
+
+export function certificatesOfFile(name: string, text: string): string {
+  const pem = certificateBlocks(text).join('\n')
+  if (!pem) throw new UserError(`${name} has no certificate in PEM. To convert one in DER: openssl x509 -inform der -in FILE`)
+  if (pem.length > maxCaBytes)
+    throw new UserError(`${name} has more than ${maxCaBytes / 1024} KiB of certificates. Give only the CA of the app.`)
+  return pem
 }
 
 /** Suggests a port for the partner's `--listen` that needs no privileges. */

@@ -3,6 +3,7 @@ import { UserError } from '../../lib/user-error.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { say, type AgentCall } from '../command.ts'
+import { printNotes } from '../known-names.ts'
 import { poll } from '../poll.ts'
 import { noAddress } from '../../lib/net/address.ts'
 
@@ -10,6 +11,7 @@ interface PeeringView {
   Name: string
   State: string
   IsGuest?: boolean
+  IsKubernetes?: boolean
   Ways?: { Incoming: string }
 }
 
@@ -48,10 +50,23 @@ export async function awaitReverseSessions({ client, context }: AgentCall, calle
     )
 }
 
-export async function printImportSteps({ client, args, context }: AgentCall, peers: readonly string[], port?: number): Promise<void> {
-  if (peers.length === 0) return
+export function podCallersNote(peer: string): string {
+  return `${peer} runs on Kubernetes, where pods call under their own names, so the share admits none of them. Ask which service calls, and write SERVICE@${peer} in place of ${peer}`
+}
+
+/** `callers` are as the user has written them. */
+export async function printImportSteps({ client, args, context }: AgentCall, callers: readonly string[], port?: number): Promise<void> {
+  // The token may not read peerings.
+  const peerings = await readPeerings(client).catch(() => [])
+  const isOfPods = (caller: string) => peerings.some(each => each.IsKubernetes && isSameName(each.Name, caller.split('@').at(-1)!))
+  printNotes(context, callers.filter(isBarePeer).filter(isOfPods).map(podCallersNote))
+  const peers = callers.filter(each => isBarePeer(each) && !isOfPods(each))
+  const pods = callers.filter(each => !isBarePeer(each) && isOfPods(each)).map(each => each.split('@'))
+  if (peers.length + pods.length === 0) return
   const [datacenter] = await client.json<string[]>('GET', '/v1/catalog/datacenters')
   const service = /[*,]/.test(args.join()) ? 'SERVICE' : args[0]
+  for (const [caller, peer] of pods)
+    say(context, `Next, at ${peer}: the pods of ${caller} call the host name ${service}.virtual.${datacenter}.consul`)
   for (const peer of peers)
     say(
       context,

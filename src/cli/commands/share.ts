@@ -74,7 +74,7 @@ export function registerShare(program: Command, context: CliContext): void {
       return list(call)
     if (args.length === 0 || flags.with === undefined)
       throw new UserError('Write it as: isthmus share SERVICE... --with SERVICE@PEER, or: isthmus share SERVICE --app URL --with PEER')
-    const peers = flags.with.filter(isBarePeer)
+    const named = flags.with
     flags.with = await expandCallers(call, flags.with)
     const result = await change(call, 'PUT', { ...terms, Limits, ...app }).catch((error: unknown) => {
       // The error for a refused renewal ends with a command to run. Remove the parentheses around the error, so that the command can be
@@ -95,7 +95,7 @@ export function registerShare(program: Command, context: CliContext): void {
     // When an app moves, its partners keep their ports.
     const isMove = app && result.ReplacesTerms && !result.Diff.some(line => line.startsWith('+ exported-services'))
     if (flags.format !== 'json' && !flags.dryRun && !isMove)
-      await printImportSteps(call, peers, flags.app ? suggestedPort(flags.app) : undefined)
+      await printImportSteps(call, named, flags.app ? suggestedPort(flags.app) : undefined)
   })
     .argument('[service...]', 'services of this cluster')
     .option(
@@ -143,7 +143,7 @@ export function registerShare(program: Command, context: CliContext): void {
   registerRemoveApp(program, context)
 }
 
-function parseLifetime(text: string): string {
+export function parseLifetime(text: string): string {
   if (!/[smhd]$/.test(text)) throw new InvalidArgumentError('write a duration with a unit, such as 12h or 30d.')
   return durationText(text)
 }

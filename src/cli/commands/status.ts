@@ -26,6 +26,7 @@ import { printNotes } from '../known-names.ts'
 import { withFlags } from '../with-flags.ts'
 import { shareTexts } from './import-list.ts'
 import { completeSummary } from './top/top.ts'
+import { hostProblems } from './up/host-problems.ts'
 
 export function registerStatus(program: Command, context: CliContext): void {
   withFormat(
@@ -59,6 +60,7 @@ async function print({
 }: AgentCall<{ format: string; problems?: boolean }>): Promise<void> {
   const format = checkFormat(flags.format)
   const all = await completeStatus(client)
+  all.Problems.push(...(await hostProblems(client, context)))
   const status = name === undefined ? all : statusOfPartner(all, name)
   const problems = [...status.Problems, ...status.Partners.flatMap(each => each.Problems)]
   for (const each of problems) each.Advice = withFlags(each.Advice, sameAgent)

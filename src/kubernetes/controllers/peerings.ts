@@ -5,6 +5,7 @@
 import { hash } from 'node:crypto'
 import type { CommittedChange } from '../../agent/audit/actor.ts'
 import { MeshError } from '../../lib/errors.ts'
+import { peeringTokenIn } from '../../wire/invitation.ts'
 import { corePath, type ConfigMap, type CustomResource } from '../api/objects.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
 import { guestOf } from '../resources/guest-spec.ts'
@@ -128,6 +129,6 @@ async function dial({ parts }: Scope, { metadata }: CustomResource, secret: Toke
   if (isEstablished && (peeringToken === '' || peering.meta?.[digestMeta] === digest)) return
   if (peeringToken === '')
     throw invalid(`the token is missing; run: kubectl create secret generic ${name} -n ${metadata.namespace} --from-file ${key}=TOKEN_FILE`)
-  const request = { peerName: metadata.name, peeringToken, meta: { ...meta, [digestMeta]: digest } }
+  const request = { peerName: metadata.name, peeringToken: peeringTokenIn(peeringToken), meta: { ...meta, [digestMeta]: digest } }
   await asResource(meta[sourceMeta]!, 'peering establish', () => parts.peerings.establish(request))
 }

@@ -28,10 +28,12 @@ export interface OwnAgent {
   pair: { certFile: string; keyFile: string } | undefined
   /** The certificate that the agent serves, if its configuration names one. Its CA may be unknown to the agent. */
   servedFile?: string | undefined
+  /** The data directory of `isthmus up`, if that runs the agent. */
+  hostDirectory?: string | undefined
 }
 
 /** The content of `agent.json`. The process is identified by its start time, too, because another one may get its pid after a crash. */
-interface Description extends Pick<OwnAgent, 'url' | 'pair' | 'servedFile'> {
+interface Description extends Pick<OwnAgent, 'url' | 'pair' | 'servedFile' | 'hostDirectory'> {
   pid: number
   realm: string
   start: string
@@ -42,14 +44,22 @@ export class OwnAgentFolder {
   readonly #description: string
 
   /** Creates the folder. Throws if the home directory is not writable. */
-  constructor(home: string, agent: Pick<OwnAgent, 'url' | 'pair' | 'servedFile'> & { ca: string; token: string }) {
+  constructor(home: string, agent: Pick<OwnAgent, 'url' | 'pair' | 'servedFile' | 'hostDirectory'> & { ca: string; token: string }) {
     this.#path = folderOf(home, Number(new URL(agent.url).port))
     mkdirSync(this.#path, { recursive: true, mode: 0o700 })
     for (const path of [join(home, '.isthmus'), this.#path]) chmodSync(path, 0o700)
     this.writeCa(agent.ca)
     this.#write('token', agent.token)
-    const { url, pair, servedFile } = agent
-    const description: Description = { url, pair, servedFile, pid: process.pid, realm: pidRealm(), start: startOfProcess('self') }
+    const { url, pair, servedFile, hostDirectory } = agent
+    const description: Description = {
+      url,
+      pair,
+      servedFile,
+      hostDirectory,
+      pid: process.pid,
+      realm: pidRealm(),
+      start: startOfProcess('self'),
+    }
     this.#description = JSON.stringify(description)
     this.#write('agent.json', this.#description)
   }
@@ -146,12 +156,14 @@ function foldersIn(home: string): string[] {
 function readFolder(path: string): OwnAgent | undefined {
   try {
     if (statSync(path).uid !== process.getuid?.() && !path.startsWith(`${systemAgentHome}/`)) return undefined
-    const { url, pair, servedFile, pid, realm, start } = JSON.parse(readFileSync(join(path, 'agent.json'), 'utf8')) as Description
+    const { url, pair, servedFile, hostDirectory, pid, realm, start } = JSON.parse(
+      readFileSync(join(path, 'agent.json'), 'utf8'),
+    ) as Description
     const isRunning = realm === pidRealm() && processExists(pid) && start === startOfProcess(pid)
     if (!isRunning) return undefined
     const caFile = join(path, 'ca.pem')
     const verifies = servedFile === undefined || isVerifiedBy(certificatesOf(caFile), certificatesOf(servedFile))
-    return { url, pair, servedFile, caFile: verifies ? caFile : undefined, tokenFile: join(path, 'token') }
+    return { url, pair, servedFile, hostDirectory, caFile: verifies ? caFile : undefined, tokenFile: join(path, 'token') }
   } catch {
     return undefined
   }

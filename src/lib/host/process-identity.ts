@@ -30,3 +30,8 @@ export function processExists(pid: number): boolean {
     return (error as NodeJS.ErrnoException).code === 'EPERM'
   }
 }
+
+/** Returns a text that begins with the pid, and that no other process has. Without /proc, it holds only the pid. */
+export function processIdentity(pid: number): string {
+  return `${pid} ${startOfProcess(pid)} ${pidRealm()}`
+}

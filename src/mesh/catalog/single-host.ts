@@ -13,12 +13,16 @@ export function isManaged(service: { tags: readonly string[] } | undefined): boo
 /** Key in the node's `Meta` with the accessor of the ACL token of the host's `sidecar --all`. Only `isthmus up` sets it. */
 export const sidecarsTokenMeta = 'isthmus-sidecars-token'
 
+/** Key in the node's `Meta` that makes the agent follow the file of `isthmus up --apply`. */
+export const followsFileMeta = 'isthmus-follows-file'
+
 export function isHostOfUp(nodeMeta: Readonly<Record<string, string>> | null | undefined): boolean {
   return nodeMeta?.[sidecarsTokenMeta] !== undefined
 }
 
-/** Key in a mesh gateway's `Config`: the address on which it listens for peers, instead of the WAN address that it advertises. */
+/** Keys in a mesh gateway's `Config`: where it listens for peers, instead of the WAN address and port that it advertises. */
 export const wanBindKey = 'isthmus_wan_bind_address'
+export const wanBindPortKey = 'isthmus_wan_bind_port'
 
 /** Key in an upstream's `Config` that keeps its port open while the peer does not offer the service. */
 export const holdPortKey = 'isthmus_hold_port'

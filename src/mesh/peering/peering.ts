@@ -61,6 +61,8 @@ export const Peering = z.object({
   warnings: z.array(z.string()).optional(),
   /** Only in isthmus: the partner runs no mesh (guest.ts). A guest has no stream, and is shown as ACTIVE. */
   isGuest: z.boolean().optional(),
+  /** Only in isthmus: the peer states that it runs the Helm chart. This affects only advice. */
+  isKubernetes: z.boolean().optional(),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),
   remote: z

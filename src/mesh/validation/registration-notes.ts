@@ -14,7 +14,15 @@ import { envoyKeyNote, onlyForEnvoys } from '../catalog/envoy-keys.ts'
 import { metricsKeys } from '../config/metrics-settings.ts'
 import { sourceAddressKey } from '../catalog/source-address.ts'
 import { isTracingKey } from '../config/tracing-settings.ts'
-import { holdPortKey, wanBindKey, allowedOriginsKey, appCaKey, appUrlKey, bothLoopbacksKey } from '../catalog/single-host.ts'
+import {
+  holdPortKey,
+  wanBindKey,
+  allowedOriginsKey,
+  appCaKey,
+  appUrlKey,
+  bothLoopbacksKey,
+  wanBindPortKey,
+} from '../catalog/single-host.ts'
 
 type Settings = Readonly<Record<string, unknown>>
 /** Says what is wrong with a value; undefined if it takes effect. */
@@ -63,6 +71,7 @@ export const proxySettings: Readonly<Record<string, Judge>> = {
   isthmus_lan_names_on_wan: isFlag,
   isthmus_terminate_http: isFlag,
   [wanBindKey]: isText,
+  [wanBindPortKey]: isNumber,
   [dedicatedKey]: isFlag,
   [sourceAddressKey]: isText,
   [appUrlKey]: isText,

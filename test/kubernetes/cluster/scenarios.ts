@@ -6,6 +6,7 @@ import t from 'tap'
 const needs: Record<string, string[]> = {
   tutorial: [],
   'two-clusters': ['tutorial'],
+  customer: ['tutorial'],
   services: ['tutorial'],
   ports: ['tutorial'],
   store: ['tutorial'],

@@ -1,6 +1,7 @@
 // A second Kubernetes, north, runs inside the first and is joined to it by a veth. The two peer through their mesh gateways, by resources alone.
 import { join } from 'node:path'
 import t from 'tap'
+import { encodeInvitation } from '../../../src/wire/invitation.ts'
 import { account, apply, chart, image, isthmus, listOf, namespace, pod, resource, responds, sh, startPod, wait, workDir } from './node.ts'
 
 const lab = `KUBE_DIR=${join(workDir, 'north')} KUBE_NUMBER=1 "$CHECKOUT/test/kubernetes/cluster/kube.sh"`
@@ -43,7 +44,12 @@ t.test('two Kubernetes clusters peer, and call each other through Share resource
   const token = await wait('the token', () => sh("kubectl get secret peering-token -n isthmus -o jsonpath='{.data.data}'"))
   await applyInNorth(
     'isthmus',
-    { apiVersion: 'v1', kind: 'Secret', metadata: { name: 'peering-token' }, data: { data: token } },
+    {
+      apiVersion: 'v1',
+      kind: 'Secret',
+      metadata: { name: 'peering-token' },
+      stringData: { data: encodeInvitation(atob(token), '2999-01-01T00:00:00Z') },
+    },
     resource('PeeringDialer', 'east', peering),
     resource('PeerPolicy', 'east', { shareFrom: ['default'] }),
   )

@@ -1,5 +1,8 @@
 /** `isthmus agent`: runs an agent until it is stopped. Flags override environment variables, which override configuration files. */
 import { InvalidArgumentError, Option, type Command } from 'commander'
+import { dirname } from 'node:path'
+import { followsFileMeta } from '../../../mesh/catalog/single-host.ts'
+import { reportReady } from '../../process/successor.ts'
 import { settingsOf, withSettingFlags } from './flags.ts'
 import type { ConfigFormat } from '../../../lib/text/document-format.ts'
 import { collectTexts, parseConfigFormat, say, wholeNumber } from '../../command.ts'
@@ -134,9 +137,17 @@ export function registerAgent(program: Command, context: CliContext): void {
       const manager = new ServiceManager(process.env, { logger })
       const status = `agent ${config.nodeName} of ${config.datacenter} is ready`
       void manager.ready(status)
+      reportReady(false)
+      const stopping = new AbortController()
+      const following =
+        config.dataDir && config.nodeMeta[followsFileMeta]
+          ? (await import('../apply/follow-file.ts')).followFile(dirname(config.dataDir), logger, stopping.signal)
+          : undefined
       return {
         async stop(signal?: NodeJS.Signals) {
           void manager.stopping(endingMs)
+          stopping.abort()
+          await following
           if (signal && (config.leavesOn as Partial<Record<string, boolean>>)[signal]) {
             agent.leave()
             await agent.left

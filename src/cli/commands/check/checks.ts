@@ -9,9 +9,11 @@ import { noAppCheck } from '../../../mesh/explain/why-report.ts'
 import { shortTime, skewLimitsMs, type TrafficSummary, type PeerCondition, type Problem } from '../../../mesh/records/traffic-summary.ts'
 import type { ImportRow } from '../../../wire/imports.ts'
 import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
+import type { CliContext } from '../../context.ts'
 import { readImports } from '../import-list.ts'
 import { earlierServerNote } from '../status.ts'
 import { completeSummary } from '../top/top.ts'
+import { hostProblems } from '../up/host-problems.ts'
 import { Causes } from './causes.ts'
 import { askWhy, probeImports } from './import-probes.ts'
 import { passingDespite, pathResults } from './peer-paths.ts'
@@ -23,7 +25,7 @@ const peersAtOnce = 4
 
 const unchecked = (error: unknown) => [failed(`cannot be checked: ${messageOf(error)}`)]
 
-export async function* runChecks(client: AgentClient): AsyncGenerator<[subject: string, results: Result[]]> {
+export async function* runChecks(client: AgentClient, context: CliContext): AsyncGenerator<[subject: string, results: Result[]]> {
   let summary: TrafficSummary
   try {
     ;({ summary } = await completeSummary(client, { limit: 10_000, causes: 'true' }))
@@ -44,6 +46,9 @@ export async function* runChecks(client: AgentClient): AsyncGenerator<[subject: 
       ...partly,
       ...(summary.isCauses ? [] : [warning(earlierServerNote, 'upgrade it; on a host of "isthmus up", repeat that command')]),
       ...(await checkOwnStore(client)),
+      ...(await hostProblems(client, context)).map(({ Severity, Text, Advice }) =>
+        (Severity === 'critical' ? failed : warning)(Text, Advice),
+      ),
       ...causes.take('agent'),
     ],
   ]

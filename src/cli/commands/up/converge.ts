@@ -1,30 +1,29 @@
 /** Brings the processes of a host into line with its settings and the installed program. A process that is up to date is not touched. */
-import { createHash } from 'node:crypto'
-import { readFileSync, realpathSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { doing } from '../../../api-client/errors.ts'
+import { noAddress } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { hostService, managedTag } from '../../../mesh/catalog/single-host.ts'
+import { hostService, managedTag, wanBindPortKey } from '../../../mesh/catalog/single-host.ts'
 import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
 import { validateConfig } from '../agent/validate.ts'
 import { accessors, roles, type Host, type Role, type Runner } from './host.ts'
+import { digest, programDigest, programPath } from './installation.ts'
 
-export function programPath(): string {
-  return realpathSync(process.argv[1]!)
-}
+/** Connected partners get this long to store a new public address before the former one closes. */
+const announceMs = 2000
 
-export function digest(content: string | Buffer): string {
-  return createHash('sha256').update(content).digest('base64url')
+function configurationDigest(host: Host, runner: Runner, role: Role): string {
+  return digest(host.agentUrl + host.configuration(role) + runner.definition(role) + (role === 'agent' ? host.ownConfiguration() : ''))
 }
 
 /** Returns whether any process was started or replaced. */
 export async function converge(host: Host, runner: Runner, stopped?: AbortSignal): Promise<boolean> {
   const { applied } = host.settings
-  const of = (role: Role, more = '') => digest(host.agentUrl + host.configuration(role) + runner.definition(role) + more)
-  const program = `${process.version} ${digest(readFileSync(join(dirname(programPath()), 'program', 'agent.cjs')))}`
-  const wanted = { agent: of('agent', host.ownConfiguration()), gateway: of('gateway'), sidecars: of('sidecars'), program }
+  const of = (role: Role) => configurationDigest(host, runner, role)
+  const program = `${process.version} ${programDigest(programPath())}`
+  const wanted = { agent: of('agent'), gateway: of('gateway'), sidecars: of('sidecars'), program }
   const stale = roles.filter(role => !runner.isRunning(role) || applied?.[role] !== wanted[role])
   const isUpgrade = applied?.program !== program
   // The digests of stale processes are dropped first, so that the next run restarts them if this one fails.
@@ -37,6 +36,7 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
   for (const role of roles) {
     stopped?.throwIfAborted()
     if (role !== 'agent') await provideToken(host, role)
+    if (role === 'gateway') await advertiseGateway(host, runner.isRunning(role))
     // Proxies keep serving while their agent restarts.
     if (stale.includes(role) || (isUpgrade && role === 'agent')) await runner.restart(role)
     else if (isUpgrade) await hotRestart(host, runner, role)
@@ -44,13 +44,33 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
   const path = '/v1/agent/health/service/id/mesh-gateway'
   if (!(await poll(async () => (await host.client().call('GET', path, {}, [404, 429, 503])).status === 200)))
     throw new UserError('The mesh gateway runs, but its health check fails. Its log has the cause.')
-  if (host.settings.public)
-    await editEntry<{ Peering: { PeerThroughMeshGateways: boolean } }>(host.client(), 'mesh', 'mesh', ({ Peering }) =>
-      Peering?.PeerThroughMeshGateways ? undefined : { Peering: { ...Peering, PeerThroughMeshGateways: true } },
-    )
   host.settings.applied = wanted
   host.save()
   return isUpgrade || stale.length > 0
+}
+
+/** Makes invitations name the public address. A new address is sent to the partners while the gateway still listens at the former one. */
+async function advertiseGateway(host: Host, isRunning: boolean): Promise<void> {
+  const { public: wan } = host.settings
+  if (!wan) return
+  const client = host.client()
+  await editEntry<{ Peering: { PeerThroughMeshGateways: boolean } }>(client, 'mesh', 'mesh', ({ Peering }) =>
+    Peering?.PeerThroughMeshGateways ? undefined : { Peering: { ...Peering, PeerThroughMeshGateways: true } },
+  )
+  type Gateway = { Address: string; Port: number; TaggedAddresses: { wan: { Address: string; Port: number } }; Proxy: { Config: object } }
+  const gateway = (await client.json<Record<string, Gateway>>('GET', '/v1/agent/services'))['mesh-gateway']
+  const former = gateway?.TaggedAddresses.wan
+  if (!isRunning || !former || former.Address === noAddress || (former.Address === wan.host && former.Port === wan.port)) return
+  const body = {
+    Kind: 'mesh-gateway',
+    Name: 'mesh-gateway',
+    Address: gateway.Address,
+    Port: gateway.Port,
+    TaggedAddresses: { wan: { Address: wan.host, Port: wan.port } },
+    Proxy: { Config: { [wanBindPortKey]: former.Port, ...gateway.Proxy.Config } },
+  }
+  await doing('announcing the public address', client.call('PUT', '/v1/agent/service/register', { body }))
+  await delay(announceMs)
 }
 
 /** Creates the proxy's ACL token unless the cluster has it, and stores its secret. */
@@ -71,7 +91,7 @@ async function provideToken(host: Host, role: keyof typeof accessors): Promise<v
 
 async function hotRestart(host: Host, runner: Runner, role: Role): Promise<void> {
   const former = host.pid(role)
-  runner.beginHotRestart(role)
+  await runner.beginHotRestart(role)
   // A successor writes the pid file once it serves.
   if (!(await poll(() => host.pid(role) !== former, 60_000)))
     throw new UserError(`The new version of the ${role} has not started, so the former one continues. Its log has the cause.`)

@@ -1,5 +1,6 @@
 /** `isthmus down`: stops what `isthmus up` has started. With --purge, it also ends the partnerships and deletes the host's data. */
 import type { Command } from 'commander'
+import { statSync } from 'node:fs'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
@@ -11,8 +12,9 @@ import type { CliContext } from '../../context.ts'
 import { isMissing } from '../../known-names.ts'
 import { poll } from '../../poll.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
-import { Foreground, Supervised, supervisorOf } from './foreground.ts'
+import { Foreground } from './foreground.ts'
 import type { Host, Runner } from './host.ts'
+import { demandStopped } from './supervised.ts'
 import { installedDirectory, Systemd } from './systemd.ts'
 
 /** How long peers get to reconnect to a host that was down. */
@@ -26,25 +28,27 @@ export function registerDown(program: Command, context: CliContext): void {
     .option('--yes', 'purge without asking')
     .option(...dataDirFlag)
     .action(async (flags: { purge?: boolean; yes?: boolean; dataDir?: string }) => {
-      const host = findHost(flags, context)
+      const { host, supervisor } = await findHost(flags, context)
       const isInstalled = installedDirectory() === host.directory
       if (isInstalled) demandRoot()
       else if (!host.exists) throw new UserError(`"isthmus up" has set up nothing in ${host.directory}. If it had a --data-dir, add that.`)
-      const supervisor = supervisorOf(host)
-      const runner = isInstalled ? new Systemd(host, context) : supervisor ? new Supervised(host) : new Foreground(host, context)
+      else if (![0, statSync(host.path('host.json')).uid].includes(process.getuid!()))
+        throw new UserError(`${host.directory} belongs to another user. Repeat this command as that user.`)
+      const runner = isInstalled ? new Systemd(host, context) : (supervisor ?? new Foreground(host, context))
       const { name } = host.settings
       if (!flags.purge) {
         await runner.stop()
+        await demandStopped(host)
         const where = flags.dataDir === undefined ? '' : ` --data-dir ${shellWord(flags.dataDir)}`
         return say(context, `${name} is down, and keeps its data. To start it: isthmus up${isInstalled ? '' : ` --foreground${where}`}`)
       }
       if (!flags.yes) await confirm(host, context)
+      if (runner instanceof Foreground) await demandStopped(host)
       await offboardAll(host, runner, context).catch((error: unknown) =>
         context.stderr.write(`Warning: not all partners were told, so ask them to offboard ${name}: ${messageOf(error)}\n`),
       )
-      // If the supervisor is a container's main process, this command ends with it, so the supervisor deletes the data.
-      if (supervisor) host.write('purge', host.read('supervisor'), 0o600)
-      await runner.stop()
+      await runner.stop(true)
+      await demandStopped(host)
       runner.uninstall()
       host.remove()
       say(context, `${name} is removed from this host.`)
@@ -62,6 +66,7 @@ async function confirm({ settings, directory }: Host, { stdin, stderr }: CliCont
 
 /** A host that is down is started without its sidecars, so that the peers can be told while no call passes. */
 async function offboardAll(host: Host, runner: Runner, context: CliContext): Promise<void> {
+  if (runner instanceof Foreground) await runner.claim()
   const stopped = (['agent', 'gateway'] as const).filter(role => !runner.isRunning(role))
   for (const role of stopped) await runner.restart(role)
   const client = host.client()

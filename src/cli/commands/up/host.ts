@@ -3,14 +3,14 @@
  * them. It stores no address that the operator has not given.
  */
 import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, rmdirSync, rmSync, statSync } from 'node:fs'
-import { dirname, join, resolve } from 'node:path'
+import { dirname, join, resolve, relative } from 'node:path'
 import { namedFormat } from '../../../agent/config/files.ts'
 import { AgentClient } from '../../../api-client/client.ts'
 import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
 import { replaceFile } from '../../../lib/host/replace-file.ts'
 import { hostPort, isLoopbackHost, noAddress, type HostPort } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { sidecarsTokenMeta, wanBindKey } from '../../../mesh/catalog/single-host.ts'
+import { sidecarsTokenMeta, wanBindKey, wanBindPortKey, followsFileMeta } from '../../../mesh/catalog/single-host.ts'
 
 /** In the order of starting. */
 export const roles = ['agent', 'gateway', 'sidecars'] as const
@@ -21,9 +21,15 @@ export interface Settings {
   /** The address that partners dial, and the local address on which that port listens. */
   public?: (HostPort & { bind: string }) | undefined
   bind: string
+  /** The address on which the gateway listens for partners, if something forwards the public address to it. */
+  listen?: HostPort | undefined
+  /** The internal ports that differ from the defaults, because those were taken. */
+  ports?: Partial<Ports> | undefined
   /** The address of the Prometheus target. */
   metrics?: HostPort | undefined
   backupDir?: string | undefined
+  /** The absolute path of the file that the host follows. */
+  apply?: string | undefined
   /** Digests of the invitations that `up` has accepted. */
   accepted: string[]
   /** Digests of the configuration that each process was started with, and of the installed program. Absent until `up` has succeeded. */
@@ -38,7 +44,7 @@ export interface Runner {
   isRunning(role: Role): boolean
   /** Starts the process, after stopping it if it runs. */
   restart(role: Role): Promise<void>
-  beginHotRestart(role: Role): void
+  beginHotRestart(role: Role): Promise<void>
   stop(): Promise<void>
   uninstall(): void
 }
@@ -46,10 +52,22 @@ export interface Runner {
 /** The accessors are the same on every host, so that a restored backup has the tokens that the host looks for. */
 export const accessors = { gateway: '15740005-0000-4000-8000-000000000001', sidecars: '15740005-0000-4000-8000-000000000002' } as const
 
-const ports = { server: 8300, https: 8501, grpc_tls: 8503 }
-const gatewayPort = 8504
+const defaultPorts = { server: 8300, https: 8501, grpc_tls: 8503, gateway: 8504 }
+export type Ports = typeof defaultPorts
 /** Everything that `up` creates in the directory. `host.json` is removed last, so that an interrupted purge can be repeated. */
-const entries = [...roles, 'agent.d', 'gateway.json', 'gateway.token', 'sidecars.token', 'environment', 'supervisor', 'purge', 'host.json']
+const entries = [
+  ...roles,
+  'agent.d',
+  'gateway.json',
+  'gateway.token',
+  'sidecars.token',
+  'environment',
+  'authorities',
+  'control',
+  'supervisor',
+  'purge',
+  'host.json',
+]
 
 export class Host {
   readonly directory: string
@@ -57,7 +75,15 @@ export class Host {
 
   constructor(directory: string) {
     this.directory = resolve(directory)
+    this.load()
+  }
+
+  load(): void {
     if (this.exists) this.settings = JSON.parse(this.read('host.json')) as Settings
+  }
+
+  get ports(): Ports {
+    return { ...defaultPorts, ...this.settings.ports }
   }
 
   get exists(): boolean {
@@ -74,15 +100,23 @@ export class Host {
   }
 
   write(name: string, text: string, mode: number): void {
-    if (this.read(name) === text && existsSync(this.path(name))) return
-    if (mkdirSync(dirname(this.path(name)), { recursive: true })) chmodSync(dirname(this.path(name)), 0o755)
-    replaceFile(this.path(name), text, mode)
-    chmodSync(this.path(name), mode)
+    const path = this.path(name)
+    if (!existsSync(dirname(path))) this.makeDirectory(dirname(name), 0o755)
+    if (this.read(name) !== text || !existsSync(path)) replaceFile(path, text, mode)
+    setMode(path, mode)
+  }
+
+  makeDirectory(name: string, mode: number): void {
+    mkdirSync(this.directory, { recursive: true })
+    mkdirSync(this.path(name), { recursive: true, mode })
+    setMode(this.path(name), mode)
   }
 
   /** Throws if `remove` would delete files that `up` has not created, or if the directory is that of another agent. */
   refuseForeignFiles(): void {
-    const found = this.exists ? undefined : [...entries, 'management-token'].find(name => existsSync(this.path(name)))
+    // A first start takes the lock before it writes the settings.
+    const isLock = (name: string) => name === 'control' && readdirSync(this.path(name)).every(each => /^isthmus\.|^socket$/.test(each))
+    const found = this.exists ? undefined : [...entries, 'management-token'].find(name => existsSync(this.path(name)) && !isLock(name))
     if (found) throw new UserError(`${this.path(found)} exists, and "isthmus up" has not created it. Choose another --data-dir.`)
   }
 
@@ -95,7 +129,7 @@ export class Host {
     this.write('host.json', asJson(this.settings), 0o644)
     this.write('agent.d/00-up.json', this.configuration('agent'), 0o644)
     this.write('gateway.json', this.configuration('gateway'), 0o644)
-    for (const role of roles) mkdirSync(this.path(role), { recursive: true, mode: 0o700 })
+    for (const role of roles) this.makeDirectory(role, 0o700)
     for (const name of ['gateway.token', 'sidecars.token']) this.write(name, this.read(name), 0o600)
   }
 
@@ -114,7 +148,7 @@ export class Host {
   }
 
   get agentUrl(): string {
-    return `https://${hostPort(this.loopback, ports.https)}`
+    return `https://${hostPort(this.loopback, this.ports.https)}`
   }
 
   get caFile(): string {
@@ -128,10 +162,13 @@ export class Host {
 
   /** The fixed addresses on which a process listens, with the flag that moves each. */
   listeners(role: Role): (HostPort & { flag: string })[] {
-    const { bind: host, public: wan, metrics } = this.settings
+    const { bind: host, public: wan, listen, metrics } = this.settings
+    const { gateway: gatewayPort, ...ports } = this.ports
     const own = { agent: Object.values(ports), gateway: [gatewayPort], sidecars: [] }[role].map(port => ({ host, port, flag: '--bind' }))
     if (role === 'agent' && metrics) own.push({ ...metrics, flag: '--metrics' })
-    return role === 'gateway' && wan ? [...own, { host: wan.bind, port: wan.port, flag: '--public' }] : own
+    return role === 'gateway' && wan
+      ? [...own, listen ? { ...listen, flag: '--listen' } : { host: wan.bind, port: wan.port, flag: '--public' }]
+      : own
   }
 
   /** Returns 0 unless the process has started. A pid file may be left from before a crash. */
@@ -146,20 +183,28 @@ export class Host {
     return [...command, '--token-file', this.path(`${role}.token`), '--cache-dir', this.path(role), ...pidFile]
   }
 
-  /** Returns the names and contents of the operator's own files in agent.d. */
-  ownConfiguration(): string {
+  /** Returns the paths of the operator's own files in agent.d. */
+  ownFiles(): string[] {
     const names = existsSync(this.path('agent.d')) ? readdirSync(this.path('agent.d')).sort() : []
-    const own = names.filter(name => namedFormat(name) && name !== '00-up.json').map(name => join('agent.d', name))
-    return own.map(name => (statSync(this.path(name), { throwIfNoEntry: false })?.isFile() ? name + this.read(name) : '')).join('')
+    const own = names.filter(name => namedFormat(name) && name !== '00-up.json').map(name => this.path('agent.d', name))
+    return own.filter(path => statSync(path, { throwIfNoEntry: false })?.isFile())
+  }
+
+  /** Returns the names and contents of these files. */
+  ownConfiguration(): string {
+    return this.ownFiles()
+      .map(path => relative(this.directory, path) + readFileSync(path, 'utf8'))
+      .join('')
   }
 
   configuration(role: Role): string {
-    const { name, bind, metrics, backupDir, public: wan = { host: noAddress, port: gatewayPort, bind } } = this.settings
+    const { gateway: gatewayPort, ...ports } = this.ports
+    const { name, bind, listen, metrics, backupDir, apply, public: wan = { host: noAddress, port: gatewayPort, bind } } = this.settings
     const agent = {
       secure: true,
       datacenter: name,
       node_name: name,
-      node_meta: { [sidecarsTokenMeta]: accessors.sidecars },
+      node_meta: { [sidecarsTokenMeta]: accessors.sidecars, [followsFileMeta]: apply && 'true' },
       bind_addr: bind,
       client_addr: [...new Set([this.loopback, bind])].join(' '),
       ports: { ...ports, dns: -1 },
@@ -173,11 +218,20 @@ export class Host {
       address: bind,
       port: gatewayPort,
       tagged_addresses: { wan: { address: wan.host, port: wan.port } },
-      proxy: { config: { [wanBindKey]: wan.bind } },
+      proxy: { config: { [wanBindKey]: listen?.host ?? wan.bind, [wanBindPortKey]: listen?.port } },
       check: { name: 'Mesh Gateway Listening', tcp: hostPort(bind, gatewayPort), interval: '2s' },
     }
     return asJson({ agent, gateway: { service }, sidecars: {} }[role])
   }
+}
+
+/** Overrides the umask, and the group permissions that Kubernetes adds to a volume at each mount. */
+function setMode(path: string, mode: number): void {
+  const { mode: present, uid } = statSync(path)
+  if ((present & 0o777) === mode) return
+  if (![0, uid].includes(process.getuid!()))
+    throw new UserError(`${path} belongs to the user ${uid}. Run as that user, or change the owner of the data directory with chown -R.`)
+  chmodSync(path, mode)
 }
 
 function asJson(value: object): string {

@@ -24,10 +24,14 @@ export interface OperationFlags {
 
 const metricsPort = 9102
 
+/** The host is empty for a bare port. */
+export function parseListenAddress(text: string): HostPort {
+  return /^\d+$/.test(text) ? { host: '', port: parsePort(text) } : parseHostPort(text)
+}
+
 export function withOperationFlags(command: Command): Command {
-  const address = (text: string) => (/^\d+$/.test(text) ? { host: '', port: parsePort(text) } : parseHostPort(text))
   return command
-    .option('--metrics [host:port]', `serve all metrics of this host to Prometheus; default: 127.0.0.1:${metricsPort}`, address)
+    .option('--metrics [host:port]', `serve all metrics of this host to Prometheus; default: 127.0.0.1:${metricsPort}`, parseListenAddress)
     .option('--no-metrics', 'close the metrics port again')
     .option('--access-log', "log each call with the partner's name, to the journal or to standard output")
     .option('--no-access-log', 'log only denied and failed calls again')

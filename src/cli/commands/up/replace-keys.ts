@@ -12,8 +12,7 @@ import { listedOnce } from '../check/result.ts'
 import { completeSummary } from '../top/top.ts'
 import { converge } from './converge.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
-import { Supervised, supervisorOf } from './foreground.ts'
-import { type Host, accessors } from './host.ts'
+import { type Host, accessors, type Runner } from './host.ts'
 import { Systemd, installedDirectory } from './systemd.ts'
 
 export function registerReplaceKeys(program: Command, context: CliContext): void {
@@ -24,13 +23,13 @@ export function registerReplaceKeys(program: Command, context: CliContext): void
     context,
     async call => {
       const { flags } = call
-      const found = findHost(flags, context)
+      const { host: found, supervisor } = await findHost(flags, context)
       const host = found.exists && (flags.dataDir !== undefined || found.agentUrl === call.client.address) ? found : undefined
       if (!host && flags.dataDir !== undefined)
         throw new UserError(`"isthmus up" has set up nothing in ${found.directory}. Correct --data-dir.`)
-      if (host && !supervisorOf(host) && installedDirectory() === host.directory) demandRoot()
+      if (host && !supervisor && installedDirectory() === host.directory) demandRoot()
       // The tokens go first, because a copied one could fetch a backup with the new keys.
-      if (host && !flags.dryRun) await doing('replacing the tokens', replaceOwnSecrets(host, context))
+      if (host && !flags.dryRun) await doing('replacing the tokens', replaceOwnSecrets(host, supervisor ?? new Systemd(host, context)))
       const client = host?.client() ?? call.client
       const others = await client.json<{ AccessorID: string }[]>('GET', '/v1/acl/tokens').catch(() => [])
       const result = await doing(
@@ -82,7 +81,7 @@ function resultLines({ Inviters, Absent }: KeyReplacement): string[] {
 }
 
 /** Replaces the management token, the tokens of the proxies and the cluster key, and restarts the host's processes with them. */
-async function replaceOwnSecrets(host: Host, context: CliContext): Promise<void> {
+async function replaceOwnSecrets(host: Host, runner: Runner): Promise<void> {
   const before = host.client()
   const listPeers = () => host.client().json<{ Name: string; State: string }[]>('GET', '/v1/peerings')
   const connected = new Set((await listPeers()).flatMap(each => (each.State === 'ACTIVE' ? each.Name : [])))
@@ -97,7 +96,7 @@ async function replaceOwnSecrets(host: Host, context: CliContext): Promise<void>
   const { addNewKey, keyFileOf } = await import('../../../agent/store/cluster-key.ts')
   addNewKey(keyFileOf(host.path('agent')))
   host.settings.applied &&= { ...host.settings.applied, agent: '', gateway: '', sidecars: '' }
-  await converge(host, supervisorOf(host) ? new Supervised(host) : new Systemd(host, context))
+  await converge(host, runner)
   const proxiesFollow = async () =>
     (await completeSummary(host.client(), { limit: 1000 })).summary.proxies.every(each => each.state === 'up')
   await poll(proxiesFollow, 30_000)

@@ -1,13 +1,15 @@
 /** Applies the flags of `isthmus up` to a host's settings, and refuses what cannot work before anything is installed. */
 import { lookup } from 'node:dns/promises'
 import { isIP } from 'node:net'
-import { hostPort, isLoopbackHost, type HostPort } from '../../../lib/net/address.ts'
+import { withDefaultAgent } from '../../../api-client/default-agent.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import { isLoopbackHost, type HostPort } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { isAnyAddress } from '../../../mesh/catalog/registration.ts'
 import { peerNamePattern } from '../../../mesh/names/service-name.ts'
 import { checkListenable } from '../../address.ts'
 import type { CliContext } from '../../context.ts'
-import { roles, type Host, type Runner } from './host.ts'
+import { roles, type Host, type Runner, type Settings } from './host.ts'
 import { fromEnvironment } from '../../../api-client/settings.ts'
 import { listeningAddresses } from '../../../lib/dial/listeners.ts'
 import { type OperationFlags, applyOperationFlags } from './operation.ts'
@@ -16,6 +18,7 @@ export interface SettingFlags extends OperationFlags {
   name?: string
   /** False for --no-public. */
   public?: HostPort | false
+  listen?: HostPort | false
   bind?: string
 }
 
@@ -31,12 +34,15 @@ export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags
   const held = new Set(roles.filter(role => runner.isRunning(role)).flatMap(role => host.listeners(role).map(each => each.port)))
   const wan = flags.public ? { ...flags.public, bind: await listenHost(flags.public, context) } : settings.public
   host.settings = { ...settings, name, bind, public: flags.public === false ? undefined : wan }
+  host.settings.listen = listenSetting(host.settings, flags)
   applyOperationFlags(host, flags)
+  // Further hosts may have joined at the ports of a network address.
+  if (!host.exists || isLoopbackHost(settings.bind)) await moveTakenPorts(host, held)
   const listeners = roles.flatMap(role => host.listeners(role))
   const clash = listeners.find(each => each.flag !== '--bind' && listeners.some(other => other !== each && other.port === each.port))
   if (clash)
     throw new UserError(
-      `isthmus needs port ${clash.port} itself. Choose another one for ${clash.flag}, such as ${clash.flag === '--public' ? 8443 : 9102}.`,
+      `isthmus needs port ${clash.port} itself. Choose another one for ${clash.flag}, such as ${clash.flag === '--metrics' ? 9102 : 8443}.`,
     )
   // The agent retries a taken metrics port, so a stored one does not stop the host. It may also have opened that port for proxy-defaults.
   const { metrics } = host.settings
@@ -45,13 +51,38 @@ export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags
     (metrics.port === settings.metrics?.port || (runner.isRunning('agent') && (await isCentralMetricsPort(host, metrics.port))))
   )
     held.add(metrics.port)
-  for (const each of listeners) await checkListenable(held.has(each.port) ? { ...each, port: 0 } : each, each.flag)
-  const [before, now] = [settings.public, host.settings.public].map(each => each && hostPort(each.host, each.port))
-  if (before && before !== now)
-    context.stderr.write(
-      `Warning: partners and unused invitations still dial ${before}. If that no longer leads here, run for each: isthmus invite PARTNER --renew\n`,
-    )
+  for (const { flag, ...each } of listeners)
+    await checkListenable(held.has(each.port) ? { ...each, port: 0 } : each, flag).catch((error: unknown) => {
+      const advice = `\nIf a web server or load balancer forwards that port, name its target: --listen 127.0.0.1:8443`
+      throw flag === '--public' ? new UserError(messageOf(error) + advice, 1, { cause: error }) : error
+    })
   await warnOfOtherAgent(host, context)
+}
+
+function listenSetting({ public: wan, listen: stored }: Settings, { listen }: SettingFlags): HostPort | undefined {
+  if (listen && !wan) throw new UserError('--listen needs the address that partners dial: --public HOST:PORT')
+  if (!wan || listen === false) return undefined
+  if (!listen) return stored
+  if (listen.port === 0 || (listen.host !== '' && isIP(listen.host) === 0))
+    throw new UserError('--listen needs a port, or an IP address of this host and a port, such as 127.0.0.1:8443.')
+  return { host: listen.host || wan.bind, port: listen.port }
+}
+
+/** Replaces the internal ports that other programs use, such as Streamlit's 8501. `held` has the ports of the host's running processes. */
+async function moveTakenPorts(host: Host, held: ReadonlySet<number>): Promise<void> {
+  const isTaken = async (port: number) => {
+    try {
+      for (const each of new Set([host.loopback, host.settings.bind])) await checkListenable({ host: each, port }, '--bind')
+      return false
+    } catch (error) {
+      return ((error as Error).cause as NodeJS.ErrnoException).code === 'EADDRINUSE'
+    }
+  }
+  for (const [name, usual] of Object.entries(host.ports)) {
+    let port = usual
+    while (!held.has(port) && (await isTaken(port))) port += port < 10_000 ? 10_000 : 10
+    if (port !== usual) host.settings.ports = { ...host.settings.ports, [name]: port }
+  }
 }
 
 async function isCentralMetricsPort(host: Host, port: number): Promise<boolean> {
@@ -65,7 +96,9 @@ async function isCentralMetricsPort(host: Host, port: number): Promise<boolean> 
 /** The next commands would change another cluster if a variable or the default port leads to it. */
 async function warnOfOtherAgent({ agentUrl }: Host, context: CliContext): Promise<void> {
   const isDefaultTaken = (await listeningAddresses(8500)).length > 0
-  const address = fromEnvironment(context, 'HTTP_ADDR') ?? (isDefaultTaken ? '127.0.0.1:8500' : agentUrl)
+  const address =
+    fromEnvironment(context, 'HTTP_ADDR') ??
+    (isDefaultTaken ? '127.0.0.1:8500' : ((await withDefaultAgent({}, context)).httpAddr ?? agentUrl))
   if (!agentUrl.endsWith(address))
     context.stderr.write(
       `Warning: commands go to the agent at ${address}, not to this one. First run: export ISTHMUS_HTTP_ADDR=${agentUrl}\n`,

@@ -1,11 +1,12 @@
 /** Runs the processes of a host as systemd units, each with its own user. It changes no unit or user that it has not created. */
 import { spawnSync } from 'node:child_process'
-import { chmodSync, existsSync, readFileSync, rmSync, readdirSync } from 'node:fs'
+import { chmodSync, existsSync, readFileSync, rmSync, readdirSync, lstatSync, statSync } from 'node:fs'
 import { replaceFile } from '../../../lib/host/replace-file.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { CliContext } from '../../context.ts'
-import { programPath } from './converge.ts'
 import { roles, type Host, type Role, type Runner } from './host.ts'
+import { nodePath, programPath } from './installation.ts'
+import { environmentFiles } from './unit-environment.ts'
 import { unitFile, unitMark, unitName } from './unit-file.ts'
 
 const userComment = 'created by isthmus up'
@@ -14,6 +15,26 @@ const unitPath = (role: Role) => `/etc/systemd/system/${unitName(role)}.service`
 const unitText = (role: Role) => (existsSync(unitPath(role)) ? readFileSync(unitPath(role), 'utf8') : '')
 const ownRoles = () => roles.filter(role => unitText(role).startsWith(unitMark))
 const userOf = (role: Role) => attempt('getent', 'passwd', unitName(role)).stdout
+
+const isEnabled = (role: Role) => attempt('systemctl', 'is-enabled', unitName(role)).status === 0
+
+/** Returns the words of a unit's ExecStart, which begin with Node and the program. */
+export function startCommand(role: Role): string[] {
+  const line = /^ExecStart=(.*)/m.exec(unitText(role))?.[1] ?? ''
+  return (line.match(/"[^"]*"|\S+/g) ?? []).map(word => word.replaceAll('"', ''))
+}
+
+/** Lists what would keep the units from starting at the next boot. */
+export function bootObstacles(): string[] {
+  const found = roles.flatMap(role => [
+    ...startCommand(role)
+      .slice(0, 2)
+      .flatMap(path => (existsSync(path) ? [] : `${path} is gone`)),
+    ...(isEnabled(role) ? [] : [`the unit ${unitName(role)} is not enabled`]),
+    ...(userOf(role) ? [] : [`the user ${unitName(role)} is gone`]),
+  ])
+  return [...new Set(found)]
+}
 
 export function hasSystemd(): boolean {
   return existsSync('/run/systemd/system')
@@ -27,16 +48,14 @@ export function installedDirectory(): string | undefined {
 
 export class Systemd implements Runner {
   readonly #host: Host
-  /** Units do not inherit the shell's variables, so the settings of an egress proxy are stored. */
-  readonly #environment: string
+  readonly #files: ReturnType<typeof environmentFiles>
+  readonly #node = nodePath(startCommand('agent')[0])
   #formerBackupDir: string | undefined
 
   constructor(host: Host, { env }: CliContext) {
     this.#host = host
     this.#formerBackupDir = host.settings.backupDir
-    const proxies = Object.entries(env).filter(([name, value]) => /^(?:https|all|no)_proxy$/i.test(name) && value)
-    const lines = proxies.map(([name, value]) => `${name}=${JSON.stringify(value)}\n`)
-    this.#environment = host.exists ? host.read('environment') : lines.join('')
+    this.#files = environmentFiles(host, env)
   }
 
   refuseForeignUnits(): void {
@@ -53,17 +72,26 @@ export class Systemd implements Runner {
 
   /** Only the start command and its variables count, so that a new release's other settings wait for the next start, and fail no call. */
   definition(role: Role): string {
-    return /^ExecStart=.*/m.exec(this.#unit(role))![0] + this.#environment
+    return /^ExecStart=.*/m.exec(unitFile(this.#host, role, process.execPath, programPath()))![0] + this.#files.environment
   }
 
   install(): void {
     const host = this.#host
-    host.write('environment', this.#environment, 0o600)
+    for (const [name, text] of Object.entries(this.#files)) host.write(name, text, name === 'environment' ? 0o600 : 0o644)
+    // A directory that has other files keeps its mode, which may protect them.
+    if (readdirSync(host.directory).every(name => name === 'lost+found' || host.owns(host.path(name))))
+      chmodSync(host.directory, statSync(host.directory).mode | 0o011)
+    for (const role of roles) {
+      if (!userOf(role)) addUser(unitName(role))
+      // A running process may delete a file meanwhile. A failure that matters shows when the unit starts.
+      attempt('chown', '-hR', `${unitName(role)}:`, host.path(role), ...(role === 'agent' ? [] : [host.path(`${role}.token`)]))
+    }
+    for (const path of host.ownFiles().filter(each => lstatSync(each).uid === 0 && (lstatSync(each).mode & 0o044) === 0)) {
+      run('chgrp', unitName('agent'), path)
+      chmodSync(path, 0o640)
+    }
     const changed = roles.filter(role => unitText(role) !== this.#unit(role))
     for (const role of changed) {
-      const name = unitName(role)
-      if (!userOf(role)) run('useradd', '--system', '--user-group', '-M', '-d', '/nonexistent', '-s', '/bin/false', '-c', userComment, name)
-      run('chown', '-hR', `${name}:`, host.path(role), ...(role === 'agent' ? [] : [host.path(`${role}.token`)]))
       replaceFile(unitPath(role), this.#unit(role), 0o644)
       chmodSync(unitPath(role), 0o644)
     }
@@ -71,8 +99,7 @@ export class Systemd implements Runner {
     giveBackups(host.settings.backupDir, unitName('agent'))
     this.#formerBackupDir = host.settings.backupDir
     // Enabling also makes systemd read the units again.
-    if (changed.length > 0 || roles.some(role => attempt('systemctl', 'is-enabled', unitName(role)).status !== 0))
-      run('systemctl', 'enable', ...roles.map(unitName))
+    if (changed.length > 0 || !roles.every(isEnabled)) run('systemctl', 'enable', ...roles.map(unitName))
   }
 
   isRunning(role: Role): boolean {
@@ -89,8 +116,9 @@ export class Systemd implements Runner {
     return Promise.reject(new UserError(`${unitName(role)} did not start:\n${log}${advice}`.trim()))
   }
 
-  beginHotRestart(role: Role): void {
+  beginHotRestart(role: Role): Promise<void> {
     run('systemctl', 'reload', unitName(role))
+    return Promise.resolve()
   }
 
   stop(): Promise<void> {
@@ -101,7 +129,11 @@ export class Systemd implements Runner {
   uninstall(): void {
     // The next user that is created may get the agent's id.
     giveBackups(this.#host.settings.backupDir, 'root')
-    for (const role of roles) if (userOf(role).includes(userComment)) run('userdel', unitName(role))
+    for (const role of roles.filter(each => userOf(each).includes(userComment))) {
+      run('userdel', unitName(role))
+      // With `USERGROUPS_ENAB no`, the group outlives its user.
+      attempt('groupdel', unitName(role))
+    }
     for (const role of ownRoles()) {
       attempt('systemctl', 'reset-failed', unitName(role))
       for (const path of [`/var/cache/${unitName(role)}`, unitPath(role)]) rmSync(path, { recursive: true, force: true })
@@ -110,8 +142,13 @@ export class Systemd implements Runner {
   }
 
   #unit(role: Role): string {
-    return unitFile(this.#host, role, process.execPath, programPath())
+    return unitFile(this.#host, role, this.#node, programPath())
   }
+}
+
+function addUser(name: string): void {
+  const group = attempt('getent', 'group', name).status === 0 ? ['-g', name] : ['--user-group']
+  run('useradd', '--system', ...group, '-M', '-d', '/nonexistent', '-s', '/bin/false', '-c', userComment, name)
 }
 
 /** A file system without owners refuses this. The agent then reports whether it can write there. */

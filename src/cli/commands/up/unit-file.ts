@@ -3,6 +3,7 @@ import { dirname, resolve } from 'node:path'
 import { systemAgentHome } from '../../../lib/host/own-agents.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { Host, Role } from './host.ts'
+import { isHidden } from './installation.ts'
 
 /** The first line of a unit, before the data directory. Only a unit with this line is ever replaced or removed. */
 export const unitMark = '# Written by "isthmus up" for '
@@ -23,16 +24,17 @@ ProtectHostname=yes
 ProtectKernelLogs=yes
 ProtectKernelModules=yes
 ProtectKernelTunables=yes
+ProtectProc=invisible
 ProtectSystem=strict
+RemoveIPC=yes
 RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX AF_NETLINK
 RestrictNamespaces=yes
 RestrictRealtime=yes
 RestrictSUIDSGID=yes
 SystemCallArchitectures=native
+SystemCallErrorNumber=EPERM
+SystemCallFilter=@system-service
 UMask=0077`
-
-/** True for a path that the protections hide. */
-const isHidden = (path: string) => /^\/(?:home|root|run\/user|tmp|var\/tmp)\//.test(path)
 
 export function unitFile(host: Host, role: Role, node: string, program: string): string {
   const backups = role === 'agent' ? [host.settings.backupDir ?? []].flat() : []

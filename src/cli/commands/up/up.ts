@@ -2,28 +2,37 @@
  * `isthmus up`: runs a secure cluster on one host, made of a server, a mesh gateway and `sidecar --all`. Repeating it is safe. If the first
  * run fails, it removes what it has created; later runs never delete data.
  */
+import { isatty } from 'node:tty'
 import type { Command } from 'commander'
-import { messageOf } from '../../../lib/errors.ts'
-import { hostPort } from '../../../lib/net/address.ts'
+import { hasReason } from '../../../api-client/errors.ts'
+import { messageOf, dialSteps } from '../../../lib/errors.ts'
+import { whileStarting } from '../../../lib/host/starting-host.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { Invitation } from '../../../wire/invitation.ts'
 import { parseHostPort } from '../../address.ts'
 import { say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
+import { printNotes } from '../../known-names.ts'
 import { interruption } from '../../process/interruption.ts'
 import { untilSignal } from '../../process/running.ts'
 import { accept, readInvitation } from '../invite.ts'
-import { converge, digest } from './converge.ts'
+import { converge } from './converge.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
-import { Foreground, Supervised, supervisorOf } from './foreground.ts'
+import { prepareFile } from './followed-file.ts'
+import { Foreground } from './foreground.ts'
 import type { Host, Runner } from './host.ts'
-import { operationLines, withOperationFlags, verifyBackups } from './operation.ts'
+import { digest } from './installation.ts'
+import { operationLines, withOperationFlags, verifyBackups, parseListenAddress } from './operation.ts'
+import { reachText, watchMove } from './public-address.ts'
 import { applyFlags, type SettingFlags } from './settings.ts'
+import { inUseElsewhere } from './supervised.ts'
 import { hasSystemd, installedDirectory, Systemd } from './systemd.ts'
+import { ignoredVariables, sudoAdvice } from './unit-environment.ts'
 import { unitName } from './unit-file.ts'
 
 interface Flags extends SettingFlags {
   accept?: string
+  apply?: string | false
   foreground?: boolean
   dataDir?: string
 }
@@ -35,56 +44,89 @@ export function registerUp(program: Command, context: CliContext): void {
     .option('--name <name>', 'the name that partners see; needed the first time')
     .option('--public <host:port>', 'the address that partners dial; without it, this host only dials out', parseHostPort)
     .option('--no-public', 'close the public port again')
+    .option('--listen <[address:]port>', 'listen here for partners, if a web server or router forwards the public port', parseListenAddress)
+    .option('--no-listen', 'listen on the public port again')
     .option('--accept <file>', "accept a partner's invitation; - for standard input")
+    .option('--apply <file>', 'share the apps and open the ports that this YAML file lists, and follow its changes')
+    .option('--no-apply', 'stop following the file, and keep what is open')
     .option('--foreground', 'run until stopped, without systemd or root')
     .option('--bind <ip>', 'a fixed address of this host, at which further hosts can join the cluster')
   withOperationFlags(command)
     .option(...dataDirFlag)
     .action(async (flags: Flags) => {
-      const host = findHost(flags, context)
-      const runner = chooseRunner(host, flags, context)
+      const { host, supervisor } = await findHost(flags, context)
+      if (supervisor?.isElsewhere) throw inUseElsewhere(host, 'another container')
+      const runner = supervisor ?? chooseRunner(host, flags, context)
       host.refuseForeignFiles()
-      const formerBackupDir = host.settings.backupDir
-      await applyFlags(host, runner, flags, context)
-      // A container repeats its command line at each start, so an invitation that is gone or refused must not stop a working host.
-      const isRestart = runner instanceof Foreground && host.settings.applied !== undefined
-      const onRefused = (error: unknown) => {
-        if (!isRestart) throw error
-        return void context.stderr.write(`Warning: --accept has no effect: ${messageOf(error)}\n`)
-      }
-      const invitation = flags.accept === undefined ? undefined : await readInvitation(flags.accept, context).catch(onRefused)
-      const connect = async () => {
-        const failure = await verifyBackups(host, runner, formerBackupDir)
-        if (failure && flags.backupDir && !isRestart) throw new UserError(failure)
-        if (failure) context.stderr.write(`Warning: ${failure}\n`)
-        if (formerBackupDir && formerBackupDir !== host.settings.backupDir)
-          context.stderr.write(`Warning: the backups in ${formerBackupDir} stay, and hold the keys of this host.\n`)
-        const logPlace =
-          runner instanceof Systemd ? `the journal: journalctl -u ${unitName('sidecars')}` : 'the output of "isthmus up --foreground"'
-        const lines = await operationLines(host, flags, logPlace)
-        const accepted = invitation && (await acceptOnce(host, invitation).catch(onRefused))
-        return [...lines, accepted ?? `Next: ${await nextStep(host)}`].join('\n')
-      }
+      const start = (stopped: AbortSignal) => whileStarting(context.env['HOME'], () => up(host, runner, flags, context, stopped))
       if (!(runner instanceof Foreground)) {
         const { signal, close } = interruption()
-        return say(context, await bringUp(host, runner, connect, signal).finally(close))
+        return say(context, await start(signal).finally(close))
       }
-      await untilSignal(async stopped => {
+      const supervise = async (stopped: AbortSignal) => {
         stopped.addEventListener('abort', () => void runner.stop())
-        say(context, await bringUp(host, runner, connect, stopped))
+        say(context, await start(stopped))
+        runner.isStarting = false
         return runner
-      })
+      }
+      // Node does not inherit the ignored SIGHUP of nohup, but nohup also takes the output off the terminal.
+      await untilSignal(supervise, { isService: !isatty(1) && !isatty(2) }).finally(() => runner.stop())
     })
 }
 
+/** Returns the text to print. */
+async function up(host: Host, runner: Runner, flags: Flags, context: CliContext, stopped: AbortSignal): Promise<string> {
+  if (runner instanceof Foreground) await runner.claim()
+  const former = host.settings
+  await applyFlags(host, runner, flags, context)
+  // A container repeats its command line at each start, so an invitation that is gone or refused must not stop a working host.
+  const isRestart = runner instanceof Foreground && host.settings.applied !== undefined
+  const onRefused = (error: unknown) => {
+    if (isRestart) return void context.stderr.write(`Warning: --accept has no effect: ${messageOf(error)}\n`)
+    const isUnreachable = dialSteps.some(step => hasReason(error, step))
+    throw isUnreachable ? new UserError(messageOf(error) + sudoAdvice(context.env), 1, { cause: error }) : error
+  }
+  const invitation = flags.accept === undefined ? undefined : await readInvitation(flags.accept, context).catch(onRefused)
+  const warn = (error: unknown) => void context.stderr.write(`Warning: ${messageOf(error)}\n`)
+  const applyFile = await prepareFile(host, runner, flags.apply, context).catch((error: unknown) => {
+    if (flags.apply && !isRestart) throw error
+    return warn(error)
+  })
+  const verifyMove = await watchMove(host, former, context)
+  const connect = async () => {
+    const failure = await verifyBackups(host, runner, former.backupDir)
+    if (failure && flags.backupDir && !isRestart) throw new UserError(failure)
+    if (failure) context.stderr.write(`Warning: ${failure}\n`)
+    if (former.backupDir && former.backupDir !== host.settings.backupDir)
+      context.stderr.write(`Warning: the backups in ${former.backupDir} stay, and hold the keys of this host.\n`)
+    const logPlace =
+      runner instanceof Systemd ? `the journal: journalctl -u ${unitName('sidecars')}` : 'the output of "isthmus up --foreground"'
+    const lines = await operationLines(host, flags, logPlace)
+    const accepted = invitation && (await acceptOnce(host, invitation).catch(onRefused))
+    await verifyMove()
+    // With a file, the advised `share` and `import` are not needed.
+    if (accepted && host.settings.apply) return [...lines, accepted.split('\n')[0], 'Next: isthmus status'].join('\n')
+    return [...lines, accepted ?? `Next: ${await nextStep(host)}`].join('\n')
+  }
+  const text = await bringUp(host, runner, connect, stopped)
+  // A failed item must not undo the host, because its invitation is used up.
+  await applyFile?.().catch((error: unknown) => {
+    if (runner instanceof Foreground) return warn(error)
+    throw new UserError(`${messageOf(error)}\n${host.settings.name} is up, and retries that.`, 1, { cause: error })
+  })
+  return text
+}
+
 function chooseRunner(host: Host, { foreground }: Flags, context: CliContext): Runner {
-  if (supervisorOf(host)) return new Supervised(host)
   if (foreground && installedDirectory() === host.directory) throw new UserError('systemd runs this host. Leave out --foreground.')
   if (foreground) return new Foreground(host, context)
   if (!hasSystemd()) throw new UserError('This host does not run systemd. Add --foreground, and keep the command running.')
   demandRoot('To run without root, add --foreground. ')
   const systemd = new Systemd(host, context)
   systemd.refuseForeignUnits()
+  printNotes(context, ignoredVariables(host, context.env))
+  // The units' users must be able to enter the directories that are created. Secrets get explicit modes.
+  process.umask(0o022)
   return systemd
 }
 
@@ -94,14 +136,10 @@ async function bringUp(host: Host, runner: Runner, connect: () => Promise<string
   try {
     const hasChanged = await converge(host, runner, stopped)
     stopped.throwIfAborted()
-    const { name, public: wan } = host.settings
-    const reach = wan
-      ? `Partners reach it at ${hostPort(wan.host, wan.port)}; let TCP port ${wan.port} through your firewall.`
-      : 'It only dials out.'
-    return `${name} is up${hasChanged ? '' : ' already'}. ${reach}\n${await connect()}`
+    return `${host.settings.name} is up${hasChanged ? '' : ' already'}. ${reachText(host.settings)}\n${await connect()}`
   } catch (error) {
-    if (isNew || runner instanceof Foreground) await runner.stop()
     if (!isNew) throw error
+    await runner.stop()
     runner.uninstall()
     host.remove()
     throw new UserError(`${messageOf(error)}\nNothing was installed.`, 1, { cause: error })

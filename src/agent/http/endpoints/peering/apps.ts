@@ -80,8 +80,13 @@ async function put(call: Call): Promise<Reply> {
     // The given CA may come with a private key, which must not leave this host.
     const store = (dryRun: boolean) => shareStep.run(call, { request: { ...request, ca: undefined, dryRun }, app })
     const planned = await store(true)
-    const notes = [...(await probeApp(planned.target, url, planned.host)), ...appNotes(app, local, planned.host, managed)]
+    const probed = await probeApp(planned.target, url, planned.host).catch((error: unknown) => {
+      if (!request.mayBeDown || !(error instanceof MeshError) || error.reason !== 'tcp') throw error
+      return [`nothing listens at ${url.url} yet, so calls to ${name} fail until the app has started`]
+    })
+    const notes = [...probed, ...appNotes(app, local, planned.host, managed)]
     const { result } = request.dryRun ? planned : await managed.commitApp(name, call.token, call.signal, () => store(false))
+    if (!request.dryRun && !request.mayBeDown) await managed.demandHealthy(name, call.signal)
     return json({ ...result, Warnings: [...result.Warnings, ...notes] } satisfies ShareResult)
   })
 }

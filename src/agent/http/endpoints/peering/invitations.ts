@@ -1,6 +1,8 @@
 /** POST /v1/isthmus/invitations: a peering token that expires, and that passes on the access of a used name only on request. */
 import { MeshError } from '../../../../lib/errors.ts'
 import { noAddress } from '../../../../lib/net/address.ts'
+import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
+import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { peerNamePattern } from '../../../../mesh/names/service-name.ts'
 import { encodeInvitation, invitationsPath, InviteRequest, decodeInvitation, type InviteResult } from '../../../../wire/invitation.ts'
 import { wanAddress } from '../../../../mesh/catalog/service.ts'
@@ -39,6 +41,8 @@ async function invite(call: Call): Promise<Reply> {
       `the servers ${older.join(', ')} would not ${newKeys ? 'refuse the former keys' : 'let an invitation expire'}; update them first`,
     )
   const gateways = call.unfiltered.gateways().value
+  if (gateways.length === 0 && isHostOfUp(call.agent.config.nodeMeta) && call.unfiltered.partitionName === defaultPartition)
+    throw new MeshError('unavailable', 'the gateway of this host is starting or stopped. Try again in a moment, or run: isthmus up')
   if (gateways.length > 0 && gateways.every(each => wanAddress(each).address === noAddress))
     throw badRequest('no partner can reach this cluster. Let the partner invite you, or open a port: isthmus up --public HOST:PORT')
   const use = renew || newKeys ? undefined : formerUse(call, peerName)
@@ -61,7 +65,13 @@ async function invite(call: Call): Promise<Reply> {
   const Invitation = encodeInvitation(token, ExpiresAt, refused)
   const Warnings = tokenNotes(decodeInvitation(Invitation).token.serverAddresses)
   if (!refusesKeys)
-    return json({ Invitation, ExpiresAt, Warnings, ...(refused.length > 0 && { RefusesKeys: true }) } satisfies InviteResult)
+    return json({
+      Invitation,
+      ExpiresAt,
+      Warnings,
+      Version: peerings.build,
+      ...(refused.length > 0 && { RefusesKeys: true }),
+    } satisfies InviteResult)
   Warnings.push(
     `the former keys of ${peerName} are refused from now on, so no call passes until it has run "isthmus replace-keys" and accepted this invitation`,
   )

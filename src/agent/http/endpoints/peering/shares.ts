@@ -4,7 +4,14 @@ import { parseAppUrl } from '../../../../mesh/catalog/app-url.ts'
 import type { App } from '../../../../mesh/catalog/managed-service.ts'
 import { entryNotes } from '../../../../mesh/validation/entry-notes.ts'
 import { withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
-import { isCaller, type PeerCaller, type ShareEntries, type ShareEntry } from '../../../../mesh/sharing/shares.ts'
+import {
+  isCaller,
+  type PeerCaller,
+  type ShareEntries,
+  type ShareEntry,
+  deniedIfExpired,
+  grantsAccess,
+} from '../../../../mesh/sharing/shares.ts'
 import { resumeAdvice, suspensionText, type Suspension } from '../../../../mesh/sharing/suspension.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult } from '../../../../wire/shares.ts'
@@ -56,6 +63,10 @@ export async function putShare(
   const terms = { ...request, members, expiresAt }
   let inherited: string[] = []
   const review = (next: ShareEntry[], entries: ShareEntries) => {
+    const isActive = (service: string, caller: PeerCaller) =>
+      entries.intentions(service)?.sources.some(each => isCaller(each, caller) && grantsAccess(deniedIfExpired(each, Date.now())))
+    if (request.mustBeActive && !services.every(service => callers.every(caller => isActive(service, caller))))
+      throw badRequest('the share has ended, so nothing was changed; "isthmus share" lists the active ones')
     inherited = inheritanceNotes(shared, terms, entries)
     return permitted(call, next)
   }

@@ -3,7 +3,6 @@ import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { compareText } from '../../../../lib/collections/order.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import { encode } from '../../../../lib/shape.ts'
-import { buildName } from '../../../../lib/version.ts'
 import type { Permission } from '../../../../mesh/acl/permission.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { type StoredPeering, isAway } from '../../../../mesh/peering/peering.ts'
@@ -82,7 +81,7 @@ export async function readStatus(call: StatusCall): Promise<Status> {
   return {
     Name: agent.config.datacenter,
     Time: new Date(agent.observations.nowMs()).toISOString(),
-    Version: buildName,
+    Version: agent.peerings.build,
     Partners: await Promise.all([...names].sort(compareText).map(partner)),
     Apps: appRows(sharingView(sharingSource(call)), viewerOf(call)),
     Problems: problems.filter(each => !names.has(each.Peer)),

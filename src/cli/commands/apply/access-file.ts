@@ -1,0 +1,188 @@
+/** Reads and validates the file of `isthmus apply`. It asks no agent, so an invalid file changes nothing. */
+import { readFileSync } from 'node:fs'
+import { readFile, stat } from 'node:fs/promises'
+import { METHODS } from 'node:http'
+import { isIP } from 'node:net'
+import { dirname, resolve } from 'node:path'
+import * as z from 'zod'
+import { requestedPort } from '../../../agent/apps/local-port.ts'
+import { demandAppName } from '../../../agent/apps/resolve-app.ts'
+import { callerOf, readShareRequest } from '../../../agent/sharing/share-request.ts'
+import { groupBy } from '../../../lib/collections/group-by.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import { hostPort } from '../../../lib/net/address.ts'
+import { visible } from '../../../lib/text/escaped-text.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
+import { decodeText } from '../../../lib/text/text-file.ts'
+import { loadYaml } from '../../../lib/text/yaml-on-demand.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
+import { hostService } from '../../../mesh/catalog/single-host.ts'
+import { hostSource } from '../../../mesh/catalog/source-address.ts'
+import { isHostHeader } from '../../../mesh/match/host-rewrite.ts'
+import { nameKey } from '../../../mesh/names/service-name.ts'
+import { commaSeparated, durationMs, durationText, wholeNumber } from '../../command.ts'
+import { certificatesOfFile } from '../share-app.ts'
+import { isBarePeer } from '../share-callers.ts'
+import { parseLifetime } from '../share.ts'
+import { parseRate, quotaOf } from '../../quota-flags.ts'
+import { PortRequest } from '../../../wire/apps.ts'
+
+export interface ListedShare {
+  /** As `SERVICE@PEER`. */
+  caller: string
+  /** The terms as flags of `isthmus share`. */
+  flags: string
+  terms: { Paths: string[]; Methods: string[]; TTL: string | undefined; Limits: Record<string, number> }
+}
+
+export interface ListedApp {
+  name: string
+  address: { URL: string; CA: string; HostHeader: string | undefined; SourceAddress: string | undefined }
+  shares: ListedShare[]
+}
+
+export interface ListedPort {
+  Service: string
+  Peer: string
+  Listen: string
+  AllowedOrigins: string[]
+}
+
+export interface AccessFile {
+  apps: ListedApp[]
+  ports: ListedPort[]
+}
+
+const maxBytes = 256 * 1024
+
+/** Converts a value with a function that throws, such as the parser of a flag. */
+function parsedBy<In, Out>(schema: z.ZodType<In>, parse: (value: In) => Out) {
+  return schema.transform((value, context) => {
+    try {
+      return parse(value)
+    } catch (error) {
+      context.issues.push({ code: 'custom', message: messageOf(error), input: value })
+      return z.NEVER
+    }
+  })
+}
+
+const mapping = <Shape extends z.ZodRawShape>(shape: Shape) => z.strictObject(shape, `use the keys ${Object.keys(shape).join(', ')}`)
+const listOf = <Item>(item: z.ZodType<Item>) => z.array(item, 'write a list, or [] for none')
+const text = z.string('write one value').min(1, 'write a value')
+// An empty list of paths would allow every request.
+const texts = z.preprocess(value => [value].flat(), z.array(text).min(1, 'write at least one value').max(50, 'write at most 50 values'))
+const words = texts.transform(all => commaSeparated(all.join())).refine(all => all.length > 0, 'write a value')
+const validFor = (parse: (value: string) => unknown) => parsedBy(text, value => (parse(value), value))
+
+export function asFlags(values: Record<string, string | number | string[] | undefined>): string {
+  return Object.entries(values)
+    .flatMap(([name, value = []]) => [value].flat().map(each => `--${name} ${shellWord(String(each))}`))
+    .join(' ')
+}
+
+const shareItem = parsedBy(
+  mapping({
+    with: words,
+    path: texts.exactOptional(),
+    method: words.exactOptional(),
+    for: validFor(parseLifetime).exactOptional(),
+    rate: validFor(parseRate).exactOptional(),
+    burst: parsedBy(text, wholeNumber).exactOptional(),
+    concurrency: parsedBy(text, wholeNumber).exactOptional(),
+  }),
+  ({ with: named, rate, ...item }): ListedShare[] => {
+    const given = named.map(each => (isBarePeer(each) ? `${hostService}@${each}` : each))
+    const ttlMs = item.for === undefined ? undefined : durationMs(item.for)
+    const { callers } = readShareRequest({ services: [''], callers: given, paths: item.path, ttlMs })
+    const Methods = item.method?.map(each => each.toUpperCase()) ?? []
+    const unknown = Methods.find(each => !METHODS.includes(each))
+    if (unknown) throw new UserError(`${JSON.stringify(unknown)} is not an HTTP method; write one such as GET`)
+    const Limits = quotaOf({ ...item, ...(rate && { rate: parseRate(rate) }) })
+    const terms = { Paths: item.path ?? [], Methods, TTL: item.for && durationText(item.for), Limits }
+    return callers.map(({ name, peer }) => ({ caller: `${name}@${nameKey(peer)}`, flags: asFlags({ ...item, rate }), terms }))
+  },
+)
+
+const appItem = (directory: string) =>
+  parsedBy(
+    mapping({
+      name: text,
+      app: parsedBy(text, parseAppUrl),
+      'app-ca': parsedBy(text, name => certificatesOfFile(name, readFileSync(resolve(directory, name), 'utf8'))).optional(),
+      'host-header': text.refine(isHostHeader, 'write HOST or HOST:PORT').optional(),
+      'source-address': text.refine(value => value === hostSource || isIP(value) === 4, 'write host, or an IPv4 address').optional(),
+      shares: listOf(shareItem),
+    }),
+    ({ name, app, 'app-ca': CA = '', 'host-header': HostHeader, 'source-address': SourceAddress, shares: groups }): ListedApp => {
+      const shares = groups.flat()
+      demandAppName(name)
+      demandDistinct(shares, each => each.caller)
+      if (app.protocol === 'tcp' && (HostHeader || shares.some(({ terms }) => terms.Paths.length + terms.Methods.length > 0)))
+        throw new UserError(`path, method and host-header need an HTTP app, and ${name} is tcp`)
+      if (CA && app.scheme !== 'https') throw new UserError('app-ca needs an app at an https:// address')
+      return { name, address: { URL: app.url, CA, HostHeader, SourceAddress }, shares }
+    },
+  )
+
+const portItem = parsedBy(
+  mapping({ service: text.regex(/^[\w.-]+@[\w-]+$/, 'write SERVICE@PEER'), listen: text, 'allow-origin': words.optional() }),
+  ({ service: target, listen, 'allow-origin': allowedOrigins = [] }): ListedPort => {
+    const { name: service, peer } = callerOf(nameKey(target))
+    const port = requestedPort(PortRequest.parse({ service, peer, listen, allowedOrigins }), undefined)
+    return { Service: service, Peer: peer, Listen: hostPort(port.localBindAddress!, port.localBindPort!), AllowedOrigins: allowedOrigins }
+  },
+)
+
+export const targetOf = ({ Service, Peer }: ListedPort) => `${Service}@${Peer}`
+
+function demandDistinct<Item>(items: Item[], ...namesOf: ((item: Item) => string)[]): Item[] {
+  for (const nameOf of namesOf)
+    for (const [name, same] of groupBy(items, each => nameKey(nameOf(each))))
+      if (same.length > 1) throw new UserError(`${name} is listed twice; keep one`)
+  return items
+}
+
+export async function readAccessText(path: string): Promise<string> {
+  try {
+    const stats = await stat(path)
+    if (!stats.isFile() || stats.size > maxBytes) throw new UserError(`it must be a regular file of at most ${maxBytes / 1024} KiB`)
+    return decodeText(await readFile(path), 'the file')
+  } catch (error) {
+    throw new UserError(`${path} cannot be read: ${messageOf(error)}`, 1, { cause: error })
+  }
+}
+
+/** Throws an error that names the line of the first mistake. */
+export function parseAccessFile(source: string, path: string): AccessFile {
+  const { LineCounter, parseDocument, isMap, isNode, visit } = loadYaml()
+  const lineCounter = new LineCounter()
+  // Every value is read as text, as that of a flag is, so quotes make no difference.
+  const document = parseDocument(source, { schema: 'failsafe', merge: true, lineCounter, prettyErrors: false })
+  const mistake = (offset: number, message: string) => new UserError(visible(`${path}:${lineCounter.linePos(offset).line}: ${message}`))
+  const [error] = document.errors
+  if (error) throw mistake(error.pos[0], error.code === 'MULTIPLE_DOCS' ? 'write one document, without this "---"' : error.message)
+  visit(document, {
+    Alias(_, alias) {
+      if (!alias.resolve(document)) throw mistake(alias.range![0], 'put quotes around a value that begins with *')
+    },
+  })
+  const value: unknown = document.toJS()
+  if (Object.keys(value ?? {}).length === 0) throw new UserError(`${path} is empty. To withdraw all that it has listed, write: apps: []`)
+  const parsed = mapping({
+    apps: parsedBy(listOf(appItem(dirname(path))), apps => demandDistinct(apps, each => each.name)).default([]),
+    imports: parsedBy(listOf(portItem), ports => demandDistinct(ports, targetOf, each => each.Listen)).default([]),
+  }).safeParse(value)
+  if (parsed.success) return { apps: parsed.data.apps, ports: parsed.data.imports }
+
+  const { issues } = parsed.error
+  const issue = issues.find(each => each.code === 'unrecognized_keys') ?? issues[0]!
+  // A missing key has no line, so the nearest node around it is named.
+  const node = issue.path.map((_, at) => document.getIn(issue.path.slice(0, at + 1), true)).findLast(isNode) ?? document.contents
+  const offsetOf = (each: unknown) => (isNode(each) ? each.range![0] : 0)
+  if (issue.code !== 'unrecognized_keys')
+    throw mistake(offsetOf(node), `${issue.path.findLast(each => typeof each === 'string') ?? 'the file'}: ${issue.message}`)
+  const key = isMap(node) ? node.items.find(each => String(each.key) === issue.keys[0])?.key : undefined
+  throw mistake(offsetOf(key ?? node), `unknown key ${JSON.stringify(issue.keys[0])}; ${issue.message}`)
+}

@@ -1,0 +1,65 @@
+/** Compares what the files of `isthmus apply` list with what is open. */
+import type { AgentClient } from '../../../api-client/client.ts'
+import { shellWord } from '../../../lib/text/shell-word.ts'
+import { hostService } from '../../../mesh/catalog/single-host.ts'
+import type { ShareRow } from '../../../wire/shares.ts'
+import { type Status, type StatusProblem, statusPath } from '../../../wire/status.ts'
+import { localProblem } from '../../local-problem.ts'
+import { type Applied, appliedRecords, partsOfShareKey, shareKey } from './applied-record.ts'
+
+export interface OpenAccess {
+  peers: Set<string>
+  /** By `shareKey`. */
+  shares: Map<string, ShareRow>
+  /** As `SERVICE@PEER`. */
+  ports: Set<string>
+}
+
+export function openAccessOf({ Partners }: Status): OpenAccess {
+  const ports = Partners.flatMap(each => each.Imports).filter(
+    row => row.Listen.length > 0 && row.Consent !== 'refused' && [hostService, '*'].includes(row.Caller),
+  )
+  return {
+    peers: new Set(Partners.flatMap(each => (each.State === 'absent' ? [] : each.Name))),
+    shares: new Map(Partners.flatMap(each => each.Shares).map(row => [shareKey(row.Service, `${row.Caller}@${row.Peer}`), row])),
+    ports: new Set(ports.map(row => `${row.Service}@${row.Peer}`)),
+  }
+}
+
+export function isOpenShare(open: OpenAccess, key: string): boolean {
+  const row = open.shares.get(key)
+  return row?.State === 'active' && row.Exported
+}
+
+export function problemsOfRecord({ file, shares, ports, failures, waiting }: Applied, open: OpenAccess): StatusProblem[] {
+  const again = `isthmus apply ${shellWord(file)}`
+  const ended = (what: string, peer: string, command: string, isDenied = false) =>
+    localProblem(
+      'file-differs',
+      `${file} lists ${what}, which has ended and stays closed.`,
+      `Remove it from the file${isDenied ? '' : '; listing it again later restores it'}. To restore it now, ${open.peers.has(peer) ? '' : `connect ${peer} again, and `}run: ${command}`,
+    )
+  const endedShares = Object.entries(shares).filter(([key]) => !isOpenShare(open, key))
+  const closedPorts = Object.entries(ports).filter(([target]) => !open.ports.has(target))
+  return [
+    ...failures.map(text =>
+      localProblem('file-failed', text, `Correct that. Unless "up --apply" follows the file, run: ${again}`, 'critical'),
+    ),
+    ...waiting.map(text => localProblem('file-waiting', text, `"up --apply" retries it. Otherwise, later run: ${again}`)),
+    ...endedShares.map(([key, { flags }]) => {
+      const { app, caller, peer } = partsOfShareKey(key)
+      const command = `isthmus share ${app} --with ${shellWord(caller)} --replace ${flags}`.trim()
+      return ended(`${app} for ${caller}`, peer, command, open.shares.get(key)?.State === 'denied')
+    }),
+    ...closedPorts.map(([target, flags]) => ended(`the port for ${target}`, target.split('@')[1]!, `isthmus import ${target} ${flags}`)),
+  ]
+}
+
+export async function fileProblems(client: AgentClient): Promise<StatusProblem[]> {
+  // The token may not read keys.
+  const records = await appliedRecords(client).catch(() => [])
+  if (records.length === 0) return []
+  const open = openAccessOf(await client.json<Status>('GET', statusPath))
+  // A run in progress records an item before it opens it.
+  return records.flatMap(each => problemsOfRecord(each.leaseEndMs > Date.now() ? { ...each, shares: {}, ports: {} } : each, open))
+}

@@ -1,0 +1,246 @@
+/**
+ * Brings the apps, shares and ports of a host into line with its file, through the agent's operations. Withdrawals come first, and an item
+ * that fails does not hold up the others. An item is recorded before it is opened, so an interrupted run leaves none untracked.
+ */
+import type { AgentClient } from '../../../api-client/client.ts'
+import { hasReason, statusOf } from '../../../api-client/errors.ts'
+import { groupBy } from '../../../lib/collections/group-by.ts'
+import { messageOf } from '../../../lib/errors.ts'
+import { isLoopbackHost } from '../../../lib/net/address.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { isKubernetesBuild } from '../../../lib/version.ts'
+import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
+import { hostService } from '../../../mesh/catalog/single-host.ts'
+import { hostSource } from '../../../mesh/catalog/source-address.ts'
+import { appsPath, portsPath } from '../../../wire/apps.ts'
+import { type ShareResult, sharesPath } from '../../../wire/shares.ts'
+import { type Status, type StatusProblem, statusPath } from '../../../wire/status.ts'
+import { podCallersNote } from '../share-callers.ts'
+import { digest } from '../up/installation.ts'
+import { type AccessFile, type ListedApp, type ListedPort, type ListedShare, asFlags, targetOf } from './access-file.ts'
+import { type Applied, type OpenRecord, partsOfShareKey, shareKey, withRecord } from './applied-record.ts'
+import { isOpenShare, openAccessOf, problemsOfRecord, type OpenAccess } from './file-problems.ts'
+
+export interface ApplyOptions {
+  isDryRun?: boolean | undefined
+  /** Leaves the items alone that have not changed in the file. */
+  isRetry?: boolean
+}
+
+export interface ApplyResult {
+  Diff: string[]
+  Warnings: string[]
+  Problems: StatusProblem[]
+}
+
+const noLimits = { RequestsPerSecond: 0, RequestsMaxBurst: 0, MaxConcurrentRequests: 0 }
+
+export function reconcile(client: AgentClient, path: string, file: AccessFile, options: ApplyOptions = {}): Promise<ApplyResult> {
+  return withRecord(client, options.isDryRun ?? false, async record => {
+    const status = await client.json<Status>('GET', statusPath)
+    if (!status.Apps) throw new UserError('The agent runs an earlier release. Upgrade it; on a host of "isthmus up", repeat that command.')
+    const result = await new Reconciliation(client, record, status, options).run(path, file)
+    const callers = new Set(file.apps.flatMap(app => app.shares.map(each => each.caller)))
+    for (const { Name, Version } of status.Partners)
+      if (isKubernetesBuild(Version) && callers.has(`${hostService}@${Name}`)) result.Warnings.push(podCallersNote(Name))
+    return result
+  })
+}
+
+class Reconciliation {
+  readonly #client: AgentClient
+  readonly #record: OpenRecord
+  readonly #options: ApplyOptions
+  readonly #open: OpenAccess
+  /** The addresses of this host's apps. */
+  readonly #urls: Map<string, string>
+  readonly #diff = new Set<string>()
+  readonly #warnings = new Set<string>()
+  readonly #failures: string[] = []
+  readonly #waiting: string[] = []
+  /** The apps of which a share could not be withdrawn. */
+  readonly #stuck = new Set<string>()
+
+  constructor(client: AgentClient, record: OpenRecord, status: Status, options: ApplyOptions) {
+    this.#client = client
+    this.#record = record
+    this.#options = options
+    this.#open = openAccessOf(status)
+    this.#urls = new Map(status.Apps!.filter(each => each.Node === record.node).map(each => [each.Name, each.URL]))
+  }
+
+  async run(path: string, file: AccessFile): Promise<ApplyResult> {
+    const { applied } = this.#record
+    applied.file = path
+    const ended = this.#endedItems(file)
+    Object.assign(applied.shares, ended.shares)
+    Object.assign(applied.ports, ended.ports)
+    await this.#withdraw(file)
+    for (const app of file.apps) {
+      const shares = app.shares.filter(each => !ended.shares[shareKey(app.name, each.caller)])
+      await this.#attempt(`The app ${app.name}`, () => this.#shareApp({ ...app, shares }))
+    }
+    for (const port of file.ports.filter(each => !ended.ports[targetOf(each)]))
+      await this.#attempt(`The port for ${targetOf(port)}`, () => this.#openPort(port))
+    Object.assign(applied, { failures: this.#failures, waiting: this.#waiting })
+    return { Diff: [...this.#diff], Warnings: [...this.#warnings], Problems: problemsOfRecord({ ...applied, ...ended }, this.#open) }
+  }
+
+  /** Finds the listed items that were revoked or have expired. Naming another caller of a revoked partner does not make a share new. */
+  #endedItems({ apps, ports }: AccessFile): Pick<Applied, 'shares' | 'ports'> {
+    const { applied } = this.#record
+    const pairOf = (key: string) => key.replace(/ .*@/, ' ')
+    const recorded = groupBy(Object.keys(applied.shares), pairOf)
+    const isClosed = (key: string) => !isOpenShare(this.#open, key)
+    const hasEnded = (key: string) =>
+      isClosed(key) && (key in applied.shares || this.#open.shares.has(key) || recorded.get(pairOf(key))?.every(isClosed))
+    const shares = apps.flatMap(app => app.shares.map(each => [shareKey(app.name, each.caller), recordOf(each)] as const))
+    const closed = ports.filter(each => targetOf(each) in applied.ports && !this.#open.ports.has(targetOf(each)))
+    return {
+      shares: Object.fromEntries(shares.filter(([key]) => hasEnded(key))),
+      ports: Object.fromEntries(closed.map(each => [targetOf(each), portFlags(each)])),
+    }
+  }
+
+  async #withdraw({ apps, ports }: AccessFile): Promise<void> {
+    const { applied } = this.#record
+    const listed = new Set([
+      ...apps.flatMap(app => [app.name, ...app.shares.map(each => shareKey(app.name, each.caller))]),
+      ...ports.map(targetOf),
+    ])
+    const unlisted = (items: object) => Object.keys(items).filter(key => !listed.has(key))
+    for (const key of unlisted(applied.shares)) {
+      const { app, caller } = partsOfShareKey(key)
+      await this.#attempt(`The withdrawal of ${app} from ${caller}`, async () => {
+        demandEnforced(await this.#call('DELETE', sharesPath, { Services: [app], Callers: [caller] }))
+        delete applied.shares[key]
+      })
+      if (key in applied.shares) this.#stuck.add(app)
+    }
+    for (const target of unlisted(applied.ports))
+      await this.#attempt(`The withdrawal of the port for ${target}`, async () => {
+        const [service, Peer] = target.split('@')
+        demandEnforced(await this.#call('DELETE', portsPath, { Peer, Services: [service] }))
+        delete applied.ports[target]
+      })
+    for (const Name of this.#options.isDryRun ? [] : unlisted(applied.apps).filter(each => !this.#stuck.has(each))) {
+      // The agent refuses to remove an app with shares that the file has never listed.
+      if (this.#urls.has(Name)) await this.#call('DELETE', appsPath, { Name }).catch(error => this.#warnings.add(messageOf(error)))
+      delete applied.apps[Name]
+    }
+  }
+
+  async #shareApp({ name, address, shares: listed }: ListedApp): Promise<void> {
+    const { applied } = this.#record
+    const shares = listed.filter(({ caller }) => this.#hasPeer(caller.split('@')[1]!, `The share of ${name}`))
+    const isChanged = (share: ListedShare) => applied.shares[shareKey(name, share.caller)]?.flags !== recordOf(share).flags
+    const former = Object.hasOwn(applied.apps, name) ? applied.apps[name] : undefined
+    const wanted = { digest: digest(JSON.stringify(address)), keys: Object.entries(address).flatMap(([key, value]) => (value ? key : [])) }
+    let first: ListedShare | undefined
+    if (shares.length > 0 && (former?.digest !== wanted.digest || this.#urls.get(name) !== address.URL)) {
+      // The address changes in one transaction with one share. Another one would meet the new app on its former terms.
+      const edited = shares.filter(each => isOpenShare(this.#open, shareKey(name, each.caller)) && isChanged(each))
+      const moves = this.#urls.has(name) && (former !== undefined || this.#urls.get(name) !== address.URL)
+      if (moves && (edited.length > 1 || this.#stuck.has(name)))
+        throw new UserError('its address cannot change together with several of its shares. Change the shares first, and then the address.')
+      first = edited[0] ?? shares[0]!
+      try {
+        await this.#share(name, first, appsPath, { Name: name, ...withResets(address, former?.keys ?? []), MayBeDown: true })
+      } catch (error) {
+        if (!hasReason(error, 'dns') || this.#urls.has(name)) throw error
+        return void this.#waiting.push(`The app ${name} is not shared yet, because ${parseAppUrl(address.URL).host} has no address.`)
+      }
+      applied.apps[name] = wanted
+    }
+    // In a dry run, the further shares of a new app must bring its protocol along.
+    const [path, fields] =
+      first && this.#options.isDryRun ? [appsPath, { Name: name, ...address, MayBeDown: true }] : [sharesPath, { Services: [name] }]
+    for (const share of shares.filter(each => each !== first && (isChanged(each) || !this.#options.isRetry)))
+      await this.#attempt(`The share of ${name} with ${share.caller}`, () => this.#share(name, share, path, fields))
+  }
+
+  async #share(app: string, share: ListedShare, path: string, fields: object): Promise<void> {
+    const { shares } = this.#record.applied
+    const { caller, terms } = share
+    const key = shareKey(app, caller)
+    const isOpen = isOpenShare(this.#open, key)
+    // `for` counts from the moment at which it was first applied, so that a restart extends nothing.
+    const keepsExpiry = terms.TTL !== undefined && shares[key]?.ttl === terms.TTL && this.#open.shares.get(key)?.ExpiresAt
+    const mode = keepsExpiry ? { ReplaceRequests: true, TTL: undefined, Limits: { ...noLimits, ...terms.Limits } } : { Replace: true }
+    const isNew = !(key in shares)
+    shares[key] ??= { flags: recordOf(share).flags }
+    const body = { ...fields, Callers: [caller], ...terms, ...mode, MustBeActive: isOpen }
+    const result = await this.#call('PUT', path, body, isNew).catch(async (error: unknown) => {
+      if (isNew && (isRefusal(error) || !isOpenShare(await this.#readOpen(), key))) delete shares[key]
+      throw error
+    })
+    shares[key] = recordOf(share)
+    if (result.ReplacesTerms) demandEnforced(result)
+  }
+
+  async #openPort(port: ListedPort): Promise<void> {
+    const { ports } = this.#record.applied
+    const [target, flags] = [targetOf(port), portFlags(port)]
+    const former = ports[target]
+    if ((former === flags && this.#options.isRetry) || !this.#hasPeer(port.Peer, `The port for ${target}`)) return
+    ports[target] ??= flags
+    try {
+      // The operation adds origins, so the former ones are removed first.
+      if (former !== flags && port.AllowedOrigins.length > 0) await this.#call('PUT', portsPath, { ...port, AllowedOrigins: [] }, true)
+      await this.#call('PUT', portsPath, port, former === undefined)
+      ports[target] = flags
+    } catch (error) {
+      if (former === undefined && !(await this.#readOpen()).ports.has(target)) delete ports[target]
+      throw error
+    }
+  }
+
+  #hasPeer(peer: string, item: string): boolean {
+    if (!this.#open.peers.has(peer)) this.#waiting.push(`${item} waits, because there is no partner ${peer}.`)
+    return this.#open.peers.has(peer)
+  }
+
+  async #readOpen(): Promise<OpenAccess> {
+    return openAccessOf(await this.#client.json<Status>('GET', statusPath))
+  }
+
+  async #call(method: string, path: string, body: object, savesFirst = false): Promise<ShareResult> {
+    await (savesFirst ? this.#record.save() : this.#record.renew())
+    const result = await this.#client.json<ShareResult>(method, path, { body: { ...body, DryRun: this.#options.isDryRun } })
+    const { Diff, Warnings, Access } = result
+    for (const line of Diff) this.#diff.add(line)
+    const doubts = [...(Access?.Unconfirmed ?? []), ...(Access?.Open ?? [])].map(each => `${each.Text} ${each.Advice}`)
+    if (Diff.length > 0) for (const text of [...Warnings, ...doubts]) this.#warnings.add(text)
+    return result
+  }
+
+  async #attempt(item: string, work: () => Promise<void>): Promise<void> {
+    await work().catch((error: unknown) => this.#failures.push(`${item} is not applied: ${messageOf(error)}`))
+  }
+}
+
+const isRefusal = (error: unknown) => (statusOf(error) ?? 500) < 500
+
+function demandEnforced({ Access }: ShareResult): void {
+  if (Access?.IsEnforced !== false) return
+  const [cause] = [...Access.Unconfirmed, ...Access.Open]
+  throw new UserError(`it is stored, but calls may still pass${cause ? `: ${cause.Text} ${cause.Advice}` : '.'}`)
+}
+
+/** The operation keeps an omitted setting, so one that has left the file is set to its default. */
+function withResets(address: ListedApp['address'], formerKeys: readonly string[]): ListedApp['address'] {
+  const { site = '', host } = parseAppUrl(address.URL)
+  return {
+    ...address,
+    HostHeader: address.HostHeader ?? (formerKeys.includes('HostHeader') ? site : undefined),
+    SourceAddress: address.SourceAddress ?? (formerKeys.includes('SourceAddress') && isLoopbackHost(host) ? hostSource : undefined),
+  }
+}
+
+function recordOf({ flags, terms }: ListedShare): Applied['shares'][string] {
+  return { flags, ttl: terms.TTL }
+}
+
+function portFlags({ Listen, AllowedOrigins }: ListedPort): string {
+  return asFlags({ listen: Listen, 'allow-origin': AllowedOrigins })
+}

@@ -1,0 +1,44 @@
+/** Describes the public address of a host, and verifies that partners follow a change of it. */
+import { type HostPort, hostPort } from '../../../lib/net/address.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import type { CliContext } from '../../context.ts'
+import { poll } from '../../poll.ts'
+import { listedOnce } from '../check/result.ts'
+import type { Host, Settings } from './host.ts'
+
+const reconnectMs = 30_000
+
+const addressText = (address: HostPort | undefined) => address && hostPort(address.host, address.port)
+
+export function reachText({ public: wan, listen }: Settings): string {
+  if (!wan) return 'It only dials out.'
+  const step = listen ? `forward that to ${addressText(listen)} without terminating TLS` : `let TCP port ${wan.port} through your firewall`
+  return `Partners reach it at ${addressText(wan)}; ${step}.`
+}
+
+/** Call this before the processes change. The returned function throws if a partner that was connected does not return. */
+export async function watchMove(host: Host, former: Settings, context: CliContext): Promise<() => Promise<void>> {
+  const [before, now] = [former.public, host.settings.public].map(addressText)
+  if (!before || (before === now && addressText(former.listen) === addressText(host.settings.listen))) return async () => {}
+  const connected = async () => {
+    const peerings = await host.client().json<{ Name: string; State: string; PeerID?: string; IsGuest?: boolean }[]>('GET', '/v1/peerings')
+    return new Set(peerings.flatMap(each => (each.State === 'ACTIVE' && !each.PeerID && !each.IsGuest ? each.Name : [])))
+  }
+  let missing = now ? [...(await connected().catch(() => []))] : []
+  if (before !== now)
+    context.stderr.write(
+      `Warning: ${missing.length > 0 ? 'disconnected ' : ''}partners, guests and unused invitations still dial ${before}. If that no longer leads here, run for each partner: isthmus invite PARTNER --renew\n`,
+    )
+  return async () => {
+    const haveReturned = async () => {
+      const present = await connected()
+      missing = missing.filter(name => !present.has(name))
+      return missing.length === 0
+    }
+    if (await poll(haveReturned, reconnectMs)) return
+    const listen = former.listen ? `--listen ${addressText(former.listen)}` : '--no-listen'
+    throw new UserError(
+      `The change is applied, but ${listedOnce(missing)} cannot connect at ${now} yet, so calls fail. Open or forward that port, or return: isthmus up --public ${before} ${listen}`,
+    )
+  }
+}

@@ -1,0 +1,151 @@
+/** Controls a host whose `isthmus up --foreground` runs in another process, and verifies that a host has stopped. */
+import { spawnSync } from 'node:child_process'
+import { existsSync, readFileSync, realpathSync } from 'node:fs'
+import { holderOfDataDir } from '../../../agent/store/data-dir-lock.ts'
+import { pidRealm, processIdentity } from '../../../lib/host/process-identity.ts'
+import { UserError } from '../../../lib/user-error.ts'
+import { connectError, poll } from '../../poll.ts'
+import { type ControlReply, type ControlRequest, askControl } from './control-socket.ts'
+import { type Host, type Role, type Runner, roles } from './host.ts'
+
+/** The processes of a killed supervisor end within this time. */
+const orphansMs = 8000
+
+export abstract class Supervised implements Runner {
+  protected readonly host: Host
+  /** True if the supervisor runs in another container, where this process may not reach the agent. */
+  isElsewhere = false
+
+  constructor(host: Host) {
+    this.host = host
+  }
+
+  definition(): string {
+    return ''
+  }
+
+  install(): void {}
+
+  uninstall(): void {}
+
+  abstract isRunning(role: Role): boolean
+  abstract restart(role: Role): Promise<void>
+  abstract beginHotRestart(role: Role): Promise<void>
+  /** With `purges`, the supervisor deletes the data, because this command ends with it if it is a container's main process. */
+  abstract stop(purges?: boolean): Promise<void>
+}
+
+/** Returns the supervisor of the host, after waiting for the end of its start. */
+export async function supervisorOf(host: Host): Promise<Supervised | undefined> {
+  const state = await askControl(host, { action: 'state' })
+  if (state) return state.hasStopped ? undefined : new BySocket(host, state)
+  return supervisorPid(host) ? new BySignals(host) : undefined
+}
+
+class BySocket extends Supervised {
+  #running: Role[]
+
+  constructor(host: Host, { running, realm }: ControlReply) {
+    super(host)
+    this.#running = running
+    this.isElsewhere = realm !== pidRealm()
+  }
+
+  isRunning(role: Role): boolean {
+    return this.#running.includes(role)
+  }
+
+  restart(role: Role): Promise<void> {
+    return this.#ask({ action: 'restart', role })
+  }
+
+  beginHotRestart(role: Role): Promise<void> {
+    return this.#ask({ action: 'hot-restart', role })
+  }
+
+  async stop(purges = false): Promise<void> {
+    await askControl(this.host, { action: 'stop', purges })
+  }
+
+  async #ask(request: ControlRequest): Promise<void> {
+    const reply = await askControl(this.host, request)
+    if (!reply || reply.hasStopped) throw new UserError('"isthmus up --foreground" has stopped meanwhile. Start it again.')
+    this.#running = reply.running
+  }
+}
+
+/** For a supervisor without a control socket: one of an earlier release, or on a file system without sockets. */
+class BySignals extends Supervised {
+  isRunning(role: Role): boolean {
+    return verifiedPid(this.host, role) !== undefined
+  }
+
+  async restart(role: Role): Promise<void> {
+    const former = this.host.pid(role)
+    signal(verifiedPid(this.host, role), 'SIGTERM')
+    const listens = async () => (await Promise.all(this.host.listeners(role).map(connectError))).every(code => code === undefined)
+    if (!(await poll(() => ![0, former].includes(this.host.pid(role)) && listens(), 60_000)))
+      throw new UserError(`The ${role} did not start. The output of "isthmus up --foreground" has the cause.`)
+  }
+
+  beginHotRestart(role: Role): Promise<void> {
+    return Promise.resolve(signal(verifiedPid(this.host, role), 'SIGUSR2'))
+  }
+
+  async stop(purges = false): Promise<void> {
+    const { host } = this
+    const pid = supervisorPid(host)
+    if (purges) host.write('purge', host.read('supervisor'), 0o600)
+    signal(pid, 'SIGTERM')
+    if (!(await poll(() => supervisorPid(host) === undefined))) throw new UserError(`Process ${pid} has not stopped. Kill it.`)
+  }
+}
+
+function supervisorPid(host: Host): number | undefined {
+  const text = host.read('supervisor')
+  const pid = Number.parseInt(text)
+  return text === processIdentity(pid) && / up .*-foreground\b/.test(commandLineOf(pid)) ? pid : undefined
+}
+
+/** Compares the directory that the process names, because a copy of a running host's directory has the original's pid files. */
+function verifiedPid(host: Host, role: Role): number | undefined {
+  const pid = host.pid(role)
+  const named = / --pid-file (.*)\/pid\b/.exec(commandLineOf(pid))?.[1] ?? ''
+  return existsSync(named) && realpathSync(named) === realpathSync(host.path(role)) ? pid : undefined
+}
+
+/** Returns the empty string if it is unknown, so that a process which has only inherited a pid gets no signal. */
+function commandLineOf(pid: number): string {
+  if (!(pid > 0)) return ''
+  if (pidRealm() === '') return spawnSync('ps', ['-ww', '-o', 'args=', '-p', String(pid)], { encoding: 'utf8' }).stdout ?? ''
+  try {
+    return readFileSync(`/proc/${pid}/cmdline`, 'utf8').replaceAll('\0', ' ')
+  } catch {
+    return ''
+  }
+}
+
+export function inUseElsewhere({ directory }: Host, holder = 'another "isthmus up"'): UserError {
+  return new UserError(
+    `${directory} is in use by ${holder}, so calls may pass. Run this command as its user and in its container, or stop it first.`,
+  )
+}
+
+/** Throws if a process of the host runs, also in another container or on another machine. It writes nothing, so it works on a full disk. */
+export async function demandStopped(host: Host): Promise<void> {
+  let holder: string | undefined
+  const hasEnded = async () => {
+    const pid = roles.map(role => verifiedPid(host, role)).find(Boolean)
+    holder = pid ? `process ${pid}` : ((await holderOfDataDir(host.path('agent'))) ?? (await holderOfDataDir(host.path('control'))))
+    return holder === undefined
+  }
+  if (!(await poll(hasEnded, orphansMs))) throw inUseElsewhere(host, holder)
+}
+
+export function signal(pid: number | undefined, name: NodeJS.Signals): void {
+  try {
+    if (pid) process.kill(pid, name)
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error
+  }
+}

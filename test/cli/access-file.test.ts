@@ -1,0 +1,51 @@
+// The file of `isthmus apply`: how people save it, and their mistakes.
+import { readFileSync } from 'node:fs'
+import t from 'tap'
+import { parseAllDocuments } from 'yaml'
+import { parseAccessFile } from '../../src/cli/commands/apply/access-file.ts'
+import { readAccessFile } from '../../src/cli/commands/apply/apply.ts'
+
+const text = /```yaml\n(.*?)```/s.exec(readFileSync('docs/apply.md', 'utf8'))![1]!
+const parse = (source: string) => parseAccessFile(source, 'f')
+
+void t.test('the way of saving makes no difference', async t => {
+  t.match(parse(text), {
+    apps: [{ name: 'api', shares: [{ caller: 'host@acme', flags: '--path /v1 --for 30d' }, { caller: 'host@globex' }] }],
+    ports: [{ Service: 'db', Peer: 'acme', Listen: '127.0.0.1:5432' }],
+  })
+  const variants = {
+    crlf: text.replaceAll('\n', '\r\n'),
+    bom: `\uFEFF${text}`,
+    utf16: Buffer.from(`\uFEFF${text}`, 'utf16le'),
+    quoted: text.replace('5432', '"5432"'),
+    list: text.replace('/v1', '[/v1]'),
+  }
+  const directory = t.testdir(variants)
+  for (const name of Object.keys(variants)) t.same(await readAccessFile(`${directory}/${name}`), parse(text), name)
+})
+
+void t.test('a mistake is named with its line', async t => {
+  const mistakes: [string | RegExp, string, RegExp][] = [
+    ['path:', 'paths:', /^f:6: unknown key "paths"; use the keys with, path/],
+    ['imports:', 'import:', /^f:8: unknown key "import"/],
+    [' /v1', '', /^f:6: path: write/],
+    ['/v1', '[]', /^f:6: path: write at least one/],
+    ['/v1', 'v1', /^f:5: .*must begin with \//],
+    ['30d', '30', /^f:7: for: .*with a unit/],
+    ['for: 30d', 'path: /', /^f:7: .*unique/],
+    ['globex', 'host@acme', /^f:2: .*listed twice/],
+    ['http://', 'tcp://', /^f:2: .*need an HTTP app/],
+    ['//localhost', '//bob:secret@localhost', /^f:3: (?!.*secret)/],
+    ['5432', '70000', /^f:9: .*1 to 65535/],
+    ['db@acme', 'db', /^f:9: service: write SERVICE@PEER/],
+    ['[acme, globex]', '*@acme', /^f:5: .*quotes/],
+    [/.*/s, '# nothing', /is empty.*apps: \[\]/],
+    [/.*/s, 'apps:', /^f:1: apps: write a list/],
+  ]
+  for (const [from, to, message] of mistakes) t.throws(() => parse(text.replace(from, to)), message, to)
+})
+
+void t.test("the customer's two set-ups list the same", async t => {
+  const [, configMap] = parseAllDocuments(readFileSync('examples/customer/kubernetes.yaml', 'utf8'))
+  t.same(parse(configMap!.toJS().data['access.yaml']), await readAccessFile('examples/customer/access.yaml'))
+})

@@ -1,0 +1,86 @@
+// A customer's host follows a file, and its vendor applies one by command. The vendor then moves its public address.
+import { rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import t from 'tap'
+import type { ShareRow } from '../../../src/wire/shares.ts'
+import { freePorts } from '../../support/free-ports.ts'
+import { needsLinux } from '../../support/needs.ts'
+import { until } from '../../support/processes.ts'
+import { hostNamed, startApp, statusAt, stopHosts } from '../../support/scenes/up-hosts.ts'
+import { temporaryDirectory } from '../../support/temporary-directory.ts'
+
+t.setTimeout(400_000)
+
+await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }, async t => {
+  t.teardown(stopHosts)
+  const [publicPort, nextPort, port] = (await freePorts(3)) as [number, number, number]
+  const [vendor, acme, directory, app] = [hostNamed('vendor'), hostNamed('acme'), temporaryDirectory('apply'), await startApp('hook')]
+  const written = (name: string, text: string) => (writeFileSync(join(directory, name), text), join(directory, name))
+  const list = (terms: string) =>
+    written('acme.yaml', `apps: [{ name: hook, app: "${app.flags.split(' ')[1]}", source-address: 127.0.0.6, shares: [{ ${terms} }] }]`)
+  const shares = async () => JSON.parse(await acme.must('share --format json')) as ShareRow[]
+  const answers = (status: number, path: string) => until(`${path} gets ${status}`, async () => (await statusAt(port, path)) === status)
+  const problem = (pattern: RegExp) =>
+    until(`status says ${pattern}`, async () => (await acme.problems()).find(each => pattern.test(`${each.Text} ${each.Advice}`)))
+  const imports = written('vendor.yaml', `imports: [{ service: hook@acme, listen: ${port} }]`)
+  const file = list('with: vendor, path: /a, for: 1h, rate: 500/s')
+
+  await vendor.up('--public', `127.0.0.1:${publicPort}`)
+  t.match(await vendor.run(`apply ${imports}`), { code: 0, stderr: /no partner acme/ }, 'a missing partner only warns')
+  app.stop()
+  const flags = ['--accept', written('invitation', await vendor.must('invite acme')), '--apply', file]
+  await acme.up(...flags)
+  const [first] = await shares()
+  t.match(first, { Service: 'hook', State: 'active', RequestsPerSecond: 500 }, 'an app is shared before it has started')
+  await app.start()
+  t.match(await vendor.must(`apply ${imports} --dry-run`), /leads to hook@acme.*Dry run/s)
+  t.equal(await statusAt(port), 0, 'a dry run opens nothing')
+  await vendor.must(`apply ${imports}`)
+  await answers(200, '/a')
+  t.match(await vendor.run(`apply ${imports}`), { stdout: 'Nothing was changed.\n', stderr: /^$/ })
+
+  await t.test('listed terms replace the stored ones', async t => {
+    list('with: vendor, path: /b, for: 1h')
+    await answers(403, '/a')
+    t.match((await shares())[0], { Limits: /^$/, ExpiresAt: first!.ExpiresAt }, 'and the expiry is not extended')
+    t.match(await acme.run(`apply ${imports}`), { code: 1, stderr: /follows .*acme\.yaml/ }, 'a host has one file')
+  })
+
+  await t.test('a missing file keeps the last state', async t => {
+    rmSync(file)
+    await problem(/cannot be read/)
+    t.match(await acme.run('check'), { code: 1, stdout: /failed .*cannot be read/ })
+    t.equal(await statusAt(port, '/b'), 200)
+  })
+
+  await t.test('a revoked share stays revoked', async t => {
+    await acme.must('unshare hook --with vendor')
+    await acme.stop()
+    list('with: [vendor, web@vendor], path: /c')
+    await acme.up(...flags)
+    t.same(await shares(), [], 'after a restart, with other terms, and for another caller of the partner')
+    await acme.must((await problem(/hook for host@vendor, which has ended/)).Advice.split('run: isthmus ')[1]!)
+    await answers(200, '/c')
+    t.equal(await statusAt(port, '/b'), 403, 'the advised command restores it on the listed terms')
+  })
+
+  await t.test('a connected partner follows the public address', async t => {
+    t.match((await vendor.up('--public', `127.0.0.1:${nextPort}`)).log(), 'vendor is up.')
+    await answers(200, '/c')
+  })
+
+  await t.test('only what the file has listed is withdrawn', async t => {
+    await acme.must('share hook --with own@vendor')
+    written('acme.yaml', 'apps: []')
+    await answers(403, '/c')
+    t.same(
+      (await shares()).map(each => each.Caller),
+      ['own'],
+    )
+    await vendor.must('unimport hook@acme')
+    t.match(await vendor.run(`apply ${imports}`), { code: 0, stderr: /stays closed/ })
+    await vendor.must(`import hook@acme --listen ${port}`)
+    await vendor.must(`apply ${written('vendor.yaml', 'imports: []')}`)
+    t.equal(await statusAt(port), 0, 'the port is closed')
+  })
+})

@@ -1,0 +1,49 @@
+// `isthmus up`, an upgrade and `down --purge` under the real system manager, on a hardened machine.
+import t from 'tap'
+import { bootMachine, needsSystemd } from '../support/systemd-machine.ts'
+import { until } from '../support/until.ts'
+
+t.setTimeout(400_000)
+
+await t.test('isthmus up under systemd', { skip: needsSystemd() }, async t => {
+  const machine = await bootMachine()
+  t.teardown(() => machine.stop())
+  const { run } = machine
+  const units = 'isthmus-agent isthmus-gateway isthmus-sidecars'
+  const pids = async () => (await run(`systemctl show --value -p MainPID ${units}`)).match(/\d+/g)!
+  const portIsOpen = (port: number) => until(`port ${port} is open`, () => run(`node -e 'net.connect(${port}, process.exit)' && echo open`))
+
+  await run(`echo 'USERGROUPS_ENAB no' >>/etc/login.defs; groupadd -r isthmus-gateway; echo 'apps: []' >/etc/access.yaml
+    node -e 'net.createServer(socket => socket.destroy()).listen(8501)' >/dev/null 2>&1 &`)
+  await portIsOpen(8501)
+  const flags = '--name vendor --data-dir /var/new/data --public 192.0.2.1:443 --listen 8443 --apply /etc/access.yaml'
+  t.match(await run(`umask 077; export ISTHMUS_HTTPS_PROXY=http://127.0.0.1:3128; isthmus up ${flags}`), 'vendor is up')
+  t.match(await run(`cat /proc/${(await pids())[1]}/environ`), 'ISTHMUS_HTTPS_PROXY=', 'the units have the variables of the proxy')
+  t.match(await run('isthmus invite acme'), /to 192\.0\.2\.1:443\n.* end in \.[\w-]+\.consul\n/, 'an invitation names what to allow')
+  await portIsOpen(8443)
+  await run(`echo 'imports: [{ service: db@acme, listen: 700 }]' >/etc/access.yaml`)
+  await portIsOpen(700)
+
+  await t.test('an upgrade', async t => {
+    const before = await pids()
+    await run('echo // >>/var/test/isthmus/dist/bin/program/agent.cjs; systemctl disable isthmus-gateway')
+    t.match(await run('isthmus status'), /differs from the one that this host runs.*isthmus-gateway is not enabled/s)
+    await run(`umask 077; echo 'log_level = "warn"' >/var/new/data/agent.d/own.hcl; isthmus up`)
+    t.same(
+      (await pids()).filter(pid => pid === '0' || before.includes(pid)),
+      [],
+      'all processes are new',
+    )
+    t.notMatch(await run('isthmus status'), /differs|would not start/, 'and both warnings are gone')
+  })
+
+  await run('cd /var/test/node; mv 1 2; ln -sfn 2 current')
+  await t.resolves(run('systemctl restart isthmus-agent'), 'a unit starts after an update of Node')
+
+  await run('isthmus down --purge --yes')
+  t.notMatch(
+    await run('cat /etc/passwd /etc/group; ls -R /etc/systemd/system /var/cache /var/new'),
+    /isthmus-|new\/data/,
+    'nothing is left',
+  )
+})

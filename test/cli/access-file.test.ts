@@ -5,7 +5,7 @@ import { parseAllDocuments } from 'yaml'
 import { parseAccessFile } from '../../src/cli/commands/apply/access-file.ts'
 import { readAccessFile } from '../../src/cli/commands/apply/apply.ts'
 
-const text = /```yaml\n(.*?)```/s.exec(readFileSync('docs/apply.md', 'utf8'))![1]!
+const text = /```yaml\n# access.yaml\n(.*?)```/s.exec(readFileSync('docs/apply.md', 'utf8'))![1]!
 const parse = (source: string) => parseAccessFile(source, 'f')
 
 void t.test('the way of saving makes no difference', async t => {

@@ -27,6 +27,7 @@ import { hostOperation } from '../host-operation.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../quota-flags.ts'
 import { withFlags } from '../with-flags.ts'
+import { listedShareNotes } from './apply/applied-record.ts'
 import { type AppFlags, appFields, registerRemoveApp, suggestedPort } from './share-app.ts'
 import { awaitReverseSessions, expandCallers, isBarePeer, printImportSteps } from './share-callers.ts'
 
@@ -88,6 +89,7 @@ export function registerShare(program: Command, context: CliContext): void {
     })
     const known = new KnownNames(call.client)
     printNotes(context, [
+      ...(await listedShareNotes(call.client, args, flags.with)),
       ...(await known.serviceNotes(app ? [] : args)),
       ...(await known.peeringNotes(flags.with.map(each => each.split('@')[1]!))),
     ])

@@ -46,6 +46,22 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
     t.match(await acme.run(`apply ${imports}`), { code: 1, stderr: /follows .*acme\.yaml/ }, 'a host has one file')
   })
 
+  await t.test('terms that a command has changed are reported', async t => {
+    t.match(await acme.run('share hook --with vendor --path /d'), { stderr: /lists this share/ })
+    await problem(/terms of hook for host@vendor differ/)
+  })
+
+  await t.test('a caller that leaves the file falls under its wildcard', async t => {
+    await acme.must(`apply ${list('with: [vendor, "*@vendor"], path: /b')}`)
+    await acme.must(`apply ${list('with: "*@vendor", path: /b')}`)
+    t.same(
+      (await shares()).map(each => each.Caller),
+      ['*'],
+    )
+    await acme.must(`apply ${list('with: vendor, path: /b')}`)
+    await answers(200, '/b')
+  })
+
   await t.test('a missing file keeps the last state', async t => {
     rmSync(file)
     await problem(/cannot be read/)

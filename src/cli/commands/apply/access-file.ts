@@ -93,6 +93,8 @@ const shareItem = parsedBy(
     concurrency: parsedBy(text, wholeNumber).exactOptional(),
   }),
   ({ with: named, rate, ...item }): ListedShare[] => {
+    if (named.some(each => /(?:^|@)\*$/.test(each))) throw new UserError("name each partner; '*@PEER' stands for all callers of one")
+    if (item.burst && !rate) throw new UserError('burst needs a rate')
     const given = named.map(each => (isBarePeer(each) ? `${hostService}@${each}` : each))
     const ttlMs = item.for === undefined ? undefined : durationMs(item.for)
     const { callers } = readShareRequest({ services: [''], callers: given, paths: item.path, ttlMs })

@@ -15,8 +15,8 @@ const Applied = z.looseObject({
   file: z.string().default(''),
   /** By app: the digest of its address, and the optional keys that the file has set. */
   apps: z.record(z.string(), z.object({ digest: z.string(), keys: z.array(z.string()) })).default({}),
-  /** By `shareKey`: the terms as flags of `isthmus share`, and the `for` with which the expiry was set. */
-  shares: z.record(z.string(), z.object({ flags: z.string(), ttl: z.string().optional() })).default({}),
+  /** By `shareKey`: the terms as flags of `isthmus share`, the `for` with which the expiry was set, and the resulting `storedTerms`. */
+  shares: z.record(z.string(), z.object({ flags: z.string(), ttl: z.string().optional(), stored: z.string().optional() })).default({}),
   /** By `SERVICE@PEER`: the flags of `isthmus import`. */
   ports: z.record(z.string(), z.string()).default({}),
   failures: z.array(z.string()).default([]),
@@ -88,4 +88,14 @@ export async function withRecord<T>(client: AgentClient, isDryRun: boolean, work
 /** Replaces the results of the last run. */
 export function recordFailures(client: AgentClient, file: string, failures: string[]): Promise<void> {
   return withRecord(client, false, async ({ applied }) => void Object.assign(applied, { file, failures, waiting: [] }))
+}
+
+/** Returns notes for the shares of a command that a file lists, too. */
+export async function listedShareNotes(client: AgentClient, services: readonly string[], callers: readonly string[]): Promise<string[]> {
+  const keys = services.flatMap(service => callers.map(caller => shareKey(service, caller)))
+  // The token may not read keys.
+  const records = (await appliedRecords(client).catch(() => [])).filter(({ shares }) => keys.some(key => key in shares))
+  return records.map(
+    ({ file }) => `${file} lists this share, and its terms replace these whenever it is applied; make lasting changes there`,
+  )
 }

@@ -9,17 +9,19 @@ import { type Applied, appliedRecords, partsOfShareKey, shareKey } from './appli
 
 export interface OpenAccess {
   peers: Set<string>
+  apps: Set<string>
   /** By `shareKey`. */
   shares: Map<string, ShareRow>
   /** As `SERVICE@PEER`. */
   ports: Set<string>
 }
 
-export function openAccessOf({ Partners }: Status): OpenAccess {
+export function openAccessOf({ Partners, Apps = [] }: Status): OpenAccess {
   const ports = Partners.flatMap(each => each.Imports).filter(
     row => row.Listen.length > 0 && row.Consent !== 'refused' && [hostService, '*'].includes(row.Caller),
   )
   return {
+    apps: new Set(Apps.map(each => each.Name)),
     peers: new Set(Partners.flatMap(each => (each.State === 'absent' ? [] : each.Name))),
     shares: new Map(Partners.flatMap(each => each.Shares).map(row => [shareKey(row.Service, `${row.Caller}@${row.Peer}`), row])),
     ports: new Set(ports.map(row => `${row.Service}@${row.Peer}`)),
@@ -31,6 +33,11 @@ export function isOpenShare(open: OpenAccess, key: string): boolean {
   return row?.State === 'active' && row.Exported
 }
 
+/** Returns a text that changes with the terms of a share, but not with a renewal. */
+export function storedTerms(row: ShareRow | undefined): string | undefined {
+  return row && [row.Paths ?? row.Access, row.Methods ?? '', row.Limits, row.ExpiresAt && 'expires'].join('|')
+}
+
 export function problemsOfRecord({ file, shares, ports, failures, waiting }: Applied, open: OpenAccess): StatusProblem[] {
   const again = `isthmus apply ${shellWord(file)}`
   const ended = (what: string, peer: string, command: string, isDenied = false) =>
@@ -40,16 +47,31 @@ export function problemsOfRecord({ file, shares, ports, failures, waiting }: App
       `Remove it from the file${isDenied ? '' : '; listing it again later restores it'}. To restore it now, ${open.peers.has(peer) ? '' : `connect ${peer} again, and `}run: ${command}`,
     )
   const endedShares = Object.entries(shares).filter(([key]) => !isOpenShare(open, key))
+  const changed = Object.entries(shares).filter(
+    ([key, { stored }]) => stored && isOpenShare(open, key) && stored !== storedTerms(open.shares.get(key)),
+  )
   const closedPorts = Object.entries(ports).filter(([target]) => !open.ports.has(target))
   return [
     ...failures.map(text =>
       localProblem('file-failed', text, `Correct that. Unless "up --apply" follows the file, run: ${again}`, 'critical'),
     ),
     ...waiting.map(text => localProblem('file-waiting', text, `"up --apply" retries it. Otherwise, later run: ${again}`)),
+    ...changed.map(([key]) =>
+      localProblem(
+        'file-differs',
+        `The terms of ${key.replace(' ', ' for ')} differ from those in ${file}, which replace them whenever it is applied.`,
+        `To keep them, write them into the file. To discard them: ${again}`,
+      ),
+    ),
     ...endedShares.map(([key, { flags }]) => {
       const { app, caller, peer } = partsOfShareKey(key)
       const command = `isthmus share ${app} --with ${shellWord(caller)} --replace ${flags}`.trim()
-      return ended(`${app} for ${caller}`, peer, command, open.shares.get(key)?.State === 'denied')
+      return ended(
+        `${app} for ${caller}`,
+        peer,
+        open.apps.has(app) ? command : `${command} && ${again}`,
+        open.shares.get(key)?.State === 'denied',
+      )
     }),
     ...closedPorts.map(([target, flags]) => ended(`the port for ${target}`, target.split('@')[1]!, `isthmus import ${target} ${flags}`)),
   ]

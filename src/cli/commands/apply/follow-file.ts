@@ -25,7 +25,7 @@ export async function followFile(directory: string, logger: Logger, stopped: Abo
     const isRetry = version === last.version
     // A file that is still being written may lack the lines that limit a share.
     if (version !== before || (isRetry && performance.now() < last.retryAtMs)) return
-    const problems = (await applyText(host, path, reading, isRetry)).join(' ')
+    const problems = (await applyText(host, path, reading, isRetry, logger)).join(' ')
     if (problems && problems !== last.problems) logger.warn({ path, problems }, 'the file is not applied completely; retrying')
     const waitMs = isRetry ? Math.min(last.waitMs * 1.5, retryMs.longest) : retryMs.first
     last = { version, problems, waitMs, retryAtMs: problems ? performance.now() + waitMs : Infinity }
@@ -35,9 +35,10 @@ export async function followFile(directory: string, logger: Logger, stopped: Abo
 }
 
 /** Returns the problems that a retry may solve. */
-async function applyText(host: Host, path: string, reading: Promise<string>, isRetry: boolean): Promise<string[]> {
+async function applyText(host: Host, path: string, reading: Promise<string>, isRetry: boolean, logger: Logger): Promise<string[]> {
   try {
-    const { Problems } = await reconcile(host.client(), path, parseAccessFile(await reading, path), { isRetry })
+    const { Diff, Warnings, Problems } = await reconcile(host.client(), path, parseAccessFile(await reading, path), { isRetry })
+    if (Diff.length > 0) logger.warn({ path, changes: Diff, warnings: Warnings }, 'the file has changed what is open')
     return Problems.flatMap(each => (each.Kind === 'file-differs' ? [] : each.Text))
   } catch (error) {
     const failures = [`The last state stays: ${messageOf(error)}`]

@@ -15,11 +15,12 @@ import { hostSource } from '../../../mesh/catalog/source-address.ts'
 import { appsPath, portsPath } from '../../../wire/apps.ts'
 import { type ShareResult, sharesPath } from '../../../wire/shares.ts'
 import { type Status, type StatusProblem, statusPath } from '../../../wire/status.ts'
+import { editEntry } from '../../edit-entry.ts'
 import { podCallersNote } from '../share-callers.ts'
 import { digest } from '../up/installation.ts'
 import { type AccessFile, type ListedApp, type ListedPort, type ListedShare, asFlags, targetOf } from './access-file.ts'
 import { type Applied, type OpenRecord, partsOfShareKey, shareKey, withRecord } from './applied-record.ts'
-import { isOpenShare, openAccessOf, problemsOfRecord, type OpenAccess } from './file-problems.ts'
+import { isOpenShare, openAccessOf, problemsOfRecord, type OpenAccess, storedTerms } from './file-problems.ts'
 
 export interface ApplyOptions {
   isDryRun?: boolean | undefined
@@ -58,6 +59,8 @@ class Reconciliation {
   readonly #warnings = new Set<string>()
   readonly #failures: string[] = []
   readonly #waiting: string[] = []
+  /** The shares whose terms this run has stored. */
+  readonly #stored = new Set<string>()
   /** The apps of which a share could not be withdrawn. */
   readonly #stuck = new Set<string>()
 
@@ -75,13 +78,20 @@ class Reconciliation {
     const ended = this.#endedItems(file)
     Object.assign(applied.shares, ended.shares)
     Object.assign(applied.ports, ended.ports)
+    const formerKeys = Object.keys(applied.shares).filter(key => isOpenShare(this.#open, key))
     await this.#withdraw(file)
     for (const app of file.apps) {
       const shares = app.shares.filter(each => !ended.shares[shareKey(app.name, each.caller)])
-      await this.#attempt(`The app ${app.name}`, () => this.#shareApp({ ...app, shares }))
+      const withdrawn = formerKeys.filter(key => key.startsWith(shareKey(app.name, '')) && !(key in applied.shares))
+      await this.#attempt(`The app ${app.name}`, async () => {
+        await this.#shareApp({ ...app, shares })
+        for (const key of withdrawn) await this.#leaveToWildcard(key)
+      })
     }
     for (const port of file.ports.filter(each => !ended.ports[targetOf(each)]))
       await this.#attempt(`The port for ${targetOf(port)}`, () => this.#openPort(port))
+    const { shares: rows } = await this.#readOpen()
+    for (const key of this.#stored) applied.shares[key]!.stored = storedTerms(rows.get(key))
     Object.assign(applied, { failures: this.#failures, waiting: this.#waiting })
     return { Diff: [...this.#diff], Warnings: [...this.#warnings], Problems: problemsOfRecord({ ...applied, ...ended }, this.#open) }
   }
@@ -109,7 +119,8 @@ class Reconciliation {
       ...ports.map(targetOf),
     ])
     const unlisted = (items: object) => Object.keys(items).filter(key => !listed.has(key))
-    for (const key of unlisted(applied.shares)) {
+    // Wildcards sort first. A caller that is withdrawn while one covers it gets a denial.
+    for (const key of unlisted(applied.shares).sort()) {
       const { app, caller } = partsOfShareKey(key)
       await this.#attempt(`The withdrawal of ${app} from ${caller}`, async () => {
         demandEnforced(await this.#call('DELETE', sharesPath, { Services: [app], Callers: [caller] }))
@@ -175,7 +186,20 @@ class Reconciliation {
       throw error
     })
     shares[key] = recordOf(share)
+    this.#stored.add(key)
     if (result.ReplacesTerms) demandEnforced(result)
+  }
+
+  /** Removes the denial that the withdrawal of a caller has left, once a listed wildcard for its partner has its terms. */
+  async #leaveToWildcard(key: string): Promise<void> {
+    const { app, caller, peer } = partsOfShareKey(key)
+    if (!this.#stored.has(shareKey(app, `*@${peer}`))) return
+    this.#diff.delete(`+ service-intentions/${app}: ${caller} (denied)`)
+    type Entry = { Sources: { Name: string; Peer?: string; Action?: string }[] }
+    await editEntry<Entry>(this.#client, 'service-intentions', app, ({ Sources = [] }) => {
+      const kept = Sources.filter(each => `${each.Name}@${each.Peer}` !== caller || each.Action !== 'deny')
+      return kept.length === Sources.length || this.#options.isDryRun ? undefined : { Sources: kept }
+    })
   }
 
   async #openPort(port: ListedPort): Promise<void> {

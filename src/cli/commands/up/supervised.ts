@@ -7,6 +7,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { connectError, poll } from '../../poll.ts'
 import { type ControlReply, type ControlRequest, askControl } from './control-socket.ts'
 import { type Host, type Role, type Runner, roles } from './host.ts'
+import { programDigest, programPath } from './installation.ts'
 
 /** The processes of a killed supervisor end within this time. */
 const orphansMs = 8000
@@ -24,7 +25,14 @@ export abstract class Supervised implements Runner {
     return ''
   }
 
-  install(): void {}
+  /** A supervisor starts the program at its own path, so it cannot apply a release that is installed elsewhere. */
+  install(): void {
+    const path = /.* (\/.*) agent --config-dir /.exec(commandLineOf(verifiedPid(this.host, 'agent') ?? 0))?.[1]
+    if (path && (!existsSync(path) || programDigest(realpathSync(path)) !== programDigest(programPath())))
+      throw new UserError(
+        `This host runs the release at ${path}. To change to this one, run "isthmus down", and then "isthmus up --foreground".`,
+      )
+  }
 
   uninstall(): void {}
 

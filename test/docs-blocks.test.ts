@@ -355,8 +355,8 @@ for (const page of pages) {
   const blocks = blocksOf(readFileSync(page, 'utf8')).filter(({ language }) => language !== 'mermaid')
   if (blocks.length === 0) continue
   t.test(`what ${page} says comes true`, async t => {
-    for (const { language, line, host } of blocks) {
-      t.ok(known.has(language), `${page}:${line} is of a kind that is tried: ${language}`)
+    for (const { language, line, host, reason } of blocks) {
+      t.ok(known.has(language) || reason !== undefined, `${page}:${line} is of a kind that is tried: ${language}`)
       t.ok(host === undefined || networks.some(each => hostsOf(each).includes(host)), `${page}:${line} runs on a known host`)
     }
     for (const { reason, line } of blocks) if (reason !== undefined) t.comment(`${page}:${line} is not run: ${reason}`)

@@ -82,7 +82,7 @@ t.test('any agent shows the requests of the proxies of all hosts, and a denial i
 })
 
 t.test('a tap needs a proxy of this cluster, and the permission to write its service', async t => {
-  t.match(await tap(host, web.SecretID, '*', 'api'), { code: 1, stderr: /403.*service:write.*api/ })
+  t.match(await tap(host, web.SecretID, '*', 'api'), { code: 1, stderr: /Permission denied.*service:write.*api/ })
   t.match(await tap(host, root, 'wbe'), { code: 1, stderr: /No sidecar or gateway of "wbe"/ })
   t.match(await tap(host, root, 'web@east', 'api@west'), { code: 1, stderr: /needs a service of this cluster/ })
   t.match(await tap(host, root, 'web', '--path', '/?key=h'), { code: 1, stderr: /without a query/ })

@@ -158,6 +158,8 @@ export const visibleCases: VisibleCase[] = [
   { route: '/v1/health/node/*', path: '/v1/health/node/n1', rows: checks },
   { route: '/v1/health/checks/*', path: '/v1/health/checks/web', rows: checks },
   { route: '/v1/health/state/*', path: '/v1/health/state/any', rows: checks },
+  { method: 'DELETE', route: '/v1/isthmus/copies/*', path: '/v1/isthmus/copies/none', needs: ['peering:write'] },
+  { method: 'POST', route: '/v1/isthmus/ca/replace-keys', body: { DryRun: true }, needs: ['operator:write', 'peering:write'] },
   { method: 'POST', route: '/v1/isthmus/invitations', body: {}, needs: ['peering:write'] },
   { method: 'POST', route: '/v1/peering/token', body: {}, needs: ['peering:write'] },
   { method: 'POST', route: '/v1/peering/establish', body: {}, needs: ['peering:write'] },
@@ -363,6 +365,19 @@ export const visibleCases: VisibleCase[] = [
     path: '/v1/internal/isthmus/edge-key/app1-sidecar-proxy',
     body: { Name: 'site' },
     needs: ['service:write:app'],
+  },
+  { route: '/v1/isthmus/recent-logs', needs: ['all agent:read:', 'all service:write:'] },
+  {
+    method: 'PUT',
+    route: '/v1/internal/isthmus/answer/:id',
+    path: '/v1/internal/isthmus/answer/none',
+    body: {},
+    needs: ['any service:write:'],
+  },
+  {
+    route: '/v1/isthmus/probe',
+    path: '/v1/isthmus/probe?source=web&destination=db',
+    needs: ['all service:read:', 'all intention:read:', 'all node:read:'],
   },
   {
     route: '/v1/isthmus/why',

@@ -262,6 +262,10 @@ for (const database of databases) {
       )
     await until('the intention applies', async () => (await Promise.all(clients.map(isRefused))).every(Boolean))
     t.match((await call(cluster.adminPort('exit'), '/metrics')).text, /isthmus_proxy_denials_total\{service="plain",caller="web"/)
-    t.notMatch(cluster.proxies.get('exit')!.log(), /"level":"(?:warn|error)"(?!.*"reason":"denied")/, 'only the denials are logged as warnings')
+    t.notMatch(
+      cluster.proxies.get('exit')!.log(),
+      /"level":"(?:warn|error)"(?!.*"reason":"denied")/,
+      'only the denials are logged as warnings',
+    )
   })
 }

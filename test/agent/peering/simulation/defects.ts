@@ -61,7 +61,7 @@ export const defects: readonly Defect[] = [
   },
   {
     name: 'heartbeats go on while the data is frozen',
-    found: /ACTIVE, and .* was last so|is exported as/,
+    found: /ACTIVE, and .* was last so|is exported as|is exported and .* is listed/,
     make: () => ofResponses(response => (Number.parseInt(response.Nonce, 16) > 8 ? undefined : response)),
   },
   {

@@ -24,30 +24,18 @@ type Parts = Pick<ServerParts, 'tables' | 'traffic' | 'metrics' | 'config'>
 
 export function serveHostMetrics(address: string | undefined, parts: Parts, logger: Logger): { close(): void } {
   const fixed = splitHostPort(address ?? '')
-  const closeFixed =
-    fixed &&
-    keepListening(
-      scrapeServer(() => hostMetrics(parts, true)),
-      fixed,
-      logger,
-    )
+  const serve = (at: HostPort, withAgent: boolean) => {
+    const server = scrapeServer(() => hostMetrics(parts, withAgent))
+    return keepListening(server, at, logger)
+  }
+  const closeFixed = fixed && serve(fixed, true)
   const defaults = () => parts.tables.configEntry('proxy-defaults', 'global')
   let central: { at: HostPort; close: () => void } | undefined
   const follow = () => {
     const at = isHostOfUp(parts.config.nodeMeta) ? metricsSettings(undefined, defaults().value?.config)?.scrape : undefined
     if (isSameJson(at, central?.at)) return
     central?.close()
-    central =
-      at && !isSameJson(at, fixed)
-        ? {
-            at,
-            close: keepListening(
-              scrapeServer(() => hostMetrics(parts, false)),
-              at,
-              logger,
-            ),
-          }
-        : undefined
+    central = at && !isSameJson(at, fixed) ? { at, close: serve(at, false) } : undefined
   }
   const subscription = parts.tables.subscribe(() => defaults().topics, follow)
   follow()

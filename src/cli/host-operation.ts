@@ -8,10 +8,13 @@ import { UserError } from '../lib/user-error.ts'
 import type { AgentCall } from './command.ts'
 import { withFlags } from './with-flags.ts'
 
+export function isAgentHere({ address }: AgentClient): boolean {
+  return address.startsWith('unix:') || isOwnAddress(hostOfUrl(address))
+}
+
 /** Throws unless the agent runs on this host, where the user expects `localhost` and a port to be. `flag` is named in the error. */
-export function demandOwnAgent({ address }: AgentClient, flag: string): void {
-  if (!address.startsWith('unix:') && !isOwnAddress(hostOfUrl(address)))
-    throw new UserError(`${flag} needs the agent of this host. Run the command on the host of ${address}.`)
+export function demandOwnAgent(client: AgentClient, flag: string): void {
+  if (!isAgentHere(client)) throw new UserError(`${flag} needs the agent of this host. Run the command on the host of ${client.address}.`)
 }
 
 export async function hostOperation<Result>(

@@ -43,9 +43,9 @@ async function readEntries(client: AgentClient, node?: string): Promise<{ applie
   }))
 }
 
-/** Returns the records of all hosts. */
+/** Returns the records of all hosts, or none if the token may not read keys. */
 export async function appliedRecords(client: AgentClient): Promise<Applied[]> {
-  return (await readEntries(client)).map(each => each.applied)
+  return (await readEntries(client).catch(() => [])).map(each => each.applied)
 }
 
 export interface OpenRecord {
@@ -93,8 +93,7 @@ export function recordFailures(client: AgentClient, file: string, failures: stri
 /** Returns notes for the shares of a command that a file lists, too. */
 export async function listedShareNotes(client: AgentClient, services: readonly string[], callers: readonly string[]): Promise<string[]> {
   const keys = services.flatMap(service => callers.map(caller => shareKey(service, caller)))
-  // The token may not read keys.
-  const records = (await appliedRecords(client).catch(() => [])).filter(({ shares }) => keys.some(key => key in shares))
+  const records = (await appliedRecords(client)).filter(({ shares }) => keys.some(key => key in shares))
   return records.map(
     ({ file }) => `${file} lists this share, and its terms replace these whenever it is applied; make lasting changes there`,
   )

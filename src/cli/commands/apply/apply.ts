@@ -24,7 +24,7 @@ export function registerApply(program: Command, context: CliContext): void {
     if (followed && followed !== path && !flags.dryRun)
       throw new UserError(`This host follows ${followed}. Edit that file, or change to this one: isthmus up --apply ${shellWord(path)}`)
     const file = await readAccessFile(path).catch(async (error: unknown) => {
-      const isOwn = !flags.dryRun && (await appliedRecords(client).catch(() => [])).some(each => each.file === path)
+      const isOwn = !flags.dryRun && (await appliedRecords(client)).some(each => each.file === path)
       if (isOwn) await recordFailures(client, path, [messageOf(error)])
       throw new UserError(`${messageOf(error)}\nNothing was changed.`, 1, { cause: error })
     })

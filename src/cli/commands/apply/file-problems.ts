@@ -77,11 +77,15 @@ export function problemsOfRecord({ file, shares, ports, failures, waiting }: App
   ]
 }
 
-export async function fileProblems(client: AgentClient): Promise<StatusProblem[]> {
-  // The token may not read keys.
-  const records = await appliedRecords(client).catch(() => [])
+export async function readOpenAccess(client: AgentClient): Promise<OpenAccess> {
+  return openAccessOf(await client.json<Status>('GET', statusPath))
+}
+
+/** A caller that has read the status passes it, because that takes seconds with many partners. */
+export async function fileProblems(client: AgentClient, status?: Status): Promise<StatusProblem[]> {
+  const records = await appliedRecords(client)
   if (records.length === 0) return []
-  const open = openAccessOf(await client.json<Status>('GET', statusPath))
+  const open = status ? openAccessOf(status) : await readOpenAccess(client)
   // A run in progress records an item before it opens it.
   return records.flatMap(each => problemsOfRecord(each.leaseEndMs > Date.now() ? { ...each, shares: {}, ports: {} } : each, open))
 }

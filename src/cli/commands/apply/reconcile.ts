@@ -20,7 +20,7 @@ import { podCallersNote } from '../share-callers.ts'
 import { digest } from '../up/installation.ts'
 import { type AccessFile, type ListedApp, type ListedPort, type ListedShare, asFlags, targetOf } from './access-file.ts'
 import { type Applied, type OpenRecord, partsOfShareKey, shareKey, withRecord } from './applied-record.ts'
-import { isOpenShare, openAccessOf, problemsOfRecord, type OpenAccess, storedTerms } from './file-problems.ts'
+import { isOpenShare, openAccessOf, problemsOfRecord, type OpenAccess, storedTerms, readOpenAccess } from './file-problems.ts'
 
 export interface ApplyOptions {
   isDryRun?: boolean | undefined
@@ -90,7 +90,7 @@ class Reconciliation {
     }
     for (const port of file.ports.filter(each => !ended.ports[targetOf(each)]))
       await this.#attempt(`The port for ${targetOf(port)}`, () => this.#openPort(port))
-    const { shares: rows } = await this.#readOpen()
+    const { shares: rows } = await readOpenAccess(this.#client)
     for (const key of this.#stored) applied.shares[key]!.stored = storedTerms(rows.get(key))
     Object.assign(applied, { failures: this.#failures, waiting: this.#waiting })
     return { Diff: [...this.#diff], Warnings: [...this.#warnings], Problems: problemsOfRecord({ ...applied, ...ended }, this.#open) }
@@ -144,7 +144,7 @@ class Reconciliation {
   async #shareApp({ name, address, shares: listed }: ListedApp): Promise<void> {
     const { applied } = this.#record
     const shares = listed.filter(({ caller }) => this.#hasPeer(caller.split('@')[1]!, `The share of ${name}`))
-    const isChanged = (share: ListedShare) => applied.shares[shareKey(name, share.caller)]?.flags !== recordOf(share).flags
+    const isChanged = (share: ListedShare) => applied.shares[shareKey(name, share.caller)]?.flags !== share.flags
     const former = Object.hasOwn(applied.apps, name) ? applied.apps[name] : undefined
     const wanted = { digest: digest(JSON.stringify(address)), keys: Object.entries(address).flatMap(([key, value]) => (value ? key : [])) }
     let first: ListedShare | undefined
@@ -179,10 +179,10 @@ class Reconciliation {
     const keepsExpiry = terms.TTL !== undefined && shares[key]?.ttl === terms.TTL && this.#open.shares.get(key)?.ExpiresAt
     const mode = keepsExpiry ? { ReplaceRequests: true, TTL: undefined, Limits: { ...noLimits, ...terms.Limits } } : { Replace: true }
     const isNew = !(key in shares)
-    shares[key] ??= { flags: recordOf(share).flags }
+    shares[key] ??= { flags: share.flags }
     const body = { ...fields, Callers: [caller], ...terms, ...mode, MustBeActive: isOpen }
     const result = await this.#call('PUT', path, body, isNew).catch(async (error: unknown) => {
-      if (isNew && (isRefusal(error) || !isOpenShare(await this.#readOpen(), key))) delete shares[key]
+      if (isNew && (isRefusal(error) || !isOpenShare(await readOpenAccess(this.#client), key))) delete shares[key]
       throw error
     })
     shares[key] = recordOf(share)
@@ -214,7 +214,7 @@ class Reconciliation {
       await this.#call('PUT', portsPath, port, former === undefined)
       ports[target] = flags
     } catch (error) {
-      if (former === undefined && !(await this.#readOpen()).ports.has(target)) delete ports[target]
+      if (former === undefined && !(await readOpenAccess(this.#client)).ports.has(target)) delete ports[target]
       throw error
     }
   }
@@ -222,10 +222,6 @@ class Reconciliation {
   #hasPeer(peer: string, item: string): boolean {
     if (!this.#open.peers.has(peer)) this.#waiting.push(`${item} waits, because there is no partner ${peer}.`)
     return this.#open.peers.has(peer)
-  }
-
-  async #readOpen(): Promise<OpenAccess> {
-    return openAccessOf(await this.#client.json<Status>('GET', statusPath))
   }
 
   async #call(method: string, path: string, body: object, savesFirst = false): Promise<ShareResult> {

@@ -6,7 +6,7 @@ import { messageOf } from '../../../lib/errors.ts'
 import { findOwnAgent } from '../../../lib/host/own-agents.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { buildName } from '../../../lib/version.ts'
-import type { StatusProblem } from '../../../wire/status.ts'
+import type { StatusProblem, Status } from '../../../wire/status.ts'
 import type { CliContext } from '../../context.ts'
 import { localProblem } from '../../local-problem.ts'
 import { validateConfig } from '../agent/validate.ts'
@@ -15,8 +15,8 @@ import { Host } from './host.ts'
 import { programDigest, programPath } from './installation.ts'
 import { bootObstacles, installedDirectory } from './systemd.ts'
 
-export async function hostProblems(client: AgentClient, context: CliContext): Promise<StatusProblem[]> {
-  return [...(await installationProblems(client, context)), ...(await fileProblems(client))]
+export async function hostProblems(client: AgentClient, context: CliContext, status?: Status): Promise<StatusProblem[]> {
+  return [...(await installationProblems(client, context)), ...(await fileProblems(client, status))]
 }
 
 async function installationProblems(client: AgentClient, { env }: CliContext): Promise<StatusProblem[]> {

@@ -1,7 +1,10 @@
 // A customer's host follows a file, and its vendor applies one by command. The vendor then moves its public address.
-import { rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
+import { readAccessFile } from '../../../src/cli/commands/apply/apply.ts'
+import { reconcile } from '../../../src/cli/commands/apply/reconcile.ts'
+import { Host } from '../../../src/cli/commands/up/host.ts'
 import type { ShareRow } from '../../../src/wire/shares.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { needsLinux } from '../../support/needs.ts'
@@ -49,6 +52,28 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
   await t.test('terms that a command has changed are reported', async t => {
     t.match(await acme.run('share hook --with vendor --path /d'), { stderr: /lists this share/ })
     await problem(/terms of hook for host@vendor differ/)
+  })
+
+  await t.test('a retry repeats an item that has failed', async t => {
+    const own = written('retry.yaml', `imports: [{ service: hook@acme, listen: ${publicPort} }]`)
+    const [client, listed] = [new Host(vendor.directory).client(), await readAccessFile(own)]
+    // Without the record, the open port is one that a command has opened.
+    await vendor.must('kv delete isthmus/apply/vendor')
+    for (const isRetry of [false, true])
+      t.match((await reconcile(client, own, listed, { isRetry })).Problems, [{ Kind: 'file-failed' }], `isRetry: ${isRetry}`)
+    await vendor.must(`apply ${imports}`)
+  })
+
+  await t.test('an app does not move on the terms of a command', async t => {
+    const at = (url: string) =>
+      written(
+        'move.yaml',
+        `apps: [{ name: api, app: "${url}", source-address: 127.0.0.6, shares: [{ with: [a@acme, b@acme], path: /a }] }]\n${readFileSync(imports, 'utf8')}`,
+      )
+    await vendor.must(`apply ${at(app.flags.split(' ')[1]!)}`)
+    await vendor.must('share api --with a@acme,b@acme --replace')
+    t.match(await vendor.run(`apply ${at(`http://127.0.0.1:${nextPort}`)}`), { code: 1, stderr: /Change the shares first/ })
+    await vendor.must(`apply ${imports}`)
   })
 
   await t.test('a caller that leaves the file falls under its wildcard', async t => {

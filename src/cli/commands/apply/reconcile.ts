@@ -24,7 +24,7 @@ import { isOpenShare, openAccessOf, problemsOfRecord, type OpenAccess, storedTer
 
 export interface ApplyOptions {
   isDryRun?: boolean | undefined
-  /** Leaves the items alone that have not changed in the file. */
+  /** Leaves the items alone that have not changed in the file, unless the last run had a failure. */
   isRetry?: boolean
 }
 
@@ -67,7 +67,8 @@ class Reconciliation {
   constructor(client: AgentClient, record: OpenRecord, status: Status, options: ApplyOptions) {
     this.#client = client
     this.#record = record
-    this.#options = options
+    // An item is recorded before it is applied, so one that has failed may look unchanged.
+    this.#options = record.applied.failures.length > 0 ? { ...options, isRetry: false } : options
     this.#open = openAccessOf(status)
     this.#urls = new Map(status.Apps!.filter(each => each.Node === record.node).map(each => [each.Name, each.URL]))
   }
@@ -150,7 +151,10 @@ class Reconciliation {
     let first: ListedShare | undefined
     if (shares.length > 0 && (former?.digest !== wanted.digest || this.#urls.get(name) !== address.URL)) {
       // The address changes in one transaction with one share. Another one would meet the new app on its former terms.
-      const edited = shares.filter(each => isOpenShare(this.#open, shareKey(name, each.caller)) && isChanged(each))
+      const edited = shares.filter(each => {
+        const key = shareKey(name, each.caller)
+        return isOpenShare(this.#open, key) && (isChanged(each) || applied.shares[key]?.stored !== storedTerms(this.#open.shares.get(key)))
+      })
       const moves = this.#urls.has(name) && (former !== undefined || this.#urls.get(name) !== address.URL)
       if (moves && (edited.length > 1 || this.#stuck.has(name)))
         throw new UserError('its address cannot change together with several of its shares. Change the shares first, and then the address.')

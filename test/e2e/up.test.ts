@@ -1,16 +1,16 @@
 // Two hosts of `isthmus up --foreground`, each on a loopback address of its own: mistakes, restarts and removal. docs/first-share.md has the
 // plain scenario, and scripts/systemd-hosts.sh runs it under systemd.
 import { once } from 'node:events'
-import { chmodSync, existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { appendFileSync, chmodSync, cpSync, existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import t from 'tap'
 import { accessors } from '../../src/cli/commands/up/host.ts'
 import { connectError } from '../../src/cli/poll.ts'
 import { decodeInvitation, encodeInvitation } from '../../src/wire/invitation.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { needsLinux } from '../support/needs.ts'
-import { until } from '../support/processes.ts'
+import { cliPath, start, until } from '../support/processes.ts'
 import { hostNamed, statusAt, stopHosts } from '../support/scenes/up-hosts.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
@@ -122,6 +122,20 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
       'all processes are new',
     )
     t.same(traffic.failures, [], 'no call has failed')
+  })
+
+  await t.test('a release at another path is refused before anything changes', async t => {
+    const other = temporaryDirectory('release')
+    cpSync(dirname(cliPath), other, { recursive: true, filter: path => !/\/cache$|\.map$/.test(path) })
+    appendFileSync(join(other, 'program', 'agent.cjs'), '//\n')
+    const stored = () => ['host.json', 'agent/management-token'].map(name => readFileSync(join(vendor.directory, name), 'utf8'))
+    const before = stored()
+    for (const args of [['up', '--no-public'], ['replace-keys']]) {
+      const command = start(process.execPath, [join(other, 'isthmus.js'), ...args], vendor.env)
+      await once(command.child, 'close')
+      t.match(command.log(), 'This host runs the release at', args.join(' '))
+    }
+    t.same(stored(), before, 'the settings and the token stay')
   })
 
   await t.test('up replaces a deleted token', async t => {

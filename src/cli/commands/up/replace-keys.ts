@@ -28,6 +28,7 @@ export function registerReplaceKeys(program: Command, context: CliContext): void
       if (!host && flags.dataDir !== undefined)
         throw new UserError(`"isthmus up" has set up nothing in ${found.directory}. Correct --data-dir.`)
       if (host && !supervisor && installedDirectory() === host.directory) demandRoot()
+      if (host && !flags.dryRun) supervisor?.demandSameRelease()
       // The tokens go first, because a copied one could fetch a backup with the new keys.
       if (host && !flags.dryRun) await doing('replacing the tokens', replaceOwnSecrets(host, supervisor ?? new Systemd(host, context)))
       const client = host?.client() ?? call.client

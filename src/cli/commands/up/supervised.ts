@@ -26,13 +26,15 @@ export abstract class Supervised implements Runner {
   }
 
   /** A supervisor starts the program at its own path, so it cannot apply a release that is installed elsewhere. */
-  install(): void {
+  demandSameRelease(): void {
     const path = /.* (\/.*) agent --config-dir /.exec(commandLineOf(verifiedPid(this.host, 'agent') ?? 0))?.[1]
     if (path && (!existsSync(path) || programDigest(realpathSync(path)) !== programDigest(programPath())))
       throw new UserError(
         `This host runs the release at ${path}. To change to this one, run "isthmus down", and then "isthmus up --foreground".`,
       )
   }
+
+  install(): void {}
 
   uninstall(): void {}
 

@@ -56,6 +56,7 @@ export function registerUp(program: Command, context: CliContext): void {
     .action(async (flags: Flags) => {
       const { host, supervisor } = await findHost(flags, context)
       if (supervisor?.isElsewhere) throw inUseElsewhere(host, 'another container')
+      supervisor?.demandSameRelease()
       const runner = supervisor ?? chooseRunner(host, flags, context)
       host.refuseForeignFiles()
       const start = (stopped: AbortSignal) => whileStarting(context.env['HOME'], () => up(host, runner, flags, context, stopped))

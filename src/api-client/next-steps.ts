@@ -44,9 +44,17 @@ const steps = new Map<string | undefined, string>([
   ['no-gateway', 'start "isthmus gateway --address HOST:PORT" first'],
 ] satisfies [FailureCode, string][])
 
-const serviceTokenStep = 'create a token for the service with "isthmus acl token create --service-identity NAME"'
+/** Advice for one case of a code, which Consul's fixed text identifies. */
+const narrowerSteps: readonly [FailureCode, text: string, step: string][] = [
+  ['token-required', "'service:write'", 'create a token for the service with "isthmus acl token create --service-identity NAME"'],
+  [
+    'malformed-token',
+    'server name value is empty',
+    'this is not a peering token, but perhaps a join token; run "isthmus peering generate-token" in the other cluster',
+  ],
+]
 
 export function withNextStep(message: string, code = failureCode(undefined, message)): string {
-  const next = code === 'token-required' && message.includes("'service:write'") ? serviceTokenStep : steps.get(code)
+  const next = narrowerSteps.find(([each, text]) => each === code && message.includes(text))?.[2] ?? steps.get(code)
   return next === undefined || message.endsWith(next) || message.includes('No cluster leader: ') ? message : `${message}\nnext: ${next}`
 }

@@ -44,7 +44,7 @@ void t.test('a missing gateway, a token of the wrong kind and a missing service 
       'servers are configured to PeerThroughMeshGateways, but no mesh gateway instances are registered',
       '"isthmus gateway --address HOST:PORT"',
     ],
-    ['peering token server name value is empty', '"isthmus peering generate-token"'],
+    ['peering token server name value is empty', 'a join token; run "isthmus peering generate-token"'],
     [`Permission denied: anonymous token lacks permission 'service:write' on "api"`, '--service-identity'],
   ] as const)
     t.match(withNextStep(error).split('\nnext: '), [error, command])

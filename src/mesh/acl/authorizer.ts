@@ -41,6 +41,8 @@ export interface Authorizer {
   allowsAll(resource: Resource, access: Access, prefix?: string): boolean
   /** True if access is allowed to at least one name, whether it exists or not. Used for calls that need write permission for any service. */
   allowsAny(resource: Resource, access: Access): boolean
+  /** Lists the token's rules for longer prefixes and for exact names, which would override a rule for `prefix`. */
+  rulesWithin?(resource: Resource, prefix: string): { name: string; isPrefix: boolean }[]
 }
 
 /** Allows everything. Used for the policy global-management, and for every request while ACLs are off. */

@@ -112,6 +112,10 @@ class CompiledRules implements Authorizer {
     return isPlain(resource) ? this.#plainly(resource, access) : (this.#named.get(resource)?.any(access) ?? this.#default)
   }
 
+  rulesWithin(resource: Resource, prefix: string): { name: string; isPrefix: boolean }[] {
+    return this.#named.get(resource)?.within(folded(resource, prefix)) ?? []
+  }
+
   /** Authorizes a resource without names. `mesh` and `peering` fall back to the `operator` rule if they have no rule of their own. */
   #plainly(resource: PlainResource, access: Access): boolean {
     const own = this.#plain[resource]

@@ -2,7 +2,7 @@
  * Generates the text of a policy that grants the given permissions: one block for each name, with the highest access level that is needed.
  */
 import type { AccessLevel, Authorizer } from './authorizer.ts'
-import type { Permission } from './permission.ts'
+import { type Permission, isGranted } from './permission.ts'
 
 interface Rule {
   resource: string
@@ -25,7 +25,7 @@ function wider(a: AccessLevel, b: AccessLevel): AccessLevel {
  */
 export function policyFor(permissions: readonly Permission[], present: Authorizer): string {
   const rules = new Map<string, Rule>()
-  for (const { resource, access, name = '', of } of permissions) {
+  for (const { resource, access, name = '', of } of permissions.flatMap(each => withOverriding(each, present))) {
     const isPrefix = of !== undefined || (resource === 'intention' && name === '*')
     const isIntention = resource === 'intention'
     const about = isIntention ? 'service' : resource
@@ -41,10 +41,25 @@ export function policyFor(permissions: readonly Permission[], present: Authorize
   }
   const all = [...rules.values()]
   return all
-    .filter(rule => !all.some(each => covers(each, rule)))
+    .filter(rule => !all.some(each => covers(each, rule) && !isOverridden(each, rule, present)))
     .map(textOf)
     .toSorted()
     .join('\n')
+}
+
+/** A permission for all names also needs each more specific rule of the token to grant it. */
+function withOverriding(permission: Permission, present: Authorizer): Permission[] {
+  const { resource, access, name = '', of } = permission
+  const prefix = resource === 'intention' && name === '*' ? '' : of === 'all' ? name : undefined
+  const rules = (prefix !== undefined && present.rulesWithin?.(resource, prefix)) || []
+  const needed = rules.map((each): Permission => ({ resource, access, name: each.name, ...(each.isPrefix && { of: 'all' }) }))
+  return [permission, ...needed.filter(each => !isGranted(present, each))]
+}
+
+/** True if a rule of the token would decide instead of `wide` for the names of `rule`. */
+function isOverridden(wide: Rule, rule: Rule, present: Authorizer): boolean {
+  const own = present.rulesWithin?.(wide.resource as Permission['resource'], wide.name) ?? []
+  return own.some(each => rule.name.toLowerCase().startsWith(each.name.toLowerCase()))
 }
 
 function levelOf(present: Authorizer, { resource, name, isPrefix }: Rule): AccessLevel {

@@ -61,6 +61,11 @@ export class RuleIndex {
     })
   }
 
+  within(prefix: string): { name: string; isPrefix: boolean }[] {
+    const longer = this.#prefixes.filter(name => name !== prefix).map(name => ({ name, isPrefix: true }))
+    return [...longer, ...this.#names.map(name => ({ name, isPrefix: false }))].filter(({ name }) => name.startsWith(prefix))
+  }
+
   #answer(question: string, find: () => boolean | undefined): boolean | undefined {
     if (!this.#answers.has(question)) this.#answers.set(question, find())
     return this.#answers.get(question)

@@ -19,7 +19,6 @@ const kubernetes = 'PATH=$PWD/.build/kube/bin:$PATH node dist/test/kubernetes/cl
 const probes = {
   'network namespaces': 'unshare --user --map-root-user --net --mount --pid --fork ip link',
   NAT: "unshare --user --map-root-user --net nft 'add table ip t; add chain ip t c { type nat hook postrouting priority 100; }; add rule ip t c ct state new masquerade'",
-  'root and tun devices': 'unshare --net --mount --pid --fork ip tuntap add probe mode tun',
   etcd: 'command -v etcd',
   nftables: 'command -v nft',
   PostgreSQL: 'command -v pg_lsclusters',
@@ -102,17 +101,6 @@ async function runAll() {
       timeoutS: 2700,
       isVerbose: true,
     }),
-    // One recipe for HTTP and one for TCP. `npm run test:apps` runs all.
-    ...step('test:apps', 'examples/apps/run.sh django postgresql', {
-      needs: ['root and tun devices'],
-      timeoutS: 1800,
-      isVerbose: true,
-    }),
-    ...example('three-hosts'),
-    ...example('guests'),
-    ...example('partitions'),
-    ...example('behind-nat', 'NAT'),
-    ...example('three-servers', 'etcd'),
     ...example('two-companies', 'PostgreSQL', 'nftables'),
     ...step('lint', 'npm run --silent lint'),
     ...[...slowTests(), ...smokeTests()].map(jobOf),
@@ -123,7 +111,19 @@ async function runAll() {
   })
 }
 
-const results = await runAll()
+/** Runs the examples that repeat a test of CI, for the release check. test/README.md names those tests. */
+function runReleaseSteps() {
+  return runJobs([
+    ...step('test:kubernetes', `ISTHMUS_DEEP=1 ${kubernetes}`, { needs: ['Kubernetes (see test/README.md)'], timeoutS: 3600 }),
+    ...example('three-hosts'),
+    ...example('guests'),
+    ...example('partitions'),
+    ...example('behind-nat', 'NAT'),
+    ...example('three-servers', 'etcd'),
+  ])
+}
+
+const results = await (process.argv.includes('--release-steps') ? runReleaseSteps() : runAll())
 const files = results.filter(({ name }) => name.startsWith('dist/'))
 const top = field =>
   files

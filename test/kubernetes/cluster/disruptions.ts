@@ -1,4 +1,5 @@
 // Updates and outages under load: from a pod to pods, from a pod to the peer, and from the peer to pods.
+import { onlyDeep } from '../../support/deep.ts'
 import t, { type Test } from 'tap'
 import {
   account,
@@ -117,7 +118,7 @@ t.test('in a partition of its own, a namespace repeats a name without getting it
   await sh('kubectl delete -n staging pod/client')
 })
 
-t.test('an API server restart, with changes that the expired watches have missed', t =>
+t.test('an API server restart, with changes that the expired watches have missed', { skip: onlyDeep }, t =>
   withoutLoss(t, async () => {
     await apply('shop', resource('ServiceResolver', 'before', {}))
     await startPod('shop', 'missed')

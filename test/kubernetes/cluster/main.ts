@@ -28,7 +28,14 @@ const run = (script: string, ...args: string[]) =>
 
 // An interrupt ends the current step, and the cluster is still removed.
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => {})
-const scenarios = ['env', 'TAP_TIMEOUT=3600', process.execPath, '--enable-source-maps', join(import.meta.dirname, 'scenarios.js')]
+const scenarios = [
+  'env',
+  'TAP_TIMEOUT=3600',
+  `ISTHMUS_DEEP=${process.env['ISTHMUS_DEEP'] ?? ''}`,
+  process.execPath,
+  '--enable-source-maps',
+  join(import.meta.dirname, 'scenarios.js'),
+]
 try {
   process.exitCode = run('kube.sh', 'up') && run('image.sh') && run('kube.sh', 'in', ...scenarios, ...names) ? 0 : 1
   if (process.env['ISTHMUS_LOGS']) cpSync(join(dir, 'log'), process.env['ISTHMUS_LOGS'], { recursive: true })

@@ -1,9 +1,10 @@
 /**
- * Finds the agent for a command without an address. The default is 127.0.0.1:8500. If nothing listens there, this user's agent on port
+ * Finds the agent for a command without an address. The default is 127.0.0.1:8500. If no agent listens there, this user's agent on port
  * 8501, which runs with `secure = true`, is used, or else the only agent of `isthmus up`. Other agents must be named, so that no command
  * reaches another cluster by accident.
  */
 import { existsSync } from 'node:fs'
+import { get } from 'node:http'
 import { connect } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
 import { findOwnAgent, ownAgents, systemAgentHome } from '../lib/host/own-agents.ts'
@@ -21,7 +22,8 @@ export async function withDefaultAgent(flags: HttpFlags, context: Environment, p
   const agents = ownAgents(context.env['HOME'])
   const ofUp = agents.filter(each => each.hostDirectory !== undefined)
   const secure = agents.find(each => portOf(each.url) === ports.https) ?? (ofUp.length === 1 ? ofUp[0] : undefined)
-  return secure === undefined || (await listens(ports.http)) ? flags : { ...flags, httpAddr: secure.url }
+  if (secure === undefined) return flags
+  return (await listens(ports.http)) && !(await isOtherProgram(ports.http)) ? flags : { ...flags, httpAddr: secure.url }
 }
 
 /**
@@ -63,6 +65,18 @@ export async function withOtherAgents(error: unknown, flags: HttpFlags, context:
             'CA_FILE is a copy of ca.pem in the data_dir of the agent, which only root and its user can read. TOKEN_FILE has a token for you, which an operator makes with "isthmus acl token create".'
           : undefined
   return hint === undefined ? error : new UserError(`${error.message}\n${hint}`, error.exitCode, { cause: error })
+}
+
+/** True only for a response that no agent gives. In case of doubt, the port keeps the commands. */
+export function isOtherProgram(port: number): Promise<boolean> {
+  return new Promise(resolve => {
+    const options = { host, port, path: '/v1/status/leader', agent: false, signal: AbortSignal.timeout(connectTimeoutMs) }
+    get(options, response => {
+      const { statusCode = 0, headers } = response
+      resolve(statusCode === 404 || (statusCode < 400 && !headers['content-type']?.includes('json')))
+      response.destroy()
+    }).on('error', () => resolve(false))
+  })
 }
 
 function namesAgent(flags: HttpFlags, context: Environment): boolean {

@@ -1,5 +1,6 @@
 /** Which agent a command without an address asks. The usual ports are replaced by free ones. */
 import { cpSync, mkdtempSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { createServer as createHttpServer } from 'node:http'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
@@ -194,4 +195,15 @@ t.test('a proxy finds a secure agent that comes up between its start and its fir
   const { endpoint } = client
   await eventually(() => endpoint.tls?.caFile !== undefined)
   t.match(await client.call('GET', '/v1/agent/self'), { status: 200 })
+})
+
+t.test('an app on the default port gets no commands', async t => {
+  const { ports, context, secure } = await scene(t)
+  await secure(ports.https)
+  let status = 404
+  const app = createHttpServer((_, response) => response.writeHead(status).end()).listen(ports.http, '127.0.0.1')
+  t.teardown(() => app.close())
+  t.strictSame(await withDefaultAgent({}, context(), ports), { httpAddr: `https://127.0.0.1:${ports.https}` })
+  status = 500
+  t.strictSame(await withDefaultAgent({}, context(), ports), {}, 'a failing agent keeps them')
 })

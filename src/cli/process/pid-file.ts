@@ -27,7 +27,9 @@ export class PidFile {
       if (there !== own) this.#former = there
       replaceFile(target, own, fileMode)
     } catch (error) {
-      throw new UserError(`cannot write the pid file: ${messageOf(error)}; choose another --pid-file`)
+      const isFull = ['ENOSPC', 'EDQUOT'].includes((error as NodeJS.ErrnoException).code ?? '')
+      const advice = isFull ? 'free some space on that disk' : 'make its directory writable, or choose another --pid-file'
+      throw new UserError(`cannot write the pid file: ${messageOf(error)}; ${advice}`)
     }
   }
 

@@ -1,7 +1,7 @@
 /** Applies the flags of `isthmus up` to a host's settings, and refuses what cannot work before anything is installed. */
 import { lookup } from 'node:dns/promises'
 import { isIP } from 'node:net'
-import { withDefaultAgent } from '../../../api-client/default-agent.ts'
+import { withDefaultAgent, isOtherProgram } from '../../../api-client/default-agent.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { isLoopbackHost, type HostPort } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
@@ -95,7 +95,7 @@ async function isCentralMetricsPort(host: Host, port: number): Promise<boolean> 
 
 /** The next commands would change another cluster if a variable or the default port leads to it. */
 async function warnOfOtherAgent({ agentUrl }: Host, context: CliContext): Promise<void> {
-  const isDefaultTaken = (await listeningAddresses(8500)).length > 0
+  const isDefaultTaken = (await listeningAddresses(8500)).length > 0 && !(await isOtherProgram(8500))
   const address =
     fromEnvironment(context, 'HTTP_ADDR') ??
     (isDefaultTaken ? '127.0.0.1:8500' : ((await withDefaultAgent({}, context)).httpAddr ?? agentUrl))

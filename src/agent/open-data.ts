@@ -35,6 +35,7 @@ import { FormatChange } from './servers/format-change.ts'
 import { ElectionTable, ServerTable, type ServerRecord } from './servers/server-table.ts'
 import { Presence } from './servers/presence.ts'
 import { Servers } from './servers/servers.ts'
+import { AppliedFiles } from './catalog/applied-files.ts'
 import { latestFormat, type Migration } from './store/migration.ts'
 import type { Store } from './store/store.ts'
 import { LeaderElection } from './store/leader-election.ts'
@@ -157,6 +158,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
     lostProxies: lost,
     holders: new Holders({ store, tables, clock, logger }),
     observations: new Observations({ store, tables, clock }),
+    appliedFiles: new AppliedFiles(store),
     audit: new AuditLog(store),
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger })),
     configEntries: new ConfigEntries({ store, tables, datacenter, olderServers }),

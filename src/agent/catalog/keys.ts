@@ -77,6 +77,8 @@ export const keys = {
   suspension: (peer: string) => `suspension/${part(peer)}`,
   /** -> PendingChange, with its node. */
   pendingChange: (node: string, service: string) => `pending/${part(nameKey(node))}/${part(nameKey(service))}`,
+  /** -> AppliedEntry. No table reads it. */
+  appliedFile: (node: string) => `applied/${part(nameKey(node))}`,
   /** -> SharePeriod. */
   sharePeriod: (peer: string, service: string, caller: string) =>
     `share-period/${[peer, service, caller].map(each => part(nameKey(each))).join('/')}`,

@@ -7,6 +7,7 @@ import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
 import { type PeerClock, type Peering, hasEnded } from '../../mesh/peering/peering.ts'
 import type { Problem, ServiceTraffic } from '../../mesh/records/traffic-summary.ts'
+import type { AppliedEntry } from '../../wire/applied-files.ts'
 import type { ProxyStream } from '../../wire/server-link.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
 import type { CaCondition } from '../ca/condition.ts'
@@ -18,6 +19,7 @@ import { capabilityProblems } from './capability-problems.ts'
 import { dialsOurGateway, withoutConsequences } from './causes.ts'
 import { type EarlyTokens, clockProblems, earlyTokenProblems, peerClockProblems } from './clock-problems.ts'
 import { dormantProblems } from './dormant-entries.ts'
+import { fileProblems } from './file-problems.ts'
 import { guestProblems } from './guest-problems.ts'
 import { importProblems } from './import-problems.ts'
 import { type LeftNode, leftSidecarProblems } from './left-sidecars.ts'
@@ -41,6 +43,7 @@ export interface Facts {
   namesServer: (name: string) => boolean
   ofPlatform: Found[]
   earlyTokens: EarlyTokens
+  appliedFiles: AppliedEntry[]
   /** True if `isthmus up` runs this server, whose operator gets advice in the terms of that command. */
   isUp: boolean
   /** True if the data is lost when the server stops. */
@@ -87,7 +90,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
       Number(troubled.has(b.service)) - Number(troubled.has(a.service)) || loadOf(b) - loadOf(a) || compareText(a.service, b.service),
   )
   const standing = () => [
-    ...(seesPartners ? [...shareProblems(facts, problems, by), ...importProblems(scene, by)] : []),
+    ...(seesPartners ? [...shareProblems(facts, problems, by), ...importProblems(scene, by), ...fileProblems(facts.appliedFiles)] : []),
     ...(isOperator ? missingBackup(facts) : []),
     ...earlyTokenProblems(facts.earlyTokens, by),
   ]

@@ -18,6 +18,7 @@ import type { BackupStatus } from '../backup/backup-status.ts'
 import { chainNames } from '../catalog/entries/chains.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { Servers } from '../servers/servers.ts'
+import type { AppliedFiles } from '../catalog/applied-files.ts'
 import { proxiesOfRoutes } from '../sharing/sharing-view.ts'
 import { proxyStreams } from '../traffic/confirm-change.ts'
 import { Confirmations, isConcerned } from '../traffic/confirmations.ts'
@@ -46,6 +47,7 @@ export interface TrafficOptions {
     health(peerings: readonly Peering[], mayProbe: boolean): Promise<Facts['peerHealth']>
   }
   earlyTokens: () => Promise<EarlyTokens>
+  appliedFiles: AppliedFiles
   explain: Facts['explain']
   isUp: boolean
   isTemporary: boolean
@@ -211,7 +213,7 @@ export class Traffic {
     const routing = proxiesOfRoutes({ tables, datacenter }, chainNames(tables).value)
     const all = peerings.list().value
     // Store errors are ignored here, because a failing store is reported as a separate problem.
-    const [answers, left, health, backup, ofPlatform = [], peerHealth, earlyTokens, routed] = await Promise.all([
+    const [answers, left, health, backup, ofPlatform = [], peerHealth, earlyTokens, appliedFiles, routed] = await Promise.all([
       others?.ask(serverApi.traffic, HeardProxies),
       this.left().catch(() => []),
       this.#partition === undefined && mayAsk ? this.#serversHealth() : undefined,
@@ -219,6 +221,7 @@ export class Traffic {
       this.#options.observations?.platform?.problems().catch(() => undefined),
       peerings.health(all, mayAsk),
       this.#options.earlyTokens().catch(() => ({ acl: [], join: [] })),
+      this.#options.appliedFiles.list().catch(() => []),
       routing && proxyStreams({ tables, servers, others, traffic: this }, routing),
     ])
     const told = answers ?? new Map<string, HeardProxies>()
@@ -246,6 +249,7 @@ export class Traffic {
       backup,
       ofPlatform,
       earlyTokens,
+      appliedFiles,
       isUp,
       isTemporary,
       streams: routed?.streams ?? [],

@@ -26,6 +26,7 @@ import type { Roster } from '../members/roster.ts'
 import type { Peerings } from '../peering/peerings.ts'
 import type { Autopilot } from '../servers/autopilot.ts'
 import type { Servers } from '../servers/servers.ts'
+import type { AppliedFiles } from '../catalog/applied-files.ts'
 import type { Snapshots } from '../snapshots/snapshots.ts'
 import type { Traffic } from '../diagnostics/traffic.ts'
 import type { OtherServers } from './other-servers.ts'
@@ -83,6 +84,7 @@ export interface AgentParts {
   lostProxies: LostProxies
   holders: Holders
   observations: Observations
+  appliedFiles: AppliedFiles
   configEntries: ConfigEntries
   kv: KvStore
   sessions: Sessions

@@ -12,6 +12,7 @@ import { configRoutes } from './endpoints/config/config-entries.ts'
 import { connectRoutes } from './endpoints/connect/connect.ts'
 import { coordinateRoutes } from './endpoints/catalog/coordinate.ts'
 import { discoveryChainRoutes } from './endpoints/config/discovery-chain.ts'
+import { appliedFileRoutes } from './endpoints/peering/applied-files.ts'
 import { appRoutes } from './endpoints/peering/apps.ts'
 import { portRoutes } from './endpoints/peering/ports.ts'
 import { edgeKeyRoutes } from './endpoints/proxies/edge-keys.ts'
@@ -61,6 +62,7 @@ export const routes: readonly Route[] = [
   ...shareRoutes,
   ...appRoutes,
   ...portRoutes,
+  ...appliedFileRoutes,
   ...guestRoutes,
   offboardRoute,
   importsRoute,

@@ -99,6 +99,7 @@ export function partitionServices(config: AgentConfig, options: PartitionService
       left,
       ca,
       observations,
+      appliedFiles: writers.appliedFiles,
       logins: acl.logins,
       datacenter,
       clock,

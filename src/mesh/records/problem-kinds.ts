@@ -68,6 +68,8 @@ const rows = {
   'backup-missing': { section: 'backups' },
   'peer-pending': { section: 'peer' },
   'update-lost': { section: 'peer' },
+  'file-failed': { section: 'shares' },
+  'file-waiting': { section: 'shares' },
   'share-ended': { section: 'shares' },
   'share-expiring': { section: 'shares' },
   'share-mismatch': { section: 'shares' },

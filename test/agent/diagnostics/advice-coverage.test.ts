@@ -10,7 +10,7 @@ const kinds = {
     access-orphaned agent-lost backup-partial certificate-expired certificate-expiring certificate-source certificate-staged
     entry-dormant gateway-down guest-certificate guest-unserved host-rejected member-mismatch not-enforced restore-partial server-down
     upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-pending peer-silent share-down
-    share-ended share-expiring share-mismatch trust-refused`),
+    share-ended share-expiring share-mismatch trust-refused file-failed file-waiting`),
   /** test/kubernetes/adoption.test.ts applies their fixes. */
   ofPods: words('drain-lost intention-missing name-shared plaintext-allowed plaintext-refused port-closed'),
   /** Their advice has no command, or one that changes nothing. */
@@ -34,6 +34,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   'ca-problems': { 'connect ca rotate': 'an issuer that Vault does not renew', 'connect ca set-config': 'a supplied CA that expires' },
   'capability-problems': { up: mention },
   'dormant-entries': { 'config write': 'entry-dormant' },
+  'file-problems': { apply: { notRun: 'repeats the command that has failed; see test/e2e/sharing/apply.test.ts' } },
   'guest-problems': {
     gateway: 'a missing mesh gateway',
     'guest configure': 'without a domain',

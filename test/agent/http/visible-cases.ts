@@ -169,6 +169,8 @@ export const visibleCases: VisibleCase[] = [
   { route: '/v1/isthmus/imports', needs: ['mesh:read', 'peering:read'] },
   ...['PUT', 'DELETE'].map(method => ({ method, route: '/v1/isthmus/shares', body: {}, needs: ['mesh:write'] })),
   ...['/v1/isthmus/apps', '/v1/internal/isthmus/app'].map(route => ({ method: 'PUT', route, body: {}, needs: ['mesh:write'] })),
+  { route: '/v1/internal/isthmus/applied', needs: ['mesh:read'] },
+  { method: 'PUT', route: '/v1/internal/isthmus/applied', body: {}, needs: ['mesh:write'] },
   { method: 'DELETE', route: '/v1/isthmus/apps', body: { Name: 'web' }, needs: ['service:write:web'] },
   { method: 'PUT', route: '/v1/isthmus/ports', body: {}, needs: ['mesh:read', 'service:write:host', 'service:write:host-sidecar-proxy'] },
   { method: 'PUT', route: '/v1/internal/isthmus/port', body: {}, needs: ['mesh:read'] },

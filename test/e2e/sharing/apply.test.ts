@@ -57,10 +57,10 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
   await t.test('a retry repeats an item that has failed', async t => {
     const own = written('retry.yaml', `imports: [{ service: hook@acme, listen: ${publicPort} }]`)
     const [client, listed] = [new Host(vendor.directory).client(), await readAccessFile(own)]
-    // Without the record, the open port is one that a command has opened.
-    await vendor.must('kv delete isthmus/apply/vendor')
+    await vendor.must(`apply ${written('retry.yaml', 'imports: []')}`)
+    await vendor.must(`import hook@acme --listen ${port}`)
     for (const isRetry of [false, true])
-      t.match((await reconcile(client, own, listed, { isRetry })).Problems, [{ Kind: 'file-failed' }], `isRetry: ${isRetry}`)
+      t.equal((await reconcile(client, own, listed, { isRetry })).Failures.length, 1, `isRetry: ${isRetry}`)
     await vendor.must(`apply ${imports}`)
   })
 
@@ -73,6 +73,11 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
     await vendor.must(`apply ${at(app.flags.split(' ')[1]!)}`)
     await vendor.must('share api --with a@acme,b@acme --replace')
     t.match(await vendor.run(`apply ${at(`http://127.0.0.1:${nextPort}`)}`), { code: 1, stderr: /Change the shares first/ })
+    await vendor.must('unshare api --with a@acme,b@acme')
+    const moved = (await startApp('moved')).flags.split(' ')[1]!
+    const { stderr } = await vendor.run(`apply ${at(moved)}`)
+    await vendor.must(/run: isthmus (.*)/.exec(stderr)![1]!)
+    t.match(await vendor.must('status'), moved, 'a share that is restored leads to the listed address')
     await vendor.must(`apply ${imports}`)
   })
 

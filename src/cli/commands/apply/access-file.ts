@@ -39,6 +39,8 @@ export interface ListedShare {
 export interface ListedApp {
   name: string
   address: { URL: string; CA: string; HostHeader: string | undefined; SourceAddress: string | undefined }
+  /** The address as flags of `isthmus share`. */
+  flags: string
   shares: ListedShare[]
 }
 
@@ -107,24 +109,27 @@ const shareItem = parsedBy(
   },
 )
 
+const readCaFile = (path: string) => ({ path, pems: certificatesOfFile(path, readFileSync(path, 'utf8')) })
+
 const appItem = (directory: string) =>
   parsedBy(
     mapping({
       name: text,
       app: parsedBy(text, parseAppUrl),
-      'app-ca': parsedBy(text, name => certificatesOfFile(name, readFileSync(resolve(directory, name), 'utf8'))).optional(),
+      'app-ca': parsedBy(text, name => readCaFile(resolve(directory, name))).optional(),
       'host-header': text.refine(isHostHeader, 'write HOST or HOST:PORT').optional(),
       'source-address': text.refine(value => value === hostSource || isIP(value) === 4, 'write host, or an IPv4 address').optional(),
       shares: listOf(shareItem),
     }),
-    ({ name, app, 'app-ca': CA = '', 'host-header': HostHeader, 'source-address': SourceAddress, shares: groups }): ListedApp => {
+    ({ name, app, 'app-ca': ca, 'host-header': HostHeader, 'source-address': SourceAddress, shares: groups }): ListedApp => {
       const shares = groups.flat()
       demandAppName(name)
       demandDistinct(shares, each => each.caller)
       if (app.protocol === 'tcp' && (HostHeader || shares.some(({ terms }) => terms.Paths.length + terms.Methods.length > 0)))
         throw new UserError(`path, method and host-header need an HTTP app, and ${name} is tcp`)
-      if (CA && app.scheme !== 'https') throw new UserError('app-ca needs an app at an https:// address')
-      return { name, address: { URL: app.url, CA, HostHeader, SourceAddress }, shares }
+      if (ca && app.scheme !== 'https') throw new UserError('app-ca needs an app at an https:// address')
+      const flags = asFlags({ app: app.url, 'app-ca': ca?.path, 'host-header': HostHeader, 'source-address': SourceAddress })
+      return { name, flags, address: { URL: app.url, CA: ca?.pems ?? '', HostHeader, SourceAddress }, shares }
     },
   )
 

@@ -1,30 +1,15 @@
 /**
  * Records what the file of a host has listed. A share or port that is in the record but not in the cluster was revoked, and the file must
- * not bring it back. The record is a KV entry, so that a backup holds it together with the shares.
+ * not bring it back. The agent stores the record, so that a backup holds it together with the shares.
  */
-import * as z from 'zod'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { UserError } from '../../../lib/user-error.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
+import { Applied, type AppliedEntry, appliedPath } from '../../../wire/applied-files.ts'
 import { poll } from '../../poll.ts'
 
-const prefix = 'isthmus/apply/'
 /** A run that has not written for this long counts as dead. */
 const leaseMs = 60_000
-
-const Applied = z.looseObject({
-  file: z.string().default(''),
-  /** By app: the digest of its address, and the optional keys that the file has set. */
-  apps: z.record(z.string(), z.object({ digest: z.string(), keys: z.array(z.string()) })).default({}),
-  /** By `shareKey`: the terms as flags of `isthmus share`, the `for` with which the expiry was set, and the resulting `storedTerms`. */
-  shares: z.record(z.string(), z.object({ flags: z.string(), ttl: z.string().optional(), stored: z.string().optional() })).default({}),
-  /** By `SERVICE@PEER`: the flags of `isthmus import`. */
-  ports: z.record(z.string(), z.string()).default({}),
-  failures: z.array(z.string()).default([]),
-  /** The items that wait for a partner, or for an app's name to resolve. */
-  waiting: z.array(z.string()).default([]),
-  leaseEndMs: z.number().default(0),
-})
-export type Applied = z.infer<typeof Applied>
 
 export const shareKey = (app: string, caller: string) => `${app} ${caller}`
 
@@ -33,17 +18,13 @@ export function partsOfShareKey(key: string): { app: string; caller: string; pee
   return { app, caller, peer: caller.split('@')[1]! }
 }
 
-async function readEntries(client: AgentClient, node?: string): Promise<{ applied: Applied; index: number }[]> {
-  const query = node === undefined ? { recurse: 'true' } : {}
-  const { status, body } = await client.call('GET', `/v1/kv/${prefix}${encodeURIComponent(node ?? '')}`, { query }, [404])
-  const entries = status === 404 ? [] : (client.parse(body) as { Value: string; ModifyIndex: number }[])
-  return entries.map(each => ({
-    applied: Applied.parse(JSON.parse(Buffer.from(each.Value, 'base64').toString())),
-    index: each.ModifyIndex,
-  }))
+async function readEntries(client: AgentClient): Promise<AppliedEntry[]> {
+  const { status, body } = await client.call('GET', appliedPath, {}, [404])
+  if (status === 404) throw new UserError('The agent runs an earlier release. Upgrade it; on a host of "isthmus up", repeat that command.')
+  return client.parse(body) as AppliedEntry[]
 }
 
-/** Returns the records of all hosts, or none if the token may not read keys. */
+/** Returns the records of all hosts, or none if they cannot be read. */
 export async function appliedRecords(client: AgentClient): Promise<Applied[]> {
   return (await readEntries(client).catch(() => [])).map(each => each.applied)
 }
@@ -59,16 +40,14 @@ export interface OpenRecord {
 /** Runs `work` while no other process applies the file of this host, and then saves the record. A dry run saves nothing. */
 export async function withRecord<T>(client: AgentClient, isDryRun: boolean, work: (record: OpenRecord) => Promise<T>): Promise<T> {
   const node = (await client.json<{ Config: { NodeName: string } }>('GET', '/v1/agent/self')).Config.NodeName
-  const read = async () => (await readEntries(client, node))[0] ?? { applied: Applied.parse({}), index: 0 }
+  const read = async () => (await readEntries(client)).find(each => isSameName(each.node, node)) ?? { applied: Applied.parse({}), index: 0 }
   let { applied, index } = await read()
   if (isDryRun) return work({ node, applied, save: async () => {}, renew: async () => {} })
   const write = async (leaseEndMs: number) => {
     applied.leaseEndMs = leaseEndMs
-    const Value = Buffer.from(JSON.stringify(applied)).toString('base64')
-    const body = [{ KV: { Verb: 'cas', Key: prefix + node, Value, Index: index } }]
-    const response = await client.call('PUT', '/v1/txn', { body }, [409])
+    const response = await client.call('PUT', appliedPath, { body: { node, applied, index } }, [409])
     if (response.status === 409) return false
-    index = (client.parse(response.body) as { Results: [{ KV: { ModifyIndex: number } }] }).Results[0].KV.ModifyIndex
+    index = client.parse(response.body) as number
     return true
   }
   const acquire = async () => {
@@ -76,7 +55,7 @@ export async function withRecord<T>(client: AgentClient, isDryRun: boolean, work
     const leftMs = applied.leaseEndMs - Date.now()
     return (leftMs <= 0 || leftMs > leaseMs) && write(Date.now() + leaseMs)
   }
-  const busy = new UserError(`Another process applies the file, or the token may not write the key ${prefix}${node}. Repeat this command.`)
+  const busy = new UserError('Another process applies the file. Repeat this command.')
   if (!(await poll(acquire, leaseMs + 5000))) throw busy
   const save = async (leaseEndMs = Date.now() + leaseMs) => {
     if (!(await write(leaseEndMs))) throw busy

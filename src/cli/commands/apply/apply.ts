@@ -40,10 +40,9 @@ export async function readAccessFile(path: string): Promise<AccessFile> {
 }
 
 /** Throws if an item has failed. */
-export function printApplied({ Diff, Warnings, Problems }: ApplyResult, context: CliContext): void {
+export function printApplied({ Diff, Warnings, Failures, Waiting }: ApplyResult, context: CliContext): void {
   for (const line of Diff) say(context, line)
-  const delayed = Problems.flatMap(each => (each.Severity === 'warning' ? `${each.Text} ${each.Advice}` : []))
+  const delayed = Waiting.map(text => `${text} "up --apply" retries it; otherwise, repeat this command later.`)
   for (const text of [...Warnings, ...delayed]) context.stderr.write(`Warning: ${visible(text)}\n`)
-  const failures = Problems.flatMap(each => (each.Severity === 'critical' ? each.Text : []))
-  if (failures.length > 0) throw new UserError(failures.join('\n'))
+  if (Failures.length > 0) throw new UserError(Failures.join('\n'))
 }

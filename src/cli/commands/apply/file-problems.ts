@@ -2,13 +2,15 @@
 import type { AgentClient } from '../../../api-client/client.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
+import type { Applied } from '../../../wire/applied-files.ts'
 import type { ShareRow } from '../../../wire/shares.ts'
 import { type Status, type StatusProblem, statusPath } from '../../../wire/status.ts'
 import { localProblem } from '../../local-problem.ts'
-import { type Applied, appliedRecords, partsOfShareKey, shareKey } from './applied-record.ts'
+import { appliedRecords, partsOfShareKey, shareKey } from './applied-record.ts'
 
 export interface OpenAccess {
   peers: Set<string>
+  /** As `NAME URL`. */
   apps: Set<string>
   /** By `shareKey`. */
   shares: Map<string, ShareRow>
@@ -21,7 +23,7 @@ export function openAccessOf({ Partners, Apps = [] }: Status): OpenAccess {
     row => row.Listen.length > 0 && row.Consent !== 'refused' && [hostService, '*'].includes(row.Caller),
   )
   return {
-    apps: new Set(Apps.map(each => each.Name)),
+    apps: new Set(Apps.map(each => `${each.Name} ${each.URL}`)),
     peers: new Set(Partners.flatMap(each => (each.State === 'absent' ? [] : each.Name))),
     shares: new Map(Partners.flatMap(each => each.Shares).map(row => [shareKey(row.Service, `${row.Caller}@${row.Peer}`), row])),
     ports: new Set(ports.map(row => `${row.Service}@${row.Peer}`)),
@@ -38,7 +40,7 @@ export function storedTerms(row: ShareRow | undefined): string | undefined {
   return row && [row.Paths ?? row.Access, row.Methods ?? '', row.Limits, row.ExpiresAt && 'expires'].join('|')
 }
 
-export function problemsOfRecord({ file, shares, ports, failures, waiting }: Applied, open: OpenAccess): StatusProblem[] {
+export function problemsOfRecord({ file, addresses, shares, ports }: Applied, open: OpenAccess): StatusProblem[] {
   const again = `isthmus apply ${shellWord(file)}`
   const ended = (what: string, peer: string, command: string, isDenied = false) =>
     localProblem(
@@ -52,10 +54,6 @@ export function problemsOfRecord({ file, shares, ports, failures, waiting }: App
   )
   const closedPorts = Object.entries(ports).filter(([target]) => !open.ports.has(target))
   return [
-    ...failures.map(text =>
-      localProblem('file-failed', text, `Correct that. Unless "up --apply" follows the file, run: ${again}`, 'critical'),
-    ),
-    ...waiting.map(text => localProblem('file-waiting', text, `"up --apply" retries it. Otherwise, later run: ${again}`)),
     ...changed.map(([key]) =>
       localProblem(
         'file-differs',
@@ -66,10 +64,11 @@ export function problemsOfRecord({ file, shares, ports, failures, waiting }: App
     ...endedShares.map(([key, { flags }]) => {
       const { app, caller, peer } = partsOfShareKey(key)
       const command = `isthmus share ${app} --with ${shellWord(caller)} --replace ${flags}`.trim()
+      const address = addresses[app]
       return ended(
         `${app} for ${caller}`,
         peer,
-        open.apps.has(app) ? command : `${command} && ${again}`,
+        address && !open.apps.has(`${app} ${address.url}`) ? `${command} ${address.flags}` : command,
         open.shares.get(key)?.State === 'denied',
       )
     }),

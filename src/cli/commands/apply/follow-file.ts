@@ -37,9 +37,9 @@ export async function followFile(directory: string, logger: Logger, stopped: Abo
 /** Returns the problems that a retry may solve. */
 async function applyText(host: Host, path: string, reading: Promise<string>, isRetry: boolean, logger: Logger): Promise<string[]> {
   try {
-    const { Diff, Warnings, Problems } = await reconcile(host.client(), path, parseAccessFile(await reading, path), { isRetry })
+    const { Diff, Warnings, Failures, Waiting } = await reconcile(host.client(), path, parseAccessFile(await reading, path), { isRetry })
     if (Diff.length > 0) logger.warn({ path, changes: Diff, warnings: Warnings }, 'the file has changed what is open')
-    return Problems.flatMap(each => (each.Kind === 'file-differs' ? [] : each.Text))
+    return [...Failures, ...Waiting]
   } catch (error) {
     const failures = [`The last state stays: ${messageOf(error)}`]
     await recordFailures(host.client(), path, failures).catch(() => {})

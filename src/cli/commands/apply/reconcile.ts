@@ -12,14 +12,15 @@ import { isKubernetesBuild } from '../../../lib/version.ts'
 import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import { hostSource } from '../../../mesh/catalog/source-address.ts'
+import type { Applied } from '../../../wire/applied-files.ts'
 import { appsPath, portsPath } from '../../../wire/apps.ts'
 import { type ShareResult, sharesPath } from '../../../wire/shares.ts'
-import { type Status, type StatusProblem, statusPath } from '../../../wire/status.ts'
+import { type Status, statusPath } from '../../../wire/status.ts'
 import { editEntry } from '../../edit-entry.ts'
 import { podCallersNote } from '../share-callers.ts'
 import { digest } from '../up/installation.ts'
 import { type AccessFile, type ListedApp, type ListedPort, type ListedShare, asFlags, targetOf } from './access-file.ts'
-import { type Applied, type OpenRecord, partsOfShareKey, shareKey, withRecord } from './applied-record.ts'
+import { type OpenRecord, partsOfShareKey, shareKey, withRecord } from './applied-record.ts'
 import { isOpenShare, openAccessOf, problemsOfRecord, type OpenAccess, storedTerms, readOpenAccess } from './file-problems.ts'
 
 export interface ApplyOptions {
@@ -31,7 +32,8 @@ export interface ApplyOptions {
 export interface ApplyResult {
   Diff: string[]
   Warnings: string[]
-  Problems: StatusProblem[]
+  Failures: string[]
+  Waiting: string[]
 }
 
 const noLimits = { RequestsPerSecond: 0, RequestsMaxBurst: 0, MaxConcurrentRequests: 0 }
@@ -39,7 +41,6 @@ const noLimits = { RequestsPerSecond: 0, RequestsMaxBurst: 0, MaxConcurrentReque
 export function reconcile(client: AgentClient, path: string, file: AccessFile, options: ApplyOptions = {}): Promise<ApplyResult> {
   return withRecord(client, options.isDryRun ?? false, async record => {
     const status = await client.json<Status>('GET', statusPath)
-    if (!status.Apps) throw new UserError('The agent runs an earlier release. Upgrade it; on a host of "isthmus up", repeat that command.')
     const result = await new Reconciliation(client, record, status, options).run(path, file)
     const callers = new Set(file.apps.flatMap(app => app.shares.map(each => each.caller)))
     for (const { Name, Version } of status.Partners)
@@ -76,6 +77,7 @@ class Reconciliation {
   async run(path: string, file: AccessFile): Promise<ApplyResult> {
     const { applied } = this.#record
     applied.file = path
+    applied.addresses = Object.fromEntries(file.apps.map(each => [each.name, { url: each.address.URL, flags: each.flags }]))
     const ended = this.#endedItems(file)
     Object.assign(applied.shares, ended.shares)
     Object.assign(applied.ports, ended.ports)
@@ -91,10 +93,11 @@ class Reconciliation {
     }
     for (const port of file.ports.filter(each => !ended.ports[targetOf(each)]))
       await this.#attempt(`The port for ${targetOf(port)}`, () => this.#openPort(port))
-    const { shares: rows } = await readOpenAccess(this.#client)
-    for (const key of this.#stored) applied.shares[key]!.stored = storedTerms(rows.get(key))
+    const open = await readOpenAccess(this.#client)
+    for (const key of this.#stored) applied.shares[key]!.stored = storedTerms(open.shares.get(key))
     Object.assign(applied, { failures: this.#failures, waiting: this.#waiting })
-    return { Diff: [...this.#diff], Warnings: [...this.#warnings], Problems: problemsOfRecord({ ...applied, ...ended }, this.#open) }
+    for (const { Text, Advice } of problemsOfRecord({ ...applied, ...ended }, open)) this.#warnings.add(`${Text} ${Advice}`)
+    return { Diff: [...this.#diff], Warnings: [...this.#warnings], Failures: this.#failures, Waiting: this.#waiting }
   }
 
   /** Finds the listed items that were revoked or have expired. Naming another caller of a revoked partner does not make a share new. */

@@ -1,0 +1,30 @@
+/** Stores the records of `isthmus apply`. None can be deleted, because a revoked share would then count as new. */
+import { MeshError } from '../../lib/errors.ts'
+import type { AppliedEntry } from '../../wire/applied-files.ts'
+import { putRecord } from './commit.ts'
+import { keys } from './keys.ts'
+import type { Store } from '../store/store.ts'
+
+export class AppliedFiles {
+  readonly #store: Store
+
+  constructor(store: Store) {
+    this.#store = store
+  }
+
+  async list(): Promise<AppliedEntry[]> {
+    const { entries } = await this.#store.list(keys.appliedFile(''))
+    return entries.map(({ value, modRevision }) => {
+      const { node, applied } = JSON.parse(Buffer.from(value).toString()) as AppliedEntry
+      return { node, applied, index: modRevision }
+    })
+  }
+
+  /** Returns the new index. */
+  async write({ node, applied, index }: AppliedEntry): Promise<number> {
+    const key = keys.appliedFile(node)
+    const result = await this.#store.txn({ compare: [{ key, modRevision: index }], ops: [putRecord(key, { node, applied })] })
+    if (!result.ok) throw new MeshError('conflict', 'Another process applies the file. Repeat this command.')
+    return result.revision
+  }
+}

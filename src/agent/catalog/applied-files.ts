@@ -1,6 +1,6 @@
 /** Stores the records of `isthmus apply`. None can be deleted, because a revoked share would then count as new. */
 import { MeshError } from '../../lib/errors.ts'
-import type { AppliedEntry } from '../../wire/applied-files.ts'
+import type { AppliedEntry } from '../../mesh/records/applied-files.ts'
 import { putRecord } from './commit.ts'
 import { keys } from './keys.ts'
 import type { Store } from '../store/store.ts'

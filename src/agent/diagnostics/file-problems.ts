@@ -1,6 +1,6 @@
 /** Reports the items that the last run of `isthmus apply` could not apply. */
 import { shellWord } from '../../lib/text/shell-word.ts'
-import type { AppliedEntry } from '../../wire/applied-files.ts'
+import type { AppliedEntry } from '../../mesh/records/applied-files.ts'
 import type { Found } from './problems.ts'
 
 export function* fileProblems(entries: readonly AppliedEntry[]): Generator<Found> {

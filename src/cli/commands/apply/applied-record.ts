@@ -5,7 +5,7 @@
 import type { AgentClient } from '../../../api-client/client.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import { Applied, type AppliedEntry, appliedPath } from '../../../wire/applied-files.ts'
+import { Applied, type AppliedEntry, appliedPath } from '../../../mesh/records/applied-files.ts'
 import { poll } from '../../poll.ts'
 
 /** A run that has not written for this long counts as dead. */

@@ -2,7 +2,7 @@
 import type { AgentClient } from '../../../api-client/client.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
-import type { Applied } from '../../../wire/applied-files.ts'
+import type { Applied } from '../../../mesh/records/applied-files.ts'
 import type { ShareRow } from '../../../wire/shares.ts'
 import { type Status, type StatusProblem, statusPath } from '../../../wire/status.ts'
 import { localProblem } from '../../local-problem.ts'

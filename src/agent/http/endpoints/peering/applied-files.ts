@@ -1,6 +1,6 @@
 /** The records of `isthmus apply`. */
 import * as z from 'zod'
-import { AppliedEntry, appliedPath } from '../../../../wire/applied-files.ts'
+import { AppliedEntry, appliedPath } from '../../../../mesh/records/applied-files.ts'
 import { blockedWith } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'

@@ -8,7 +8,7 @@
  */
 import { runInNewContext } from 'node:vm'
 import { startedMs } from './code-cache.ts'
-import { hasUserFlag, v8 } from './v8.ts'
+import { hasUserFlag, v8, hasKnownFlags } from './v8.ts'
 
 const mebibyte = 2 ** 20
 /** The empty heap has 3 to 4 MiB, so the first limit is about 50 MiB. V8 starts to collect up to 16 MiB below it. */
@@ -33,9 +33,9 @@ export interface ProxyHeap {
   watch(): void
 }
 
-/** Call this before the program loads. Returns undefined if the user's own flags apply. */
+/** Call this before the program loads. Returns undefined if the user's own flags apply, or V8 is too new. */
 export function postponeCollection({ isShared }: { isShared: boolean }): ProxyHeap | undefined {
-  if (hasUserFlag(userHeapFlags)) return undefined
+  if (!hasKnownFlags || hasUserFlag(userHeapFlags)) return undefined
   const hasRoom = (process.constrainedMemory() || Infinity) >= minMemoryLimitBytes
   const postponed = hasRoom ? raiseLimit() : undefined
   const growthPercent = isShared ? sharedGrowthPercent : 0

@@ -2,13 +2,10 @@
 import { closeSync, openSync } from 'node:fs'
 import { readyChannel } from '../lib/ready-channel.ts'
 import { postponeCollection } from './proxy-heap.ts'
-import { hasUserFlag, v8 } from './v8.ts'
+import { hasUserFlag, v8, hasKnownFlags } from './v8.ts'
 
 /** Opening this descriptor grows the table to twice as many entries. */
 const highestDescriptor = 256
-/** A later V8 is left alone, because it prints an error for a flag that it lacks. */
-const newestNodeWithFlags = 26
-
 /** `run` loads and starts the proxy. */
 export function runProxy(run: () => void, { isShared }: { isShared: boolean }): void {
   if (process.platform === 'linux') growDescriptorTable()
@@ -28,7 +25,7 @@ export function runProxy(run: () => void, { isShared }: { isShared: boolean }): 
  * faster. Less inlining in TurboFan or later optimization would avoid more stalls, but both cost CPU for every request.
  */
 function shortenOptimizerJobs(): void {
-  if (parseInt(process.versions.node) > newestNodeWithFlags || hasUserFlag(/inlin|peeling/)) return
+  if (!hasKnownFlags || hasUserFlag(/inlin|peeling/)) return
   v8().setFlagsFromString('--no-turbo-loop-peeling --no-maglev-inlining')
 }
 

@@ -10,3 +10,6 @@ export const v8 = () => (loaded ??= createRequire(process.execPath)('node:v8') a
 export function hasUserFlag(names: RegExp): boolean {
   return new RegExp(`--[\\w-]*(?:${names.source}|freeze.flags)`).test([...process.execArgv, process.env['NODE_OPTIONS']].join(' '))
 }
+
+/** A later V8 is left alone, because it prints an error for a flag that it lacks. */
+export const hasKnownFlags = parseInt(process.versions.node) <= 26

@@ -20,7 +20,7 @@ import { MuxStream } from '../mux/stream.ts'
  */
 const linger = { quietMs: 250, limitMs: 5000 } as const
 /**
- * On a multiplexed TCP connection, a chunk smaller than this is most likely a whole message, so it is written at once instead of waiting
+ * On a multiplexed stream, a chunk smaller than this is most likely a whole message, so it is written at once instead of waiting
  * for more.
  */
 const transferPieceBytes = 4096
@@ -85,7 +85,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     reader.acceptsSharedBuffer = true
     resetOnCrash(side)
     // Only TLS sockets and the streams that they carry deliver several pieces in one turn of the event loop.
-    const isStream = side instanceof MuxStream && side.lingers
+    const isStream = side instanceof MuxStream
     const writer = new WriteCoalescer(other, isStream || side instanceof TLSSocket, isStream ? transferPieceBytes : 0)
     let pacing: NodeJS.Timeout | undefined
     const paced = () => {

@@ -9,6 +9,8 @@
  * are hashed together). A digest identifies the request that it answers, and confirms the state after that request was sent, so network
  * delay cannot make data look fresher.
  *
+ * A request carries a checksum of the digest that it expects. If that is right, the reply repeats it instead of sending 8 kB.
+ *
  * With its mark, each side also states its cluster's generation and the other's, so that a server which was replaced gets no stream.
  *
  * Apart from the Open, no extra field is sent to a peer that has not sent the mark. All input is untrusted.
@@ -30,6 +32,7 @@ const termsField = 1005
 const generationField = 1006
 const seenField = 1007
 const buildField = 1008
+const checksumField = 1009
 const tagOf = (field: number, type: number) => (field << 3) | type
 const markTag = tagOf(markField, WireType.Varint)
 const termTag = tagOf(termField, WireType.Varint)
@@ -42,6 +45,7 @@ const answerTag = tagOf(answerField, WireType.Varint)
 const clockTag = tagOf(clockField, WireType.Varint)
 const generationTag = tagOf(generationField, WireType.Varint)
 const buildTag = tagOf(buildField, WireType.LengthDelimited)
+const checksumTag = tagOf(checksumField, WireType.LengthDelimited)
 const seenTag = tagOf(seenField, WireType.Varint)
 
 /** Version of the digest's format and coverage. */
@@ -54,6 +58,7 @@ export const bucketCount = serviceBuckets + 3
 /** Each bucket's hash is cut to 8 bytes; the chance of a collision is 1 in 2^64. */
 export const bucketBytes = 8
 const digestBytes = bucketCount * bucketBytes
+export const checksumBytes = 16
 const resendBytes = Math.ceil(bucketCount / 8)
 
 /** Adds the mark to an Open. `term` increases with each election in the dialer's cluster, and is 0 for a cluster with one server. */
@@ -114,11 +119,14 @@ export function wantsTerms({ Payload: payload }: ReplicationMessage): boolean {
 export const markedHeartbeat: ReplicationMessage = heartbeatWith({ [digestTag]: bytes(new Uint8Array(0)), [termsTag]: number(1) })
 
 /** Requests a digest of the current state. Requests are numbered from 1 on each stream. */
-export function digestRequestHeartbeat(digestRequest: number): ReplicationMessage {
-  return heartbeatWith({ [requestTag]: number(digestRequest) })
+export function digestRequestHeartbeat(digestRequest: number, expected?: Uint8Array): ReplicationMessage {
+  return heartbeatWith({ [requestTag]: number(digestRequest), ...(expected && { [checksumTag]: bytes(expected) }) })
 }
 
-/** `hashes` are the concatenated hashes of all buckets, read after request number `answers` arrived. `wallMs` is the sender's clock. */
+/**
+ * `hashes` are the concatenated hashes of all buckets or their checksum, read after request number `answers` arrived. `wallMs` is the
+ * sender's clock.
+ */
 export function digestHeartbeat(hashes: Uint8Array, answers: number, wallMs?: number): ReplicationMessage {
   const clock = wallMs !== undefined && wallMs >= 0 && { [clockTag]: new BinaryWriter().uint64(Math.floor(wallMs)).finish() }
   return heartbeatWith({ [digestTag]: bytes(hashes), [answerTag]: number(answers), ...clock })
@@ -133,7 +141,10 @@ export function resendHeartbeat(wanted: readonly number[]): ReplicationMessage {
 
 export interface HeartbeatFields {
   marked: boolean
+  /** The hashes of all buckets, or their checksum. */
   digest: Uint8Array | undefined
+  /** The checksum that the new request expects. Earlier releases do not send it. */
+  expected?: Uint8Array
   /** Number of the request that the digest answers; 0 for none. */
   answers: number
   /** Number of a new request; 0 for none. */
@@ -152,10 +163,12 @@ export function readHeartbeat(message: ReplicationMessage): HeartbeatFields | un
   const digestRequest = numberOf(unknown?.[requestTag])
   if (!digest && !resend && digestRequest === 0) return undefined
   const clock = unknown?.[clockTag]?.at(-1)
+  const expected = bytesOf(unknown?.[checksumTag])
   return {
+    ...(expected?.length === checksumBytes && { expected: Uint8Array.from(expected) }),
     ...(clock && { wallMs: Number(new BinaryReader(clock).uint64()) }),
     marked: digest !== undefined,
-    digest: digest?.length === digestBytes ? digest : undefined,
+    digest: digest?.length === digestBytes || digest?.length === checksumBytes ? digest : undefined,
     answers: numberOf(unknown?.[answerTag]),
     digestRequest,
     resend: resend?.length === resendBytes ? bucketsIn(resend) : [],

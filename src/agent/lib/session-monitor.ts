@@ -13,6 +13,8 @@ export const receiveWindow = { initialBytes: 1024 * 1024, maxBytes: 8 * 1024 * 1
 const stepMs = 1000
 /** Consul disconnects a client at its third PING that comes within 15 s of the previous one. */
 const pingEveryMs = 20_000
+/** While only heartbeats arrive, a PING merely refreshes the RTT, and waits this much longer. */
+const idleDelayMs = 100_000
 /** Delay of the second PING. It comes early, because the first RTT sample includes the work of connecting. */
 const secondPingMs = 2000
 const rttSamples = 3
@@ -78,7 +80,8 @@ export class SessionMonitor {
     const doubled = this.#windowBytes * 2
     if (this.mayGrowWindow && doubled <= Math.min(received * windowSteps, receiveWindow.maxBytes)) this.#setWindow(doubled)
     this.#untilPingMs -= stepMs
-    if (this.#untilPingMs <= 0) this.#ping(pingEveryMs)
+    const isIdle = this.#rtts.length === rttSamples && this.#silentMs < pingEveryMs && this.sinceDataMs >= pingEveryMs
+    if (this.#untilPingMs + (isIdle ? idleDelayMs : 0) <= 0) this.#ping(pingEveryMs)
   }
 
   #ping(nextMs: number): void {

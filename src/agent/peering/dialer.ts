@@ -38,8 +38,9 @@ export interface DialerOptions {
  * peering.
  */
 const waits = {
-  // At most 3 s, so that a peer that returns after an hour is found within seconds. An attempt costs both sides little.
   ordinary: { firstMs: 300, maxMs: 3000, jitter: 0.5 },
+  // Used after `eagerFailures`. A peer that returns after an hour is still found within seconds.
+  down: { firstMs: 6000, maxMs: 6000, jitter: 0.3 },
   // The peer's servers refuse streams until they have elected a leader.
   again: { firstMs: 8, maxMs: 1000, jitter: 0.25 },
   // Used while untried addresses remain. It is not zero: a server must notice that the previous stream has closed before it is dialled
@@ -48,6 +49,8 @@ const waits = {
   oversized: { firstMs: 8192, maxMs: 8192, jitter: 0.1 },
   unwanted: { firstMs: 60_000, maxMs: 300_000, jitter: 0.25 },
 } as const
+const eagerFailures = 20
+
 type WaitKind = keyof typeof waits
 
 /** Connect timeout when there are several addresses. It grows each time that all of them have failed. */
@@ -91,6 +94,7 @@ export class Dialer {
     this.#probe = new RecentProbe(options.clock)
     this.#backoffs = {
       ordinary: new Backoff(waits.ordinary, options.random),
+      down: new Backoff(waits.down, options.random),
       again: new Backoff(waits.again, options.random),
       next: new Backoff(waits.next, options.random),
       oversized: new Backoff(waits.oversized, options.random),
@@ -214,7 +218,9 @@ export class Dialer {
     if (status.message.includes('there is an active stream')) this.#isDoubled = true
     this.#outage.ended(target.address, status)
     const kind = waitKind(status)
-    this.#again(kind === 'ordinary' && this.#failures % this.#ring.length > 0 ? 'next' : kind)
+    if (kind !== 'ordinary') this.#again(kind)
+    else if (this.#failures % this.#ring.length > 0) this.#again('next')
+    else this.#again(this.#failures > eagerFailures * this.#ring.length ? 'down' : kind)
   }
 
   #again(kind: WaitKind): void {

@@ -6,7 +6,7 @@
  * as repairs.
  */
 import { freshnessLimits, type Confirmed, type Evidence } from '../../mesh/peering/freshness.ts'
-import { buckets } from '../../wire/freshness.ts'
+import { buckets, checksumBytes } from '../../wire/freshness.ts'
 import { typeUrls } from '../../wire/peer-stream.ts'
 import type { Item } from './import-queue.ts'
 import {
@@ -21,6 +21,7 @@ import {
   recordHash,
   bucketOf,
   type ResourceDigest,
+  checksumOf,
 } from './resource-digest.ts'
 import type { Now } from './session-state.ts'
 
@@ -228,7 +229,13 @@ export function compare(
   const askedMs = digestCheck.requests.get(answers)
   if (askedMs === undefined) return { ask: [], excess: [] }
   digestCheck.held = undefined
-  const wrong = new Set(differing(digestOf(digestCheck.resourceDigest), digest))
+  const isChecksum = digest.length === checksumBytes
+  if (isChecksum && !checksumOf(digestCheck.resourceDigest).equals(digest)) {
+    // Something was lost here after the request. The next one gets the whole digest, which shows where.
+    digestCheck.nextRequestMs = Math.min(digestCheck.nextRequestMs, askedMs + firstRequestMs)
+    return { ask: [], excess: [] }
+  }
+  const wrong = new Set(isChecksum ? [] : differing(digestOf(digestCheck.resourceDigest), digest))
   const ask: number[] = []
   for (const [i, bucket] of digestCheck.buckets) {
     if (!wrong.has(i))

@@ -12,6 +12,8 @@ export interface DigestReply {
    */
   asked: number
   answering: number
+  /** The checksum that the latest request expects. */
+  expected?: Uint8Array | undefined
   /** When the exports are read next. */
   nextMs: number
   /** Whether the exports are being read. No digest is sent until that has finished. */

@@ -4,7 +4,7 @@
  * buckets are hashed again.
  */
 import { createHash } from 'node:crypto'
-import { serviceBuckets, bucketBytes, bucketCount, buckets } from '../../wire/freshness.ts'
+import { serviceBuckets, bucketBytes, bucketCount, buckets, checksumBytes } from '../../wire/freshness.ts'
 import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { typeUrls } from '../../wire/peer-stream.ts'
 
@@ -24,6 +24,7 @@ export interface ResourceDigest {
   buckets: Map<number, Map<string, ResourceHash>>
   /** The concatenated hashes of all buckets, outdated for those in `changed`; undefined until first requested. */
   digest: Buffer | undefined
+  checksum?: Buffer | undefined
   changed: Set<number>
   /** Total number of entries in all buckets. */
   size: number
@@ -118,8 +119,15 @@ export function* idsIn(resourceDigest: ResourceDigest, bucket: number): Generato
 export function digestOf(resourceDigest: ResourceDigest): Buffer {
   const digest = (resourceDigest.digest ??= Buffer.alloc(bucketCount * bucketBytes))
   for (const bucket of resourceDigest.changed) writeSum(digest, bucket, resourceDigest.buckets.get(bucket))
+  if (resourceDigest.changed.size > 0) resourceDigest.checksum = undefined
   resourceDigest.changed.clear()
   return digest
+}
+
+/** Condenses the hashes of all buckets into one. */
+export function checksumOf(resourceDigest: ResourceDigest): Buffer {
+  const digest = digestOf(resourceDigest)
+  return (resourceDigest.checksum ??= createHash('sha256').update(digest).digest().subarray(0, checksumBytes))
 }
 
 /** Writes the hash of one bucket; zeros if it is empty. */

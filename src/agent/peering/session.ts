@@ -16,7 +16,7 @@ import {
 import { grpcCodes, heartbeat, resourceIds, subscription, terminated, typeUrls } from '../../wire/peer-stream.ts'
 import { audited, begin, compare, idle, nextDigestRequest, overFull, settled, taken } from './digest-check.ts'
 import { clip, enqueue, excess, finish, importQueueSize, isFull, judge, rejection, startNext } from './import-queue.ts'
-import { digestOf } from './resource-digest.ts'
+import { digestOf, checksumOf } from './resource-digest.ts'
 import { flush, handOver, hasRoom, oversizedOf, sendAgain, subscribe, setExported, type ExportedResources } from './outbox.ts'
 import { beginRead, mayResend, recordRequest, scheduleRead } from './digest-reply.ts'
 import {
@@ -162,6 +162,7 @@ function receiveFields(state: SessionState, message: ReplicationMessage, effects
   if (fields.marked && state.identity.role === 'dialer') begin(digestCheck, now)
   if (!digestCheck.confirms) return
   if (fields.digestRequest > 0) {
+    state.digestReply.expected = fields.expected
     recordRequest(state.digestReply, fields.digestRequest, now)
     if (beginRead(state.digestReply, now)) effects.push({ type: 'read-exports' })
   }
@@ -275,7 +276,8 @@ function prove(state: SessionState, exported: ExportedResources, effects: Effect
   digestReply.heldBack = false
   setExported(outbox, exported)
   if (sendDue(state, effects, now) && hasRoom(outbox)) {
-    const digest = digestOf(outbox.resourceDigest)
+    const checksum = checksumOf(outbox.resourceDigest)
+    const digest = digestReply.expected && checksum.equals(digestReply.expected) ? checksum : digestOf(outbox.resourceDigest)
     handOver(outbox, digest.length)
     effects.push({ type: 'send', message: digestHeartbeat(digest, digestReply.answering, now.wallMs) })
   } else digestReply.heldBack = true
@@ -310,13 +312,17 @@ function tick(state: SessionState, effects: Effect[], now: Now): void {
     return
   }
   if (state.phase !== 'open') return
-  if (now.monoMs >= state.nextHeartbeatMs) {
+  const { digestCheck } = state.status
+  const digestRequest = nextDigestRequest(digestCheck, now)
+  if (digestRequest !== undefined) {
+    // A request is a heartbeat, too.
+    effects.push({ type: 'send', message: digestRequestHeartbeat(digestRequest, checksumOf(digestCheck.resourceDigest)) })
+    state.nextHeartbeatMs = now.monoMs + heartbeatMs
+  } else if (now.monoMs >= state.nextHeartbeatMs) {
     effects.push({ type: 'send', message: heartbeat })
     // Skip heartbeats that were missed while the machine slept.
     state.nextHeartbeatMs = Math.max(state.nextHeartbeatMs + heartbeatMs, now.monoMs + 1)
   }
-  const digestRequest = nextDigestRequest(state.status.digestCheck, now)
-  if (digestRequest !== undefined) effects.push({ type: 'send', message: digestRequestHeartbeat(digestRequest) })
   if (beginRead(state.digestReply, now)) effects.push({ type: 'read-exports' })
   if (!state.holding && now.monoMs >= state.silentSinceMs + silenceMs) {
     close(state, effects, now, { code: grpcCodes.unknown, message: 'heartbeat timeout' }, 'heartbeat timeout')

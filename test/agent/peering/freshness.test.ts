@@ -252,7 +252,7 @@ void t.test('while something waits for room no digest leaves, and nobody looks f
   t.same([...run({ type: 'tick' }, 1000), ...asked(1, 1000)], [], 'a peer that has not asked for services is proven nothing')
   run({ type: 'message', message: subscription(typeUrls.service, '') }, 2000)
   t.same([...run({ type: 'tick' }, 16_000), ...asked(2, 16_000)], [], 'c waits')
-  t.equal(nextTickMs(end.state), 30_000)
+  t.equal(nextTickMs(end.state), 31_000)
   run({ type: 'drained' }, 17_000)
   t.same(run({ type: 'tick' }, 18_000), [18_000])
   t.equal(looks, 3)

@@ -98,6 +98,7 @@ export function peerTarget(
   const endpoints = local
     ? ownGatewayEndpoints(builder.read(context.tables.gateways()), theirs.endpoints.filter(each => each.healthy).map(addressOf))
     : theirs
+  if (local && builder.read(context.tables.peering(peer))?.found?.way === 'reverse') endpoints.isReverse = true
   if (hasNoInstance(service, peer, builder, context)) builder.add('endpoints', name, allDown(endpoints))
   else builder.add('endpoints', name, { ...endpoints, instances: healthyInstances(service, peer, builder, context) })
   return { service, peer, protocol: meta.protocol, sni: meta.sni[0]!, spiffeIds: meta.spiffeId, endpoints: name, ...shareEnd }

@@ -22,6 +22,10 @@ export interface LinkState {
   readonly isSilent: boolean
   /** A ping has been overdue for seconds: the connection is replaced, and stays open only for its in-flight requests. */
   readonly isStalled: boolean
+  /** The connection has been quiet, and gets no request until it has answered. `wake` asks it, and `onConfirmed` reports the answer. */
+  readonly isUnconfirmed: boolean
+  onConfirmed: (() => void) | undefined
+  wake(): void
 }
 
 /** The connections to one address. Each connection reports changes of its state here. */
@@ -164,6 +168,10 @@ export abstract class PooledConnection<Lease = unknown> {
     return this.link?.isSilent === true
   }
 
+  get isUnconfirmed(): boolean {
+    return this.link?.isUnconfirmed === true
+  }
+
   /** True if the connection's queue is so long that the pool keeps another connection warm. */
   get isCongested(): boolean {
     return false
@@ -194,7 +202,7 @@ export abstract class PooledConnection<Lease = unknown> {
   /** Connections with a lower rank are used first. */
   get rank(): number {
     if (this.avoidUntilMs !== 0 && this.isAvoided) return 5
-    if (this.isSilent) return 4
+    if (this.isSilent || this.isUnconfirmed) return 4
     if (this.ejectedUntilMs !== 0) return 3
     if (this.isCongested) return 2
     return this.isExpiring || this.isLagging ? 1 : 0

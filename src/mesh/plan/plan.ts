@@ -85,6 +85,7 @@ export interface UpstreamPlan extends EndpointsPlan {
   instances?: number | undefined
   /** If the endpoints are this cluster's gateways: the addresses of the peer's gateways behind them. */
   behind?: readonly string[] | undefined
+  isReverse?: boolean | undefined
   /** If the endpoints are this cluster's gateways: the IDs of their last hot restarts. A new ID drains the connections through them. */
   restarts?: readonly string[] | undefined
   /** Set if the upstream must not be dialled. */
@@ -556,6 +557,7 @@ function compileUpstream(
     endpoints,
     instances: source?.instances,
     behind: source?.behind,
+    isReverse: source?.isReverse,
     restarts: source?.restarts,
     picker: keepsPicker ? before.picker : pickerOf(endpoints, balance, before?.picker),
     problem,

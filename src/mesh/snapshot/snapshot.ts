@@ -357,6 +357,8 @@ export const Endpoints = z.object({
   instances: z.number().int().optional(),
   /** If the endpoints are this cluster's gateways: the addresses of the peer's gateways, to which they forward connections. */
   behind: z.array(z.string()).optional(),
+  /** True if this cluster's gateways reach the peer over reverse sessions. */
+  isReverse: z.boolean().optional(),
   /** If the endpoints are this cluster's gateways: the IDs of their last hot restarts. A new ID drains the connections through them. */
   restarts: z.array(z.string()).optional(),
 })

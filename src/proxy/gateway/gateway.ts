@@ -399,7 +399,7 @@ export class Gateway {
     if (route.upstream !== undefined && !this.#terminator.ready)
       return this.#awaitCertificate(client, () => void this.#forward(client, lookUp, hello, sni))
     if (route.upstream !== undefined) return this.#terminator.accept(route.peer, this.#streamForTls(client, route, hello))
-    const opened = route.scope === 'imported' ? await this.#reverse.open(route.peer, route.service) : undefined
+    const opened = route.scope === 'imported' ? await this.#reverse.open(route.peer, route.service, hello) : undefined
     if (typeof opened === 'string') return this.#refuse(client, opened, sni)
     const { stream, endpoint } = opened ? { stream: opened, endpoint: undefined } : ((await this.#dialer.dial(route, client, hello)) ?? {})
     if (client.destroyed) return void stream?.destroy()
@@ -410,7 +410,6 @@ export class Gateway {
       stream.destroy()
       return this.#forward(client, lookUp, hello, sni)
     }
-    opened?.write(hello)
     // For an exported service, the route's peer or partition names the caller, so it is not part of the upstream's name.
     const upstream = now.scope === 'exported' ? now.service : names.of(now)
     this.#options.recorder.connection('gateway', upstream, client, { serverName: sni }).recordAtClose().endpoint = endpoint

@@ -4,7 +4,7 @@
  */
 import type { Duplex } from 'node:stream'
 import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
-import type { LinkMonitor } from '../link/link-monitor.ts'
+import { type LinkMonitor, linkLimits } from '../link/link-monitor.ts'
 import type { Carrier, CarrierStream } from './carrier.ts'
 import type { RequestFields } from './fields.ts'
 import type { ChannelLimits, Http2Limits } from './limits.ts'
@@ -99,7 +99,9 @@ export class Channel extends PooledConnection<Channel> implements Carrier {
     const { limits, link } = this
     const { group, limits: pool, outageToleranceMs } = this.facts
     const isAwaited = group.requests > 0 || group.isSuspect
-    if (limits.probe) link.check(nowMs, isAwaited ? limits.pingAfterMs : pool.idlePingMs, this.own)
+    if (this.requests > 0) link.wake()
+    const idlePingMs = Math.max(pool.idlePingMs, link.isQuiet ? linkLimits.quietPingMs : 0)
+    if (limits.probe) link.check(nowMs, isAwaited ? limits.pingAfterMs : idlePingMs, this.own && !link.isQuiet)
     super.check(nowMs)
     if (this.requests > 0 || this.state !== 'DRAINING') this.emptySinceMs = nowMs
     // The server received a GOAWAY and has not closed the connection.

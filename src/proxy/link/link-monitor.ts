@@ -39,6 +39,14 @@ export const linkLimits = {
    * TCP keep-alive (lib/dial/keep-alive.ts).
    */
   localTcpToleranceMs: 75_000,
+  /**
+   * A connection without calls or data for `quietMs` is quiet. It is then pinged only after `quietPingMs`, which is below the idle timeouts
+   * of common load balancers. TCP keep-alive refreshes NAT mappings in between.
+   */
+  quietMs: 60_000,
+  quietPingMs: 45_000,
+  /** The longest wait for a peer to replace a quiet reverse session that was lost. */
+  redialWaitMs: 30_000,
   /** The RTT is measured this often while there is little traffic. */
   measureEveryMs: 10_000,
   /** If this many bytes were transferred around a ping, its measurement may include the connection's own queue. */
@@ -67,6 +75,11 @@ export class LinkMonitor {
   received = 0
   /** Bytes that were transferred during the last measurement. */
   sampleBytes = 0
+  /** Time without calls or data. The owner of the connection resets it. */
+  idleMs = 0
+  /** The connection has been quiet, so its path may be gone. It gets no call until it has answered the ping of `wake`. */
+  isUnconfirmed = false
+  onConfirmed: (() => void) | undefined
   private readonly transport: LinkTransport
   private previousSampleMs = 0
   private unloadedSampleMs = Infinity
@@ -110,6 +123,10 @@ export class LinkMonitor {
 
   get isSilent(): boolean {
     return this.overdueMs >= 0
+  }
+
+  get isQuiet(): boolean {
+    return this.idleMs >= linkLimits.quietMs
   }
 
   get isStalled(): boolean {
@@ -158,6 +175,12 @@ export class LinkMonitor {
     this.acknowledgedAtMs = this.clock.monotonicMs()
   }
 
+  /** Watches the connection closely, because calls are in flight or about to be sent. */
+  wake(): void {
+    this.idleMs = 0
+    if (this.isUnconfirmed) this.ping()
+  }
+
   /** Sends a ping, unless one is outstanding. */
   ping(): void {
     if (this.isPinging) return
@@ -183,6 +206,10 @@ export class LinkMonitor {
     if (!this.isBusy) this.confirm(Math.min(this.sampleMs, this.unloadedSampleMs))
     else if (this.rttMs === 0 || this.sampleMs < this.rttMs) this.rttMs = this.sampleMs
     this.transport.measured()
+    if (this.isUnconfirmed && !this.isQuiet) {
+      this.isUnconfirmed = false
+      this.onConfirmed?.()
+    }
     return true
   }
 
@@ -206,6 +233,8 @@ export class LinkMonitor {
     this.unansweredMs = hasProgress || !this.isPinging ? 0 : this.unansweredMs + Math.min(gapMs, sincePingMs)
     this.blockedAt = pending > linkLimits.busyBytes ? written : Infinity
     this.checkedAtMs = nowMs
+    this.idleMs += gapMs
+    this.isUnconfirmed ||= this.isQuiet
     this.hasProgress = false
     if (this.pendingMs - this.rttMs > linkLimits.congestedMs) this.congestedUntilMs = nowMs + linkLimits.congestedForMs
     const isOutdated = sincePingMs >= linkLimits.measureEveryMs || this.transferred - this.bytesAtPing >= linkLimits.busyBytes

@@ -1,4 +1,5 @@
 /** All limits of the multiplexer and their defaults. */
+import { linkLimits } from '../link/link-monitor.ts'
 
 export interface MuxLimits {
   /**
@@ -16,6 +17,8 @@ export interface MuxLimits {
   awaitedPingAfterMs: number
   /** Replaces `pingAfterMs` while the session has no stream. */
   unusedPingAfterMs: number
+  /** Replaces the times above while the session is quiet. */
+  quietPingAfterMs: number
   /** A stream that has sent nothing for this time gives back the window that it was granted beyond the initial one. */
   idleWindowMs: number
   /**
@@ -38,6 +41,8 @@ export const defaultMuxLimits: Readonly<MuxLimits> = {
   pingAfterMs: 5000,
   awaitedPingAfterMs: 200,
   unusedPingAfterMs: Infinity,
+  // The client pings earlier, so that one ping serves both sides.
+  quietPingAfterMs: linkLimits.quietPingMs + 5000,
   idleWindowMs: 5000,
   maxIdleFramesPerSecond: 10_000,
   maxUntakenFrames: 16_384,

@@ -25,6 +25,10 @@ export interface MuxOptions {
   onClose?: () => void
   /** True while requests to the same address wait for a response. A silent connection is then pinged sooner. */
   isAwaited?: () => boolean
+  /** Replaces the session's own finding that it is quiet. */
+  isQuiet?: () => boolean
+  /** Receives the other side's `announceQuiet`. */
+  onQuiet?: (isQuiet: boolean) => void
   /** The longest network outage that open streams survive, if it is configured. */
   outageToleranceMs?: (() => number | undefined) | undefined
   limits?: Partial<MuxLimits>
@@ -36,11 +40,12 @@ export type MuxFault = 'protocol' | 'window exceeded' | 'flood' | 'silent' | ''
 
 const maxStreamId = 0xffff_fffd
 /**
- * Opaque values of pings. `timed` measures the round-trip time, and `goAway` follows a go-away. Three kinds of pong are sent without a ping,
+ * Opaque values of pings. `timed` measures the round-trip time, and `goAway` follows a go-away. Other kinds of pong are sent without a ping,
  * so other yamux implementations ignore them. A `progress` pong acknowledges data. A pong with a stream id gives back unused window of that
  * stream, and its value is the number of bytes. A `fencing` pong announces that the server counts requests, and accepts fence frames.
+ * `quiet` and `awake` announce how closely a reverse session is watched.
  */
-const pingValue = { timed: 0, goAway: 1, progress: 3, fencing: 4 } as const
+const pingValue = { timed: 0, goAway: 1, progress: 3, fencing: 4, quiet: 5, awake: 6 } as const
 /** Window updates below this size count as idle frames. */
 const smallWindow = 4096
 
@@ -169,6 +174,10 @@ export class MuxSession implements Watched {
     this.control(frame.ping, flag.ack, 0, pingValue.fencing)
   }
 
+  announceQuiet(isQuiet: boolean): void {
+    this.control(frame.ping, flag.ack, 0, isQuiet ? pingValue.quiet : pingValue.awake)
+  }
+
   fence(): number {
     this.isFenced = true
     return this.fencesRequests ? this.requests : this.lastAcceptedId
@@ -208,6 +217,7 @@ export class MuxSession implements Watched {
   // Called by streams.
 
   sendData(stream: MuxStream, data: string | Buffer, start: number, end: number): void {
+    this.link.idleMs = 0
     if (!this.closed) this.writer.data(this.flagsOf(stream), stream.id, data, start, end)
   }
 
@@ -244,7 +254,7 @@ export class MuxSession implements Watched {
     const { link, limits, hasInFlight } = this
     const unusedFor = this.streams.size > 0 ? 0 : nowMs - this.unusedSince
     if (this.leaving && unusedFor >= (hasInFlight ? defaultMuxLimits.unusedMs : limits.farewellMs)) return this.destroy()
-    link.check(nowMs, this.pingAfterMs, link.rttMs > 0)
+    link.check(nowMs, this.pingAfterMs, link.rttMs > 0 && !this.isQuiet)
     if (hasInFlight ? link.isDead(this.options.outageToleranceMs?.()) : link.isStalled) return this.fail('silent')
     if (this.options.role === 'server' && unusedFor >= limits.unusedMs) this.goAway()
     if (nowMs - this.sweptAt < limits.idleWindowMs) return
@@ -263,11 +273,16 @@ export class MuxSession implements Watched {
     return this.streams.size > 0 || this.deliveredEnds < this.sentEnds
   }
 
+  private get isQuiet(): boolean {
+    return this.options.isQuiet?.() ?? this.link.isQuiet
+  }
+
   private get pingAfterMs(): number {
     const { limits } = this
     if (this.streams.size === 0 && this.leaving) return this.hasInFlight ? limits.pingAfterMs : Infinity
     if (this.options.isAwaited?.() === true) return limits.awaitedPingAfterMs
-    return this.streams.size === 0 ? limits.unusedPingAfterMs : limits.pingAfterMs
+    const usualMs = this.streams.size === 0 ? limits.unusedPingAfterMs : limits.pingAfterMs
+    return this.isQuiet ? Math.max(usualMs, limits.quietPingAfterMs) : usualMs
   }
 
   private flagsOf(stream: MuxStream): number {
@@ -352,6 +367,7 @@ export class MuxSession implements Watched {
       if (this.streams.get(streamId)?.window.giveBack(value) === false) this.fail('window exceeded')
     } else if (value === pingValue.timed) this.link.pong()
     else if (value === pingValue.fencing) this.fencesRequests ||= this.options.role === 'client'
+    else if (value === pingValue.quiet || value === pingValue.awake) this.options.onQuiet?.(value === pingValue.quiet)
     else if (value === pingValue.goAway && this.leaving) {
       this.goAwayConfirmed = true
       this.endIfUnused()
@@ -363,6 +379,7 @@ export class MuxSession implements Watched {
     if ((length === 0 || resets) && !this.allowIdleFrame()) return
     const stream = this.streamOf(flags, streamId)
     if (this.closed) return
+    this.link.idleMs = 0
     this.dataLeft = length
     this.endsCurrent = (flags & flag.fin) !== 0
     if (stream === undefined) return

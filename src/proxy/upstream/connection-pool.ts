@@ -176,9 +176,10 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     for (let connection = kept ?? address.choose(fresh); connection !== undefined; connection = address.choose(fresh)) {
       // Even the best connection has reported an unreachable app. A new one may lead to an instance whose app is up.
       if (connection.isAvoided && address.mayGrow) break
-      // The connection's ping is overdue, so the network may be down, and a request cannot be recalled once it is sent. The request
-      // therefore waits for a new connection, or for this one to respond.
-      if (gateways !== undefined && connection.isSilent) {
+      if (connection.isUnconfirmed) this.#wake()
+      // The connection's ping is overdue or it has been quiet, so the network may be down, and a request cannot be recalled once it is sent.
+      // The request therefore waits for a new connection, or for this one to respond. A tunnel waits for its stream's acceptance instead.
+      if ((gateways !== undefined && connection.isSilent) || (attempts !== undefined && connection.isUnconfirmed)) {
         if (attempts !== undefined && address.dials.length === 0 && address.mayDial) this.#dial(endpoint, true)
         break
       }
@@ -313,8 +314,13 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     }
   }
 
-  /** Gives the connection to a waiting request. Returns false if the connection has just broken. */
+  #wake(): void {
+    for (const { link } of this.#connections()) link?.wake()
+  }
+
+  /** Gives the connection to a waiting request. Returns false if the connection has just broken, or has yet to answer. */
   #serve(waiter: Waiter<Lease>, connection: PooledConnection<Lease>): boolean {
+    if (connection.isUnconfirmed) return false
     const lease = this.#addressOf(connection.endpoint).lend(connection, false)
     if (lease === undefined) return false
     waiter.attempts.connected(connection.endpoint, waiter.attemptId, connection)
@@ -407,6 +413,11 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     return this.#connections().reduce((sum, { idleStreams }) => sum + idleStreams, 0)
   }
 
+  /** True if no connection is known to work, because there is none or all have been quiet. */
+  get isCold(): boolean {
+    return this.#connections().every(each => each.isUnconfirmed)
+  }
+
   /** Number of in-flight requests. */
   get busyCount(): number {
     return this.#connections().reduce((sum, { requests }) => sum + requests, 0)
@@ -420,6 +431,8 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   check(nowMs: number): void {
     const replaceBeforeMs = this.#dialer.replaceBeforeMs?.() ?? 0
     const gateways = this.#dialer.gateways?.()
+    // Spare connections are watched as closely as those in use, so that they are ready for a failover.
+    if (this.#wasUsed) this.#wake()
     const warm = this.#warmGateways(gateways, nowMs)
     if (gateways !== undefined) this.setMinConnections(gateways.minConnections)
     let isUnused = warm.size === 0
@@ -473,6 +486,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     const facts = { group: address, endpoint, key, openedAtMs, expiresAtMs, limits: this.#limits, outageToleranceMs }
     const connection = this.#dialer.connection(stream, facts)
     this.#streams.set(connection, stream)
+    if (connection.link) connection.link.onConfirmed = () => this.#offer(connection)
     // The key may have changed during the dial, for example because the leaf certificate was renewed.
     const isOutdated = key !== this.#key
     connection.isExpiring = isOutdated

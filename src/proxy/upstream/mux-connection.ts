@@ -6,7 +6,7 @@ import type { Socket } from 'node:net'
 import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
 import type { UpstreamStream } from '../http1/request-handler.ts'
 import type { TimerWheel } from '../io/timer-wheel.ts'
-import type { LinkMonitor } from '../link/link-monitor.ts'
+import { type LinkMonitor, linkLimits } from '../link/link-monitor.ts'
 import { flag } from '../mux/frames.ts'
 import { defaultMuxLimits } from '../mux/limits.ts'
 import { MuxSession } from '../mux/session.ts'
@@ -23,7 +23,7 @@ export abstract class PooledSession<Lease> extends PooledConnection<Lease> {
     this.session = new MuxSession(socket, {
       role: 'client',
       timers,
-      limits: { unusedPingAfterMs: facts.limits.idlePingMs },
+      limits: { unusedPingAfterMs: facts.limits.idlePingMs, quietPingAfterMs: linkLimits.quietPingMs },
       outageToleranceMs: facts.outageToleranceMs,
       onGoAway: () => this.drain(true),
       onClose: () => {
@@ -81,6 +81,7 @@ export class MuxConnection extends PooledSession<UpstreamStream> {
   }
 
   override check(nowMs: number): void {
+    if (this.requests > 0) this.link.wake()
     super.check(nowMs)
     const { idle } = this
     for (const stream of idle) if (stream.idleSinceMs === 0) stream.idleSinceMs = nowMs

@@ -19,7 +19,7 @@ export const acceptanceLimits = {
   nearMs: 5,
   /** On longer links, a new stream waits only if an earlier one has had no reply for this many round trips. */
   lateRtts: 2,
-  /** A quiet session is pinged after this time, so that few streams are sent to a host that has vanished. */
+  /** Until it is quiet, an idle session is pinged after this time, so that few streams are sent to a host that has vanished. */
   pingAfterMs: 1000,
 }
 
@@ -70,6 +70,7 @@ export class TcpSession extends PooledSession<TcpLease> {
     if (stream === undefined) return undefined
     stream.lingers = true
     if (this.paths) stream.keepUntilAccepted()
+    this.link.wake()
     if (this.paths?.hasOtherInstances() && this.awaitsAcceptance()) stream.hold()
     // Announce the stream without waiting for data, because the server may be the first to send.
     this.session.announce(stream)
@@ -82,7 +83,8 @@ export class TcpSession extends PooledSession<TcpLease> {
   override check(nowMs: number): void {
     super.check(nowMs)
     const hasOthers = this.paths?.hasOtherInstances() === true
-    if (hasOthers && this.state !== 'DRAINING' && this.silentForMs >= acceptanceLimits.pingAfterMs) this.link.ping()
+    const isWatched = hasOthers && this.state !== 'DRAINING' && !this.link.isQuiet
+    if (isWatched && this.silentForMs >= acceptanceLimits.pingAfterMs) this.link.ping()
     // The catalog may drop the vanished instance before its streams have found another session.
     this.hadOtherInstances ||= hasOthers
     if (!this.isSilent || !this.hadOtherInstances) return

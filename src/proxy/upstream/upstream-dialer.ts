@@ -5,6 +5,7 @@
 import type { DialFailure, Dialed } from '../../lib/dial/connect.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
 import type { Logger } from '../../lib/log.ts'
+import { linkLimits } from '../link/link-monitor.ts'
 import { DateWarning } from './date-warning.ts'
 import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
@@ -58,6 +59,7 @@ export interface DialerParts {
 
 interface DialerOwner {
   outlier: Outlier
+  isCold(): boolean
   failed(endpoint: Endpoint, timedOut: boolean, detail: string): void
   /** Takes over a connection that lost a race. */
   surplus(late: { ok: true; stream: Socket; endpoint: Endpoint; target: TlsTarget }): void
@@ -75,6 +77,7 @@ export class UpstreamDialer {
   readonly #dateWarning: DateWarning
   readonly #dials: { ok: { count: number }; failed: { count: number }; identity: { count: number } }
   #plan!: UpstreamPlan
+  #dialedAtMs = -Infinity
   #plainTcpUntilMs = 0
   /** For each endpoint that is not a gateway, the time until which its TCP connections are not multiplexed. */
   readonly #plainEndpoints = new WeakMap<Endpoint, number>()
@@ -187,7 +190,10 @@ export class UpstreamDialer {
     if (this.#outside) return this.#outside.dial(endpoint, this.#plan.resource.connectTimeoutMs)
     const alpn = this.#alpnFor(endpoint)
     const { connectTimeoutMs } = this.#plan.resource
-    const dialled = await dialTls(endpoint, target, alpn, connectTimeoutMs)
+    // After a quiet time, the local gateway may have to wait for a new reverse session. Further attempts do not wait again.
+    const mayWait = this.#plan.isReverse && this.#owner.isCold() && performance.now() - this.#dialedAtMs >= linkLimits.quietMs
+    const dialled = await dialTls(endpoint, target, alpn, Math.max(connectTimeoutMs, mayWait ? linkLimits.redialWaitMs : 0))
+    this.#dialedAtMs = performance.now()
     if (dialled.ok) this.cpuBudget?.add(dialled.stream)
     else if (dialled.dateFault) this.#dateWarning.warn(this.#plan, addressOf(endpoint), dialled.dateFault)
     if (alpn === tcpProtocols && (dialled.ok ? alpnOf(dialled.stream) !== tcpMuxProtocol : dialled.cause === noCommonProtocol)) {

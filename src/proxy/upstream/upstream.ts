@@ -50,6 +50,8 @@ interface TunnelEnd {
 
 /** Most endpoints whose open sessions are tried for one TCP connection, before the proxy dials a new mTLS connection. */
 const maxStreamAttempts = 3
+/** A TCP connection waits this long for a quiet session to answer, before a new session is dialed. */
+const confirmation = { baseMs: 500, rtts: 3 }
 /** Delays after which `#leaveGateway` drains the pool. The second drain catches connections that were still being opened at the first. */
 const leaveAfterMs = [500, 3000]
 /** The nearest gateway gets all requests, so its connections are checked more often than others. */
@@ -78,7 +80,9 @@ export class Upstream {
   #isRetired = false
 
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, parts: UpstreamParts) {
-    const { metrics, logger, http2Limits, staysWarm } = parts
+    const { metrics, logger, http2Limits } = parts
+    // Over a reverse session, a new connection takes one round trip, as the confirmation of a quiet one does.
+    const staysWarm = (wasUsed: boolean) => parts.staysWarm?.(wasUsed) !== false && !this.#plan.isReverse
     this.#plan = plan
     const { name } = plan
     this.limits = new UpstreamLimits(plan, metrics, logger)
@@ -86,6 +90,7 @@ export class Upstream {
     this.#dialer = new UpstreamDialer(plan, identity, parts, {
       outlier,
       failed: (endpoint, timedOut, detail) => this.#failed(endpoint, timedOut, detail),
+      isCold: () => this.#pool.isCold,
       surplus: late =>
         this.#beginPooled() ? this.#keep(this.#countPooled(late).stream, late.endpoint, late.target) : late.stream.destroy(),
     })
@@ -249,6 +254,10 @@ export class Upstream {
         await dialer.cpuBudget.awaitTurn()
         // A session may have opened meanwhile.
         lease = take()
+      }
+      if (lease?.connection.isUnconfirmed && !this.#isLocalTcp) {
+        const outcome = await acceptanceOf(lease.stream, confirmation.baseMs + confirmation.rtts * lease.connection.link.rttMs)
+        return outcome === 'accepted' ? { lease } : { first }
       }
       if (lease === undefined || !this.#isLocalTcp) return { first, lease }
       const outcome = await acceptanceOf(lease.stream, this.#plan.resource.connectTimeoutMs)

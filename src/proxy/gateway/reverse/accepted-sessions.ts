@@ -6,8 +6,10 @@
 import type { TLSSocket } from 'node:tls'
 import { isClearlyLonger } from '../../../mesh/balance/distances.ts'
 import type { TimerWheel } from '../../io/timer-wheel.ts'
+import { linkLimits } from '../../link/link-monitor.ts'
 import { MuxSession } from '../../mux/session.ts'
 import type { MuxStream } from '../../mux/stream.ts'
+import { acceptanceOf } from '../../upstream/tcp-session.ts'
 import type { SessionName } from './handshake.ts'
 import { acceptedSession, reverseLimits } from './limits.ts'
 
@@ -15,6 +17,8 @@ interface Accepted extends SessionName {
   session: MuxSession
   /** Open streams by service. */
   streams: Map<string, number>
+  /** The peer seldom pings this session, so its path may be gone. */
+  isQuiet: boolean
 }
 
 export type NoStream = 'no-session' | 'limit'
@@ -26,6 +30,8 @@ export class AcceptedSessions {
   readonly #waiting = new Set<() => void>()
   /** When this gateway started or last received a GOAWAY. New sessions are expected shortly after either event. */
   #plannedMs = performance.now()
+  /** Until this time, the peer is expected to notice the loss of a quiet session, and to replace it. */
+  #replacedByMs = 0
 
   constructor(timers: TimerWheel, outageToleranceMs: () => number | undefined) {
     this.#outageToleranceMs = outageToleranceMs
@@ -34,6 +40,10 @@ export class AcceptedSessions {
 
   get usable(): number {
     return this.#usable().length
+  }
+
+  get isQuiet(): boolean {
+    return [...this.#sessions].every(each => each.isQuiet)
   }
 
   /** The round-trip time to the farthest gateway; 0 if unknown. */
@@ -53,22 +63,56 @@ export class AcceptedSessions {
       limits: acceptedSession,
       timers: this.#timers,
       outageToleranceMs: this.#outageToleranceMs,
-      isAwaited: () => [...this.#sessions].some(each => each.gateway === name.gateway && each.session.link.isSilent),
+      isQuiet: () => accepted.isQuiet,
+      onQuiet: isQuiet => (accepted.isQuiet = isQuiet),
+      isAwaited: () =>
+        this.#sessions.size > 1 && [...this.#sessions].some(each => each.gateway === name.gateway && each.session.link.isSilent),
       onGoAway: () => (this.#plannedMs = performance.now()),
       onClose: () => {
         this.#sessions.delete(accepted)
+        this.#expectReplacement(accepted)
         onClose(session.fault)
       },
     })
+    // This tells the peer that the session may become quiet.
+    session.announceQuiet(false)
     session.link.ping()
-    const accepted: Accepted = { ...name, session, streams: new Map() }
+    const accepted: Accepted = { ...name, session, streams: new Map(), isQuiet: false }
+    this.#replacedByMs = 0
     this.#sessions.add(accepted)
     for (const wake of this.#waiting) wake()
     return session
   }
 
-  async open(service: string): Promise<MuxStream | NoStream> {
-    if (this.usable === 0 && performance.now() - this.#plannedMs < reverseLimits.plannedMs) await this.#nextSession()
+  /** Opens a stream, and sends the ClientHello of a connection. That is no call data, so it is repeated if a quiet session does not answer. */
+  async open(service: string, hello: Buffer): Promise<MuxStream | NoStream> {
+    const deadlineMs = performance.now() + linkLimits.redialWaitMs
+    if (this.usable === 0 && performance.now() - this.#plannedMs < reverseLimits.plannedMs) await this.#nextSession(reverseLimits.awaitMs)
+    while (performance.now() < deadlineMs) {
+      const stream = this.#openOnBest(service)
+      if (typeof stream === 'string') {
+        for (const each of this.#sessions) this.#expectReplacement(each)
+        if (stream === 'limit' || performance.now() >= this.#replacedByMs) return stream
+        await this.#nextSession(reverseLimits.tickMs)
+        continue
+      }
+      stream.write(hello)
+      if (![...this.#sessions].some(each => each.session === stream.session && each.isQuiet)) return stream
+      const { link } = stream.session
+      link.ping()
+      const timeoutMs = reverseLimits.probeMs + reverseLimits.probeRtts * link.rttMs
+      if ((await acceptanceOf(stream.pause(), timeoutMs)) === 'accepted') return stream
+      if (stream.wasReset && !stream.session.isClosed && !stream.session.leaving) return 'limit'
+    }
+    return 'no-session'
+  }
+
+  #expectReplacement({ isQuiet, session }: Accepted): void {
+    if (!isQuiet || session.leaving) return
+    this.#replacedByMs = Math.max(this.#replacedByMs, performance.now() - session.link.silentForMs + linkLimits.redialWaitMs)
+  }
+
+  #openOnBest(service: string): MuxStream | NoStream {
     const all = [...this.#sessions]
     const count = (sessions: Accepted[], of: (each: Accepted) => number) => sessions.reduce((sum, each) => sum + of(each), 0)
     const own = ({ streams }: Accepted) => streams.get(service) ?? 0
@@ -106,14 +150,14 @@ export class AcceptedSessions {
     return [...this.#sessions].filter(({ session }) => !session.leaving && session.link.overdueMs < reverseLimits.silentMs)
   }
 
-  #nextSession(): Promise<void> {
+  #nextSession(timeoutMs: number): Promise<void> {
     return new Promise(resolve => {
       const wake = () => {
         clearTimeout(timer)
         this.#waiting.delete(wake)
         resolve()
       }
-      const timer = setTimeout(wake, reverseLimits.awaitMs).unref()
+      const timer = setTimeout(wake, timeoutMs).unref()
       this.#waiting.add(wake)
     })
   }

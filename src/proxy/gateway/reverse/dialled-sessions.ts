@@ -1,17 +1,20 @@
 /**
  * The reverse sessions that this gateway keeps open to one gateway address of a peer. Only the peer opens streams on them. A session is
  * replaced before either certificate of its handshake expires, and the old session closes after its last stream.
+ * While there are no calls, the link is quiet: it has one session with few pings. The peer is told, so that it confirms the path first.
  */
 import { randomBytes } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
 import type { DialFailure } from '../../../lib/dial/connect.ts'
 import { hostPort } from '../../../lib/net/address.ts'
+import { linkLimits } from '../../link/link-monitor.ts'
 import type { FailureLog } from '../../telemetry/failure-log.ts'
 import type { TimerWheel, Watched } from '../../io/timer-wheel.ts'
 import { MuxSession } from '../../mux/session.ts'
 import type { MuxStream } from '../../mux/stream.ts'
 import { dialGateway, gatewayOf, sessionProtocol, type PeerTls } from './handshake.ts'
 import { dialledSession, reverseLimits } from './limits.ts'
+import { StreamActivity } from './stream-activity.ts'
 
 export interface DialledOptions {
   peer: string
@@ -46,7 +49,14 @@ export class DialledSessions implements Watched {
   readonly #sessions = new Set<Dialled>()
   /** Numbers of lost sessions that the peer may still believe to be open. */
   #lost: number[] = []
-  #wanted = 0
+  #gateways = 0
+  readonly #activity = new StreamActivity()
+  readonly #startedMs = performance.now()
+  /** Spreads the dials of the many clusters that lose a common peer at once. */
+  readonly #jitter = 0.8 + Math.random() * 0.4
+  /** Earlier releases of the peer do not wait for a session, so their links are never quiet. */
+  #mayBeQuiet = false
+  #isQuiet = false
   /** When the remaining sessions get a GOAWAY; set by `retire`. */
   #retireAtMs = Infinity
   #dialling = 0
@@ -68,14 +78,14 @@ export class DialledSessions implements Watched {
 
   /** Sets how many gateways the peer has behind this address, and dials the sessions that are missing for them. */
   want(gateways: number): void {
-    this.#wanted = gateways * reverseLimits.sessionsPerGateway
+    this.#gateways = gateways
     this.#retireAtMs = Infinity
     this.#fill()
   }
 
   /** Stops dialling, and after `afterMs` asks the peer to open no more streams. */
   retire(afterMs: number): void {
-    this.#wanted = 0
+    this.#gateways = 0
     this.#retireAtMs = Math.min(this.#retireAtMs, performance.now() + afterMs)
     this.check(performance.now())
   }
@@ -102,15 +112,38 @@ export class DialledSessions implements Watched {
     }
     if (isRetired && this.#sessions.size === 0) return this.close()
     if (this.#wanted === 0) return
+    this.#setQuiet(this.#activity.check(nowMs) && this.#mayBeQuiet && nowMs - this.#startedMs >= linkLimits.quietMs)
     const good = this.#good()
-    for (const { session } of good.slice(this.#wanted)) session.goAway()
+    if (this.#isQuiet) good.sort((a, b) => b.session.size - a.session.size)
+    for (const { session } of good.slice(this.#wanted)) if (!this.#isQuiet || session.size === 0) session.goAway()
     if (good.length >= this.#wanted) {
       for (const each of this.#sessions) if (!good.includes(each)) each.session.goAway()
       if (good.some(({ openedMs }) => nowMs - openedMs > refusedWithinMs)) this.#troubleSinceMs = undefined
       return
     }
-    // Dial again once the redial interval has passed, even if earlier attempts are still pending.
+    // Only a link with calls dials beside a pending attempt. A thousand idle ones would overload a peer that has just started.
+    if (this.#dialling > 0 && !this.#isEager(nowMs)) return
     if (nowMs - this.#dialledMs >= this.#redialMs(nowMs)) this.#dial(this.#lost[0] ?? 0)
+  }
+
+  /** Behind a load balancer, it takes several sessions to reach every gateway. */
+  get #wanted(): number {
+    return this.#isQuiet && this.#gateways === 1 ? 1 : this.#gateways * reverseLimits.sessionsPerGateway
+  }
+
+  #setQuiet(isQuiet: boolean): void {
+    if (isQuiet === this.#isQuiet) return
+    this.#isQuiet = isQuiet
+    for (const { session } of this.#sessions) {
+      session.announceQuiet(isQuiet)
+      session.link.ping()
+    }
+    this.#fill()
+  }
+
+  #isEager(nowMs: number): boolean {
+    const sinceMs = this.#isQuiet ? this.#activity.activeAtMs : (this.#troubleSinceMs ?? nowMs)
+    return nowMs - sinceMs < reverseLimits.eagerMs
   }
 
   /** The usable sessions that are not yet due for renewal, oldest first. */
@@ -119,10 +152,10 @@ export class DialledSessions implements Watched {
   }
 
   #redialMs(nowMs: number): number {
-    const { redialMs, slowRedialMs, eagerMs } = reverseLimits
+    const { redialMs, slowRedialMs, idleRedialMs } = reverseLimits
     const troubleMs = nowMs - (this.#troubleSinceMs ?? nowMs)
-    if (this.#isRefused) return Math.min(Math.max(redialMs, troubleMs / 4), slowRedialMs)
-    return troubleMs < eagerMs ? redialMs : slowRedialMs
+    if (!this.#isRefused && this.#isEager(nowMs)) return redialMs
+    return Math.min(Math.max(redialMs, troubleMs / 4), this.#isRefused ? slowRedialMs : idleRedialMs * this.#jitter)
   }
 
   /** Dials all missing sessions at once. */
@@ -153,11 +186,17 @@ export class DialledSessions implements Watched {
       role: 'server',
       limits: dialledSession,
       timers,
-      onStream,
+      onStream: stream => {
+        this.#activity.add(stream, performance.now())
+        onStream(stream)
+      },
+      isQuiet: () => this.#isQuiet,
+      onQuiet: () => (this.#mayBeQuiet = true),
       outageToleranceMs,
       onGoAway: () => this.#fill(),
       onClose: () => this.#closed(dialled),
     })
+    if (this.#isQuiet) session.announceQuiet(true)
     session.link.ping()
     // Replace the session after 80 % of the time until a certificate of its handshake expires. It is replaced this late because each side
     // may renew its certificate only at 90 % of the certificate's lifetime.

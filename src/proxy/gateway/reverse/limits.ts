@@ -4,7 +4,7 @@ import type { MuxLimits } from '../../mux/limits.ts'
 export const reverseLimits = {
   /**
    * Sessions that a gateway dials to each gateway of the peer. Services are spread over the sessions, so that TCP divides the bandwidth
-   * between services.
+   * between services. While the link is quiet, one is enough.
    */
   sessionsPerGateway: 4,
   /** Maximum number of sessions that a gateway accepts from one peer. */
@@ -12,12 +12,15 @@ export const reverseLimits = {
   /** Maximum number of streams on all sessions of one peer at a gateway: in total, and for one service. */
   streamsPerPeer: 4096,
   streamsPerService: 2048,
+  /** A burst of data on a stream ends after this much silence. Sidecars that are not quiet ping more often. */
+  burstGapMs: 15_000,
   /** Timeout for connecting, including the TLS handshake. */
   connectMs: 5000,
   /** Interval between dials while a gateway of the peer does not answer. The kernel would retransmit a lost SYN too late. */
   redialMs: 250,
-  /** After this time without an answer, and after repeated refusals, the interval between dials grows to `slowRedialMs`. */
-  eagerMs: 600_000,
+  /** This long after the last call, or without an answer, the interval grows to `idleRedialMs`. After refusals, it grows to `slowRedialMs`. */
+  eagerMs: 55_000,
+  idleRedialMs: 5000,
   slowRedialMs: 10_000,
   /** A session whose ping is overdue for this time gets no new connections, and another one is dialled. */
   silentMs: 1250,
@@ -29,13 +32,15 @@ export const reverseLimits = {
   /** Sessions to a gateway that the peer no longer lists stay open for this time, so that the callers of that gateway can leave first. */
   retireMs: 15_000,
   /**
-   * A connection waits up to `awaitMs` for a session, but only within `plannedMs` after the gateway started or received a GOAWAY. At other
-   * times, a connection without a session is refused at once.
+   * A connection waits up to `awaitMs` for a session, but only within `plannedMs` after the gateway started or received a GOAWAY. It also
+   * waits if a quiet session was lost. At other times, a connection without a session is refused at once.
    */
   awaitMs: 2000,
   plannedMs: 10_000,
   /** Interval of the probes that dial the peer directly. A probe times out after `probeMs` plus `probeRtts` round trips. */
   probeEveryMs: 10_000,
+  /** While the peer's sessions are quiet, this is the interval of complete probes. */
+  quietProbeEveryMs: 300_000,
   probeMs: 2000,
   probeRtts: 4,
   /** Consecutive failed probes after which a directly reachable peer counts as unreachable. */
@@ -50,5 +55,5 @@ const shared = { maxStreams: 2048, unusedMs: Infinity } as const
  * The dialling side pings often, because only it can detect that its public address has changed: a packet that it sends is answered with a
  * reset. Its pings on an idle session also keep the NAT mapping alive.
  */
-export const dialledSession: Partial<MuxLimits> = { ...shared, pingAfterMs: 250, unusedPingAfterMs: 5000 }
-export const acceptedSession: Partial<MuxLimits> = { ...shared, pingAfterMs: 250, unusedPingAfterMs: 7500 }
+export const dialledSession: Partial<MuxLimits> = { ...shared, pingAfterMs: 250, unusedPingAfterMs: 5000, quietPingAfterMs: 14_000 }
+export const acceptedSession: Partial<MuxLimits> = { ...shared, pingAfterMs: 250, unusedPingAfterMs: 7500, quietPingAfterMs: 20_000 }

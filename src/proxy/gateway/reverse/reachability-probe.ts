@@ -3,6 +3,7 @@
  * accordingly. The peer is directly reachable if one of its gateways authenticates at one of the peer's addresses. Failed probes count only
  * while a reverse session exists, because otherwise the peer may simply be down.
  */
+import { dialPlain } from '../../../lib/dial/connect.ts'
 import type { PeerWay } from '../../../mesh/peering/peer-way.ts'
 import { dialGateway, probeProtocol, type PeerTls } from './handshake.ts'
 import { reverseLimits } from './limits.ts'
@@ -11,6 +12,7 @@ export interface ReachabilityProbeOptions {
   /** Returns the current inputs of a probe. `told` is the result that the agent has sent in the plan. */
   facts: () => { tls: PeerTls; addresses: readonly { address: string; port: number }[]; told: PeerWay; rttMs: number }
   hasSession: () => boolean
+  isQuiet: () => boolean
   report: (way: PeerWay) => void
 }
 
@@ -20,6 +22,7 @@ export class ReachabilityProbe {
   readonly #options: ReachabilityProbeOptions
   #found: PeerWay | undefined
   #failures = 0
+  #probedAtMs = -Infinity
   #timer: NodeJS.Timeout | undefined
   #isProbing = false
   #isClosed = false
@@ -52,18 +55,36 @@ export class ReachabilityProbe {
     const { tls, addresses, rttMs } = facts()
     const timeoutMs = reverseLimits.probeMs + reverseLimits.probeRtts * rttMs
     this.#isProbing = true
+    if (await this.#isUnchanged(timeoutMs)) return this.#repeatAfter(reverseLimits.probeEveryMs)
+    this.#probedAtMs = performance.now()
     const results = await Promise.all(addresses.map(at => dialGateway(at, tls, { ...probe, timeoutMs })))
-    this.#isProbing = false
     for (const each of results) if (each.ok) each.stream.destroySoon()
     if (this.#isClosed) return
     const isOpen = results.some(each => each.ok)
     this.#failures = isOpen || addresses.length === 0 || !hasSession() ? 0 : this.#failures + 1
     const isClosed = this.#failures >= (this.#found === 'direct' ? reverseLimits.probeFailures : 1)
-    if (isOpen || isClosed) report((this.#found = isOpen ? 'direct' : 'reverse'))
+    if (isOpen || isClosed) this.#found = isOpen ? 'direct' : 'reverse'
+    if (isOpen || (isClosed && facts().told !== 'reverse')) report(this.#found!)
+    this.#repeatAfter(isOpen || isClosed || !hasSession() ? reverseLimits.probeEveryMs : reverseLimits.probeMs)
+  }
+
+  /** Spares a quiet peer most handshakes. Its sessions keep working without probes, and a closed port shows in a TCP connection. */
+  async #isUnchanged(timeoutMs: number): Promise<boolean> {
+    const { facts, hasSession, isQuiet } = this.#options
+    const isRecent = performance.now() - this.#probedAtMs < reverseLimits.quietProbeEveryMs
+    if (!isRecent || !hasSession() || !isQuiet() || this.#found !== facts().told) return false
+    if (this.#found === 'reverse') return true
+    const results = await Promise.all(facts().addresses.map(at => dialPlain({ ...at, leavesCluster: true }, timeoutMs)))
+    for (const each of results) if (each.ok) each.stream.destroy()
+    return this.#failures === 0 && results.some(each => each.ok)
+  }
+
+  #repeatAfter(ms: number): void {
+    this.#isProbing = false
     const again = () => {
       this.#timer = undefined
       this.start()
     }
-    this.#timer = setTimeout(again, isOpen || isClosed ? reverseLimits.probeEveryMs : reverseLimits.probeMs).unref()
+    this.#timer = setTimeout(again, ms).unref()
   }
 }

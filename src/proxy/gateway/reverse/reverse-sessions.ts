@@ -163,8 +163,8 @@ export class ReverseSessions {
   }
 
   /** Opens a stream for a connection to a service of the peer. Returns undefined if the peer's gateways must be dialled directly. */
-  open(peer: string, service: string): Promise<MuxStream | NoStream> | undefined {
-    return this.carries(peer) ? this.#peers.get(peer)!.accepted!.sessions.open(service) : undefined
+  open(peer: string, service: string, hello: Buffer): Promise<MuxStream | NoStream> | undefined {
+    return this.carries(peer) ? this.#peers.get(peer)!.accepted!.sessions.open(service, hello) : undefined
   }
 
   /**
@@ -189,6 +189,7 @@ export class ReverseSessions {
       const finder = new ReachabilityProbe({
         facts: () => ({ tls: this.#tlsOf(peer), addresses: peer.plan.gateways, told: peer.plan.way, rttMs: sessions.rttMs }),
         hasSession: () => sessions.usable > 0,
+        isQuiet: () => sessions.isQuiet,
         report: way => this.#options.reportWay(name, way),
       })
       peer.accepted = { sessions, finder }

@@ -23,7 +23,7 @@ t.test('a service stays on the session of its transfer only until the link is fu
   }
   const sessions = [await add(1), await add(2), await add(3)] as const
   const open = async (service: string) => {
-    const stream = await accepted.open(service)
+    const stream = await accepted.open(service, Buffer.from('hello'))
     if (typeof stream !== 'string') stream.on('error', () => {})
     return sessions.map(({ size }) => size)
   }

@@ -1,0 +1,118 @@
+/** A vendor of `isthmus up` in this network namespace, and its customers in another one. */
+import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { readFileSync } from 'node:fs'
+import { createServer } from 'node:http'
+import { join } from 'node:path'
+import { statusOf } from '../../src/api-client/errors.ts'
+import { Host, roles } from '../../src/cli/commands/up/host.ts'
+import { type Running, start, until } from '../../test/support/processes.ts'
+import { scratchDirectory } from '../machine/scratch.ts'
+import { answers, type Order } from './orders.ts'
+
+const customersPerProcess = 125
+const network = `set -e; mount -t tmpfs none /run; ip netns add customers; ip link add wan type veth peer name wan netns customers
+  ip link set lo up; ip addr add 10.7.0.1/24 dev wan; ip link set wan up
+  ip netns exec customers sh -c 'ip link set lo up; ip addr add 10.7.0.2/24 dev wan; ip link set wan up'`
+const portOf = (number: number) => 10_000 + number
+
+export class Fleet {
+  size = 0
+  readonly #build: string
+  readonly #home = scratchDirectory()
+  readonly #host = new Host(join(this.#home, 'data'))
+  readonly #processes: Promise<ChildProcess>[] = []
+  readonly #replies = new Map<number, (isOk: boolean) => void>()
+  #orders = 0
+  #supervisor: Running | undefined
+
+  /** `build` is a dist directory. */
+  constructor(build: string) {
+    this.#build = build
+    execFileSync('sh', ['-c', network])
+    createServer((_, response) => response.end('api')).listen(8080, '127.0.0.1')
+  }
+
+  get pids(): number[] {
+    return roles.map(role => this.#host.pid(role))
+  }
+
+  /** Bytes in both directions, with Ethernet headers. */
+  get wireBytes(): number {
+    const fields = /wan:\s*(.*)/.exec(readFileSync('/proc/net/dev', 'utf8'))![1]!.split(/\s+/)
+    return Number(fields[0]) + Number(fields[8])
+  }
+
+  get refusedDials(): number {
+    const [names, values] = readFileSync('/proc/net/snmp', 'utf8').match(/^Tcp:.*/gm)!
+    return Number(values!.split(' ')[names.split(' ').indexOf('OutRsts')])
+  }
+
+  async startVendor(): Promise<void> {
+    const up = (this.#supervisor = this.#start('up --foreground --name vendor --public 10.7.0.1:8443'))
+    await until('the vendor is up', async () => up.log().includes('is up') || up.child.exitCode !== null, 300_000)
+    if (up.child.exitCode !== null) throw new Error(up.log())
+  }
+
+  async stopVendor(): Promise<void> {
+    this.#supervisor!.child.kill()
+    await once(this.#supervisor!.child, 'exit')
+  }
+
+  /** Runs the steps of an upgrade, by making `up` believe that the program has changed. */
+  async upgradeVendor(): Promise<void> {
+    this.#host.write('host.json', this.#host.read('host.json').replace('"program": "', '$&former '), 0o644)
+    await this.#run('up --foreground')
+  }
+
+  /** Connects one more customer, and waits until calls pass in both directions. */
+  async add(): Promise<void> {
+    const number = this.size++
+    const [client, Peer] = [this.#host.client(), `c${number}`]
+    const { PeeringToken } = await client.json<{ PeeringToken: string }>('POST', '/v1/peering/token', { body: { PeerName: Peer } })
+    await this.#order(number, PeeringToken)
+    await (number === 0 ? this.#run('share api --app http://localhost:8080 --with c0') : this.share('PUT', number))
+    const body = { Service: 'db', Peer, Listen: `${portOf(number)}` }
+    await client.call('PUT', '/v1/isthmus/ports', { body }).catch(async (error: unknown) => {
+      // Release 92ab3a5 lacks this route.
+      if (statusOf(error) !== 404) throw error
+      await this.#run(`import db@${Peer} --listen ${body.Listen}`)
+    })
+    await until(`${Peer} is connected`, () => this.works(number), 120_000)
+  }
+
+  async share(method: 'PUT' | 'DELETE', number: number): Promise<void> {
+    await this.#host.client().call(method, '/v1/isthmus/shares', { body: { Services: ['api'], Callers: [`host@c${number}`] } })
+  }
+
+  /** Makes one call in each direction. */
+  async works(number: number): Promise<boolean> {
+    return (await Promise.all([answers(portOf(number)), this.#order(number)])).every(Boolean)
+  }
+
+  #start(line: string): Running {
+    const env = { HOME: this.#home, ISTHMUS_DATA_DIR: this.#host.directory }
+    return start(process.execPath, [join(this.#build, 'bin/isthmus.js'), ...line.split(' ')], env)
+  }
+
+  async #run(line: string): Promise<void> {
+    const command = this.#start(line)
+    if ((await once(command.child, 'close'))[0] !== 0) throw new Error(`isthmus ${line}: ${command.log()}`)
+  }
+
+  async #order(number: number, token?: string): Promise<boolean> {
+    const child = await (this.#processes[Math.floor(number / customersPerProcess)] ??= this.#spawn())
+    const id = ++this.#orders
+    child.send({ id, number, token } satisfies Order)
+    return new Promise<boolean>(resolve => this.#replies.set(id, resolve)).finally(() => this.#replies.delete(id))
+  }
+
+  async #spawn(): Promise<ChildProcess> {
+    const command = ['netns', 'exec', 'customers', process.execPath, join(import.meta.dirname, 'customers.js'), this.#build]
+    const child = spawn('ip', command, { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] })
+    child.on('message', ({ id, isOk }: { id: number; isOk: boolean }) => this.#replies.get(id)?.(isOk))
+    child.on('exit', () => process.exit(1))
+    await once(child, 'message')
+    return child
+  }
+}

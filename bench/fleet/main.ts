@@ -1,0 +1,120 @@
+/**
+ * What idle customers cost a vendor on `isthmus up`. Each customer has a share in both directions, and each share was called once. CPU and
+ * PSS are those of the agent, the gateway and the sidecars; figures per customer are increases over the vendor with one.
+ * `--customers 10,100,1000`; `--build OTHER/dist` runs beside this build, up to `--other-customers`. Needs root.
+ */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { readFileSync } from 'node:fs'
+import { resolve } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
+import { parseArgs } from 'node:util'
+import { forEachOf } from '../agent-under-test.ts'
+import { cpuMicros } from '../machine/process.ts'
+import { quantile } from '../path/statistics.ts'
+import { Fleet } from './fleet.ts'
+
+const { values } = parseArgs({
+  options: {
+    customers: { type: 'string', default: '10,100,1000' },
+    'other-customers': { type: 'string', default: '10,100' },
+    build: { type: 'string', multiple: true, default: [] },
+    inside: { type: 'string' },
+  },
+})
+const quietMs = 90_000
+const changes = 5
+
+const sum = (all: number[]) => all.reduce((a, b) => a + b, 0)
+const byRole = (all: number[]) => `${sum(all).toFixed(0)} (${all.map(each => each.toFixed(0)).join(' + ')})`
+const report = (fleet: Fleet, text: string) => console.log(`${values.inside}, ${fleet.size} customers: ${text}`)
+const pssMiB = (pid: number) => Number(/Pss: +(\d+)/.exec(readFileSync(`/proc/${pid}/smaps_rollup`, 'utf8'))![1]) / 1024
+
+async function observe(fleet: Fleet, work: () => Promise<unknown>): Promise<{ cpuMs: number[]; seconds: number }> {
+  const [before, beganMs] = [fleet.pids.map(cpuMicros), performance.now()]
+  await work()
+  return { cpuMs: fleet.pids.map((pid, at) => (cpuMicros(pid) - before[at]!) / 1000), seconds: (performance.now() - beganMs) / 1000 }
+}
+
+async function idleCost(fleet: Fleet) {
+  await delay(quietMs)
+  const before = fleet.wireBytes
+  const { cpuMs, seconds } = await observe(fleet, () => delay(60_000))
+  const dailyMB = (((fleet.wireBytes - before) / seconds) * 86_400) / 1e6 / fleet.size
+  return { cpu: cpuMs.map(ms => ms / seconds), pss: fleet.pids.map(pssMiB), dailyMB }
+}
+
+/** Returns the median CPU time of a change, less that of being idle. */
+async function changeCost(fleet: Fleet, idleCpu: number[], change: (round: number) => Promise<void>): Promise<string> {
+  const rounds: number[][] = []
+  for (let round = 0; round < changes; round++) {
+    const { cpuMs, seconds } = await observe(fleet, () => change(round).then(() => delay(500)))
+    rounds.push(cpuMs.map((ms, at) => ms - idleCpu[at]! * seconds))
+  }
+  const medianOf = (at: number) =>
+    quantile(
+      rounds.map(each => each[at]!),
+      0.5,
+    )
+  return `${byRole(idleCpu.map((_, at) => medianOf(at)))} ms`
+}
+
+/** Calls in both directions with the customers that `pick` returns, until `work` has ended. */
+async function failuresDuring(fleet: Fleet, pick: (call: number) => number | undefined, work: Promise<unknown>): Promise<string> {
+  const calls: Promise<boolean>[] = []
+  const timer = setInterval(() => {
+    const number = pick(calls.length)
+    if (number !== undefined) calls.push(fleet.works(number))
+  }, 250)
+  await work.finally(() => clearInterval(timer))
+  return `${(await Promise.all(calls)).filter(isOk => !isOk).length} of ${calls.length} pairs of calls failed`
+}
+
+async function restart(fleet: Fleet): Promise<void> {
+  await fleet.stopVendor()
+  await delay(60_000)
+  const before = fleet.refusedDials
+  await delay(20_000)
+  report(fleet, `each dials a stopped vendor ${((fleet.refusedDials - before) / 20 / fleet.size).toFixed(2)} times a second`)
+  const [back, beganMs] = [[] as number[], performance.now()]
+  await fleet.startVendor()
+  const awaitBack = async (number: number) => {
+    while (!(await fleet.works(number))) await delay(1000)
+    back.push(number)
+  }
+  const failures = await failuresDuring(fleet, call => back[call % back.length], forEachOf(fleet.size, awaitBack, 8))
+  report(fleet, `all have answered ${((performance.now() - beganMs) / 1000).toFixed(0)} s after the start; with those back, ${failures}`)
+}
+
+async function measure(fleet: Fleet): Promise<void> {
+  await fleet.startVendor()
+  await fleet.add()
+  const base = await idleCost(fleet)
+  for (const size of values.customers.split(',').map(Number)) {
+    while (fleet.size < size) await fleet.add()
+    const { cpu, pss, dailyMB } = await idleCost(fleet)
+    const each = (all: number[], ofOne: number[]) => ((sum(all) - sum(ofOne)) / (fleet.size - 1)).toFixed(2)
+    report(fleet, `idle ${byRole(cpu)} ms/s, ${byRole(pss)} MiB`)
+    report(fleet, `each ${dailyMB.toFixed(1)} MB a day, ${each(cpu, base.cpu)} ms/s, ${each(pss, base.pss)} MiB`)
+    report(fleet, `one revocation ${await changeCost(fleet, cpu, round => fleet.share('DELETE', round))}`)
+    for (let round = 0; round < changes; round++) await fleet.share('PUT', round)
+    report(fleet, `one more customer ${await changeCost(fleet, cpu, () => fleet.add())}`)
+  }
+  // Every other pair of calls belongs to one busy customer, and the rest to quiet ones.
+  const pick = (call: number) => (call % 2 === 0 ? 0 : (call * 7) % fleet.size)
+  const upgrade = fleet.upgradeVendor().then(() => delay(10_000))
+  report(fleet, `during an upgrade, ${await failuresDuring(fleet, pick, upgrade)}`)
+  await restart(fleet)
+}
+
+async function runInNamespaces(build: string, customers: string): Promise<void> {
+  const command = [process.execPath, import.meta.filename, '--inside', resolve(build), '--customers', customers]
+  const child = spawn('unshare', ['--net', '--mount', '--pid', '--fork', '--mount-proc', '--kill-child', ...command], { stdio: 'inherit' })
+  if ((await once(child, 'exit'))[0] !== 0) process.exitCode = 1
+}
+
+if (values.inside) await measure(new Fleet(values.inside)).then(() => process.exit())
+await Promise.all([
+  runInNamespaces(resolve(import.meta.dirname, '../..'), values.customers),
+  ...values.build.map(build => runInNamespaces(build, values['other-customers'])),
+])

@@ -80,6 +80,8 @@ export class Exporter {
   /** Whether the peer has asked for the terms of its shares. */
   sendsTerms = false
   #made = new Map<string, Made>()
+  /** Computing the terms reads the intentions of all peers, which would be too much for every digest. */
+  #madeTerms = { from: [] as unknown[], json: '' }
   #gateways: Reading<readonly CheckServiceNode[]> = { value: [], index: 0, topics: [] }
   readonly #shared = new SharedNodeIds()
   /** Incremented when a node id starts or stops being used by several nodes (shared-node-ids.ts). */
@@ -220,7 +222,11 @@ export class Exporter {
     const { tables, peer } = this.#options
     const mesh = note(tables.configEntry('mesh', 'mesh'))
     if (mesh?.hideTermsFromPeers) return undefined
-    return JSON.stringify(termsFor(peer, rows, note(tables.intentionsFor(peer)), limitOfPeer(mesh?.peerLimits, peer)))
+    const intentions = tables.intentionsFor(peer)
+    const [entries, from] = [note(intentions), [mesh, intentions.index, ...rows]]
+    if (!isSameList(from, this.#madeTerms.from))
+      this.#madeTerms = { from, json: JSON.stringify(termsFor(peer, rows, entries, limitOfPeer(mesh?.peerLimits, peer))) }
+    return this.#madeTerms.json
   }
 
   #dependOn(shape: (readonly string[])[]): void {

@@ -1,7 +1,6 @@
 /** Joins the imported-services entries with the services that peers export, and with the terms of access that peers have sent for them. */
 import { compareText } from '../../lib/collections/order.ts'
 import { importEntryOf, importedHosts, mayImport } from '../../mesh/authorization/imports.ts'
-import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import { quotaText } from '../../mesh/config/quotas.ts'
 import { coversService } from '../../mesh/names/imported-hosts.ts'
 import { nameKey, sidecarSuffix } from '../../mesh/names/service-name.ts'
@@ -13,10 +12,11 @@ import type { Tables } from '../catalog/tables/tables.ts'
 export function importRows(tables: Tables): ImportRow[] {
   const entries = tables.configEntries('imported-services').value
   const peers = new Set([...tables.peerings().value.filter(each => !hasEnded(each) && !each.guest), ...entries].map(each => each.name))
-  return [...peers].sort(compareText).flatMap(peer => rowsOfPeer(peer, entries, tables))
+  return [...peers].sort(compareText).flatMap(peer => importRowsOf(peer, tables))
 }
 
-function rowsOfPeer(peer: string, entries: readonly ImportedServices[], tables: Tables): ImportRow[] {
+export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
+  const entries = [...new Set([peer, '*'])].flatMap(name => tables.configEntry('imported-services', name).value ?? [])
   const peering = tables.peering(peer).value
   const terms = peering && !hasEnded(peering) ? peering.terms : undefined
   const entry = importEntryOf(entries, peer)

@@ -17,7 +17,7 @@ import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { demandFreePort, isPortOpen, requestedPort } from '../../../apps/local-port.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
 import { demandManagedName } from '../../../sharing/apps.ts'
-import { importRows } from '../../../sharing/import-rows.ts'
+import { importRowsOf } from '../../../sharing/import-rows.ts'
 import { closePorts, closedPortLine } from '../../../sharing/ports.ts'
 import { peerMetaOf } from '../../../snapshots/upstreams.ts'
 import { reportAccess } from '../../access/report.ts'
@@ -87,10 +87,8 @@ async function demandBound(call: Call, port: Upstream): Promise<void> {
 
 /** Throws if other services may call the peer now, because the first import from a peer refuses every call that it does not list. */
 function refuseCuttingOff(peer: string, tables: Tables): void {
-  const commands = importRows(tables)
-    .filter(
-      row => row.Peer === peer && row.Caller !== hostService && row.Consent !== 'refused' && ['active', 'unknown'].includes(row.Share),
-    )
+  const commands = importRowsOf(peer, tables)
+    .filter(row => row.Caller !== hostService && row.Consent !== 'refused' && ['active', 'unknown'].includes(row.Share))
     .map(row => `  ${visible(importCommand(row.Caller, { service: row.Service, peer }))}\n`)
   if (commands.length > 0)
     throw badRequest(

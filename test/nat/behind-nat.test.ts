@@ -2,10 +2,11 @@
 import { join } from 'node:path'
 import t from 'tap'
 import { inOwnNetwork, missingForNetwork } from '../servers/network.ts'
+import { isDeep } from '../support/deep.ts'
 import { loudly } from '../support/go-program.ts'
 import { checkSpeed, isTimed } from '../support/speed.ts'
 
-t.setTimeout(900_000)
+t.setTimeout(1_500_000)
 const skip = loudly(missingForNetwork())
 
 t.test('west may only dial out, and east has one open port', { skip }, async t => {
@@ -31,6 +32,10 @@ t.test('west may only dial out, and east has one open port', { skip }, async t =
     'denied, allowed, and failover of west': ['east', 'west'],
     'new connections on a full link of 1 Mbit/s': Array.from({ length: 5 }, () => 'echo'),
     'connections after 45 s of silence': ['BEFORE AFTER', 'BEFORE AFTER'],
+    ...(isDeep && {
+      'connections after a quiet time': [' AGAIN', ' AGAIN'],
+      'calls after a new address in a quiet time': ['200', 'echo', '200', 'echo'],
+    }),
     'with both ways open': { direct: true, earlier: 'BEFORE AFTER' },
   }
   for (const [what, value] of Object.entries(expected)) t.match(seen[what], value, what)

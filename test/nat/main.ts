@@ -3,6 +3,7 @@
  * thing that it has seen. The NAT forgets a connection after 30 s of silence, and gives it another port then.
  */
 import { setTimeout as delay } from 'node:timers/promises'
+import { isDeep } from '../support/deep.ts'
 import { until } from '../support/processes.ts'
 import { Namespace, Site, upstreams } from './site.ts'
 import { isTimed, targetMs } from '../support/speed.ts'
@@ -132,6 +133,19 @@ try {
   for (const site of [east, west]) await site.ask('hold', upstreams.db, 1, 'before ')
   await delay(45_000)
   saw('connections after 45 s of silence', await Promise.all([east, west].map(site => site.ask('heldAnswer', 'after'))))
+
+  if (isDeep) {
+    await delay(150_000)
+    saw('connections after a quiet time', await Promise.all([east, west].map(site => site.ask('heldAnswer', ' again'))))
+    await delay(150_000)
+    router.sh('ip address del 198.51.100.1/24 dev wan; ip address add 198.51.100.3/24 dev wan')
+    eastNet.sh('ip route replace default via 198.51.100.3')
+    const post = async (site: Site) => (await site.ask('http', upstreams.api, { method: 'POST', body: 'x' })).outcome
+    const calls = [east, west].flatMap(site => [post(site), site.ask('tcp', upstreams.db, 40_000)])
+    saw('calls after a new address in a quiet time', await Promise.all(calls))
+    router.sh('ip address del 198.51.100.3/24 dev wan; ip address add 198.51.100.1/24 dev wan')
+    eastNet.sh('ip route replace default via 198.51.100.1')
+  }
 
   const cut = async () => {
     router.sh('nft add rule ip site cut drop')

@@ -28,8 +28,10 @@ export interface MuxLimits {
   maxIdleFramesPerSecond: number
   /** Most replies (to pings and refused streams) that may be queued while the other side reads nothing. One more closes the session. */
   maxUntakenFrames: number
-  /** The accepting side closes a session that had no stream for this time. */
+  /** The accepting side closes a session that had no stream for this time, which is longer than a client keeps it warm. */
   unusedMs: number
+  /** After a go-away, the last bytes of closed streams get this long to arrive. */
+  deliveryMs: number
   /** After a go-away, a connection with nothing in flight is closed after this time, even if the other side does not end its half. */
   farewellMs: number
 }
@@ -46,6 +48,7 @@ export const defaultMuxLimits: Readonly<MuxLimits> = {
   idleWindowMs: 5000,
   maxIdleFramesPerSecond: 10_000,
   maxUntakenFrames: 16_384,
-  unusedMs: 300_000,
+  unusedMs: 1_860_000,
+  deliveryMs: 300_000,
   farewellMs: 5000,
 }

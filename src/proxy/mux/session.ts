@@ -253,7 +253,7 @@ export class MuxSession implements Watched {
   check(nowMs: number): void {
     const { link, limits, hasInFlight } = this
     const unusedFor = this.streams.size > 0 ? 0 : nowMs - this.unusedSince
-    if (this.leaving && unusedFor >= (hasInFlight ? defaultMuxLimits.unusedMs : limits.farewellMs)) return this.destroy()
+    if (this.leaving && unusedFor >= (hasInFlight ? limits.deliveryMs : limits.farewellMs)) return this.destroy()
     link.check(nowMs, this.pingAfterMs, link.rttMs > 0 && !this.isQuiet)
     if (hasInFlight ? link.isDead(this.options.outageToleranceMs?.()) : link.isStalled) return this.fail('silent')
     if (this.options.role === 'server' && unusedFor >= limits.unusedMs) this.goAway()

@@ -415,3 +415,17 @@ void t.test('whatever is lost, changed or torn, the digests bring both ends toge
     { numRuns: runs },
   )
 })
+
+void t.test('an idle stream sends checksums, and whole digests only to an earlier release', async t => {
+  const { pair, whole } = scene()
+  pair.advance(2000)
+  const sizes: unknown[] = []
+  pair.passes = (message, from) => from === 'dialer' || sizes.push(readHeartbeat(message)?.digest?.length ?? 'request') > 0
+  pair.advance(15_000)
+  t.strictSame(new Set(sizes), new Set([16, 'request']))
+  t.equal(sizes.splice(0).length, 2, 'the request is the only heartbeat')
+  t.equal(whole().ageMs, 1000, 'a checksum confirms the data')
+  pair.acceptor.hear(digestRequestHeartbeat(99), pair.nowMs)
+  pair.settle()
+  t.strictSame(sizes, [bucketCount * bucketBytes], 'a request without a checksum gets all hashes')
+})

@@ -31,9 +31,11 @@ export class AcceptedSessions {
   /** When this gateway started or last received a GOAWAY. New sessions are expected shortly after either event. */
   #plannedMs = performance.now()
   /** Until this time, the peer is expected to notice the loss of a quiet session, and to replace it. */
-  #replacedByMs = 0
+  #replacedByMs: number
 
-  constructor(timers: TimerWheel, outageToleranceMs: () => number | undefined) {
+  /** Connections wait for the peer's first session until `expectedInMs` has passed. */
+  constructor(timers: TimerWheel, outageToleranceMs: () => number | undefined, expectedInMs = 0) {
+    this.#replacedByMs = performance.now() + expectedInMs
     this.#outageToleranceMs = outageToleranceMs
     this.#timers = timers
   }

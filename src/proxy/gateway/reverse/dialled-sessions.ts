@@ -142,7 +142,7 @@ export class DialledSessions implements Watched {
   }
 
   #isEager(nowMs: number): boolean {
-    const sinceMs = this.#isQuiet ? this.#activity.activeAtMs : (this.#troubleSinceMs ?? nowMs)
+    const sinceMs = Math.max(this.#activity.activeAtMs, this.#isQuiet ? -Infinity : (this.#troubleSinceMs ?? nowMs))
     return nowMs - sinceMs < reverseLimits.eagerMs
   }
 

@@ -37,6 +37,9 @@ export const reverseLimits = {
    */
   awaitMs: 2000,
   plannedMs: 10_000,
+  /** A gateway that has started expects a peer's first session within `firstSessionMs`, plus `handshakeMs` for each of its peers. */
+  firstSessionMs: 7000,
+  handshakeMs: 25,
   /** Interval of the probes that dial the peer directly. A probe times out after `probeMs` plus `probeRtts` round trips. */
   probeEveryMs: 10_000,
   /** While the peer's sessions are quiet, this is the interval of complete probes. */

@@ -4,6 +4,7 @@
  * while a reverse session exists, because otherwise the peer may simply be down.
  */
 import { dialPlain } from '../../../lib/dial/connect.ts'
+import { noAddress } from '../../../lib/net/address.ts'
 import type { PeerWay } from '../../../mesh/peering/peer-way.ts'
 import { dialGateway, probeProtocol, type PeerTls } from './handshake.ts'
 import { reverseLimits } from './limits.ts'
@@ -57,7 +58,8 @@ export class ReachabilityProbe {
     this.#isProbing = true
     if (await this.#isUnchanged(timeoutMs)) return this.#repeatAfter(reverseLimits.probeEveryMs)
     this.#probedAtMs = performance.now()
-    const results = await Promise.all(addresses.map(at => dialGateway(at, tls, { ...probe, timeoutMs })))
+    const dialable = addresses.filter(each => each.address !== noAddress)
+    const results = await Promise.all(dialable.map(at => dialGateway(at, tls, { ...probe, timeoutMs })))
     for (const each of results) if (each.ok) each.stream.destroySoon()
     if (this.#isClosed) return
     const isOpen = results.some(each => each.ok)

@@ -124,7 +124,7 @@ export class ReverseSessions {
       if (next?.role !== peer.plan.role || next.roots.realm !== peer.plan.roots.realm) this.#remove(name, peer)
     }
     // Add peers even before the certificate arrives, so that the first calls wait for a session instead of dialling an unreachable gateway.
-    for (const [name, next] of plan.reverse) if (!this.#peers.has(name)) this.#add(name, next)
+    for (const [name, next] of plan.reverse) if (!this.#peers.has(name)) this.#add(name, next, plan.reverse.size)
     if (identity === undefined) return
     this.#tlsServer.setIdentity(identity, this.#trust, plan.self.incomingTls)
     for (const [name, next] of plan.reverse) {
@@ -182,10 +182,11 @@ export class ReverseSessions {
     this.#tlsServer.close()
   }
 
-  #add(name: string, plan: ReversePlan): void {
+  #add(name: string, plan: ReversePlan, peers: number): void {
     const peer: Peer = { plan, tag: clusterTag(plan.roots.trustDomain), dialled: new Map(), accepted: undefined }
     if (plan.role === 'accept') {
-      const sessions = new AcceptedSessions(this.#timers, () => this.#outageToleranceMs)
+      const expectedInMs = reverseLimits.firstSessionMs + peers * reverseLimits.handshakeMs
+      const sessions = new AcceptedSessions(this.#timers, () => this.#outageToleranceMs, expectedInMs)
       const finder = new ReachabilityProbe({
         facts: () => ({ tls: this.#tlsOf(peer), addresses: peer.plan.gateways, told: peer.plan.way, rttMs: sessions.rttMs }),
         hasSession: () => sessions.usable > 0,

@@ -31,7 +31,11 @@ async function behindNat(t: Test) {
     scene.east.tell('web-sidecar-proxy', [['endpoints', name, { endpoints: [endpointAt(scene.port)], isReverse: true }]])
   scene.dial(nat.port)
   await until(async () => (await scene.sessions()) > 0)
-  return { ...scene, nat, hasSessions: (count: number) => until(async () => (await delay(100).then(() => scene.sessions())) === count, 60_000) }
+  return {
+    ...scene,
+    nat,
+    hasSessions: (count: number) => until(async () => (await delay(100).then(() => scene.sessions())) === count, 60_000),
+  }
 }
 
 t.test('a quiet peer keeps one session, and calls wait for its replacement', async t => {
@@ -60,7 +64,7 @@ t.test('a quiet connection gets no call before it has answered', async t => {
   t.strictSame(await callBoth(web), answered)
   const links = new Set<LinkMonitor>()
   const check = Reflect.get(LinkMonitor.prototype, 'check')
-  t.capture(LinkMonitor.prototype, 'check', function (this: LinkMonitor, ...args) {
+  t.capture(LinkMonitor.prototype, 'check', function (this: LinkMonitor, ...args: Parameters<typeof check>) {
     links.add(this)
     check.apply(this, args)
   })

@@ -110,7 +110,8 @@ export class AcceptedSessions {
   }
 
   #expectReplacement({ isQuiet, session }: Accepted): void {
-    if (!isQuiet || session.leaving) return
+    // If the peer also has a busy session, its callers should fail over at once.
+    if (!isQuiet || session.leaving || !this.isQuiet) return
     this.#replacedByMs = Math.max(this.#replacedByMs, performance.now() - session.link.silentForMs + linkLimits.redialWaitMs)
   }
 

@@ -27,7 +27,7 @@ import { RemoteNames } from './client/dns/names.ts'
 import { partitionOfNode } from './client/link/identity.ts'
 import { FormerPorts } from './client/former-ports.ts'
 import { NameDiskCache } from './client/dns/disk-cache.ts'
-import { askForPending, askServer } from './client/relay/ask-server.ts'
+import { askForPending, askServer, identitiesAtServer } from './client/relay/ask-server.ts'
 import { SnapshotCache } from './client/snapshots/snapshot-cache.ts'
 import { TokenCache } from './client/acl/token-cache.ts'
 import { measureLink } from './client/link/metrics.ts'
@@ -60,6 +60,9 @@ import { OwnHost } from './snapshots/own-host.ts'
 import { warnOfRestartSettings } from './reloading.ts'
 import type { Store } from './store/store.ts'
 import { ClockFile } from './client/clock-file.ts'
+import { isManaged, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
+import { SidecarsToken } from './apps/sidecars-token.ts'
+import { joinedHostToken } from './own-access.ts'
 
 export interface ClientOptions {
   logger: Logger
@@ -191,13 +194,16 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const files = new ConfiguredServices(localAgent)
   await files.apply(config)
   if (dataDir) await continueMaintenance(localAgent, { dataDir, ownDir: join(dataDir, storeDirectory), logger })
+  const hostToken = joinedHostToken(config)
+  // As on a server, the apps and ports of a joined host outlive the token that has set them up.
+  const tokenOf = (id: string) => (hostToken && isManaged(localAgent.service(id)) ? hostToken : acl.registrationToken(tokens.of(id)))
   const current = () => ({
-    ...setOf(localAgent, tables.node(nodeName).value ?? node, serviceId => acl.registrationToken(tokens.of(serviceId))),
+    ...setOf(localAgent, tables.node(nodeName).value ?? node, tokenOf),
     checkTokens: acl.checkTokens(files.checks),
   })
   reporter = closing.keep(new Reporter({ link: connection, epoch: await nextEpoch(store, clock), current, clock, logger }))
   // An unresponsive server must not delay the start of this host's own services.
-  await Promise.race([connection.open(), new Promise<void>(resolve => clock.after(serverPatienceMs, resolve))])
+  await Promise.race([connection.open(), new Promise<void>(resolve => clock.after(hostToken ? currentRulesMs : serverPatienceMs, resolve))])
   await acl.start()
   await reporter.settled()
 
@@ -241,8 +247,12 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     },
   }
   const proxyNodes = closing.keep(new ProxyNodes({ tables, catalog, clock, logger }))
+  const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, partition, defaultToken, clock }))
+  const sidecarsToken = hostToken
+    ? new SidecarsToken(identitiesAtServer(relay, hostToken), () => config.nodeMeta[sidecarsTokenMeta])
+    : undefined
   const managed = closing.keep(
-    new ManagedServices({ localAgent, collect: registered => askForPending(connection, registered), clock, logger }),
+    new ManagedServices({ localAgent, collect: registered => askForPending(connection, registered), sidecarsToken, clock, logger }),
   )
   void managed.start()
   const parts = {
@@ -262,7 +272,6 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     storeProblem: () => store.problem,
     centralConfig: centralConfigOf((path, headers) => relay.request(path, headers)),
   }
-  const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, partition, defaultToken, clock }))
   const reads = closing.keep(
     new ReadCache({
       link: connection,
@@ -283,6 +292,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       localAgent,
       resolver: acl.resolver,
       extendsTokens: extendsTokens(downPolicy),
+      ...(hostToken && { patience: { keptMs: currentRulesMs, firstMs: currentRulesMs } }),
       defaultToken,
       async onAccepted(proxyId, token) {
         if (!(await adoptSidecarToken(proxyId, token, { localAgent, tokens, resolver: acl.resolver }))) return
@@ -323,6 +333,8 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
 
 const leaveTimeoutMs = 5000
 const serverPatienceMs = 1000
+/** A joined host waits this long for a slow server, because its cache may have revoked shares. A proxy gives up after 10 s. */
+const currentRulesMs = 8000
 
 /**
  * Builds the report of this node's services and checks for a server. It omits the node's liveness check, which the server maintains itself.

@@ -42,6 +42,12 @@ export function managementTokenFile(dataDir: string | undefined): string | undef
   return dataDir !== undefined && existsSync(path) ? path : undefined
 }
 
+/** Returns the management token that `isthmus up --join` has stored for a client agent, or undefined on any other host. */
+export function joinedHostToken(config: AgentConfig): string | undefined {
+  const path = config.join && isHostOfUp(config.nodeMeta) ? managementTokenFile(config.dataDir) : undefined
+  return path && readFileSync(path, 'utf8').trim()
+}
+
 /** Reads or creates the token file. A token that the cluster no longer has is replaced, because it may have been deleted after a leak. */
 function keptToken(dataDir: string | undefined, { records, logger }: TokenContext): string {
   const token = randomUUID()
@@ -84,7 +90,7 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
   const { ca } = parts
   if (!config.secure) return { url: httpsUrl, tls }
   const url = localUrl(httpsUrl)
-  const token = parts.managementToken ?? ''
+  const token = joinedHostToken(config) ?? parts.managementToken ?? ''
   const sharedCa = config.dataDir === undefined ? undefined : join(config.dataDir, 'ca.pem')
   // Under systemd the proxies are other users, who cannot enter the data_dir.
   const unitHome = process.env['RUNTIME_DIRECTORY'] === systemAgentHome ? systemAgentHome : undefined

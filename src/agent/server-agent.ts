@@ -12,7 +12,7 @@ import { kubernetesBuildName } from '../lib/version.ts'
 import { hostService, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
 import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
 import { ManagedServices } from './apps/managed-services.ts'
-import { SidecarsToken } from './apps/sidecars-token.ts'
+import { identitiesInStore, SidecarsToken } from './apps/sidecars-token.ts'
 import { keepDailyBackups } from './backup/daily-backups.ts'
 import { activateStagedRoots } from './ca/root-activation.ts'
 import { collectPending } from './catalog/pending-changes.ts'
@@ -297,7 +297,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     }
     const mesh = { ca, peerings, snapshots, traffic }
     const centralConfig = () => Promise.resolve(tables.configEntry('proxy-defaults', 'global').value?.config)
-    const sidecarsToken = new SidecarsToken(acl.tokens, () => facts.nodeMeta[sidecarsTokenMeta])
+    const sidecarsToken = new SidecarsToken(identitiesInStore(acl.tokens), () => facts.nodeMeta[sidecarsTokenMeta])
     const collect = (registered: string[]) => collectPending(node.node, registered, data)
     const managed = closing.keep(new ManagedServices({ localAgent, collect, sidecarsToken, clock, logger }))
     const closedPorts = () => tables.pendingChanges.get(node.node, hostService).topics

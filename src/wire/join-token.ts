@@ -10,6 +10,7 @@ import { MeshError } from '../lib/errors.ts'
 import { isObject } from '../lib/shape.ts'
 import { tryParseJson } from '../lib/text/try-parse-json.ts'
 import { partitionNameProblem } from '../mesh/names/partition-name.ts'
+import { peerNamePattern } from '../mesh/names/service-name.ts'
 
 export interface JoinToken {
   /** The id of the token, a dot, and its secret. */
@@ -24,6 +25,8 @@ export interface JoinToken {
   partition?: string
   /** Set if the token enrols a workload with these service identities, instead of admitting an agent. */
   services?: string[] | undefined
+  /** Set if the token enrols this node as a further host of `isthmus up`. */
+  host?: string | undefined
   /** Lets a workload follow its server to a new address. */
   serverNames?: ServerNames | undefined
 }
@@ -48,6 +51,7 @@ const Fields = z.object({
   TrustDomain: z.string().regex(/^[a-z0-9][a-z0-9.-]{0,254}$/, 'is not a trust domain'),
   CA: z.array(root).min(1).max(joinTokenLimits.roots),
   Services: z.array(z.string()).min(1).optional(),
+  Host: z.string().regex(peerNamePattern, 'is not a host name').optional(),
   ServerNames: z.object({ DNS: z.string().min(1), TLS: z.string().min(1) }).optional(),
   Partition: z
     .string()
@@ -63,6 +67,7 @@ export function encodeJoinToken({
   roots,
   partition,
   services,
+  host,
   serverNames,
 }: JoinToken): string {
   const fields: z.infer<typeof Fields> = {
@@ -73,13 +78,14 @@ export function encodeJoinToken({
     CA: roots,
     Partition: partition,
     Services: services,
+    Host: host,
     ServerNames: serverNames,
   }
   return Buffer.from(JSON.stringify(fields)).toString('base64')
 }
 
 /** Throws `invalid` with what is wrong. The message never contains the token. */
-export function decodeJoinToken(text: string, user: 'agent' | 'workload' = 'agent'): JoinToken {
+export function decodeJoinToken(text: string, user: 'agent' | 'workload' | 'host' = 'agent'): JoinToken {
   if (text.length > joinTokenLimits.characters) throw refused(`it has more than ${joinTokenLimits.characters} characters`)
   const packed = text.replace(/\s+/g, '')
   if (packed === '') throw refused('it is empty')
@@ -94,7 +100,9 @@ export function decodeJoinToken(text: string, user: 'agent' | 'workload' = 'agen
   const read = Fields.safeParse(fields)
   if (!read.success) throw refused(`its ${read.error.issues[0]!.path.join('.')} ${read.error.issues[0]!.message}`)
   const { JoinSecret: secret, ServerAddresses: addresses, Datacenter: datacenter, TrustDomain: trustDomain, CA: roots } = read.data
-  const { Partition: partition, Services: services, ServerNames: serverNames } = read.data
+  const { Partition: partition, Services: services, Host: host, ServerNames: serverNames } = read.data
+  if (host && user !== 'host') throw refused('it adds a whole host; use it with "isthmus up --join FILE"')
+  if (!host && user === 'host') throw refused('it is not for "isthmus up"; create one with "isthmus join-token create --host NAME"')
   if (services && user === 'agent') throw refused('it enrols a workload; for an agent, create one without --service')
   if (!services && user === 'workload') throw refused('it admits an agent; for a workload, run "isthmus join-token create --service NAME"')
   return {
@@ -105,6 +113,7 @@ export function decodeJoinToken(text: string, user: 'agent' | 'workload' = 'agen
     roots,
     ...(partition && { partition }),
     ...(services && { services }),
+    ...(host && { host }),
     ...(serverNames && { serverNames }),
   }
 }

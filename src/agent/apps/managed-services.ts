@@ -21,7 +21,7 @@ export interface ManagedServicesOptions {
   localAgent: LocalAgent
   /** Calls `collectPending` at a server. */
   collect: (registered: string[]) => Promise<PendingChange[]>
-  sidecarsToken?: SidecarsToken
+  sidecarsToken?: SidecarsToken | undefined
   clock: Clock
   logger: Logger
 }

@@ -4,37 +4,54 @@ import type { AclToken } from '../../mesh/acl/records.ts'
 import type { AccessControl } from '../acl/access-control.ts'
 import { actingAs, currentActor } from '../audit/actor.ts'
 
+type Identities = NonNullable<AclToken['serviceIdentities']>
+
+/** Returns the service identities of a token, or undefined if the cluster lacks that token. */
+export type ReadIdentities = (
+  accessorId: string,
+) => Promise<{ identities: Identities; replace(next: Identities): Promise<unknown> } | undefined>
+
 export class SidecarsToken {
-  readonly #tokens: AccessControl['tokens']
+  readonly #readIdentities: ReadIdentities
   readonly #accessorId: () => string | undefined
   readonly #lock = new KeyedMutex()
 
   /** `accessorId` returns undefined on other hosts, where the operator provides the tokens. */
-  constructor(tokens: AccessControl['tokens'], accessorId: () => string | undefined) {
-    this.#tokens = tokens
+  constructor(readIdentities: ReadIdentities, accessorId: () => string | undefined) {
+    this.#readIdentities = readIdentities
     this.#accessorId = accessorId
   }
 
   /** True if `setIdentity` would write the token, for which the caller needs `acl:write`. */
-  wouldChange(name: string, isWanted: boolean): boolean {
-    const token = this.#read()
-    return token !== undefined && (token.serviceIdentities ?? []).some(each => each.serviceName === name) !== isWanted
+  async wouldChange(name: string, isWanted: boolean): Promise<boolean> {
+    return (await this.#tokenToChange(name, isWanted)) !== undefined
   }
 
   setIdentity(name: string, isWanted: boolean): Promise<void> {
     return this.#lock.run('', async () => {
-      if (!this.wouldChange(name, isWanted)) return
-      const token = this.#read()!
-      const others = (token.serviceIdentities ?? []).filter(each => each.serviceName !== name)
-      const serviceIdentities = isWanted ? [...others, { serviceName: name }] : others
-      // The change is audited, but left out of the access report, because it ends nobody's access.
-      const actor = currentActor()
-      await actingAs(actor && { ...actor, changes: [] }, () => this.#tokens.update({ ...token, serviceIdentities }, token.modifyIndex))
+      const token = await this.#tokenToChange(name, isWanted)
+      if (!token) return
+      const others = token.identities.filter(each => each.serviceName !== name)
+      await token.replace(isWanted ? [...others, { serviceName: name }] : others)
     })
   }
 
-  #read(): AclToken | undefined {
+  async #tokenToChange(name: string, isWanted: boolean): ReturnType<ReadIdentities> {
     const accessorId = this.#accessorId()
-    return accessorId === undefined ? undefined : this.#tokens.read(accessorId).value
+    const token = accessorId === undefined ? undefined : await this.#readIdentities(accessorId)
+    return token?.identities.some(each => each.serviceName === name) === isWanted ? undefined : token
+  }
+}
+
+export function identitiesInStore(tokens: AccessControl['tokens']): ReadIdentities {
+  return async accessorId => {
+    const token = tokens.read(accessorId).value
+    if (!token) return undefined
+    const replace = (serviceIdentities: Identities) => {
+      // The change is audited, but left out of the access report, because it ends nobody's access.
+      const actor = currentActor()
+      return actingAs(actor && { ...actor, changes: [] }, () => tokens.update({ ...token, serviceIdentities }, token.modifyIndex))
+    }
+    return { identities: token.serviceIdentities ?? [], replace }
   }
 }

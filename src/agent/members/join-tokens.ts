@@ -24,6 +24,8 @@ export const JoinToken = z.object({
   node: z.string().default(''),
   /** The service identities that the token enrols. Set only on a token for workloads. */
   services: z.array(z.string()).optional(),
+  /** The node that the token enrols as a further host of `isthmus up`, with a management token. */
+  host: z.string().optional(),
   uses: z.number().int(),
   used: z.number().int().default(0),
   /** Creation and expiry time, in wall-clock ms. */
@@ -60,7 +62,7 @@ export interface JoinTokenRequest {
   uses?: number
   node?: string
   /** For a workload token: the service identities, and the address of the HTTPS API. */
-  workload?: { services: string[]; address: string; serverNames?: ServerNames | undefined } | undefined
+  workload?: { services: string[]; host?: string | undefined; address: string; serverNames?: ServerNames | undefined } | undefined
 }
 
 /** The condition and the write with which a transaction counts one use of a token. */
@@ -75,6 +77,7 @@ export interface FoundToken {
   /** The only node that may join with it; empty for any. */
   node: string
   services: string[]
+  host: string | undefined
   /** Returns the write that counts one use. Throws if the token is used up. */
   use(): TokenUse
 }
@@ -107,7 +110,12 @@ export class JoinTokens {
     if (!(uses >= 1 && uses <= maxUses)) throw new MeshError('bad-request', `a join token has between 1 and ${maxUses} uses, not ${uses}`)
     const { addresses, ...facts } = {
       ...cluster(),
-      ...(workload && { addresses: [workload.address], services: workload.services, serverNames: workload.serverNames }),
+      ...(workload && {
+        addresses: [workload.address],
+        services: workload.services,
+        host: workload.host,
+        serverNames: workload.serverNames,
+      }),
     }
     if (addresses.length === 0) {
       throw new MeshError('unsupported', 'this server accepts no agents of other hosts; set ports.server to a port, such as 8300')
@@ -133,7 +141,7 @@ export class JoinTokens {
       used: 0,
       createdAt: nowMs,
       expiresAt: nowMs + ttlMs,
-      ...(workload && { node: noNode, services: workload.services }),
+      ...(workload && { node: noNode, services: workload.services, host: workload.host }),
     }
     const deletions = gone.slice(0, 100).map<Op>(each => ({ op: 'delete', key: keys.joinToken(each.id) }))
     if (deletions.length > 0) await actingAs({ operation: 'join-token expiry' }, () => store.txn({ ops: deletions }))
@@ -228,10 +236,11 @@ export class JoinTokens {
       throw unknownToken()
     }
     const { expiresAt, uses, used } = token
+    const another = token.host ? `create another with "isthmus join-token create --host ${token.host}"` : makeAnother
     const nowMs = this.#options.clock.nowMs()
-    if (nowMs >= expiresAt) throw refused(`the join token ${id} expired at ${new Date(expiresAt).toISOString()}; ${makeAnother}`)
+    if (nowMs >= expiresAt) throw refused(`the join token ${id} expired at ${new Date(expiresAt).toISOString()}; ${another}`)
     if (token.hasExpired) {
-      const advice = used < uses ? `run "isthmus join-token reinstate ${id}" there` : makeAnother
+      const advice = used < uses ? `run "isthmus join-token reinstate ${id}" there` : another
       throw refused(`the join token ${id} expired while the clock of a server was ahead; ${advice}`)
     }
     if ((node === undefined) !== (token.services !== undefined))
@@ -243,10 +252,12 @@ export class JoinTokens {
     const use = () => {
       const times = uses === 1 ? 'once' : `${uses} times`
       if (used >= uses)
-        throw refused(`the join token ${id} was used ${times}, as often as it may be; ${makeAnother}, for several hosts with --uses`)
+        throw refused(
+          `the join token ${id} was used ${times}, as often as it may be; ${another}${token.host ? '' : ', for several hosts with --uses'}`,
+        )
       return { compare: { key, modRevision: entry.modRevision }, op: putRecord(key, { ...token, used: used + 1 }) }
     }
-    return { id, node: token.node, services: token.services ?? [], use }
+    return { id, node: token.node, services: token.services ?? [], host: token.host, use }
   }
 }
 

@@ -28,6 +28,7 @@ interface CreateFlags {
   uses: number
   node?: string
   service?: string[]
+  host?: string
   format: string
 }
 
@@ -36,19 +37,23 @@ export function registerJoinToken(program: Command, context: CliContext): void {
   const create = agentCommand<CreateFlags>(
     token,
     'create',
-    'Create a token for --join: of an agent, or with --service of a workload or gateway',
+    'Create a token for --join: of an agent, a workload or gateway (--service), or "up" (--host)',
     context,
     async ({ client, flags }) => {
       const format = checkFormat(flags.format)
-      const body = { TTL: formatDuration(flags.ttl), Uses: flags.uses, Node: flags.node, Services: flags.service }
+      const body = { TTL: formatDuration(flags.ttl), Uses: flags.uses, Node: flags.node, Services: flags.service, Host: flags.host }
       const answer = await doing(
         'creating a join token',
         client.json<TokenView & { JoinToken: string }>('POST', '/v1/operator/join-token', { body }),
       )
       say(context, format === 'json' ? JSON.stringify(answer) : answer.JoinToken)
-      const created = decodeJoinToken(answer.JoinToken, flags.service ? 'workload' : 'agent')
+      const created = decodeJoinToken(answer.JoinToken, flags.host ? 'host' : flags.service ? 'workload' : 'agent')
       const advice = loopbackAdvice(created) ?? containerAdvice(created)
       if (advice !== undefined) printNotes(context, [advice])
+      if (flags.host)
+        context.stderr.write(
+          `This file gives full control of the cluster. It works once, until ${answer.ExpirationTime}.\nNext, on ${flags.host}: isthmus up --join FILE --bind ITS_ADDRESS\n`,
+        )
     },
   )
   withFormat(create)
@@ -60,6 +65,7 @@ export function registerJoinToken(program: Command, context: CliContext): void {
         .argParser<string[]>(commaSeparated)
         .conflicts('node'),
     )
+    .addOption(new Option('--host <name>', 'add a host with this name by "isthmus up --join"').conflicts(['node', 'service']))
 
   const list = agentCommand<{ format: string }>(token, 'list', 'List the join tokens', context, async ({ client, flags }) => {
     const format = checkFormat(flags.format)

@@ -7,6 +7,7 @@ import { PendingChange } from '../../../mesh/catalog/managed-service.ts'
 import { nodeApi } from '../../../wire/node-link.ts'
 import type { ServerLink } from '../link/server-link.ts'
 import type { Relay } from './relay.ts'
+import type { ReadIdentities } from '../../apps/sidecars-token.ts'
 
 const codes: Readonly<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'permission-denied', 409: 'conflict', 413: 'too-large' }
 
@@ -17,11 +18,23 @@ export async function askForPending(link: ServerLink, registered: string[]): Pro
   return PendingChange.array().parse(JSON.parse(reply.toString()))
 }
 
-/** Sends the cluster step of an operation, and turns a refusal back into an error with a code. */
-export async function askServer(relay: Relay, path: string, token: string, body: object): Promise<unknown> {
+export function identitiesAtServer(relay: Relay, hostToken: string): ReadIdentities {
+  return async accessorId => {
+    const path = `/v1/acl/token/${encodeURIComponent(accessorId)}`
+    const token = (await askServer(relay, path, hostToken)) as { ServiceIdentities?: { ServiceName: string }[] }
+    return {
+      identities: (token.ServiceIdentities ?? []).map(each => ({ serviceName: each.ServiceName })),
+      replace: next =>
+        askServer(relay, path, hostToken, { ...token, ServiceIdentities: next.map(each => ({ ServiceName: each.serviceName })) }),
+    }
+  }
+}
+
+/** Sends a PUT, or a GET if there is no body, and turns a refusal back into an error with a code. */
+export async function askServer(relay: Relay, path: string, token: string, body?: object): Promise<unknown> {
   let [status, reply] = [0, '']
   try {
-    const sent = relay.request(path, token === '' ? {} : { 'x-consul-token': token }, 'PUT').on('error', () => {})
+    const sent = relay.request(path, token === '' ? {} : { 'x-consul-token': token }, body ? 'PUT' : 'GET').on('error', () => {})
     const [answer] = (await once(sent.end(JSON.stringify(body)), 'response')) as [IncomingMessage]
     ;[status, reply] = [answer.statusCode!, await text(answer)]
   } catch (error) {

@@ -46,6 +46,8 @@ export interface ProxySnapshotsOptions {
   resolver: Resolver
   /** Whether `acl.down_policy` lets tokens keep their cached permissions while no server is reachable. */
   extendsTokens: boolean
+  /** Replaces the default wait of a starting proxy for a connected server. */
+  patience?: typeof patience
   defaultToken: () => string
   /** Called when a proxy of this host begins a stream whose token a server has accepted. */
   onAccepted?: (proxyId: string, token: string) => Promise<void>
@@ -194,7 +196,7 @@ export class ProxySnapshots {
     const names = parseNames(response.req.headers[namesHeader]?.toString())
     let release = feed.hold(names)
     response.once('close', () => this.#options.isClosing?.() || release())
-    await feed.settled(patience, names)
+    await feed.settled(this.#options.patience ?? patience, names)
     const { snapshot, refusal } = feed
     if (!snapshot) {
       if (refusal) return refuse(response, refusal.status, refusal.text)

@@ -20,6 +20,10 @@ import type { ProxyStream } from '../../../wire/server-link.ts'
 
 export const enrolledDescription = (joinTokenId: string) => `enrolled with the join token ${joinTokenId}`
 
+export function isEnrolledWith({ description }: AclToken, joinTokenId: string): boolean {
+  return `${description},`.startsWith(`${enrolledDescription(joinTokenId)},`)
+}
+
 const timeText = (ms: number) => new Date(ms).toISOString().replace(/\.\d+/, '')
 
 export function identitiesOf({ serviceIdentities = [], templatedPolicies = [] }: Grants): string[] {
@@ -143,7 +147,7 @@ export function admittedBy(
 ): { tokens: AclToken[]; nodes: { id: string; name: string; address: string; joinedAt: number }[] } {
   const all = call.agent.acl.mode === 'off' ? [] : aclOf(call).tokens.list({}).value
   return {
-    tokens: all.filter(each => each.description === enrolledDescription(id)),
+    tokens: all.filter(each => isEnrolledWith(each, id)),
     nodes: [...call.agent.roster.list(), ...call.agent.roster.absent()].filter(each => each.joinToken === id),
   }
 }

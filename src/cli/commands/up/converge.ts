@@ -4,12 +4,13 @@ import { apiPath } from '../../../api-client/api-path.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { noAddress } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { hostService, managedTag, wanBindPortKey } from '../../../mesh/catalog/single-host.ts'
+import { hostService, hostTokenDescription, managedTag, wanBindPortKey } from '../../../mesh/catalog/single-host.ts'
 import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
 import { validateConfig } from '../agent/validate.ts'
-import { accessors, roles, type Host, type Role, type Runner } from './host.ts'
+import { type accessors, roles, type Host, type Role, type Runner } from './host.ts'
 import { digest, programDigest, programPath } from './installation.ts'
+import { reachesServer } from './join.ts'
 
 /** Connected partners get this long to store a new public address before the former one closes. */
 const announceMs = 2000
@@ -18,8 +19,8 @@ function configurationDigest(host: Host, runner: Runner, role: Role): string {
   return digest(host.agentUrl + host.configuration(role) + runner.definition(role) + (role === 'agent' ? host.ownConfiguration() : ''))
 }
 
-/** Returns whether any process was started or replaced. */
-export async function converge(host: Host, runner: Runner, stopped?: AbortSignal): Promise<boolean> {
+/** `hasChanged` says whether any process was started or replaced. A joined host also starts without a server, from its caches. */
+export async function converge(host: Host, runner: Runner, stopped?: AbortSignal): Promise<{ hasChanged: boolean; hasServer: boolean }> {
   const { applied } = host.settings
   const of = (role: Role) => configurationDigest(host, runner, role)
   const program = `${process.version} ${programDigest(programPath())}`
@@ -33,20 +34,22 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
   if (runner.isRunning('agent') && host.ownConfiguration() !== '')
     await validateConfig([host.path('agent.d')], undefined, '\nNothing was restarted. Correct the file, and repeat "isthmus up".')
   runner.install()
+  let hasServer = true
   for (const role of roles) {
     stopped?.throwIfAborted()
-    if (role !== 'agent') await provideToken(host, role)
-    if (role === 'gateway') await advertiseGateway(host, runner.isRunning(role))
+    if (role === 'gateway') hasServer = await reachesServer(host)
+    if (role !== 'agent' && hasServer) await provideToken(host, role)
+    if (role === 'gateway' && hasServer) await advertiseGateway(host, runner.isRunning(role))
     // Proxies keep serving while their agent restarts.
     if (stale.includes(role) || (isUpgrade && role === 'agent')) await runner.restart(role)
     else if (isUpgrade) await hotRestart(host, runner, role)
   }
   const path = '/v1/agent/health/service/id/mesh-gateway'
-  if (!(await poll(async () => (await host.client().call('GET', path, {}, [404, 429, 503])).status === 200)))
+  if (hasServer && !(await poll(async () => (await host.client().call('GET', path, {}, [404, 429, 503])).status === 200)))
     throw new UserError('The mesh gateway runs, but its health check fails. Its log has the cause.')
   host.settings.applied = wanted
   host.save()
-  return isUpgrade || stale.length > 0
+  return { hasChanged: isUpgrade || stale.length > 0, hasServer }
 }
 
 /** Makes invitations name the public address. A new address is sent to the partners while the gateway still listens at the former one. */
@@ -76,13 +79,13 @@ async function advertiseGateway(host: Host, isRunning: boolean): Promise<void> {
 /** Creates the proxy's ACL token unless the cluster has it, and stores its secret. */
 async function provideToken(host: Host, role: keyof typeof accessors): Promise<void> {
   const client = host.client()
-  const AccessorID = accessors[role]
+  const AccessorID = host.accessors[role]
   const services = await client.json<Record<string, { Service: string; Kind?: string; Tags: string[] }>>('GET', '/v1/agent/services')
   const managed = Object.values(services).flatMap(each => (!each.Kind && each.Tags.includes(managedTag) ? each.Service : []))
   const ServiceIdentities = (role === 'gateway' ? ['mesh-gateway'] : [...new Set([hostService, ...managed])]).map(ServiceName => ({
     ServiceName,
   }))
-  const body = { AccessorID, Description: `${role} of "isthmus up"`, ServiceIdentities }
+  const body = { AccessorID, Description: hostTokenDescription(role, host.settings.joined && host.settings.name), ServiceIdentities }
   const found = await client.call('GET', apiPath`/v1/acl/token/${AccessorID}`, {}, [403, 404])
   const token =
     found.status === 200 ? found : await doing(`creating the token of the ${role}`, client.call('PUT', '/v1/acl/token', { body }))

@@ -16,6 +16,7 @@ import { Foreground } from './foreground.ts'
 import type { Host, Runner } from './host.ts'
 import { demandStopped } from './supervised.ts'
 import { installedDirectory, Systemd } from './systemd.ts'
+import { leaveCluster } from './join.ts'
 
 /** How long peers get to reconnect to a host that was down. */
 const reconnectMs = 15_000
@@ -24,7 +25,7 @@ export function registerDown(program: Command, context: CliContext): void {
   program
     .command('down')
     .description('Stop sharing on this host, or remove its set-up')
-    .option('--purge', 'also offboard all partners, and delete the keys, data, units and users')
+    .option('--purge', 'also offboard all partners (a joined host only leaves), and delete the keys, data, units and users')
     .option('--yes', 'purge without asking')
     .option(...dataDirFlag)
     .action(async (flags: { purge?: boolean; yes?: boolean; dataDir?: string }) => {
@@ -35,7 +36,7 @@ export function registerDown(program: Command, context: CliContext): void {
       else if (![0, statSync(host.path('host.json')).uid].includes(process.getuid!()))
         throw new UserError(`${host.directory} belongs to another user. Repeat this command as that user.`)
       const runner = isInstalled ? new Systemd(host, context) : (supervisor ?? new Foreground(host, context))
-      const { name } = host.settings
+      const { name, joined } = host.settings
       if (!flags.purge) {
         await runner.stop()
         await demandStopped(host)
@@ -44,20 +45,25 @@ export function registerDown(program: Command, context: CliContext): void {
       }
       if (!flags.yes) await confirm(host, context)
       if (runner instanceof Foreground) await demandStopped(host)
-      await offboardAll(host, runner, context).catch((error: unknown) =>
-        context.stderr.write(`Warning: not all partners were told, so ask them to offboard ${name}: ${messageOf(error)}\n`),
-      )
-      await runner.stop(true)
+      if (!joined)
+        await offboardAll(host, runner, context).catch((error: unknown) =>
+          context.stderr.write(`Warning: not all partners were told, so ask them to offboard ${name}: ${messageOf(error)}\n`),
+        )
+      // A joined host first finishes its calls, and still needs its token afterwards.
+      await runner.stop(!joined)
       await demandStopped(host)
+      const failure = await leaveCluster(host)
       runner.uninstall()
       host.remove()
       say(context, `${name} is removed from this host.`)
+      if (failure) throw new UserError(failure)
       if (host.settings.backupDir) say(context, `Its backups in ${host.settings.backupDir} stay, and hold its keys.`)
     })
 }
 
 async function confirm({ settings, directory }: Host, { stdin, stderr }: CliContext): Promise<void> {
-  stderr.write(`This ends all partnerships of ${settings.name}, and deletes its keys and data in ${directory}. Continue? [y/N] `)
+  const effect = settings.joined ? `removes ${settings.name} from ${settings.joined.cluster}` : `ends all partnerships of ${settings.name}`
+  stderr.write(`This ${effect}, and deletes its keys and data in ${directory}. Continue? [y/N] `)
   const input = stdin[Symbol.asyncIterator]()
   const answer = String((await input.next()).value)
   await input.return?.()

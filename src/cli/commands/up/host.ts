@@ -21,6 +21,8 @@ export interface Settings {
   /** The address that partners dial, and the local address on which that port listens. */
   public?: (HostPort & { bind: string }) | undefined
   bind: string
+  /** Set on a host that has joined the cluster of another, and so runs a client agent. `name` is then that of its node. */
+  joined?: Joined | undefined
   /** The address on which the gateway listens for partners, if something forwards the public address to it. */
   listen?: HostPort | undefined
   /** The internal ports that differ from the defaults, because those were taken. */
@@ -36,6 +38,16 @@ export interface Settings {
   applied?: Record<Role | 'program', string> | undefined
 }
 
+interface Joined {
+  cluster: string
+  trustDomain: string
+  /** The HTTPS API of the server that has admitted this host. */
+  serverUrl: string
+  /** The id of the join file that was used. */
+  fileId: string
+  accessors: Record<keyof typeof accessors, string>
+}
+
 /** Runs the processes of a host. Each promise resolves once its effect is complete. */
 export interface Runner {
   /** Returns a text that changes whenever the way of starting the process does. */
@@ -49,7 +61,7 @@ export interface Runner {
   uninstall(): void
 }
 
-/** The accessors are the same on every host, so that a restored backup has the tokens that the host looks for. */
+/** The accessors are the same on every first host, so that a restored backup has the tokens that the host looks for. */
 export const accessors = { gateway: '15740005-0000-4000-8000-000000000001', sidecars: '15740005-0000-4000-8000-000000000002' } as const
 
 const defaultPorts = { server: 8300, https: 8501, grpc_tls: 8503, gateway: 8504 }
@@ -84,6 +96,10 @@ export class Host {
 
   get ports(): Ports {
     return { ...defaultPorts, ...this.settings.ports }
+  }
+
+  get accessors(): Joined['accessors'] {
+    return this.settings.joined?.accessors ?? accessors
   }
 
   get exists(): boolean {
@@ -142,9 +158,9 @@ export class Host {
     }
   }
 
-  /** A loopback address for `bind` replaces 127.0.0.1, so that one machine can run several hosts. */
+  /** A loopback address for `bind` replaces 127.0.0.1, so that one machine can run several hosts. A client agent's certificate lacks it. */
   get loopback(): string {
-    return isLoopbackHost(this.settings.bind) ? this.settings.bind : ipv4Loopback
+    return isLoopbackHost(this.settings.bind) && !this.settings.joined ? this.settings.bind : ipv4Loopback
   }
 
   get agentUrl(): string {
@@ -156,8 +172,8 @@ export class Host {
   }
 
   /** Returns a client with the management token. It ignores the user's variables, which may lead to another cluster. */
-  client(): AgentClient {
-    return new AgentClient({ httpAddr: this.agentUrl, caFile: this.caFile, tokenFile: this.path('agent', 'management-token') }, { env: {} })
+  client(httpAddr = this.agentUrl): AgentClient {
+    return new AgentClient({ httpAddr, caFile: this.caFile, tokenFile: this.path('agent', 'management-token') }, { env: {} })
   }
 
   /** The fixed addresses on which a process listens, with the flag that moves each. */
@@ -199,18 +215,38 @@ export class Host {
 
   configuration(role: Role): string {
     const { gateway: gatewayPort, ...ports } = this.ports
-    const { name, bind, listen, metrics, backupDir, apply, public: wan = { host: noAddress, port: gatewayPort, bind } } = this.settings
+    const {
+      name,
+      joined,
+      bind,
+      listen,
+      metrics,
+      backupDir,
+      apply,
+      public: wan = { host: noAddress, port: gatewayPort, bind },
+    } = this.settings
     const agent = {
       secure: true,
-      datacenter: name,
+      datacenter: joined?.cluster ?? name,
       node_name: name,
-      node_meta: { [sidecarsTokenMeta]: accessors.sidecars, [followsFileMeta]: apply && 'true' },
+      node_meta: { [sidecarsTokenMeta]: this.accessors.sidecars, [followsFileMeta]: apply && 'true' },
       bind_addr: bind,
       client_addr: [...new Set([this.loopback, bind])].join(' '),
       ports: { ...ports, dns: -1 },
       ui_config: { enabled: true },
       telemetry: metrics && { host_metrics_address: hostPort(metrics.host, metrics.port) },
       backup_dir: backupDir,
+      ...(joined && {
+        server: false,
+        client_addr: this.loopback,
+        ports: { https: ports.https, grpc_tls: -1, dns: -1 },
+        join_token: `@${this.path('agent', 'join-token')}`,
+        retry_max: 3,
+        retry_interval: '1s',
+        // A stopped host stays in the catalog, so that `status` reports it, and `unimport` closes its ports.
+        leave_on_terminate: false,
+        skip_leave_on_interrupt: true,
+      }),
     }
     const service = {
       kind: 'mesh-gateway',

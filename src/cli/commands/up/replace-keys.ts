@@ -14,6 +14,8 @@ import { converge } from './converge.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
 import { type Host, accessors, type Runner } from './host.ts'
 import { Systemd, installedDirectory } from './systemd.ts'
+import { joinedHosts, rejoinSteps } from './join.ts'
+import { evictPath } from '../../../wire/access-report.ts'
 
 export function registerReplaceKeys(program: Command, context: CliContext): void {
   agentCommand<{ dryRun?: boolean; dataDir?: string }>(
@@ -27,8 +29,18 @@ export function registerReplaceKeys(program: Command, context: CliContext): void
       const host = found.exists && (flags.dataDir !== undefined || found.agentUrl === call.client.address) ? found : undefined
       if (!host && flags.dataDir !== undefined)
         throw new UserError(`"isthmus up" has set up nothing in ${found.directory}. Correct --data-dir.`)
+      if (host?.settings.joined)
+        throw new UserError(`The first host of ${host.settings.joined.cluster} has the keys. Run this command there.`)
       if (host && !supervisor && installedDirectory() === host.directory) demandRoot()
       if (host && !flags.dryRun) supervisor?.demandSameRelease()
+      // A copy of any host has, or can read, the tokens of the joined hosts.
+      for (const Name of host ? await joinedHosts(host.client()) : []) {
+        await doing(`evicting ${Name}`, host!.client().call('POST', evictPath, { body: { Name, DryRun: flags.dryRun } }))
+        say(
+          context,
+          flags.dryRun ? `Would evict ${Name}, which must then join again.` : `Evicted ${Name}. To add it again, ${rejoinSteps(Name)}.`,
+        )
+      }
       // The tokens go first, because a copied one could fetch a backup with the new keys.
       if (host && !flags.dryRun) await doing('replacing the tokens', replaceOwnSecrets(host, supervisor ?? new Systemd(host, context)))
       const client = host?.client() ?? call.client

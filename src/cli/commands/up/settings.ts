@@ -13,6 +13,7 @@ import { roles, type Host, type Runner, type Settings } from './host.ts'
 import { fromEnvironment } from '../../../api-client/settings.ts'
 import { listeningAddresses } from '../../../lib/dial/listeners.ts'
 import { type OperationFlags, applyOperationFlags } from './operation.ts'
+import { joinedHosts } from './join.ts'
 
 export interface SettingFlags extends OperationFlags {
   name?: string
@@ -31,6 +32,13 @@ export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags
   if (host.exists && name !== settings.name)
     throw new UserError(`This host is named ${settings.name}, and its certificates carry that name. To start anew: isthmus down --purge`)
   if (isIP(bind) === 0 || isAnyAddress(bind)) throw new UserError('--bind needs one fixed IP address of this host, such as 10.0.0.5.')
+  if (settings.joined && (flags.metrics || flags.backupDir))
+    throw new UserError(`${flags.metrics ? '--metrics' : '--backup-dir'} needs a server. Use it on the first host, and leave it out here.`)
+  const [stranded] = bind !== settings.bind && !settings.joined && runner.isRunning('agent') ? await joinedHosts(host.client()) : []
+  if (stranded)
+    throw new UserError(
+      `${stranded} has joined at ${settings.bind}, and would miss all further changes. First run there: isthmus down --purge`,
+    )
   const held = new Set(roles.filter(role => runner.isRunning(role)).flatMap(role => host.listeners(role).map(each => each.port)))
   const wan = flags.public ? { ...flags.public, bind: await listenHost(flags.public, context) } : settings.public
   host.settings = { ...settings, name, bind, public: flags.public === false ? undefined : wan }

@@ -29,9 +29,12 @@ import { inUseElsewhere } from './supervised.ts'
 import { hasSystemd, installedDirectory, Systemd } from './systemd.ts'
 import { ignoredVariables, sudoAdvice } from './unit-environment.ts'
 import { unitName } from './unit-file.ts'
+import { enrolHost, leaveCluster, readJoinFile } from './join.ts'
+import type { JoinToken } from '../../../wire/join-token.ts'
 
 interface Flags extends SettingFlags {
   accept?: string
+  join?: string
   apply?: string | false
   foreground?: boolean
   dataDir?: string
@@ -47,10 +50,11 @@ export function registerUp(program: Command, context: CliContext): void {
     .option('--listen <[address:]port>', 'listen here for partners, if a web server or router forwards the public port', parseListenAddress)
     .option('--no-listen', 'listen on the public port again')
     .option('--accept <file>', "accept a partner's invitation; - for standard input")
+    .option('--join <file>', 'become a further host of a cluster, with the file of "join-token create --host"; needs --bind')
     .option('--apply <file>', 'share the apps and open the ports that this YAML file lists, and follow its changes')
     .option('--no-apply', 'stop following the file, and keep what is open')
     .option('--foreground', 'run until stopped, without systemd or root')
-    .option('--bind <ip>', 'a fixed address of this host, at which further hosts can join the cluster')
+    .option('--bind <ip>', 'a fixed address of this host, at which the other hosts of the cluster reach it')
   withOperationFlags(command)
     .option(...dataDirFlag)
     .action(async (flags: Flags) => {
@@ -79,9 +83,13 @@ export function registerUp(program: Command, context: CliContext): void {
 async function up(host: Host, runner: Runner, flags: Flags, context: CliContext, stopped: AbortSignal): Promise<string> {
   if (runner instanceof Foreground) await runner.claim()
   const former = host.settings
-  await applyFlags(host, runner, flags, context)
-  // A container repeats its command line at each start, so an invitation that is gone or refused must not stop a working host.
+  // A container repeats its command line at each start, so an invitation or join file that is gone or refused must not stop a working host.
   const isRestart = runner instanceof Foreground && host.settings.applied !== undefined
+  const joinToken = await readJoinFile(host, runner, flags, context).catch((error: unknown) => {
+    if (!isRestart || !former.joined) throw error
+    return void context.stderr.write(`Warning: --join has no effect: ${messageOf(error)}\n`)
+  })
+  await applyFlags(host, runner, flags, context)
   const onRefused = (error: unknown) => {
     if (isRestart) return void context.stderr.write(`Warning: --accept has no effect: ${messageOf(error)}\n`)
     const isUnreachable = dialSteps.some(step => hasReason(error, step))
@@ -94,7 +102,13 @@ async function up(host: Host, runner: Runner, flags: Flags, context: CliContext,
     return warn(error)
   })
   const verifyMove = await watchMove(host, former, context)
-  const connect = async () => {
+  const connect = async (hasServer: boolean) => {
+    if (!hasServer) {
+      const text = 'No server is reachable, so this host serves with its last rules and addresses.'
+      const needsServer = invitation || flags.accessLog !== undefined || reachText(former) !== reachText(host.settings)
+      if (needsServer && !isRestart) throw new UserError(`${text} Start the first host, and repeat this command.`)
+      return `${text}\nNext: start the first host. If it runs, the log of this host's agent has the cause.`
+    }
     const failure = await verifyBackups(host, runner, former.backupDir)
     if (failure && flags.backupDir && !isRestart) throw new UserError(failure)
     if (failure) context.stderr.write(`Warning: ${failure}\n`)
@@ -109,7 +123,7 @@ async function up(host: Host, runner: Runner, flags: Flags, context: CliContext,
     if (accepted && host.settings.apply) return [...lines, accepted.split('\n')[0], 'Next: isthmus status'].join('\n')
     return [...lines, accepted ?? `Next: ${await nextStep(host)}`].join('\n')
   }
-  const text = await bringUp(host, runner, connect, stopped)
+  const text = await bringUp(host, runner, joinToken, connect, stopped)
   // A failed item must not undo the host, because its invitation is used up.
   await applyFile?.().catch((error: unknown) => {
     if (runner instanceof Foreground) return warn(error)
@@ -132,18 +146,27 @@ function chooseRunner(host: Host, { foreground }: Flags, context: CliContext): R
 }
 
 /** Returns the text to print. */
-async function bringUp(host: Host, runner: Runner, connect: () => Promise<string>, stopped: AbortSignal): Promise<string> {
+async function bringUp(
+  host: Host,
+  runner: Runner,
+  joinToken: JoinToken | undefined,
+  connect: (hasServer: boolean) => Promise<string>,
+  stopped: AbortSignal,
+): Promise<string> {
   const isNew = !host.exists
   try {
-    const hasChanged = await converge(host, runner, stopped)
+    if (joinToken) await enrolHost(host, joinToken)
+    const { hasChanged, hasServer } = await converge(host, runner, stopped)
     stopped.throwIfAborted()
-    return `${host.settings.name} is up${hasChanged ? '' : ' already'}. ${reachText(host.settings)}\n${await connect()}`
+    return `${host.settings.name} is up${hasChanged ? '' : ' already'}. ${reachText(host.settings)}\n${await connect(hasServer)}`
   } catch (error) {
     if (!isNew) throw error
     await runner.stop()
+    const isFileUsed = joinToken && host.read('agent/management-token') !== ''
+    const notes = isFileUsed ? [(await leaveCluster(host)) ?? [], 'The join file is used up, so create another.'].flat() : []
     runner.uninstall()
     host.remove()
-    throw new UserError(`${messageOf(error)}\nNothing was installed.`, 1, { cause: error })
+    throw new UserError([messageOf(error), 'Nothing was installed.', ...notes].join('\n'), 1, { cause: error })
   }
 }
 
@@ -157,6 +180,8 @@ async function acceptOnce(host: Host, invitation: Invitation): Promise<string | 
 }
 
 async function nextStep(host: Host): Promise<string> {
+  if (host.settings.joined && !host.settings.apply)
+    return 'repeat your "share --app" and "import --listen" commands here; "isthmus status" lists them'
   if ((await host.client().json<unknown[]>('GET', '/v1/peerings')).length > 0) return 'isthmus status'
   return host.settings.public ? 'isthmus invite PARTNER > partner.invite' : 'isthmus accept FILE, with the invitation of a partner'
 }

@@ -20,6 +20,7 @@ import { aclOf } from '../acl/acl-access.ts'
 import { viewerOf, partsOf } from '../../access/sharing.ts'
 import type { OpenAccess } from '../../../../mesh/access/open-access.ts'
 import { nodeMark, tokenMark } from '../../../ca/revocation.ts'
+import { joinedHostOf } from '../../../../mesh/catalog/single-host.ts'
 
 /** A token in use on a node. */
 interface Use {
@@ -55,7 +56,8 @@ async function evict(call: Call): Promise<Reply> {
   // A token that a proxy had earlier may have moved to another host, so it is reported but not deleted.
   const holders = [...tables.holders.values()]
   const { joinToken, tokens, deletedToken, nodes } = await evictionOf(call, name, agentless, uses)
-  if (tokens.some(each => each.accessorId === call.caller.accessorId))
+  // A joined host evicts itself when it is purged.
+  if (tokens.some(each => each.accessorId === call.caller.accessorId && joinedHostOf(each.description) !== name))
     throw badRequest('this would delete the token of the request; use another one')
   const Removed = [
     ...(joinToken ? [`join token ${joinToken}`] : []),
@@ -136,6 +138,10 @@ async function evictionOf(call: Call, name: string, agentless: readonly Use[], u
   const inCatalog = tables.node(name).value
   const node =
     member?.name ??
+    tokens
+      .list({})
+      .value.map(each => joinedHostOf(each.description))
+      .find(each => each === name) ??
     (inCatalog && isProxyNode(inCatalog)
       ? inCatalog.node
       : [...agentless, ...tables.holders.values()].find(each => isSameName(each.node, name))?.node)
@@ -146,11 +152,11 @@ async function evictionOf(call: Call, name: string, agentless: readonly Use[], u
     return { tokens: [], deletedToken: name, nodes: nodesOf([name]) }
   const joinToken = (await agent.nodes.joinTokens.list()).find(each => each.id === name)?.id
   const admitted = admittedBy(call, name)
-  const hosts = admitted.nodes.map(each => each.name)
+  const hosts = [...admitted.nodes.map(each => each.name), ...admitted.tokens.flatMap(each => joinedHostOf(each.description) ?? [])]
   if (joinToken || admitted.tokens.length + hosts.length > 0)
     return {
       joinToken,
-      tokens: [...admitted.tokens, ...tokensOfNodes(call, hosts, uses)],
+      tokens: [...admitted.tokens.filter(each => !joinedHostOf(each.description)), ...tokensOfNodes(call, hosts, uses)],
       nodes: [...hosts, ...nodesOf(admitted.tokens.map(each => each.accessorId))],
     }
   throw new MeshError(
@@ -160,8 +166,8 @@ async function evictionOf(call: Call, name: string, agentless: readonly Use[], u
 }
 
 /**
- * Lists the tokens to delete with these nodes. Only tokens with nothing but identities qualify, because one with policies may be an
- * operator's. Throws if another node uses one of them.
+ * Lists the tokens to delete with these nodes. Besides those of a joined host, only tokens with nothing but identities qualify, because one
+ * with policies may be an operator's. Throws if another node uses one of them.
  */
 function tokensOfNodes(call: Call, nodes: readonly string[], uses: readonly Use[]): AclToken[] {
   const names = new Set(nodes.map(nameKey))
@@ -175,7 +181,7 @@ function tokensOfNodes(call: Call, nodes: readonly string[], uses: readonly Use[
     identitiesOf(token).length + (token.nodeIdentities?.length ?? 0) > 0
   const found = aclOf(call)
     .tokens.list({})
-    .value.filter(each => isOfNodes(each) && hasOnlyIdentities(each))
+    .value.filter(each => names.has(joinedHostOf(each.description) ?? '') || (isOfNodes(each) && hasOnlyIdentities(each)))
   for (const { accessorId, nodeIdentities = [] } of found) {
     const others = [
       ...uses.filter(each => each.accessorId === accessorId).map(each => each.node),

@@ -11,13 +11,17 @@ import { empty, json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { partitionMember } from '../agent/agent-service.ts'
-import { enrolRoute } from '../proxies/enrolment.ts'
+import { demandNewHost, enrolRoute } from '../proxies/enrolment.ts'
+import { hostService } from '../../../../mesh/catalog/single-host.ts'
+import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
+import { peerNamePattern } from '../../../../mesh/names/service-name.ts'
 
 const CreateRequest = z.object({
   ttlMs: duration('TTL').optional(),
   uses: z.number().int().optional(),
   node: z.string().max(256).optional(),
   services: z.array(z.string()).max(64).optional(),
+  host: z.string().max(63).optional(),
 })
 
 /** Creating a workload's join token needs `acl:write`, because the workload exchanges it for an ACL token. */
@@ -26,7 +30,8 @@ const writeAcl = { resource: 'acl', access: 'write', always: true } as const
 async function create(call: Call): Promise<Reply> {
   const request = decodeBody(call.body, CreateRequest, { prefix: 'Request decode failed' })
   const { nodes } = call.agent
-  const workload = request.services && workloadOf(request.services, call)
+  const workload =
+    request.host === undefined ? request.services && workloadOf(request.services, call) : hostOf(request.host, request.uses, call)
   if (workload === undefined) await nodes.open()
   const { text, token } = await nodes.joinTokens.create({ ...request, workload })
   return json({ JoinToken: text, ...shown(token, call) })
@@ -40,6 +45,15 @@ function workloadOf(services: string[], { agent, caller }: Call): JoinTokenReque
   if (address === undefined || agent.acl.mode === 'off')
     throw badRequest('enrolment needs ACLs and the HTTPS API: start the server with --secure --client ADDRESS')
   return { services, address, serverNames: agent.config.httpsNames }
+}
+
+function hostOf(host: string, uses: number | undefined, call: Call): JoinTokenRequest['workload'] {
+  const workload = workloadOf([hostService], call)!
+  if (call.partition !== defaultPartition) throw badRequest('a host of "isthmus up" joins the default partition; leave out --partition')
+  if (!peerNamePattern.test(host)) throw badRequest('name the host in lower-case letters, digits and dashes, such as --host second')
+  if ((uses ?? 1) !== 1) throw badRequest('each host needs a file of its own; leave out --uses')
+  demandNewHost(call, host)
+  return { ...workload, host }
 }
 
 async function list(call: Call): Promise<Reply> {
@@ -58,12 +72,12 @@ async function reinstate(call: Call): Promise<Reply> {
   return json(shown(token, call))
 }
 
-function shown({ id, node, services, uses, used, createdAt, expiresAt, hasExpired }: JoinToken, { agent }: Call): object {
+function shown({ id, node, services, host, uses, used, createdAt, expiresAt, hasExpired }: JoinToken, { agent }: Call): object {
   const date = (ms: number) => new Date(ms).toISOString()
   return {
     ID: id,
-    Node: services ? '' : node,
-    ...(services && { Services: services }),
+    Node: host ?? (services ? '' : node),
+    ...(host ? { Host: host } : services && { Services: services }),
     Uses: uses,
     Used: used,
     CreateTime: date(createdAt),

@@ -75,7 +75,7 @@ async function put(call: Call): Promise<Reply> {
   demandRegistration(call, name)
   const url = parseAppUrl(request.url)
   return managed.operate(name, call.token, async () => {
-    demandTokenChange(call, name, true)
+    await demandTokenChange(call, name, true)
     const { app, local } = await resolveApp(request, managed.proxyOf(name), await ownPorts(call))
     // The given CA may come with a private key, which must not leave this host.
     const store = (dryRun: boolean) => shareStep.run(call, { request: { ...request, ca: undefined, dryRun }, app })
@@ -124,7 +124,7 @@ async function remove(call: Call): Promise<Reply> {
   present()
   return managed.operate(name, call.token, async () => {
     const proxy = present()
-    demandTokenChange(call, name, false)
+    await demandTokenChange(call, name, false)
     const { protocol } = await removalStep.run(call, { name, dryRun: true })
     if (!dryRun) {
       await managed.remove(name)
@@ -134,8 +134,8 @@ async function remove(call: Call): Promise<Reply> {
   })
 }
 
-function demandTokenChange({ agent, caller }: Call, name: string, isWanted: boolean): void {
-  if (agent.managed.sidecarsToken?.wouldChange(name, isWanted)) caller.demandAll([{ resource: 'acl', access: 'write', always: true }])
+async function demandTokenChange({ agent, caller }: Call, name: string, isWanted: boolean): Promise<void> {
+  if (await agent.managed.sidecarsToken?.wouldChange(name, isWanted)) caller.demandAll([{ resource: 'acl', access: 'write', always: true }])
 }
 
 async function ownPorts({ agent, token }: Call): Promise<HostPort[]> {

@@ -1,16 +1,19 @@
-/** Exchanges the join token of a workload for an ACL token with its service identities. */
+/** Exchanges the join token of a workload for an ACL token with its service identities, and that of a host for a management token. */
 import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { AclToken } from '../../../../mesh/acl/records.ts'
 import { enrolPath } from '../../../../wire/join-token.ts'
 import { refineActor } from '../../../audit/actor.ts'
-import { unknownToken } from '../../../members/join-tokens.ts'
-import { enrolledDescription } from '../../access/credentials.ts'
+import { type FoundToken, unknownToken } from '../../../members/join-tokens.ts'
+import { enrolledDescription, isEnrolledWith } from '../../access/credentials.ts'
 import { needsNothing } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { aclOf } from '../acl/acl-access.ts'
+import { badRequest } from '../../errors.ts'
+import { managementPolicyId } from '../../../../mesh/acl/builtin-policies.ts'
+import { hostTokenDescription, joinedHostOf } from '../../../../mesh/catalog/single-host.ts'
 
 /** The workload chooses and stores its token secret before it enrols, so that it can retry after a lost response. */
 const EnrolRequest = z.object({ joinSecret: z.string().max(256), secretId: z.uuid() })
@@ -28,8 +31,7 @@ async function enrol(call: Call): Promise<Reply> {
   const { agent, body, unfiltered } = call
   const { joinSecret, secretId } = requestOf(body)
   const { tokens } = aclOf(call)
-  const description = enrolledDescription(joinSecret.split('.')[0]!)
-  const enrolled = () => [tokens.bySecret(secretId)].find(each => each?.description === description)
+  const enrolled = () => [tokens.bySecret(secretId)].find(each => each && isEnrolledWith(each, joinSecret.split('.')[0]!))
   // Retry after a write conflict, which means that another workload has used the join token. The loop therefore ends at the latest when the
   // join token has no uses left.
   for (;;) {
@@ -39,11 +41,28 @@ async function enrol(call: Call): Promise<Reply> {
     if (known) return json({ AccessorID: known.accessorId })
     if (found === undefined) continue
     refineActor({ name: `join token ${found.id}` })
-    const request = AclToken.parse({ secretId, description, serviceIdentities: found.services.map(serviceName => ({ serviceName })) })
-    await tokens.create(request, undefined, found.use()).catch((error: unknown) => {
+    const use = found.use()
+    if (found.host) demandNewHost(call, found.host)
+    await tokens.create(AclToken.parse({ secretId, ...grantsOf(found) }), undefined, use).catch((error: unknown) => {
       if (!(error instanceof MeshError && error.code === 'conflict')) throw error
     })
   }
+}
+
+function grantsOf({ id, host, services }: FoundToken): Partial<AclToken> {
+  const description = enrolledDescription(id)
+  if (!host) return { description, serviceIdentities: services.map(serviceName => ({ serviceName })) }
+  return { description: `${description}, ${hostTokenDescription('operator', host)}`, policies: [{ id: managementPolicyId, name: '' }] }
+}
+
+/** Throws if the name is in use. A lost host must be evicted before another takes its name, or its tokens would stay valid. */
+export function demandNewHost(call: Call, name: string): void {
+  const hasTokens = aclOf(call)
+    .tokens.list({})
+    .value.some(each => joinedHostOf(each.description) === name)
+  if (hasTokens)
+    throw badRequest(`the host ${name} has joined already. Choose another name, or first remove that host: isthmus evict ${name}`)
+  if (call.unfiltered.node(name).value) throw badRequest(`this cluster has a node named ${name}. Choose another name for --host.`)
 }
 
 export const enrolRoute: Route = {

@@ -84,6 +84,8 @@ export class Control {
   #problems = ''
   /** When the plan was saved (wall clock), if it was loaded from disk and not confirmed yet. */
   #savedAtMs: number | undefined
+  /** True while a plan from disk is not served, because the agent may yet report that its shares were revoked. */
+  #isHeld = false
   /** Why the last snapshot was rejected. */
   #rejection: Failure | undefined
 
@@ -232,6 +234,8 @@ export class Control {
     // Proxies of two partitions may have the same id and cache directory.
     if (saved && (partition === undefined || partition === partitionOf(selfIn(saved.resources)?.partition))) {
       this.#savedAtMs = saved.savedAtMs
+      const self = selfIn(saved.resources)
+      this.#isHeld = Boolean(self?.isManaged ?? self?.guests)
       const clock = this.#cache?.loadClock()
       if (clock) this.#client.clusterClock.restore(clock)
       this.#options.logger.info(
@@ -241,6 +245,11 @@ export class Control {
       this.#apply(saved.resources, saved.revision, false)
     }
     this.#client.start()
+    if (!this.#isHeld) return
+    void this.#client.attempt.then(() => {
+      this.#isHeld = false
+      this.#publish()
+    })
   }
 
   /**
@@ -322,7 +331,7 @@ export class Control {
   }
 
   #compile(received: ReadonlyMap<string, Resource>, revision: number, fromAgent: boolean): void {
-    const { kind, logger, adapt, onChange, onUnknown } = this.#options
+    const { kind, logger, adapt, onUnknown } = this.#options
     const resources = this.#withExpired(adapt ? adapted(received, adapt) : received)
     let plan: Plan | undefined
     try {
@@ -371,7 +380,7 @@ export class Control {
     // A gateway that only forwards TLS needs no certificate.
     if (plan.kind === 'sidecar' || plan.upstreams.size + plan.reverse.size > 0 || plan.self.guests)
       this.#leaf.setIdentity(plan.self.spiffeId, local?.pems ?? [], plan.self.dnsNames, local?.revoked)
-    onChange(plan, this.#usableIdentity(plan))
+    this.#publish()
   }
 
   /**
@@ -411,7 +420,11 @@ export class Control {
   #newLeaf(identity: ProxyIdentity): void {
     this.#cache?.saveLeaf(identity)
     if (this.#client.isOfClient) this.#ownCache?.saveLeaf(identity)
-    if (this.#plan) this.#options.onChange(this.#plan, this.#usableIdentity(this.#plan))
+    this.#publish()
+  }
+
+  #publish(): void {
+    if (this.#plan && !this.#isHeld) this.#options.onChange(this.#plan, this.#usableIdentity(this.#plan))
   }
 
   /**

@@ -187,6 +187,11 @@ export class SnapshotClient {
     this.#request = request
   }
 
+  /** Resolves when the current attempt has succeeded or failed. */
+  get attempt(): Promise<void> {
+    return this.#attempt
+  }
+
   /** Subscribes to the current names. Resolves when their resources were applied, or the request has failed. Concurrent calls share a request. */
   resubscribe(): Promise<void> {
     const send = (): Promise<void> => {

@@ -247,7 +247,8 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     },
   }
   const proxyNodes = closing.keep(new ProxyNodes({ tables, catalog, clock, logger }))
-  const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, partition, defaultToken, clock }))
+  const outageAdvice = hostToken && '. Calls continue on the last rules. Start the first host, or end all calls here: isthmus down'
+  const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, partition, defaultToken, outageAdvice, clock }))
   const sidecarsToken = hostToken
     ? new SidecarsToken(identitiesAtServer(relay, hostToken), () => config.nodeMeta[sidecarsTokenMeta])
     : undefined

@@ -52,7 +52,7 @@ export function registerJoinToken(program: Command, context: CliContext): void {
       if (advice !== undefined) printNotes(context, [advice])
       if (flags.host)
         context.stderr.write(
-          `This file gives full control of the cluster. It works once, until ${answer.ExpirationTime}.\nNext, on ${flags.host}: isthmus up --join FILE --bind ITS_ADDRESS\n`,
+          `This file gives full control of the cluster. It works once, until ${answer.ExpirationTime}.\nNext, on ${flags.host}: isthmus up --join FILE --bind ITS_ADDRESS\nIf partners dial this cluster, add: --public HOST:PORT\n`,
         )
     },
   )

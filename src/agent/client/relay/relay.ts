@@ -28,6 +28,8 @@ export interface RelayOptions {
   defaultToken: () => string
   /** Limit of concurrent relayed requests. Default: the constant `maxUnderWay`. */
   maxUnderWay?: number
+  /** Appended to the error of a request while no server is connected. */
+  outageAdvice?: string | undefined
   clock?: Clock
 }
 
@@ -109,7 +111,7 @@ export class Relay {
 
   #send(request: IncomingMessage, response: ServerResponse, attempt: number): void {
     if (response.destroyed) return
-    const { link, clock = systemClock } = this.#options
+    const { link, outageAdvice = '', clock = systemClock } = this.#options
     const isRead = request.method === 'GET' && request.headers['transfer-encoding'] === undefined && !request.headers['content-length']
     const failed = (error: unknown, wasSent = true) => {
       request.unpipe()
@@ -120,7 +122,8 @@ export class Relay {
       response.writeHead(500, { ...plainText(text), [errorHeader]: 'no-server' satisfies ErrorReason })
       endAnswer(request, response, text)
     }
-    if (!link.isUp) return failed(new Error('this agent has no connection to a server and keeps trying; its log says why'), false)
+    if (!link.isUp)
+      return failed(new Error(`this agent has no connection to a server and keeps trying; its log says why${outageAdvice}`), false)
     const headers = forwarded(request.rawHeaders)
     const token = this.#options.defaultToken()
     if (token !== '' && !hasToken(request)) headers.push('X-Consul-Token', token)

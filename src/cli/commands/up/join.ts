@@ -12,6 +12,7 @@ import { decodeJoinToken, enrolPath, type JoinToken, loopbackAdvice } from '../.
 import { readTextValue } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { type Host, type Runner, roles } from './host.ts'
+import { partlyPublic } from './public-address.ts'
 
 export const rejoinSteps = (name: string) =>
   `run "isthmus join-token create --host ${name} > FILE" on the first host, and then "isthmus down" and "isthmus up --join FILE" on ${name}`
@@ -59,6 +60,8 @@ export async function enrolHost(host: Host, token: JoinToken): Promise<void> {
     throw new UserError(`Cannot join ${token.datacenter}: ${cause}`, 1, { cause: error })
   }
   host.write('agent/management-token', `${SecretID}\n`, 0o600)
+  const mistake = host.exists ? undefined : await partlyPublic(host.settings, host.client(httpAddr))
+  if (mistake) throw new UserError(`Cannot join ${token.datacenter}: ${mistake}`)
   const body = { Node: token.host }
   const created = await host.client(httpAddr).json<{ JoinToken: string }>('POST', '/v1/operator/join-token', { body })
   host.write('agent/join-token', created.JoinToken, 0o600)

@@ -1,5 +1,6 @@
 /** Describes the public address of a host, and verifies that partners follow a change of it. */
-import { type HostPort, hostPort } from '../../../lib/net/address.ts'
+import type { AgentClient } from '../../../api-client/client.ts'
+import { type HostPort, hostPort, noAddress } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { CliContext } from '../../context.ts'
 import { poll } from '../../poll.ts'
@@ -14,6 +15,17 @@ export function reachText({ public: wan, listen }: Settings): string {
   if (!wan) return 'It only dials out.'
   const step = listen ? `forward that to ${addressText(listen)} without terminating TLS` : `let TCP port ${wan.port} through your firewall`
   return `Partners reach it at ${addressText(wan)}; ${step}.`
+}
+
+/** Returns a message if only some hosts of the cluster are public. Partners dial all gateways, and cannot fail over to the others. */
+export async function partlyPublic({ name, public: wan }: Settings, client: AgentClient): Promise<string | undefined> {
+  type Gateway = { Node: string; ServiceTaggedAddresses?: { wan?: { Address: string } } }
+  const gateways = await client.json<Gateway[]>('GET', '/v1/catalog/service/mesh-gateway')
+  const isPublic = (each: Gateway) => each.ServiceTaggedAddresses?.wan?.Address !== noAddress
+  const other = gateways.find(each => each.Node !== name && isPublic(each) !== Boolean(wan))
+  if (!other) return undefined
+  const [open, closed] = wan ? [name, other.Node] : [other.Node, name]
+  return `partners can dial ${open}, but not ${closed}. Give "isthmus up" on ${closed} its own --public HOST:PORT.`
 }
 
 /** Call this before the processes change. The returned function throws if a partner that was connected does not return. */

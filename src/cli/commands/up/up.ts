@@ -23,7 +23,7 @@ import { Foreground } from './foreground.ts'
 import type { Host, Runner } from './host.ts'
 import { digest } from './installation.ts'
 import { operationLines, withOperationFlags, verifyBackups, parseListenAddress } from './operation.ts'
-import { reachText, watchMove } from './public-address.ts'
+import { partlyPublic, reachText, watchMove } from './public-address.ts'
 import { applyFlags, type SettingFlags } from './settings.ts'
 import { inUseElsewhere } from './supervised.ts'
 import { hasSystemd, installedDirectory, Systemd } from './systemd.ts'
@@ -114,6 +114,8 @@ async function up(host: Host, runner: Runner, flags: Flags, context: CliContext,
     if (failure) context.stderr.write(`Warning: ${failure}\n`)
     if (former.backupDir && former.backupDir !== host.settings.backupDir)
       context.stderr.write(`Warning: the backups in ${former.backupDir} stay, and hold the keys of this host.\n`)
+    const mistake = await partlyPublic(host.settings, host.client())
+    if (mistake) warn(mistake)
     const logPlace =
       runner instanceof Systemd ? `the journal: journalctl -u ${unitName('sidecars')}` : 'the output of "isthmus up --foreground"'
     const lines = await operationLines(host, flags, logPlace)
@@ -121,6 +123,8 @@ async function up(host: Host, runner: Runner, flags: Flags, context: CliContext,
     await verifyMove()
     // With a file, the advised `share` and `import` are not needed.
     if (accepted && host.settings.apply) return [...lines, accepted.split('\n')[0], 'Next: isthmus status'].join('\n')
+    if (joinToken && !former.joined && !host.settings.apply)
+      return [...lines, accepted ?? 'Next: repeat your "share --app" and "import --listen" commands on this host'].join('\n')
     return [...lines, accepted ?? `Next: ${await nextStep(host)}`].join('\n')
   }
   const text = await bringUp(host, runner, joinToken, connect, stopped)
@@ -180,8 +184,6 @@ async function acceptOnce(host: Host, invitation: Invitation): Promise<string | 
 }
 
 async function nextStep(host: Host): Promise<string> {
-  if (host.settings.joined && !host.settings.apply)
-    return 'repeat your "share --app" and "import --listen" commands here; "isthmus status" lists them'
   if ((await host.client().json<unknown[]>('GET', '/v1/peerings')).length > 0) return 'isthmus status'
   return host.settings.public ? 'isthmus invite PARTNER > partner.invite' : 'isthmus accept FILE, with the invitation of a partner'
 }

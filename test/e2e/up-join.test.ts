@@ -1,0 +1,145 @@
+// A vendor with two hosts of `isthmus up`, and its customer: docs/second-host.md.
+import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
+import t from 'tap'
+import { onlyDeep } from '../support/deep.ts'
+import { skipWithoutEtcd } from '../support/etcd.ts'
+import { cliPath, until } from '../support/processes.ts'
+import { needsMachines, startMachine, stopMachines } from '../support/scenes/up-machines.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
+
+t.setTimeout(900_000)
+
+await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, async t => {
+  t.teardown(stopMachines)
+  const first = await startMachine('first', '10.0.0.1')
+  const second = await startMachine('second', '10.0.0.2')
+  const third = await startMachine('third', '10.0.0.3')
+  const acme = await startMachine('acme', '10.0.0.9')
+  const port = 12_000
+  const callsPassThrough = async (host: typeof first, name: string) => {
+    await until(`acme reaches the app of ${name}`, async () => (await acme.call(port)) === name, 90_000)
+    await until(`${name} reaches acme`, async () => (await host.call(port)) === 'acme', 90_000)
+  }
+  const joinSecond = async () => second.up('--join', await first.saved('join-token create --host second'), '--public', '10.0.0.2:8443')
+
+  await first.up('--name', 'vendor', '--public', '10.0.0.1:8443')
+  await acme.up('--name', 'acme', '--accept', await first.saved('invite acme'))
+  const closed = await second.up('--join', await first.saved('join-token create --host second'))
+  t.match(closed.log(), /its own --public.*Nothing was installed/s, 'each host of a vendor must be public')
+  const file = await first.saved('join-token create --host second')
+  let supervisor = await second.up('--join', file, '--public', '10.0.0.2:8443')
+  t.match(supervisor.log(), 'second is up.')
+  t.match((await third.up('--join', file)).log(), /used once.*--host second/, 'a join file works once')
+  t.notOk(existsSync(third.directory), 'and a refused host keeps nothing')
+  t.match(await first.run('join-token create --host second'), { code: 1, stderr: /isthmus evict second/ }, 'a name is given once')
+
+  await acme.must('share db --app tcp://localhost:3000 --with vendor')
+  for (const host of [first, second]) {
+    await host.must('share api --app 3000 --with acme')
+    t.match(await host.must('import db@acme --listen auto'), `:${port} leads to db@acme`, 'both hosts choose the same port')
+  }
+  await acme.must(`import api@vendor --listen ${port}`)
+  await callsPassThrough(second, 'second')
+
+  await t.test('a returning sidecar waits for a slow server, and serves nothing that was revoked', async t => {
+    supervisor.child.kill('SIGSTOP')
+    process.kill(second.pidOf('sidecars'), 'SIGKILL')
+    await first.run('unimport db@acme')
+    const server = first.pidOf('agent')
+    process.kill(server, 'SIGSTOP')
+    supervisor.child.kill('SIGCONT')
+    const resumed = delay(4000).then(() => process.kill(server, 'SIGCONT'))
+    let answers = ''
+    while (!(await Promise.race([resumed, delay(100)]))) answers += await second.call(port)
+    t.equal(answers, '', 'no call passes')
+    for (const host of [first, second]) await host.must('import db@acme --listen auto')
+    await callsPassThrough(second, 'second')
+  })
+
+  await t.test('without the first host', async t => {
+    first.cutPower()
+    await t.resolves(callsPassThrough(second, 'second'), 'calls pass in both directions')
+    await second.must('down')
+    supervisor = await second.up('--join', file)
+    t.match(supervisor.log(), 'No server is reachable', 'the second host starts, also with its used file')
+    await t.resolves(callsPassThrough(second, 'second'), 'and serves again')
+    t.match(await second.run('unshare api --with acme'), { code: 1, stderr: /isthmus down/ }, 'a revocation fails, and names the remedy')
+    await first.up()
+  })
+
+  await t.test('without the second host', { skip: onlyDeep }, async t => {
+    second.cutPower()
+    await t.resolves(callsPassThrough(first, 'first'), 'calls pass in both directions')
+    await second.up()
+  })
+
+  await t.test('replace-keys', { skip: onlyDeep }, async t => {
+    await callsPassThrough(second, 'second')
+    t.match(await first.must('replace-keys'), 'Evicted second.')
+    await second.must('down')
+    await joinSecond()
+    await t.resolves(callsPassThrough(second, 'second'), 'the host joins again with its apps and ports')
+  })
+
+  await t.test('down --purge removes only the joined host', async t => {
+    const hasTokens = async () => (await first.must('acl token list')).includes('on second')
+    t.ok(await hasTokens(), 'it has tokens before')
+    await second.must('down --purge --yes')
+    t.notOk(await hasTokens(), 'and none afterwards')
+    t.notMatch(await first.must('catalog nodes'), 'second', 'its node is gone')
+    await t.resolves(callsPassThrough(first, 'first'), 'the partnership stays')
+  })
+
+  await t.test('three servers on etcd', { skip: onlyDeep || skipWithoutEtcd }, async t => {
+    await joinSecond()
+    await second.must('share api --app 3000 --with acme')
+    await second.must('import db@acme --listen auto')
+    await callsPassThrough(second, 'second')
+    const machines = [first, second, third]
+    for (const { address, launch } of machines)
+      launch(
+        process.env['ETCD_BIN'] ?? 'etcd',
+        `--name=${address}`,
+        `--data-dir=${temporaryDirectory('etcd')}`,
+        ...['listen', 'advertise'].map(flag => `--${flag}-client-urls=http://${address}:2379`),
+        ...['listen', 'initial-advertise'].map(flag => `--${flag}-peer-urls=http://${address}:2380`),
+        `--initial-cluster=${machines.map(each => `${each.address}=http://${each.address}:2380`).join()}`,
+      )
+    // The page's files are used without TLS, which test/agent/store/etcd/access.test.ts covers.
+    const page = readFileSync('docs/second-host.md', 'utf8')
+      .replaceAll('https:', 'http:')
+      .replaceAll(/.*_file .*\n/g, '')
+    const copyFromPage = (name: string, directory: string) =>
+      writeFileSync(join(directory, name), page.split(`# ${name}\n`)[1]!.split('```')[0]!)
+
+    const [data, config] = [join(first.directory, 'agent'), join(first.directory, 'agent.d')]
+    await first.must('down')
+    await first.must(`agent --config-dir ${config} --data-dir ${data} --save-snapshot ${data}/move.snap`)
+    renameSync(join(data, 'store'), join(data, 'store.old'))
+    copyFromPage('etcd.hcl', config)
+    await first.must(`agent --config-dir ${config} --data-dir ${data} --restore-snapshot ${data}/move.snap`)
+    t.match((await first.up()).log(), 'vendor is up.')
+    for (const { address, launch } of [second, third]) {
+      const own = temporaryDirectory('server')
+      for (const name of ['etcd.hcl', 'server.hcl']) copyFromPage(name, own)
+      const flags = `--config-dir ${own} --data-dir ${own}/data --node server-${address.at(-1)} --bind ${address}`
+      launch(process.execPath, cliPath, 'agent', ...flags.split(' '))
+    }
+    const identity = join(second.directory, 'agent', 'client', 'identity.json')
+    await until('the joined host knows the new servers', async () => readFileSync(identity, 'utf8').includes(third.address), 120_000)
+    await callsPassThrough(first, 'first')
+
+    first.cutPower()
+    await t.resolves(callsPassThrough(second, 'second'), 'calls pass without the first host')
+    await until('an app can be shared', async () => (await second.run('share new --app 3000 --with acme')).code === 0, 120_000)
+    await acme.must('import new@vendor --listen 9000')
+    await t.resolves(
+      until('acme calls it', async () => (await acme.call(9000)) === 'second', 120_000),
+      'the partner has found another server',
+    )
+    await second.run('unshare new --with acme')
+    t.equal(await acme.call(9000), '', 'a share can be revoked')
+  })
+})

@@ -31,7 +31,7 @@ export type AppRemoval = z.infer<typeof AppRemoval>
 export const PortRequest = z.object({
   service: name,
   peer: name,
-  /** `PORT` or `ADDRESS:PORT`. */
+  /** `PORT` or `ADDRESS:PORT`. The port may be `auto`. */
   listen: name,
   /** Further local services that may call. Naming any also accepts that a first import cuts off the others. */
   callers: names,

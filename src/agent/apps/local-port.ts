@@ -1,6 +1,6 @@
 /** Turns a request of `import --listen` into an upstream, and examines its port on this host. */
 import { createServer, isIP } from 'node:net'
-import { coversAddress, isMissingAddress, listeningAddresses } from '../../lib/dial/listeners.ts'
+import { coversAddress, isMissingAddress, listeningAddresses, listeningPorts } from '../../lib/dial/listeners.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { hostPort, isLoopbackHost, splitHostPort } from '../../lib/net/address.ts'
@@ -8,7 +8,7 @@ import { isOwnAddress, isSameAddress } from '../../lib/net/own-addresses.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { allowedOrigins, appPortOf, portLine, portTarget, twinAddress } from '../../mesh/catalog/managed-service.ts'
 import { Upstream } from '../../mesh/catalog/service.ts'
-import { allowedOriginsKey, bothLoopbacksKey, holdPortKey, hostService } from '../../mesh/catalog/single-host.ts'
+import { allowedOriginsKey, autoPorts, bothLoopbacksKey, holdPortKey, hostService } from '../../mesh/catalog/single-host.ts'
 import { webOrigin } from '../../mesh/match/web-access.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import type { PortRequest } from '../../wire/apps.ts'
@@ -16,11 +16,19 @@ import type { ManagedServices } from './managed-services.ts'
 
 const refusal = (text: string) => new MeshError('bad-request', text)
 
-/** `before` is the service's present port. At the same address it keeps its settings, so that a repeated command breaks no user. */
+export const isAutoPort = (listen: string) => /(?:^|:)auto$/.test(listen)
+
+/**
+ * `before` is the service's present port. At the same address it keeps its settings, so that a repeated command breaks no user. `auto` keeps
+ * its number, too; without `before`, the caller must replace the number.
+ */
 export function requestedPort({ service, peer, listen, allowedOrigins: given }: PortRequest, before: Upstream | undefined): Upstream {
-  const at = splitHostPort(listen.replace(/^(?:localhost:)?(?=\d+$)/, `${ipv4Loopback}:`))
+  const numbered = isAutoPort(listen) ? listen.replace(/auto$/, String(before?.localBindPort ?? autoPorts.first)) : listen
+  const at = splitHostPort(numbered.replace(/^(?:localhost:)?(?=\d+$)/, `${ipv4Loopback}:`))
   if (!at || isIP(at.host) === 0)
-    throw refusal('To listen, write a port from 1 to 65535, or an IP address and a port, such as 0.0.0.0:8080.')
+    throw refusal(
+      'To listen, write a port from 1 to 65535, or an IP address and a port, such as 0.0.0.0:8080. For a free port, write auto.',
+    )
   const isLoopback = isLoopbackHost(at.host)
   if (given?.length && !isLoopback) throw refusal('Only a port on loopback refuses web pages, so leave out --allow-origin.')
   const config: Record<string, unknown> = { ...before?.config, [holdPortKey]: true }
@@ -78,6 +86,19 @@ export async function demandFreePort(port: Upstream, managed: ManagedServices): 
       )
   }
   return []
+}
+
+/** Returns the first number that `propose` offers and that is free on this host. A stopped app keeps its port. */
+export async function findFreePort(managed: ManagedServices, propose: (busy: number[]) => Promise<number>): Promise<number> {
+  const ofApps = managed.names().flatMap(name => appPortOf(managed.proxyOf(name)!) ?? [])
+  const busy = new Set([...ofApps, ...(await listeningPorts())])
+  for (;;) {
+    const number = await propose([...busy])
+    // Only Linux lists its listeners.
+    for (const address of process.platform === 'linux' ? [] : [ipv4Loopback, '::1', '0.0.0.0', '::'])
+      if ((await listenError(address, number)) === 'EADDRINUSE') busy.add(number)
+    if (!busy.has(number)) return number
+  }
 }
 
 /** Does not connect, because a connection would count as a call. */

@@ -12,6 +12,7 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'PUT /v1/internal/isthmus/app-removal': 'remove-app',
   'PUT /v1/isthmus/ports': 'import',
   'PUT /v1/internal/isthmus/port': 'import',
+  'PUT /v1/internal/isthmus/port-number': 'import',
   'DELETE /v1/isthmus/ports': 'unimport',
   'POST /v1/isthmus/offboard': 'peering offboard',
   'POST /v1/isthmus/invitations': 'invite',

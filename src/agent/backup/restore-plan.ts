@@ -97,6 +97,8 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     if (key.startsWith(keys.revoked(''))) return takesCa || (isTakeover && isTrusted && !present.has(key))
     // Keys that were refused after the backup stay refused.
     if (keyInPartition(key).startsWith(keys.peerKeys(''))) return !present.has(key)
+    // Ports that were used after the backup stay reserved.
+    if (keyInPartition(key).startsWith(keys.portOwner(''))) return !present.has(key)
     // Audit records are only added, and only by a caller who may also replace the CA.
     if (keyInPartition(key).startsWith(keys.audit(''))) return isTrusted && !whole.present.has(key)
     if (

@@ -79,6 +79,8 @@ export const keys = {
   pendingChange: (node: string, service: string) => `pending/${part(nameKey(node))}/${part(nameKey(service))}`,
   /** -> AppliedEntry. No table reads it. */
   appliedFile: (node: string) => `applied/${part(nameKey(node))}`,
+  /** -> { owner }: where an imported port has led (port-owners.ts). No table reads it, and a restore keeps it. */
+  portOwner: (port: number | '') => `port-owner/${port}`,
   /** -> SharePeriod. */
   sharePeriod: (peer: string, service: string, caller: string) =>
     `share-period/${[peer, service, caller].map(each => part(nameKey(each))).join('/')}`,

@@ -9,6 +9,7 @@ import type { ConfigEntries } from '../catalog/entries/config-entries.ts'
 import { managedSidecars, putPending } from '../catalog/pending-changes.ts'
 import type { ImportedService } from '../../mesh/config/imported-services.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
+import type { PortOwners } from '../catalog/port-owners.ts'
 
 export interface ClosedPort {
   node: string
@@ -21,7 +22,8 @@ export interface ClosedPort {
  */
 export async function closePorts(
   { peer, services, isDryRun }: { peer: string; services: readonly string[]; isDryRun?: boolean | undefined },
-  { tables, configEntries }: { tables: Tables; configEntries: ConfigEntries },
+  tables: Tables,
+  writers: { configEntries: ConfigEntries; portOwners: PortOwners },
 ): Promise<{ closed: ClosedPort[]; diff: string[] }> {
   const isNamed = (service: string) => services.length === 0 || services.some(each => isSameName(each, service))
   let [closed, diff]: [ClosedPort[], string[]] = [[], []]
@@ -41,8 +43,9 @@ export async function closePorts(
       .map(([node, ports]) => putPending(node, { service: hostService, closedPorts: ports.map(each => portTarget(each.port)) }, tables))
     return { ops: writes.flatMap(each => each.ops), compare: writes.flatMap(each => each.compare) }
   }
-  await configEntries.changeImports(peer, edit, { isDryRun, alongside })
-  if (!isDryRun && new Set(closed.map(each => each.node)).size > maxNodes) await closePorts({ peer, services }, { tables, configEntries })
+  await writers.configEntries.changeImports(peer, edit, { isDryRun, alongside })
+  if (!isDryRun) for (const { port } of closed) await writers.portOwners.record(port)
+  if (!isDryRun && new Set(closed.map(each => each.node)).size > maxNodes) await closePorts({ peer, services }, tables, writers)
   return { closed, diff }
 }
 

@@ -59,7 +59,10 @@ export function registerImport(program: Command, context: CliContext): void {
   })
   withFormat(add)
     .argument('[service...]', "SERVICE@PEER; SERVICE may end in *, and the peer '*' stands for all peers without imports of their own")
-    .option('--listen <[address:]port>', 'open a port of this host that leads to the service; default address: 127.0.0.1')
+    .option(
+      '--listen <[address:]port>',
+      'open a port of this host that leads to the service, or auto for a free one; default address: 127.0.0.1',
+    )
     .option(
       '--allow-origin <origin>',
       "with --listen: admit the web pages of a site, such as https://app.example, or '*'; repeatable; '' removes all",

@@ -3,6 +3,9 @@
 /** The service that makes the calls of all ports of `import --listen`. `share --with PEER` allows it. */
 export const hostService = 'host'
 
+/** The range of `import --listen auto`. It lies below the ports of sidecars, and below the ephemeral ports of common systems. */
+export const autoPorts = { first: 12_000, last: 17_999 }
+
 /** Tag of the services that `share --app` and `import --listen` have registered. These commands replace no other service. */
 export const managedTag = 'isthmus-managed'
 

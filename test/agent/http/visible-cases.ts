@@ -173,6 +173,7 @@ export const visibleCases: VisibleCase[] = [
   { method: 'PUT', route: '/v1/internal/isthmus/applied', body: {}, needs: ['mesh:write'] },
   { method: 'DELETE', route: '/v1/isthmus/apps', body: { Name: 'web' }, needs: ['service:write:web'] },
   { method: 'PUT', route: '/v1/isthmus/ports', body: {}, needs: ['mesh:read', 'service:write:host', 'service:write:host-sidecar-proxy'] },
+  { method: 'PUT', route: '/v1/internal/isthmus/port-number', body: {}, needs: ['mesh:write'] },
   { method: 'PUT', route: '/v1/internal/isthmus/port', body: {}, needs: ['mesh:read'] },
   { method: 'DELETE', route: '/v1/isthmus/ports', body: {}, needs: ['mesh:write'] },
   { route: '/v1/isthmus/guests/:name/instructions', path: '/v1/isthmus/guests/acme/instructions', needs: ['mesh:read', 'peering:read'] },

@@ -22,6 +22,7 @@ import { withImport } from '../../../src/mesh/sharing/import-items.ts'
 import type { PeerCaller, ShareTerms } from '../../../src/mesh/sharing/shares.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { east, type World } from '../snapshots/world.ts'
+import { PortOwners } from '../../../src/agent/catalog/port-owners.ts'
 
 const node = 'n2'
 const { signal } = new AbortController()
@@ -40,7 +41,7 @@ async function startAgent({ store: real, tables }: World, beforeWrite = () => {}
   }
   await localAgent.start()
   const managed = new ManagedServices({ ...parts, localAgent, collect: names => collectPending(node, names, parts) })
-  return { tables, localAgent, managed, configEntries: new ConfigEntries(parts) }
+  return { tables, localAgent, managed, configEntries: new ConfigEntries(parts), portOwners: new PortOwners(store, tables) }
 }
 
 export const operations = {
@@ -64,7 +65,7 @@ export const operations = {
   closePorts:
     (services: string[]): Operation =>
     async agent => {
-      await closePorts({ peer: 'east', services }, agent)
+      await closePorts({ peer: 'east', services }, agent.tables, agent)
       await agent.managed.settleAll()
     },
 }

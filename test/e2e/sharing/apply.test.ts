@@ -64,6 +64,23 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
     await vendor.must(`apply ${imports}`)
   })
 
+  await t.test('listen: auto', async t => {
+    const choose = async (target: string) => Number(/:(\d+) leads/.exec(await vendor.must(`import ${target} --listen auto --dry-run`))![1])
+    await vendor.must('invite globex')
+    const given = await choose('db@globex')
+    await vendor.must(`import db@globex --listen ${vendor.address}:${given}`)
+    await vendor.must('peering offboard --name globex')
+    await until('the name is free', async () => (await vendor.run('invite globex')).code === 0)
+    t.not(await choose('db@globex'), given, 'a new partner does not get the port of a former one, even under its name')
+
+    const items = ['a', 'b'].map(name => `{ service: ${name}@globex, listen: "${vendor.address}:auto" }`)
+    const auto = written('auto.yaml', `imports: [{ service: hook@acme, listen: ${port} }, ${items.join()}]`)
+    t.equal(new Set((await vendor.must(`apply ${auto}`)).match(/\d+ leads/g)).size, 2, 'each item of a file gets a port')
+    t.equal(await vendor.must(`apply ${auto}`), 'Nothing was changed.\n', 'and keeps it')
+    await vendor.must(`apply ${imports}`)
+    await vendor.must('peering offboard --name globex')
+  })
+
   await t.test('an app does not move on the terms of a command', async t => {
     const at = (url: string) =>
       written(

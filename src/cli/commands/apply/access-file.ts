@@ -5,7 +5,7 @@ import { METHODS } from 'node:http'
 import { isIP } from 'node:net'
 import { dirname, resolve } from 'node:path'
 import * as z from 'zod'
-import { requestedPort } from '../../../agent/apps/local-port.ts'
+import { isAutoPort, requestedPort } from '../../../agent/apps/local-port.ts'
 import { demandAppName } from '../../../agent/apps/resolve-app.ts'
 import { callerOf, readShareRequest } from '../../../agent/sharing/share-request.ts'
 import { groupBy } from '../../../lib/collections/group-by.ts'
@@ -138,7 +138,8 @@ const portItem = parsedBy(
   ({ service: target, listen, 'allow-origin': allowedOrigins = [] }): ListedPort => {
     const { name: service, peer } = callerOf(nameKey(target))
     const port = requestedPort(PortRequest.parse({ service, peer, listen, allowedOrigins }), undefined)
-    return { Service: service, Peer: peer, Listen: hostPort(port.localBindAddress!, port.localBindPort!), AllowedOrigins: allowedOrigins }
+    const at = hostPort(port.localBindAddress!, port.localBindPort!)
+    return { Service: service, Peer: peer, Listen: isAutoPort(listen) ? at.replace(/\d+$/, 'auto') : at, AllowedOrigins: allowedOrigins }
   },
 )
 
@@ -179,7 +180,9 @@ export function parseAccessFile(source: string, path: string): AccessFile {
   if (Object.keys(value ?? {}).length === 0) throw new UserError(`${path} is empty. To withdraw all that it has listed, write: apps: []`)
   const parsed = mapping({
     apps: parsedBy(listOf(appItem(dirname(path))), apps => demandDistinct(apps, each => each.name)).default([]),
-    imports: parsedBy(listOf(portItem), ports => demandDistinct(ports, targetOf, each => each.Listen)).default([]),
+    imports: parsedBy(listOf(portItem), ports =>
+      demandDistinct(ports, targetOf, each => (isAutoPort(each.Listen) ? targetOf(each) : each.Listen)),
+    ).default([]),
   }).safeParse(value)
   if (parsed.success) return { apps: parsed.data.apps, ports: parsed.data.imports }
 

@@ -34,7 +34,7 @@ async function offboard(call: Call): Promise<Reply> {
   const hasCallers = imports?.services.some(each => each.callers.length > 0)
   const services = imports?.services.flatMap(({ name, hosts }) => (hosts ? { name, callers: [], hosts } : [])) ?? []
   if (imports && hasCallers) agent.configEntries.beforeChange?.(imports, { ...imports, services }, [])
-  const close = (isDryRun: boolean) => closePorts({ peer, services: [], isDryRun }, { tables, configEntries: agent.configEntries })
+  const close = (isDryRun: boolean) => closePorts({ peer, services: [], isDryRun }, tables, agent)
   // The dry run also finds missing permissions, and entries that Kubernetes manages, before anything is removed.
   const Removed = [
     ...(peering && peering.state !== 'DELETING'

@@ -14,7 +14,7 @@ import { nameKey, isSameName, sidecarId } from '../../../../mesh/names/service-n
 import { importDiff, withImport } from '../../../../mesh/sharing/import-items.ts'
 import { PortRemoval, PortRequest, type PortResult, portsPath } from '../../../../wire/apps.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
-import { demandFreePort, isPortOpen, requestedPort } from '../../../apps/local-port.ts'
+import { demandFreePort, findFreePort, isAutoPort, isPortOpen, requestedPort } from '../../../apps/local-port.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
 import { demandManagedName } from '../../../sharing/apps.ts'
 import { importRowsOf } from '../../../sharing/import-rows.ts'
@@ -33,8 +33,8 @@ const texts = { prefix: 'Request decode failed' }
 
 const importStep = clusterStep(
   { name: 'port', needs: permission('mesh', 'read'), what: 'a client agent stores the import of its port' },
-  z.object({ request: PortRequest, port: Upstream, isHeld: z.boolean() }),
-  async (call, { request: { service, callers, hosts, dryRun }, port, isHeld }): Promise<PortResult> => {
+  z.object({ request: PortRequest, port: Upstream, before: Upstream.optional(), isHeld: z.boolean() }),
+  async (call, { request: { service, callers, hosts, dryRun }, port, before, isHeld }): Promise<PortResult> => {
     const { unfiltered: tables, agent, caller } = call
     const peer = port.destinationPeer ?? ''
     caller.demand('service', 'write', hostService)
@@ -55,11 +55,24 @@ const importStep = clusterStep(
       return Diff.length > 0 ? next : undefined
     }
     await agent.configEntries.changeImports(peer, edit, { isDryRun: dryRun })
+    if (!dryRun) for (const each of [before ?? [], port].flat()) await agent.portOwners.record(each)
     const isUnguarded = allowedOrigins(port)?.length && peerMetaOf(tables.connectInstances(service, peer).value)?.protocol === 'tcp'
     const Warnings = isUnguarded
       ? [`${portTarget(port)} is a tcp service, so its port refuses no web page, and --allow-origin has no effect`]
       : []
     return { Diff, Warnings, Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }) }
+  },
+)
+
+const numberStep = clusterStep(
+  { name: 'port-number', needs: permission('mesh', 'write'), what: 'a client agent reserves a port for `import --listen auto`' },
+  z.object({ port: Upstream, busy: z.array(z.number()), dryRun: z.boolean().optional() }),
+  async ({ agent: { portOwners } }, { port, busy, dryRun }) => {
+    // Another host may reserve the chosen port first.
+    for (;;) {
+      const localBindPort = await portOwners.choose(port, new Set(busy))
+      if (dryRun || (await portOwners.record({ ...port, localBindPort }))) return localBindPort
+    }
   },
 )
 
@@ -108,8 +121,12 @@ async function put(call: Call): Promise<Reply> {
     const before = present.find(each => portTarget(each) === target)
     const port = requestedPort(request, before)
     const isHeld = before?.localBindPort === port.localBindPort
-    const store = (dryRun: boolean) => importStep.run(call, { request: { ...request, dryRun }, port, isHeld })
+    const store = (dryRun: boolean) => importStep.run(call, { request: { ...request, dryRun }, port, before, isHeld })
     const planned = await store(true)
+    if (isAutoPort(request.listen) && !before) {
+      call.caller.demand('mesh', 'write')
+      port.localBindPort = await findFreePort(managed, busy => numberStep.run(call, { port, busy, dryRun: request.dryRun }))
+    }
     const Warnings = [...planned.Warnings, ...(await demandFreePort(port, managed))]
     const steps = { isOpen: () => isPortOpen(port), commit: () => store(false) }
     const { Diff, Access } = request.dryRun ? planned : await managed.commitPort(port, call.token, call.signal, steps)
@@ -134,10 +151,7 @@ function linesOf(port: Upstream): string[] {
 async function remove(call: Call): Promise<Reply> {
   const { peer, services, dryRun } = decodeBody(call.body, PortRemoval, texts)
   if (peer === '') throw badRequest('name the peer')
-  const { closed, diff } = await closePorts(
-    { peer: nameKey(peer), services, isDryRun: dryRun },
-    { tables: call.unfiltered, configEntries: call.agent.configEntries },
-  )
+  const { closed, diff } = await closePorts({ peer: nameKey(peer), services, isDryRun: dryRun }, call.unfiltered, call.agent)
   return json({
     Diff: [...diff, ...closed.map(each => `- ${closedPortLine(each, askedNode(call))}`)],
     Warnings: [],
@@ -169,5 +183,6 @@ export const portRoutes: Route[] = [
     handler: remove,
     isBlocked: blockedWith('/v1/config'),
   },
+  numberStep.route,
   { ...importStep.route, isBlocked: blockedWith('/v1/config') },
 ]

@@ -165,9 +165,9 @@ async function bringUp(
     return `${host.settings.name} is up${hasChanged ? '' : ' already'}. ${reachText(host.settings)}\n${await connect(hasServer)}`
   } catch (error) {
     if (!isNew) throw error
-    await runner.stop()
     const isFileUsed = joinToken && host.read('agent/management-token') !== ''
     const notes = isFileUsed ? [(await leaveCluster(host)) ?? [], 'The join file is used up, so create another.'].flat() : []
+    await runner.stop()
     runner.uninstall()
     host.remove()
     throw new UserError([messageOf(error), 'Nothing was installed.', ...notes].join('\n'), 1, { cause: error })

@@ -159,7 +159,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
     lostProxies: lost,
     holders: new Holders({ store, tables, clock, logger }),
     observations: new Observations({ store, tables, clock }),
-    appliedFiles: new AppliedFiles(store),
+    appliedFiles: new AppliedFiles(store, tables),
     portOwners: new PortOwners(store, tables),
     audit: new AuditLog(store),
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger })),

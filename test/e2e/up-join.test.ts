@@ -43,6 +43,14 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
   await acme.must(`import api@vendor --listen ${port}`)
   await callsPassThrough(second, 'second')
 
+  await t.test("a second host's file restores nothing that was revoked", async t => {
+    const listed = join(temporaryDirectory('apply'), 'access.yaml')
+    writeFileSync(listed, 'apps: [{ name: old, app: "3000", shares: [{ with: acme }] }]')
+    await first.must(`apply ${listed}`)
+    await first.must('unshare old --with acme')
+    t.match(await second.run(`apply ${listed}`), { stdout: 'Nothing was changed.', stderr: /stays closed/ })
+  })
+
   await t.test('a returning sidecar waits for a slow server, and serves nothing that was revoked', async t => {
     supervisor.child.kill('SIGSTOP')
     process.kill(second.pidOf('sidecars'), 'SIGKILL')

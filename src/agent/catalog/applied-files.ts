@@ -4,19 +4,23 @@ import type { AppliedEntry } from '../../mesh/records/applied-files.ts'
 import { putRecord } from './commit.ts'
 import { keys } from './keys.ts'
 import type { Store } from '../store/store.ts'
+import type { Tables } from './tables/tables.ts'
 
 export class AppliedFiles {
   readonly #store: Store
+  readonly #tables: Tables
 
-  constructor(store: Store) {
+  constructor(store: Store, tables: Tables) {
+    this.#tables = tables
     this.#store = store
   }
 
+  /** Omits the records of removed hosts, which apply again if the host rejoins. */
   async list(): Promise<AppliedEntry[]> {
     const { entries } = await this.#store.list(keys.appliedFile(''))
-    return entries.map(({ value, modRevision }) => {
+    return entries.flatMap(({ value, modRevision }) => {
       const { node, applied } = JSON.parse(Buffer.from(value).toString()) as AppliedEntry
-      return { node, applied, index: modRevision }
+      return this.#tables.node(node).value ? { node, applied, index: modRevision } : []
     })
   }
 

@@ -32,6 +32,8 @@ export async function appliedRecords(client: AgentClient): Promise<Applied[]> {
 export interface OpenRecord {
   node: string
   applied: Applied
+  /** The records of the other hosts, from a moment at which none of them was applying its file. */
+  others: Applied[]
   save(): Promise<void>
   /** Saves only if the lease needs that. */
   renew(): Promise<void>
@@ -40,9 +42,13 @@ export interface OpenRecord {
 /** Runs `work` while no other process applies the file of this host, and then saves the record. A dry run saves nothing. */
 export async function withRecord<T>(client: AgentClient, isDryRun: boolean, work: (record: OpenRecord) => Promise<T>): Promise<T> {
   const node = (await client.json<{ Config: { NodeName: string } }>('GET', '/v1/agent/self')).Config.NodeName
-  const read = async () => (await readEntries(client)).find(each => isSameName(each.node, node)) ?? { applied: Applied.parse({}), index: 0 }
-  let { applied, index } = await read()
-  if (isDryRun) return work({ node, applied, save: async () => {}, renew: async () => {} })
+  const read = async () => {
+    const entries = await readEntries(client)
+    const own = entries.find(each => isSameName(each.node, node)) ?? { applied: Applied.parse({}), index: 0 }
+    return { ...own, others: entries.flatMap(each => (each === own ? [] : each.applied)) }
+  }
+  let { applied, index, others } = await read()
+  if (isDryRun) return work({ node, applied, others, save: async () => {}, renew: async () => {} })
   const write = async (leaseEndMs: number) => {
     applied.leaseEndMs = leaseEndMs
     const response = await client.call('PUT', appliedPath, { body: { node, applied, index } }, [409])
@@ -51,9 +57,10 @@ export async function withRecord<T>(client: AgentClient, isDryRun: boolean, work
     return true
   }
   const acquire = async () => {
-    ;({ applied, index } = await read())
-    const leftMs = applied.leaseEndMs - Date.now()
-    return (leftMs <= 0 || leftMs > leaseMs) && write(Date.now() + leaseMs)
+    ;({ applied, index, others } = await read())
+    // Another host's run records an item before it opens it, which would look like a revocation.
+    const leases = [applied, ...others].map(each => each.leaseEndMs - Date.now())
+    return leases.every(leftMs => leftMs <= 0 || leftMs > leaseMs) && write(Date.now() + leaseMs)
   }
   const busy = new UserError('Another process applies the file. Repeat this command.')
   if (!(await poll(acquire, leaseMs + 5000))) throw busy
@@ -61,7 +68,16 @@ export async function withRecord<T>(client: AgentClient, isDryRun: boolean, work
     if (!(await write(leaseEndMs))) throw busy
   }
   const renew = async () => (applied.leaseEndMs - Date.now() < leaseMs * 0.9 ? save() : undefined)
-  return work({ node, applied, save, renew }).finally(() => save(0))
+  return work({ node, applied, others, save, renew }).finally(() => save(0))
+}
+
+/** Copies what other hosts have applied of these items, so that a second file neither restores a revoked item nor extends its expiry. */
+export function adoptFromOtherHosts({ applied, others }: OpenRecord, shareKeys: string[], targets: string[]): void {
+  for (const other of others) {
+    for (const key of shareKeys) if (other.shares[key]) applied.shares[key] ??= other.shares[key]
+    // Empty flags differ from those of any file, so this host still opens its own port.
+    for (const target of targets) if (target in other.ports) applied.ports[target] ??= ''
+  }
 }
 
 /** Replaces the results of the last run. */

@@ -20,7 +20,7 @@ import { editEntry } from '../../edit-entry.ts'
 import { podCallersNote } from '../share-callers.ts'
 import { digest } from '../up/installation.ts'
 import { type AccessFile, type ListedApp, type ListedPort, type ListedShare, asFlags, targetOf } from './access-file.ts'
-import { type OpenRecord, partsOfShareKey, shareKey, withRecord } from './applied-record.ts'
+import { type OpenRecord, adoptFromOtherHosts, partsOfShareKey, shareKey, withRecord } from './applied-record.ts'
 import { isOpenShare, openAccessOf, problemsOfRecord, type OpenAccess, storedTerms, readOpenAccess } from './file-problems.ts'
 
 export interface ApplyOptions {
@@ -78,6 +78,8 @@ class Reconciliation {
     const { applied } = this.#record
     applied.file = path
     applied.addresses = Object.fromEntries(file.apps.map(each => [each.name, { url: each.address.URL, flags: each.flags }]))
+    const shareKeys = file.apps.flatMap(app => app.shares.map(each => shareKey(app.name, each.caller)))
+    adoptFromOtherHosts(this.#record, shareKeys, file.ports.map(targetOf))
     const ended = this.#endedItems(file)
     Object.assign(applied.shares, ended.shares)
     Object.assign(applied.ports, ended.ports)

@@ -27,7 +27,7 @@ import { RemoteNames } from './client/dns/names.ts'
 import { partitionOfNode } from './client/link/identity.ts'
 import { FormerPorts } from './client/former-ports.ts'
 import { NameDiskCache } from './client/dns/disk-cache.ts'
-import { askForPending, askServer, identitiesAtServer } from './client/relay/ask-server.ts'
+import { askForPending, askServer } from './client/relay/ask-server.ts'
 import { SnapshotCache } from './client/snapshots/snapshot-cache.ts'
 import { TokenCache } from './client/acl/token-cache.ts'
 import { measureLink } from './client/link/metrics.ts'
@@ -61,7 +61,7 @@ import { warnOfRestartSettings } from './reloading.ts'
 import type { Store } from './store/store.ts'
 import { ClockFile } from './client/clock-file.ts'
 import { isManaged, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
-import { SidecarsToken } from './apps/sidecars-token.ts'
+import { identitiesAtServer, SidecarsToken } from './apps/sidecars-token.ts'
 import { joinedHostToken } from './own-access.ts'
 
 export interface ClientOptions {
@@ -250,7 +250,10 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const outageAdvice = hostToken && '. Calls continue on the last rules. Start the first host, or end all calls here: isthmus down'
   const relay: Relay = closing.keep(new Relay({ link: connection, node: nodeName, partition, defaultToken, outageAdvice, clock }))
   const sidecarsToken = hostToken
-    ? new SidecarsToken(identitiesAtServer(relay, hostToken), () => config.nodeMeta[sidecarsTokenMeta])
+    ? new SidecarsToken(
+        identitiesAtServer((path, body) => askServer(relay, path, hostToken, body)),
+        () => config.nodeMeta[sidecarsTokenMeta],
+      )
     : undefined
   const managed = closing.keep(
     new ManagedServices({ localAgent, collect: registered => askForPending(connection, registered), sidecarsToken, clock, logger }),

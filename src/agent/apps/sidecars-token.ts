@@ -55,3 +55,15 @@ export function identitiesInStore(tokens: AccessControl['tokens']): ReadIdentiti
     return { identities: token.serviceIdentities ?? [], replace }
   }
 }
+
+/** `ask` sends a PUT to a server with the host's management token, or a GET if there is no body. */
+export function identitiesAtServer(ask: (path: string, body?: object) => Promise<unknown>): ReadIdentities {
+  return async accessorId => {
+    const path = `/v1/acl/token/${encodeURIComponent(accessorId)}`
+    const token = (await ask(path)) as { ServiceIdentities?: { ServiceName: string }[] }
+    return {
+      identities: (token.ServiceIdentities ?? []).map(each => ({ serviceName: each.ServiceName })),
+      replace: next => ask(path, { ...token, ServiceIdentities: next.map(each => ({ ServiceName: each.serviceName })) }),
+    }
+  }
+}

@@ -7,7 +7,6 @@ import { PendingChange } from '../../../mesh/catalog/managed-service.ts'
 import { nodeApi } from '../../../wire/node-link.ts'
 import type { ServerLink } from '../link/server-link.ts'
 import type { Relay } from './relay.ts'
-import type { ReadIdentities } from '../../apps/sidecars-token.ts'
 
 const codes: Readonly<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'permission-denied', 409: 'conflict', 413: 'too-large' }
 
@@ -16,18 +15,6 @@ export async function askForPending(link: ServerLink, registered: string[]): Pro
     throw new MeshError('unavailable', `Apps and ports need a connected server of this release (${messageOf(error)}). Start or upgrade it.`)
   })
   return PendingChange.array().parse(JSON.parse(reply.toString()))
-}
-
-export function identitiesAtServer(relay: Relay, hostToken: string): ReadIdentities {
-  return async accessorId => {
-    const path = `/v1/acl/token/${encodeURIComponent(accessorId)}`
-    const token = (await askServer(relay, path, hostToken)) as { ServiceIdentities?: { ServiceName: string }[] }
-    return {
-      identities: (token.ServiceIdentities ?? []).map(each => ({ serviceName: each.ServiceName })),
-      replace: next =>
-        askServer(relay, path, hostToken, { ...token, ServiceIdentities: next.map(each => ({ ServiceName: each.serviceName })) }),
-    }
-  }
 }
 
 /** Sends a PUT, or a GET if there is no body, and turns a refusal back into an error with a code. */

@@ -49,7 +49,7 @@ function workloadOf(services: string[], { agent, caller }: Call): JoinTokenReque
 
 function hostOf(host: string, uses: number | undefined, call: Call): JoinTokenRequest['workload'] {
   const workload = workloadOf([hostService], call)!
-  if (call.partition !== defaultPartition) throw badRequest('a host of "isthmus up" joins the default partition; leave out --partition')
+  if (call.partition !== defaultPartition) throw badRequest('--host works only in the default partition; leave out --partition')
   if (!peerNamePattern.test(host)) throw badRequest('name the host in lower-case letters, digits and dashes, such as --host second')
   if ((uses ?? 1) !== 1) throw badRequest('each host needs a file of its own; leave out --uses')
   demandNewHost(call, host)

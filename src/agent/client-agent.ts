@@ -292,7 +292,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       node: nodeName,
       partition,
       kept,
-      corrections: new OwnHost(tables, nodeName),
+      corrections: new OwnHost(tables, nodeName, () => Boolean(hostToken) && membership.isRefused),
       localAgent,
       resolver: acl.resolver,
       extendsTokens: extendsTokens(downPolicy),

@@ -26,8 +26,11 @@ export class OwnHost {
   readonly #node: string
   /** Prefix of the ids of this host's endpoints, as it appears in the JSON of a resource. */
   readonly #mark: string
+  readonly #isRemoved: () => boolean
 
-  constructor(tables: Tables, node: string) {
+  /** While `isRemoved` returns true, the sidecars refuse their callers, because no revocation would reach them. */
+  constructor(tables: Tables, node: string, isRemoved = () => false) {
+    this.#isRemoved = isRemoved
     this.#tables = tables
     this.#node = node
     this.#mark = JSON.stringify(`${node}/`).slice(0, -1)
@@ -86,7 +89,7 @@ export class OwnHost {
       isSidecar && !instance.service.runsElsewhere && !isManaged(instance.service)
         ? appOf(instance.service, self.app?.sourceAddress)
         : self.app
-    const refusesCallers = isSidecar && draining && this.#isFailing(self.serviceId)
+    const refusesCallers = isSidecar && (this.#isRemoved() || (draining && this.#isFailing(self.serviceId)))
     const isSame = draining === self.draining && !refusesCallers && !self.deregistered && JSON.stringify(app) === JSON.stringify(self.app)
     const health: Pick<Self, (typeof hostHealthFields.self)[number]> = {
       ...(app && { app }),

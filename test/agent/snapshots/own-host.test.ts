@@ -97,3 +97,8 @@ t.test('tells of changes of this host', async t => {
   t.equal(changes, 1)
   subscription.close()
 })
+
+t.test('the sidecars of a removed host refuse their callers', async t => {
+  own = new OwnHost(host.tables, 'n1', () => true)
+  t.match(valueOf(own.correct(sent('self'), false)), { refusesCallers: true })
+})

@@ -117,6 +117,11 @@ export class Membership implements SeenServers {
     return [...all.values()]
   }
 
+  /** True from a server's refusal of this node until it has rejoined. */
+  get isRefused(): boolean {
+    return this.#isRefused
+  }
+
   get generation(): number {
     return this.#identity.generation
   }

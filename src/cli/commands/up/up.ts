@@ -104,7 +104,7 @@ async function up(host: Host, runner: Runner, flags: Flags, context: CliContext,
   const verifyMove = await watchMove(host, former, context)
   const connect = async (hasServer: boolean) => {
     if (!hasServer) {
-      const text = 'No server is reachable, so this host serves with its last rules and addresses.'
+      const text = 'No server is reachable, so this host serves with its last rules and addresses, unless it was removed.'
       const needsServer = invitation || flags.accessLog !== undefined || reachText(former) !== reachText(host.settings)
       if (needsServer && !isRestart) throw new UserError(`${text} Start the first host, and repeat this command.`)
       return `${text}\nNext: start the first host. If it runs, the log of this host's agent has the cause.`

@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import { build } from 'esbuild'
+import { recordPackages } from './bundling.js'
 
 const bundled = ['preact', '@dagrejs/dagre', '@dagrejs/graphlib', '@fontsource-variable/inter']
 
@@ -15,6 +16,7 @@ export async function buildUi(root) {
     entryNames: '[name]-[hash]',
     loader: { '.svg': 'copy', '.woff2': 'file' },
     bundle: true,
+    plugins: [recordPackages],
     minify: true,
     target: ['chrome123', 'firefox128', 'safari17.5'],
     logLevel: 'warning',

@@ -6,6 +6,7 @@ import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { dirname, join, sep } from 'node:path'
 import { buildEnvoyApi } from './build-envoy-api.js'
 import { buildInProcess } from './build-in-process.js'
+import { buildLicenses } from './build-licenses.js'
 import { buildProgram, commitOf } from './build-program.js'
 import { buildStage } from './build-stage.js'
 import { buildTap } from './build-tap.js'
@@ -50,6 +51,7 @@ async function bundleProgram() {
   mkdirSync(join(bin, 'ui'), { recursive: true })
   for (const [name, contents] of ui) writeFileSync(join(bin, 'ui', name), contents)
   await Promise.all([buildProgram(dist, commit), buildInProcess(dist)])
+  buildLicenses(root)
   await warmUp(dist)
 }
 

@@ -1,5 +1,25 @@
 // The options of esbuild that the program and the entries for apps share.
 import { readFile } from 'node:fs/promises'
+import { resolve } from 'node:path'
+
+/** The packages that the program loads from node_modules, besides native modules. */
+export const externalPackages = ['http-proxy', 'eventemitter3', 'follow-redirects', 'requires-port', 'koffi']
+
+/** The directories of the packages that have contributed to a bundle of this process. */
+export const bundledPackages = new Set()
+
+export const recordPackages = {
+  name: 'record-packages',
+  setup(build) {
+    build.initialOptions.metafile = true
+    build.onEnd(({ metafile }) => {
+      for (const input of Object.values(metafile?.outputs ?? {}).flatMap(output => Object.keys(output.inputs))) {
+        const directory = /^.*node_modules\/(?:@[^/]+\/)?[^/]+/.exec(input)?.[0]
+        if (directory) bundledPackages.add(resolve(directory))
+      }
+    })
+  },
+}
 
 /**
  * Sources load a package at its first use with `require`, which esbuild follows only if the file does not declare it. Without the declaration, the
@@ -18,7 +38,7 @@ export const bundling = {
   bundle: true,
   platform: 'node',
   target: 'node20',
-  plugins: [bundleRequired],
+  plugins: [bundleRequired, recordPackages],
   // Keep names and lines for stack traces.
   minifySyntax: true,
   minifyWhitespace: true,

@@ -6,6 +6,7 @@ import { chmodSync, mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { RootDatabase } from 'lmdb'
 import { MeshError, messageOf } from '../../lib/errors.ts'
+import { standaloneInstallation } from '../../lib/host/standalone.ts'
 import { runInSlices } from '../../lib/time/slices.ts'
 import { rangeOf } from './record.ts'
 import { Rows, type Table, type Tables } from './rows.ts'
@@ -17,11 +18,13 @@ export interface Environment extends Tables {
 }
 
 function refuseNativeModule(cause: unknown): never {
+  const advice = standaloneInstallation()
+    ? 'Install isthmus again, from the package or archive for this processor'
+    : 'Its prebuilt Linux binaries need glibc 2.34 or musl. To compile it for this host, install python3, make and g++, ' +
+      'and run "npm_config_build_from_source=true npm rebuild lmdb" in the directory of isthmus'
   throw new MeshError(
     'unsupported',
-    `cannot load the native module of lmdb, which the agent's store needs: ${messageOf(cause).split('\n')[0]}. ` +
-      'Its prebuilt Linux binaries need glibc 2.34 or musl. To compile it for this host, install python3, make and g++, ' +
-      'and run "npm_config_build_from_source=true npm rebuild lmdb" in the directory of isthmus',
+    `cannot load the native module of lmdb, which the agent's store needs: ${messageOf(cause).split('\n')[0]}. ${advice}`,
     { cause },
   )
 }

@@ -8,7 +8,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { untilSignal } from '../../process/running.ts'
-import { startedAs } from './started-as.ts'
+import { ownCommand } from './started-as.ts'
 
 interface DevFlags {
   demo?: boolean
@@ -32,7 +32,7 @@ export function registerDev(program: Command, context: CliContext): void {
       // These modules are imported only here, so that other commands do not load the control plane and the data plane.
       const { startDevClusters } = await import('./clusters.ts')
       const { peerQuietly, walkThrough, whatToTry } = await import('./walkthrough.ts')
-      const isthmus = startedAs(process.argv[1] ?? 'isthmus', process.cwd(), context.env['PATH'])
+      const isthmus = ownCommand(context.env['PATH'])
       const show = (line: string) => say(context, line)
       const start = async () => {
         const began = performance.now()
@@ -64,7 +64,7 @@ async function runServers(count: number, { demo, once, secure }: DevFlags, conte
   if (secure) throw new UserError('--secure cannot be combined with --servers; start servers with "isthmus agent --secure" for that')
   const { startDevServers } = await import('./servers.ts')
   const { reportLeaders, showFailover, whatToTryWith } = await import('./servers-story.ts')
-  const isthmus = startedAs(process.argv[1] ?? 'isthmus', process.cwd(), context.env['PATH'])
+  const isthmus = ownCommand(context.env['PATH'])
   const show = (line: string) => say(context, line)
   await untilSignal(async () => {
     const cluster = await startDevServers(count, context, show)

@@ -1,6 +1,7 @@
 /** Chooses the data directory for `isthmus up` and `isthmus down`. */
 import { homedir } from 'node:os'
 import { join } from 'node:path'
+import { standaloneInstallation } from '../../../lib/host/standalone.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { CliContext } from '../../context.ts'
@@ -42,8 +43,8 @@ export function demandRoot(alternative = ''): void {
   const kept = networkVariables(process.env)
     .map(([name]) => name)
     .join()
-  const command = [...(kept ? [`--preserve-env=${kept}`] : []), nodePath(), programPath(), ...process.argv.slice(2)]
-    .map(each => shellWord(each))
-    .join(' ')
+  const standalone = standaloneInstallation()
+  const program = standalone ? [standalone.command] : [nodePath(), programPath()]
+  const command = [...(kept ? [`--preserve-env=${kept}`] : []), ...program, ...process.argv.slice(2)].map(each => shellWord(each)).join(' ')
   throw new UserError(`Only root can change systemd's units. ${alternative}As root: sudo ${command}`)
 }

@@ -6,7 +6,7 @@ WORKDIR /source
 COPY package.json package-lock.json ./
 RUN npm ci --ignore-scripts
 COPY . .
-RUN node scripts/build.js --package && npm prune --omit=dev --ignore-scripts
+RUN node scripts/build.js --package && node scripts/release/npm-sbom.js && npm prune --omit=dev --ignore-scripts
 RUN tar -c dist/bin package-lock.json deploy | sha256sum >/build-digest
 
 FROM ${BASE}

@@ -19,6 +19,7 @@ const kubernetes = 'PATH=$PWD/.build/kube/bin:$PATH node dist/test/kubernetes/cl
 const probes = {
   'network namespaces': 'unshare --user --map-root-user --net --mount --pid --fork ip link',
   NAT: "unshare --user --map-root-user --net nft 'add table ip t; add chain ip t c { type nat hook postrouting priority 100; }; add rule ip t c ct state new masquerade'",
+  'Node 24': `test -x "${nodeOf('node24')}"`,
   etcd: 'command -v etcd',
   nftables: 'command -v nft',
   PostgreSQL: 'command -v pg_lsclusters',
@@ -102,6 +103,7 @@ async function runAll() {
       isVerbose: true,
     }),
     ...example('two-companies', 'PostgreSQL', 'nftables'),
+    ...step('the archive', 'scripts/release/try-archive.sh', { needs: ['Node 24'] }),
     ...step('lint', 'npm run --silent lint'),
     ...[...slowTests(), ...smokeTests()].map(jobOf),
   ])

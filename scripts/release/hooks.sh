@@ -3,7 +3,8 @@
 # Units and users belong to "isthmus up", so these scripts act only on a host that it has set up with this package.
 set -e
 program=/opt/isthmus/bin/isthmus
-units='isthmus-agent isthmus-gateway isthmus-sidecars'
+# The proxies stop before their agent.
+units='isthmus-sidecars isthmus-gateway isthmus-agent'
 unit_file=/etc/systemd/system/isthmus-agent.service
 data_dir=$(sed -n '1s/^# Written by "isthmus up" for //p' $unit_file 2>/dev/null || true)
 

@@ -107,9 +107,9 @@ await t.test('an upgrade that cannot be applied fails, and the advised command c
 })
 
 await t.test('a failing item of --apply does not fail an upgrade', async t => {
-  await vendor.run(`echo 'imports: [{ service: db@stranger, listen: 5432 }]' >/etc/access.yaml`)
+  await vendor.run(`echo 'imports: [{ service: db@acme, listen: 8443 }]' >/etc/access.yaml`)
   await t.rejects(vendor.run('isthmus up --apply /etc/access.yaml'))
-  t.match(await vendor.run(vendor.install('this')), /stranger/, 'the item is reported')
+  t.match(await vendor.run(vendor.install('this')), /db@acme is not applied/, 'the item is reported')
   await vendor.run('isthmus up --no-apply')
 })
 

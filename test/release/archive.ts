@@ -57,7 +57,7 @@ t.test('the program and the file name agree on whether this is a test build', as
 
 t.test('a damaged installation gets advice that needs no npm', async t => {
   cpSync(join(directory, 'bin/isthmus'), join(home, 'copied'))
-  await t.rejects(run('copied', 'version'), { stderr: /link to its bin\/isthmus instead of copying it/ })
+  await t.rejects(run('copied', 'version'), { code: 1, stderr: /link to its bin\/isthmus instead of copying it/ })
   rmSync(join(directory, 'node_modules/@lmdb'), { recursive: true })
-  await t.rejects(run('isthmus', 'dev', '--once'), { stderr: /^(?!.*npm).*native module of lmdb.*Install isthmus again/s })
+  await t.rejects(run('isthmus', 'dev', '--once'), { code: 1, stderr: /^(?!.*npm).*native module of lmdb.*Install isthmus again/s })
 })

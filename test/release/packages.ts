@@ -61,7 +61,7 @@ await t.test('installing starts nothing, and opens no port', async t => {
     t.equal(await run(`bash -c '${complete}'`), 'unshare\n', 'bash completes commands')
   }
   const asUser = 'runuser -u nobody -- env HOME=/tmp isthmus up --name vendor'
-  await t.rejects(vendor.run(asUser), { stderr: /sudo \/opt\/isthmus\/bin\/isthmus up --name vendor/ }, 'the advice names no Node')
+  await t.rejects(vendor.run(asUser), { code: 1, stderr: /sudo \/opt\/isthmus\/bin\/isthmus up --name vendor/ }, 'the advice names no Node')
 })
 
 await t.test("the README's commands share a service, and it returns after a reboot", async t => {
@@ -100,10 +100,10 @@ for (const { run, install, manager } of hosts) {
 
 await t.test('an upgrade that cannot be applied fails, and the advised command completes it', async t => {
   await vendor.run('echo "no_such_key = 1" >/var/lib/isthmus/agent.d/own.hcl; systemctl disable isthmus-gateway')
-  await t.rejects(vendor.run(vendor.install('next')), { stdout: /no_such_key/, stderr: /run: dpkg --configure isthmus/ })
+  await t.rejects(vendor.run(vendor.install('next')), { code: 1, stdout: /no_such_key/, stderr: /run: dpkg --configure isthmus/ })
   await callPasses(t, 'the former version still serves')
   t.match(await vendor.run('rm /var/lib/isthmus/agent.d/own.hcl; dpkg --configure isthmus'), /vendor is up\./)
-  await t.rejects(vendor.run('systemctl is-enabled isthmus-gateway'), { stdout: 'disabled' }, 'a disabled unit stays disabled')
+  await t.rejects(vendor.run('systemctl is-enabled isthmus-gateway'), { code: 1, stdout: 'disabled' }, 'a disabled unit stays disabled')
 })
 
 await t.test('a failing item of --apply does not fail an upgrade', async t => {

@@ -133,7 +133,7 @@ t.test('the program, the chart and the manual state the version of the package',
     'deploy/helm/isthmus/Chart.yaml': /(?<=^(?:version|appVersion): ).+/gm,
     'CHANGELOG.md': /(?<=^## )\d\S+/m,
     'README.md': /(?<=isthmus-)\S+(?=\.tgz)|(?<=current version, )[^,]+/g,
-    'docs/install.md': /(?<=isthmus-)\S+(?=\.tgz)/g,
+    'docs/install.md': /(?<=isthmus[-_])\S+(?=\.tgz|-1[._]|-linux)/g,
     'docs/upgrade.md': /(?<=^isthmus v)\d.+/gm,
   }
   for (const [path, pattern] of Object.entries(places)) t.same([...new Set(readFileSync(path, 'utf8').match(pattern))], [version], path)

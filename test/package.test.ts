@@ -50,7 +50,8 @@ t.test('nothing is packed that only the development of isthmus needs', t => {
 t.test('the package has the license text of each package that a source map names', async t => {
   const licenses = await run(home, 'tar', '-xzOf', packed.filename, 'package/dist/bin/THIRD-PARTY-LICENSES.txt')
   const maps = readdirSync('dist/bin', { recursive: true, encoding: 'utf8' }).filter(name => name.endsWith('.map'))
-  const packageName = /(?<=node_modules\/)(?:@[^/]+\/)?[^/]+/g
+  // A package's own source map may name a hidden folder of its build, which is no package.
+  const packageName = /(?<=node_modules\/)(?:@[^/]+\/)?\w[^/]*/g
   const names = new Set(maps.flatMap(name => readFileSync(join('dist/bin', name), 'utf8').match(packageName) ?? []))
   t.ok(names.has('node-forge'), 'the source maps name packages')
   const hasText = (name: string) => licenses.split(/^==== /m).some(section => section.startsWith(`${name}@`) && section.length > 500)

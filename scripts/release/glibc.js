@@ -28,7 +28,9 @@ export function compileLmdb(toolchain, nodePrefix, work) {
 export function verifyPortable(directory) {
   const hasOwnLibstdc = existsSync(join(directory, 'runtime/lib/libstdc++.so.6'))
   const newest = { GLIBC: '2.28', ...(hasOwnLibstdc ? {} : { GLIBCXX: '3.4.25', CXXABI: '1.3.11' }) }
-  for (const file of readdirSync(directory, { recursive: true }).filter(name => /\.node$|^runtime\/(?:bin|lib)\//.test(name))) {
+  for (const file of readdirSync(directory, { recursive: true, encoding: 'utf8' }).filter(name =>
+    /\.node$|^runtime\/(?:bin|lib)\//.test(name),
+  )) {
     const headers = run('readelf', ['--dynamic', '--version-info', join(directory, file)])
     for (const [, library, version] of headers.matchAll(/Name: ([A-Z]+)_([\d.]+) +Flags/g)) {
       const isTooNew = library in newest && version.localeCompare(newest[library], 'en', { numeric: true }) > 0

@@ -255,7 +255,7 @@ export abstract class PooledConnection<Lease = unknown> {
     else if (this.idleSinceMs === 0) this.idleSinceMs = nowMs
     const { openedAtMs, expiresAtMs, group } = this.facts
     const isUnused = this.idleSinceMs > 0 && nowMs - this.idleSinceMs > this.idleLimitMs
-    // A quiet connection is replaced at its next call, because a handshake costs more than half an hour of pings.
+    // A quiet connection is replaced at its next call, because handshakes would cost more than its pings.
     if (this.isUnconfirmed && group.keepsWarm(this)) return
     if (nowMs >= expiresAtMs || (isUnused && !group.keepsWarm(this))) this.drain()
     else if (!this.isExpiring && nowMs >= expiresAtMs - (expiresAtMs - openedAtMs) * expiringShare) this.expire()

@@ -41,10 +41,10 @@ export const linkLimits = {
   localTcpToleranceMs: 75_000,
   /**
    * A connection without calls or data for `quietMs` is quiet. It is then pinged only after `quietPingMs`, which is below the idle timeouts
-   * of common load balancers. TCP keep-alive refreshes NAT mappings in between.
+   * of common load balancers and NATs.
    */
   quietMs: 60_000,
-  quietPingMs: 45_000,
+  quietPingMs: 25_000,
   /** The longest wait for a peer to replace a quiet reverse session that was lost. */
   redialWaitMs: 30_000,
   /** The RTT is measured this often while there is little traffic. */

@@ -14,6 +14,7 @@ import { fromEnvironment, type HttpFlags, type Environment } from './settings.ts
 const host = '127.0.0.1'
 const usualPorts = { http: 8500, https: 8501 }
 const connectTimeoutMs = 1000
+const agentUnitOfUp = '/etc/systemd/system/isthmus-agent.service'
 const pollMs = 500
 
 /** Returns the flags, with the address of the agent on port 8501 added if that agent is the default. */
@@ -54,6 +55,8 @@ export async function awaitOwnAgent(
 export async function withOtherAgents(error: unknown, flags: HttpFlags, context: Environment, ports = usualPorts): Promise<unknown> {
   if (!(error instanceof UserError) || namesAgent(flags, context) || !isRefused(error)) return error
   const own = ownAgents(context.env['HOME']).map(each => `  --http-addr ${each.url}`)
+  if (own.length === 0 && existsSync(agentUnitOfUp) && !existsSync(`${systemAgentHome}/ca.pem`))
+    return new UserError(`${error.message}\nThe unit isthmus-agent is stopped. On a host of "isthmus up", repeat that command as root.`)
   const hint =
     own.length > 0
       ? `Running agents of this user, with the flag to add:\n${own.join('\n')}`

@@ -17,6 +17,10 @@ await t.test('isthmus up under systemd', { skip: needsSystemd() }, async t => {
     node -e 'net.createServer(socket => socket.destroy()).listen(8501)' >/dev/null 2>&1 &`)
   await portIsOpen(8501)
   const flags = '--name vendor --data-dir /var/new/data --public 192.0.2.1:443 --listen 8443 --apply /etc/access.yaml'
+  await run('umask 077; mkdir /etc/closed; mv /etc/access.yaml /etc/closed; ln -s closed/access.yaml /etc')
+  const advice = /chmod .*/.exec(await run(`isthmus up ${flags} 2>&1 || true`))?.[0]
+  t.equal(advice, 'chmod o+rX /etc/closed', 'a file that the agent could not follow is refused')
+  await run(advice!)
   t.match(await run(`umask 077; export ISTHMUS_HTTPS_PROXY=http://127.0.0.1:3128; isthmus up ${flags}`), 'vendor is up')
   t.match(await run(`cat /proc/${(await pids())[1]}/environ`), 'ISTHMUS_HTTPS_PROXY=', 'the units have the variables of the proxy')
   t.match(await run('isthmus invite acme'), /to 192\.0\.2\.1:443\n.* end in \.[\w-]+\.consul\n/, 'an invitation names what to allow')
@@ -40,6 +44,7 @@ await t.test('isthmus up under systemd', { skip: needsSystemd() }, async t => {
   await run('cd /var/test/node; mv 1 2; ln -sfn 2 current')
   await t.resolves(run('systemctl restart isthmus-agent'), 'a unit starts after an update of Node')
 
+  t.match(await run('isthmus down; isthmus status 2>&1 || true'), 'isthmus-agent is stopped')
   await run('isthmus down --purge --yes')
   t.notMatch(
     await run('cat /etc/passwd /etc/group; ls -R /etc/systemd/system /var/cache /var/new'),

@@ -13,7 +13,10 @@ const addressText = (address: HostPort | undefined) => address && hostPort(addre
 
 export function reachText({ public: wan, listen }: Settings): string {
   if (!wan) return 'It only dials out.'
-  const step = listen ? `forward that to ${addressText(listen)} without terminating TLS` : `let TCP port ${wan.port} through your firewall`
+  const isForwarded = listen && addressText(listen) !== addressText(wan)
+  const step = isForwarded
+    ? `forward that to ${addressText(listen)} without terminating TLS`
+    : `let TCP port ${wan.port} through your firewall`
   return `Partners reach it at ${addressText(wan)}; ${step}.`
 }
 

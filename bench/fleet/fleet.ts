@@ -11,6 +11,8 @@ import { scratchDirectory } from '../machine/scratch.ts'
 import { answers, type Order } from './orders.ts'
 
 const customersPerProcess = 125
+/** The first customers have a process of their own, because a full one stalls for seconds when all its customers reconnect. */
+export const probedCustomers = 5
 const network = `set -e; mount -t tmpfs none /run; ip netns add customers; ip link add wan type veth peer name wan netns customers
   ip link set lo up; ip addr add 10.7.0.1/24 dev wan; ip link set wan up
   ip netns exec customers sh -c 'ip link set lo up; ip addr add 10.7.0.2/24 dev wan; ip link set wan up'`
@@ -101,7 +103,7 @@ export class Fleet {
   }
 
   async #order(number: number, token?: string): Promise<boolean> {
-    const child = await (this.#processes[Math.floor(number / customersPerProcess)] ??= this.#spawn())
+    const child = await (this.#processes[Math.floor((number - probedCustomers) / customersPerProcess) + 1] ??= this.#spawn())
     const id = ++this.#orders
     child.send({ id, number, token } satisfies Order)
     return new Promise<boolean>(resolve => this.#replies.set(id, resolve)).finally(() => this.#replies.delete(id))

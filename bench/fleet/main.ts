@@ -12,7 +12,7 @@ import { parseArgs } from 'node:util'
 import { forEachOf } from '../agent-under-test.ts'
 import { cpuMicros } from '../machine/process.ts'
 import { quantile } from '../path/statistics.ts'
-import { Fleet } from './fleet.ts'
+import { Fleet, probedCustomers } from './fleet.ts'
 
 const { values } = parseArgs({
   options: {
@@ -100,8 +100,8 @@ async function measure(fleet: Fleet): Promise<void> {
     for (let round = 0; round < changes; round++) await fleet.share('PUT', round)
     report(fleet, `one more customer ${await changeCost(fleet, cpu, () => fleet.add())}`)
   }
-  // Every other pair of calls belongs to one busy customer, and the rest to quiet ones.
-  const pick = (call: number) => (call % 2 === 0 ? 0 : (call * 7) % fleet.size)
+  // One customer is busy throughout. The quiet ones are called in turn, for five seconds each.
+  const pick = (call: number) => (call % 2 === 0 ? 0 : Math.floor(call / 20) % probedCustomers)
   const upgrade = fleet.upgradeVendor().then(() => delay(10_000))
   report(fleet, `during an upgrade, ${await failuresDuring(fleet, pick, upgrade)}`)
   await restart(fleet)

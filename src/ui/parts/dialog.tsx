@@ -40,7 +40,8 @@ export function Overlays() {
     focusFirst(dialog.current!)
   }, [form])
   useEffect(() => {
-    const timer = message.text ? setTimeout(() => toast.set({ text: '' }), toastMs) : undefined
+    // An effect is cleaned up only after the next paint, so its timer may fire while a newer toast is shown.
+    const timer = message.text ? setTimeout(() => toast.value === message && toast.set({ text: '' }), toastMs) : undefined
     return () => clearTimeout(timer)
   }, [message])
   return (

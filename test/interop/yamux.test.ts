@@ -85,7 +85,12 @@ function send(stream: MuxStream, bytes: Buffer, step: number): void {
   push()
 }
 
-const pattern = (size: number, seed: number) => Buffer.from(Uint8Array.from({ length: size }, (_, i) => (i * 7 + seed) % 253))
+/** Computing each byte would block this process for longer than the other side waits for a pong. */
+const pattern = (size: number, seed: number) =>
+  Buffer.alloc(
+    size,
+    Uint8Array.from({ length: 253 }, (_, i) => (i * 7 + seed) % 253),
+  )
 
 async function echoed(session: MuxSession, size: number, seed: number): Promise<boolean> {
   const stream = session.open()!

@@ -42,7 +42,7 @@ export const reverseLimits = {
   handshakeMs: 25,
   /** Interval of the probes that dial the peer directly. A probe times out after `probeMs` plus `probeRtts` round trips. */
   probeEveryMs: 10_000,
-  /** While the peer's sessions are quiet, this is the interval of complete probes. */
+  /** Replaces `probeEveryMs` while the peer is called over its sessions, and those are quiet. */
   quietProbeEveryMs: 300_000,
   probeMs: 2000,
   probeRtts: 4,

@@ -3,7 +3,6 @@
  * accordingly. The peer is directly reachable if one of its gateways authenticates at one of the peer's addresses. Failed probes count only
  * while a reverse session exists, because otherwise the peer may simply be down.
  */
-import { dialPlain } from '../../../lib/dial/connect.ts'
 import { noAddress } from '../../../lib/net/address.ts'
 import type { PeerWay } from '../../../mesh/peering/peer-way.ts'
 import { dialGateway, probeProtocol, type PeerTls } from './handshake.ts'
@@ -56,7 +55,7 @@ export class ReachabilityProbe {
     const { tls, addresses, rttMs } = facts()
     const timeoutMs = reverseLimits.probeMs + reverseLimits.probeRtts * rttMs
     this.#isProbing = true
-    if (await this.#isUnchanged(timeoutMs)) return this.#repeatAfter(reverseLimits.probeEveryMs)
+    if (this.#maySkip()) return this.#repeatAfter(reverseLimits.probeEveryMs)
     this.#probedAtMs = performance.now()
     const dialable = addresses.filter(each => each.address !== noAddress)
     const results = await Promise.all(dialable.map(at => dialGateway(at, tls, { ...probe, timeoutMs })))
@@ -70,15 +69,11 @@ export class ReachabilityProbe {
     this.#repeatAfter(isOpen || isClosed || !hasSession() ? reverseLimits.probeEveryMs : reverseLimits.probeMs)
   }
 
-  /** Spares a quiet peer most handshakes. Its sessions keep working without probes, and a closed port shows in a TCP connection. */
-  async #isUnchanged(timeoutMs: number): Promise<boolean> {
+  /** Only a quiet peer that is called over its sessions is probed less often. On a direct route, quiet sessions say nothing about calls. */
+  #maySkip(): boolean {
     const { facts, hasSession, isQuiet } = this.#options
     const isRecent = performance.now() - this.#probedAtMs < reverseLimits.quietProbeEveryMs
-    if (!isRecent || !hasSession() || !isQuiet() || this.#found !== facts().told) return false
-    if (this.#found === 'reverse') return true
-    const results = await Promise.all(facts().addresses.map(at => dialPlain({ ...at, leavesCluster: true }, timeoutMs)))
-    for (const each of results) if (each.ok) each.stream.destroy()
-    return this.#failures === 0 && results.some(each => each.ok)
+    return isRecent && hasSession() && isQuiet() && this.#found === 'reverse' && facts().told === 'reverse'
   }
 
   #repeatAfter(ms: number): void {

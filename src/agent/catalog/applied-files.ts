@@ -1,6 +1,7 @@
 /** Stores the records of `isthmus apply`. None can be deleted, because a revoked share would then count as new. */
 import { MeshError } from '../../lib/errors.ts'
 import type { AppliedEntry } from '../../mesh/records/applied-files.ts'
+import { parseRecord } from '../store/large-records.ts'
 import { putRecord } from './commit.ts'
 import { keys } from './keys.ts'
 import type { Store } from '../store/store.ts'
@@ -19,7 +20,7 @@ export class AppliedFiles {
   async list(): Promise<AppliedEntry[]> {
     const { entries } = await this.#store.list(keys.appliedFile(''))
     return entries.flatMap(({ value, modRevision }) => {
-      const { node, applied } = JSON.parse(Buffer.from(value).toString()) as AppliedEntry
+      const { node, applied } = parseRecord(value) as AppliedEntry
       return this.#tables.node(node).value ? { node, applied, index: modRevision } : []
     })
   }

@@ -6,6 +6,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { portTarget } from '../../mesh/catalog/managed-service.ts'
 import type { Upstream } from '../../mesh/catalog/service.ts'
 import { autoPorts, hostService } from '../../mesh/catalog/single-host.ts'
+import { parseRecord } from '../store/large-records.ts'
 import type { Entry, Store } from '../store/store.ts'
 import { putRecord } from './commit.ts'
 import { keys } from './keys.ts'
@@ -57,5 +58,5 @@ export class PortOwners {
 }
 
 function ownerIn({ value }: Entry): string {
-  return (JSON.parse(Buffer.from(value).toString()) as { owner: string }).owner
+  return (parseRecord(value) as { owner: string }).owner
 }

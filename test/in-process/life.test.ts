@@ -251,6 +251,8 @@ t.test('an app that listens with TLS is told so', async t => {
 
 t.test('an app starts while the agent is away: from its cache, or without the mesh until the agent is back', async t => {
   const calls = `const ask = () => fetch('http://api.virtual.consul').then(answer => answer.text(), error => error.cause.message)
+    // On a busy machine, the app can start before its first attempt to reach the agent has failed.
+    while (/not connected yet/.test(await ask())) await new Promise(resolve => setTimeout(resolve, 50))
     console.log(await ask())
     while ((await ask()) !== 'stays') await new Promise(resolve => setTimeout(resolve, 50))
     console.log('reached')`

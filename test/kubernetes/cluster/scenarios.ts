@@ -2,16 +2,17 @@
 import { resolve } from 'node:path'
 import t from 'tap'
 
-/** In the order in which they run, each with the files on whose cluster it builds. */
+/** In the order in which they run, each with the files on whose cluster it builds. The first two always run. */
 const needs: Record<string, string[]> = {
   tutorial: [],
-  'two-clusters': ['tutorial'],
-  customer: ['tutorial'],
-  services: ['tutorial'],
-  ports: ['tutorial'],
-  store: ['tutorial'],
-  pods: ['tutorial'],
-  disruptions: ['tutorial', 'pods'],
+  west: [],
+  'two-clusters': [],
+  customer: [],
+  services: [],
+  ports: [],
+  store: [],
+  pods: [],
+  disruptions: ['pods'],
 }
 
 const named = process.argv.length > 2 ? process.argv.slice(2) : Object.keys(needs)
@@ -19,7 +20,7 @@ const named = process.argv.length > 2 ? process.argv.slice(2) : Object.keys(need
 const modules = named.filter(each => each.includes('/'))
 const unknown = named.find(each => !modules.includes(each) && !(each in needs))
 if (unknown) throw new Error(`there is no scenario ${unknown}; name some of ${Object.keys(needs).join(', ')}, or the path of a module`)
-const wanted = new Set([...named, ...named.flatMap(each => needs[each] ?? 'tutorial')])
+const wanted = new Set(['tutorial', 'west', ...named, ...named.flatMap(each => needs[each] ?? [])])
 
 process.on('exit', () => console.log(`${t.assertTotals.pass} passed, ${t.assertTotals.fail} failed`))
 for (const name of Object.keys(needs)) if (wanted.has(name)) await import(`./${name}.js`)

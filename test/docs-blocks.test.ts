@@ -3,6 +3,7 @@
 // - `text` right after it is what it prints, line by line; `...` stands for anything.
 // - `hcl`, `yaml` or `json` after a line such as `# web.hcl` or `// web.json` is that file; `ts` is a program, and runs.
 // - `<!-- on HOST -->` above a block runs it on that host of one of the `networks` below. Hosts are network namespaces.
+// - The blocks of all pages on `vendor` and `customer` share one run of the first tutorial, before its last section.
 // - `<!-- not run: REASON -->` above a block leaves it out.
 // README.md and the tutorials run in an interactive zsh, the default shell of macOS, if it is installed. Other pages run in bash.
 // Ports are replaced by free ones, the same number by the same one all over the page.
@@ -17,6 +18,7 @@ import { cliPath, start, until, type Running } from './support/processes.ts'
 import { temporaryDirectory } from './support/temporary-directory.ts'
 
 interface Block {
+  page: string
   language: string
   line: number
   text: string
@@ -38,6 +40,7 @@ const pages =
       ]
 const files = new Set(['hcl', 'yaml', 'json'])
 const known = new Set(['sh', 'text', 'ts', ...files])
+const firstTutorial = 'docs/first-share.md'
 /** For a whole page. */
 const patienceMs = 100_000
 
@@ -66,7 +69,9 @@ function shellCommand(page: string, file: string): string {
 /** The braces keep commands from reading the script as their input, and make an interactive shell stop at an error in an expansion. */
 const asScript = (commands: string) => `{\nset -e\n${commands}} < /dev/null\n`
 
-function blocksOf(markdown: string): Block[] {
+const placeOf = ({ page, line }: Block) => `${page}:${line}`
+
+function blocksOf(page: string, markdown = readFileSync(page, 'utf8')): Block[] {
   const blocks: Block[] = []
   let open: { block: Block; indent: string } | undefined
   let above = ''
@@ -79,7 +84,7 @@ function blocksOf(markdown: string): Block[] {
     else if (fence) {
       const host = /^<!-- on (\S+) -->$/.exec(above)?.[1] ?? (fence[2] === 'text' ? blocks.at(-1)?.host : undefined)
       const reason = /^<!-- not run: (.+) -->$/.exec(above)?.[1]
-      const block = { language: fence[2]!, line: i + 1, text: '', ...(host && { host }), ...(reason && { reason }) }
+      const block = { page, language: fence[2]!, line: i + 1, text: '', ...(host && { host }), ...(reason && { reason }) }
       open = { block, indent: fence[1]! }
     }
     if (line.trim() !== '') above = line.trim()
@@ -140,7 +145,7 @@ function asCommands({ language, text, line }: Block): string {
 
 /** Runs the blocks one after another in one shell, ends with all that they started, and compares what they printed. */
 async function shell(t: Test, page: string, blocks: Block[], home: string, env: NodeJS.ProcessEnv, hostsSetUp = ''): Promise<void> {
-  const script = blocks.map(block => `echo "@@ ${block.line}"\n${asCommands(block)}`).join('')
+  const script = blocks.map(block => `echo "@@ ${placeOf(block)}"\n${asCommands(block)}`).join('')
   writeFileSync(join(home, 'page.sh'), asScript(`set -o pipefail\n${hostsSetUp}${script}\necho '@@ end'\n`))
   const command = `exec ${hostsSetUp && 'unshare --net --uts'} ${shellCommand(page, 'page.sh')}`
   const log = openSync(join(home, 'page.log'), 'w')
@@ -149,7 +154,7 @@ async function shell(t: Test, page: string, blocks: Block[], home: string, env: 
   closeSync(log)
   runningGroups.add(child.pid!)
   // An interactive shell ignores SIGTERM.
-  const timer = setTimeout(() => child.kill('SIGKILL'), patienceMs)
+  const timer = setTimeout(() => child.kill('SIGKILL'), patienceMs * new Set(blocks.map(block => block.page)).size)
   const code = await new Promise(resolve => child.once('exit', (...how) => resolve(how.find(each => each !== null))))
   clearTimeout(timer)
   end(child.pid!, 'SIGTERM')
@@ -158,12 +163,12 @@ async function shell(t: Test, page: string, blocks: Block[], home: string, env: 
   )
   runningGroups.delete(child.pid!)
   const said = readFileSync(join(home, 'page.log'), 'utf8')
-  const last = /@@ (\d+)\n(?![^]*@@ \d)/.exec(said)?.[1]
-  if (!t.equal(code, 0, `${page}:${last} runs to its end`)) t.comment(said.slice(-6000))
+  const last = said.match(/(?<=@@ )\S+:\d+$/gm)?.at(-1) ?? page
+  if (!t.equal(code, 0, `${last} runs to its end`)) t.comment(said.slice(-6000))
   blocks.forEach((block, i) => {
     if (block.language !== 'text') return
-    const printed = said.split(`@@ ${blocks[i - 1]?.line}\n`)[1]?.split('\n@@ ')[0] ?? ''
-    if (!t.ok(prints(printed, block.text), `${page}:${block.line} is what is printed`))
+    const printed = said.split(`@@ ${placeOf(blocks[i - 1] ?? block)}\n`)[1]?.split('\n@@ ')[0] ?? ''
+    if (!t.ok(prints(printed, block.text), `${placeOf(block)} is what is printed`))
       t.comment(`wanted:\n${block.text}\nprinted:\n${printed}`)
   })
 }
@@ -351,11 +356,24 @@ async function tryOnHosts(t: Test, page: string, blocks: Block[], { others, setU
   await shell(t, page, wrapped, home, env, setUp)
 }
 
-for (const page of pages) {
-  const blocks = blocksOf(readFileSync(page, 'utf8')).filter(({ language }) => language !== 'mermaid')
+const isOnTutorialHost = ({ host }: Block) => host === 'vendor' || host === 'customer'
+const continuing = pages.flatMap(page => (page === firstTutorial ? [] : blocksOf(page).filter(isOnTutorialHost)))
+
+/** Returns the blocks that the page's test runs. The first tutorial also runs those that continue it, because starting its hosts is expensive. */
+function blocksToRun(page: string): Block[] {
+  const blocks = blocksOf(page)
+  if (page !== firstTutorial) return blocks.filter(block => !isOnTutorialHost(block))
+  const markdown = readFileSync(page, 'utf8')
+  const beforeCleanUp = blocksOf(page, markdown.slice(0, markdown.lastIndexOf('\n## ')))
+  return [...beforeCleanUp, ...continuing, ...blocks.slice(beforeCleanUp.length)]
+}
+
+// The first tutorial takes longest, so it starts first.
+for (const page of new Set(continuing.length > 0 ? [firstTutorial, ...pages] : pages)) {
+  const blocks = blocksToRun(page).filter(({ language }) => language !== 'mermaid')
   if (blocks.length === 0) continue
   t.test(`what ${page} says comes true`, async t => {
-    for (const { language, line, host, reason } of blocks) {
+    for (const { page, language, line, host, reason } of blocks) {
       t.ok(known.has(language) || reason !== undefined, `${page}:${line} is of a kind that is tried: ${language}`)
       t.ok(host === undefined || networks.some(each => hostsOf(each).includes(host)), `${page}:${line} runs on a known host`)
     }

@@ -8,6 +8,8 @@ t.test('the tutorial leads from helm install to calls in both directions', { bai
   const page = readFileSync('docs/first-kubernetes.md', 'utf8')
     .replace('busybox:1.37', image)
     .replace(/^node .* &$/m, '$& echo $! >app.pid')
+    // The kubelet's firewall drops packets from the node's address to loopback.
+    .replace(/^isthmus share .*/m, '$& --source-address 127.0.0.6')
     // The node has no systemd.
     .replace(/^isthmus up .*/m, '$& --foreground &\nuntil grep -q ^Next ../log/globex.log; do kill -0 $!; sleep 1; done')
   for (const [, text, name] of page.matchAll(/```yaml\n(# (\S+)\n[^`]+)```/g)) {
@@ -25,7 +27,9 @@ t.test('the tutorial leads from helm install to calls in both directions', { bai
   await sh(offboard!)
   await t.rejects(sh(hostCall!), 'no call passes after the offboarding')
   await sh('isthmus down --purge --yes; kill $(cat app.pid)')
-  const caches = await sh('kubectl exec -n isthmus isthmus-0 -- ls /tmp /opt/isthmus/dist/bin/program/cache')
+  const caches = await sh('kubectl exec -n isthmus isthmus-0 -- ls /opt/isthmus/dist/bin/program/cache')
   t.match(caches, /agent-v[^]*connect-v[^]*pod-proxy-v/)
-  t.notMatch(caches, /isthmus-code-cache/, "the server has accepted the image's code cache")
+  // The tutorial's commands in the pod write caches of their own.
+  const written = await sh('kubectl exec -n isthmus isthmus-0 -- ls -R /tmp')
+  t.notMatch(written, /^(?:agent|members)-v/m, "the server has accepted the image's code cache")
 })

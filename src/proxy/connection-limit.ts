@@ -4,27 +4,43 @@
  */
 import type { Logger } from '../lib/log.ts'
 import { CpuBudget } from './io/cpu-budget.ts'
+import type { Plan } from '../mesh/plan/plan.ts'
 import type { Self } from '../mesh/snapshot/snapshot.ts'
+import { connectionsWithinDescriptors } from './quotas/descriptors.ts'
 import type { Admit } from './sockets/listening-sockets.ts'
 import { FailureLog } from './telemetry/failure-log.ts'
 import type { ProxyMetrics } from './telemetry/metrics.ts'
+import { minGatewayConnections } from './upstream/upstream-limits.ts'
 
-export function connectionLimit(limit: number, metrics: ProxyMetrics, logger: Logger): Admit {
+/** Each peer and each imported port raises the limit by this much. On a small host, their idle connections would otherwise use it up. */
+const idleConnections = minGatewayConnections
+
+export function connectionLimit(limit: number, plan: () => Plan | undefined, metrics: ProxyMetrics, logger: Logger): Admit {
   const open = { inbound: 0, outbound: 0, expose: 0 }
+  const maxIdle = connectionsWithinDescriptors() / 2
   const clients = new CpuBudget()
   const failures = new FailureLog(logger)
   return (name, socket) => {
     const direction = name === 'public' ? 'inbound' : /^(?:expose|metrics)/.test(name) ? 'expose' : 'outbound'
-    if (open[direction] < limit) {
+    if (open[direction] < limit + Math.min(partnersOf(direction, plan()) * idleConnections, maxIdle)) {
       open[direction] += 1
       socket.once('close', () => (open[direction] -= 1))
       if (direction === 'outbound') clients.add(socket)
       return true
     }
     metrics.refused(direction, 'limit').count += 1
-    failures.report('warn', '', `refused a connection: this service has ${limit} ${direction} connections; raise --max-connections`)
+    failures.report(
+      'warn',
+      '',
+      `refused a connection: this service has ${open[direction]} ${direction} connections; raise --max-connections`,
+    )
     return false
   }
+}
+
+function partnersOf(direction: 'inbound' | 'outbound' | 'expose', plan: Plan | undefined): number {
+  if (direction === 'inbound') return plan?.self.inboundPeers.length ?? 0
+  return direction === 'outbound' && plan?.self.isManaged ? plan.upstreams.size : 0
 }
 
 /**

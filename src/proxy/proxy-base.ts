@@ -140,7 +140,8 @@ export abstract class ProxyBase implements RunningProxy {
     const { shared } = options
     this.metrics = new ProxyMetrics(component, shared && options.proxyId)
     this.connections = new ConnectionRegistry(this.metrics.gauges.open)
-    this.sockets = new ListeningSockets(options.sockets, shared && connectionLimit(shared.maxConnections, this.metrics, this.logger))
+    const plan = () => this.control.plan
+    this.sockets = new ListeningSockets(options.sockets, shared && connectionLimit(shared.maxConnections, plan, this.metrics, this.logger))
     this.sockets.onFailureCleared = () => this.checkReady()
     this.quotaCounters = new QuotaCounters(options.sockets?.siblings)
     if (options.sockets) quotaHandover.add(options.proxyId, this.quotaCounters)

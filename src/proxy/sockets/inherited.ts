@@ -11,10 +11,17 @@ type Environment = Record<string, string | undefined>
 const firstDescriptor = 3
 /** Most sockets that are taken over. */
 const maxDescriptors = 9999
+/** Linux refuses a variable above 128 KiB, so a longer list of names continues in numbered variables. */
+const maxVariableLength = 128_000
+const namesVariable = (part: number) => (part === 0 ? 'LISTEN_FDNAMES' : `LISTEN_FDNAMES_${part}`)
 
 /** The environment variables that pass on sockets with these names. They must become descriptors 3 and up in this order. */
 export function environmentFor(names: readonly string[]): Record<string, string> {
-  return { LISTEN_FDS: String(names.length), LISTEN_FDNAMES: names.map(encodeName).join(':') }
+  const text = names.map(encodeName).join(':')
+  const variables: Record<string, string> = { LISTEN_FDS: String(names.length) }
+  for (let part = 0; part * maxVariableLength <= text.length; part += 1)
+    variables[namesVariable(part)] = text.slice(part * maxVariableLength, (part + 1) * maxVariableLength)
+  return variables
 }
 
 /**
@@ -23,8 +30,13 @@ export function environmentFor(names: readonly string[]): Record<string, string>
  * accepted, but only if the parent has an IPC channel to this process.
  */
 export function takeInherited(env: Environment, pid: number, hasParent: boolean): Map<string, number> {
-  const { LISTEN_FDS: count = '', LISTEN_FDNAMES: names = '', LISTEN_PID: meant } = env
-  for (const name of ['LISTEN_FDS', 'LISTEN_FDNAMES', 'LISTEN_PID']) delete env[name]
+  const { LISTEN_FDS: count = '', LISTEN_PID: meant } = env
+  for (const name of ['LISTEN_FDS', 'LISTEN_PID']) delete env[name]
+  let names = ''
+  for (let part = 0; env[namesVariable(part)] !== undefined; part += 1) {
+    names += env[namesVariable(part)]
+    delete env[namesVariable(part)]
+  }
   const found = new Map<string, number>()
   if (!/^\d{1,4}$/.test(count) || (meant === undefined ? !hasParent : meant !== String(pid))) return found
   const list = names.split(':')

@@ -1,5 +1,5 @@
 // Listening sockets by name: taken over only where they should be, handed on with their files, and never taken from somebody who answers.
-import { fork } from 'node:child_process'
+import { fork, execFileSync } from 'node:child_process'
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { connect, createServer, type AddressInfo, type Server } from 'node:net'
 import { join } from 'node:path'
@@ -69,6 +69,12 @@ if (told !== undefined) {
       ]),
     )
     t.end()
+  })
+
+  t.test('the names of thousands of ports reach a new process', async t => {
+    const names = Array.from({ length: 3000 }, (_, i) => `host-sidecar-proxy/twin of upstream orders?peer=customer-${i}`)
+    const printed = execFileSync(process.execPath, ['-p', 'JSON.stringify(process.env)'], { env: environmentFor(names), encoding: 'utf8' })
+    t.strictSame([...takeInherited(JSON.parse(printed) as NodeJS.ProcessEnv, 1, true).keys()], names)
   })
 
   t.test('what is passed and is no listening socket is not taken: a new one is bound', async t => {

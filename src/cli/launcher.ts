@@ -6,8 +6,9 @@
 import './node-version.ts'
 import { existsSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
-import { runCached } from './code-cache.ts'
+import { runCached, startedMs } from './code-cache.ts'
 import { runProxy } from './proxy-runtime.ts'
+import { largeHeapGrowthPercent, mayTuneHeap, setGrowth } from './v8.ts'
 
 const bundles = new Map([
   ['agent', 'agent'],
@@ -31,3 +32,5 @@ const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'agent') : 'comm
 const run = () => runCached(join(import.meta.dirname, 'program', `${bundle}.cjs`), isHelp ? `help-${bundle}` : command)
 if (bundles.get(command) === 'proxy') runProxy(run, { isShared: command === 'sidecar' && args.some(arg => /^--?all$/.test(arg)) })
 else run()
+// This timer must follow that of the code cache, which is valid only for V8's initial flags.
+if (command === 'agent' && mayTuneHeap()) setTimeout(() => setGrowth(largeHeapGrowthPercent), startedMs).unref()

@@ -8,7 +8,7 @@
  */
 import { runInNewContext } from 'node:vm'
 import { startedMs } from './code-cache.ts'
-import { hasUserFlag, v8, hasKnownFlags } from './v8.ts'
+import { largeHeapGrowthPercent, mayTuneHeap, setGrowth, v8 } from './v8.ts'
 
 const mebibyte = 2 ** 20
 /** The empty heap has 3 to 4 MiB, so the first limit is about 50 MiB. V8 starts to collect up to 16 MiB below it. */
@@ -17,14 +17,8 @@ const firstGrowthPercent = 1400
 const heldGrowthPercent = 700
 const smallHeapBytes = 32 * mebibyte
 const minMemoryLimitBytes = 256 * mebibyte
-/** V8 would let the heap grow to four times its live size, which scrapes of many sidecars soon fill. */
-const sharedGrowthPercent = 50
 /** A proxy is idle if it uses less CPU than this in such a period. */
 const idle = { seconds: 20, cpuMicros: 80_000 } as const
-const userHeapFlags = /heap.growing|initial.(?:heap|old)|memory.reducer|expose.gc|optimize.for.size/
-
-/** Sets the heap limit that follows a full collection, relative to the live size. 0 is V8's default. */
-const setGrowth = (percent: number) => v8().setFlagsFromString(`--heap-growing-percent=${percent}`)
 
 export interface ProxyHeap {
   /** Moves what start-up has allocated to the old generation. The first two minor collections would otherwise copy it during requests. */
@@ -35,10 +29,10 @@ export interface ProxyHeap {
 
 /** Call this before the program loads. Returns undefined if the user's own flags apply, or V8 is too new. */
 export function postponeCollection({ isShared }: { isShared: boolean }): ProxyHeap | undefined {
-  if (!hasKnownFlags || hasUserFlag(userHeapFlags)) return undefined
+  if (!mayTuneHeap()) return undefined
   const hasRoom = (process.constrainedMemory() || Infinity) >= minMemoryLimitBytes
   const postponed = hasRoom ? raiseLimit() : undefined
-  const growthPercent = isShared ? sharedGrowthPercent : 0
+  const growthPercent = isShared ? largeHeapGrowthPercent : 0
   return {
     promote() {
       for (let i = 0; i < 2; i++) postponed?.collect({ type: 'minor' })

@@ -13,3 +13,12 @@ export function hasUserFlag(names: RegExp): boolean {
 
 /** A later V8 is left alone, because it prints an error for a flag that it lacks. */
 export const hasKnownFlags = parseInt(process.versions.node) <= 26
+
+export const mayTuneHeap = () =>
+  hasKnownFlags && !hasUserFlag(/heap.growing|initial.(?:heap|old)|memory.reducer|expose.gc|optimize.for.size/)
+
+/** Sets the heap limit that follows a full collection, relative to the live size. 0 is V8's default. */
+export const setGrowth = (percent: number) => v8().setFlagsFromString(`--heap-growing-percent=${percent}`)
+
+/** V8 would let a heap grow to four times its live size, which heartbeats of many peers or scrapes of many sidecars soon fill. */
+export const largeHeapGrowthPercent = 50

@@ -44,6 +44,34 @@ export const blackout: Part = {
   },
 }
 
+/** The link fails while it is quiet, so the first calls find connections that are not yet known to be silent. */
+async function throughQuietBlackout({ client, link, options }: Path, idleSeconds: number, seconds: number): Promise<Column> {
+  await sleep(idleSeconds)
+  const [backMs, calls] = await Promise.all([
+    link.blackout(seconds).then(() => performance.now()),
+    sleep(1).then(() => client.steady(4, 2 * seconds + 6, post)),
+  ])
+  return {
+    [`${seconds} s: new POSTs that failed`]: failures(calls),
+    [`${seconds} s: quick again after, s`]: recovery(calls, backMs, 500 + 4 * options.shape.rtt),
+  }
+}
+
+export const quiet: Part = {
+  start: settings => blackout.start(settings),
+  async measure(paths, { idleSeconds }) {
+    const columns = paths.map(async path => ({
+      ...(await throughQuietBlackout(path, idleSeconds, 5)),
+      ...(await throughQuietBlackout(path, idleSeconds, 20)),
+    }))
+    return table(
+      `Black-outs after ${idleSeconds} idle seconds, at ${describe(paths[0]!.options.shape)}:`,
+      paths,
+      await Promise.all(columns),
+    )
+  },
+}
+
 const near = { ...usualShape, rtt: 20 }
 const far = { ...usualShape, rtt: 250 }
 
@@ -53,7 +81,7 @@ export const failover: Part = {
     await Promise.all(paths.map(path => addGateway(path, far)))
     return paths
   },
-  async measure(paths) {
+  async measure(paths, { idleSeconds }) {
     const slowMs = 5 * far.rtt
     const measure = async ({ client, link, protocol }: Path) => {
       const load = (seconds: number) => client.steady(5, seconds, { ...post, fresh: protocol === 'tcp', seconds: 20 })
@@ -63,12 +91,19 @@ export const failover: Part = {
       const nearShare = before.filter(({ error, ms }) => !error && ms < far.rtt).length / before.length
       link.set({ down: 1 })
       const after = await load(25)
+      link.set({ down: 0 })
+      await load(20)
+      await sleep(idleSeconds)
+      link.set({ down: 1 })
+      const afterQuiet = await load(25)
       return {
         'share of the near gateway': `${Math.round(nearShare * 100)} %`,
         'near one lost: POSTs that failed': failures(after),
         [`slower than ${slowMs} ms`]: after.filter(({ ms }) => ms > slowMs).length,
         'slowest, ms': quantileMs(after, 1),
         'quick again after, s': recovery(after, after[0]!.beganMs, slowMs),
+        'lost while idle: POSTs that failed': failures(afterQuiet),
+        'lost while idle: slowest, ms': quantileMs(afterQuiet, 1),
       }
     }
     return table(`Gateways at ${near.rtt} and ${far.rtt} ms:`, paths, await Promise.all(paths.map(measure)))

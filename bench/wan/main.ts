@@ -6,7 +6,7 @@ import { Command, InvalidArgumentError, Option } from 'commander'
 import { findEnvoy, versionOf } from '../machine/programs.ts'
 import { protocols, type Protocol } from './client.ts'
 import { fairness } from './fairness.ts'
-import { blackout, failover, stalled } from './faults.ts'
+import { blackout, failover, quiet, stalled } from './faults.ts'
 import { job } from './job.ts'
 import { enterNetwork, networkUnavailable, type Shape } from './network.ts'
 import type { Part, Settings } from './part.ts'
@@ -14,7 +14,15 @@ import { ways } from './paths.ts'
 import { beside, latency, throughput } from './speed.ts'
 
 /** The parts of one stage mostly wait, and run side by side. `stalled` is last because it shrinks the socket buffers. */
-const stages: Record<string, Part>[] = [{ throughput }, { latency }, { blackout, failover }, { beside }, { job }, { fairness }, { stalled }]
+const stages: Record<string, Part>[] = [
+  { throughput },
+  { latency },
+  { blackout, quiet, failover },
+  { beside },
+  { job },
+  { fairness },
+  { stalled },
+]
 const partNames = stages.flatMap(stage => Object.keys(stage))
 
 function invalid(advice: string): never {
@@ -40,7 +48,7 @@ const command = new Command('bench:wan')
   .option('--build <dist>', 'measure another build of isthmus', build)
   .option('--caller-build <dist>', "the same for the caller's cluster only", build)
   .option('--exporter-build <dist>', "the same for the exporter's cluster only", build)
-  .option('--idle <seconds>', 'idle time in the part latency', positive, 70)
+  .option('--idle <seconds>', 'idle time in the parts latency, quiet and failover', positive, 70)
   .option('--seconds <seconds>', 'measuring time in the parts throughput, beside, fairness and stalled', positive)
   .option('--no-envoy', 'leave Envoy out')
 const options = command.parse().opts<{

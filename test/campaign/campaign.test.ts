@@ -28,7 +28,7 @@ const leastCounts = {
   'shares named by a restore': 1,
   'join tokens revoked': 2,
   'calls to held addresses allowed': 20,
-  ...(isDeep && { 'outages that check reported': 4, 'probes while a replaced server runs': 60 }),
+  ...(isDeep && { 'outages that check reported': 4, 'probes while a replaced server runs': 60, 'faults on quiet links': 2 }),
 }
 
 async function runCampaign(given: Options): Promise<Result> {

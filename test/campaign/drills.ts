@@ -2,18 +2,19 @@
 import { renameSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
+import { linkLimits } from '../../src/proxy/link/link-monitor.ts'
 import { until } from '../support/until.ts'
 import { save } from './backups.ts'
 import { pathText, type Path } from './calls.ts'
 import { grant, probeRules, revoke } from './changes.ts'
 import type { Dice } from './dice.ts'
-import { dropPackets, vanish } from './faults.ts'
-import { count, note, violation } from './journal.ts'
+import { dropPackets, faults, vanish } from './faults.ts'
+import { count, counts, note, violation } from './journal.ts'
 import { ruleOf, rulesOn } from './policy.ts'
 import { settle } from './settle.ts'
 import { recoveryMs, type Site } from './site.ts'
 import type { Supervised } from './supervised.ts'
-import { pathsTo, probe } from './traffic.ts'
+import { pathsTo, probe, sendRandomCalls } from './traffic.ts'
 
 /** Exceeds the longest pause between a proxy's attempts to reach its server. */
 const reconnectMs = 15_000
@@ -95,4 +96,20 @@ export async function checkDuringOutage(site: Site, dice: Dice): Promise<void> {
   note(`HEALED at ${site.name}, ${name}`)
   await heal()
   await settle(sites)
+}
+
+const quietFaults = faults.filter(each => ['cut', 'a host vanishes', 'kill', 'rotate the root'].includes(each.name))
+
+/** Lets the links become quiet, so that they are seldom pinged. A fault then begins before the first calls. */
+export async function inflictWhileQuiet(sites: Site[], dice: Dice): Promise<void> {
+  await delay(linkLimits.quietMs + 10_000)
+  const fault = quietFaults[(counts['faults on quiet links'] ?? 0) % quietFaults.length]!.run(dice.pick(sites), dice.fork())
+  await delay(300)
+  const stop = new AbortController()
+  const traffic = Array.from({ length: 8 }, () => sendRandomCalls(sites, dice.fork(), stop.signal))
+  await fault
+  await settle(sites)
+  stop.abort()
+  await Promise.all(traffic)
+  count('faults on quiet links')
 }

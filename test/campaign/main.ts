@@ -8,7 +8,7 @@ import { save } from './backups.ts'
 import { droppedRules, grant, revoke } from './changes.ts'
 import { checkArrivals } from './checker.ts'
 import { Dice } from './dice.ts'
-import { checkDuringOutage, replaceServer } from './drills.ts'
+import { checkDuringOutage, inflictWhileQuiet, replaceServer } from './drills.ts'
 import { faults, type Fault } from './faults.ts'
 import { resolveOnce } from './held-addresses.ts'
 import { count, counts, directory, violation, violations } from './journal.ts'
@@ -91,6 +91,7 @@ async function runCampaign(): Promise<void> {
   for (const rule of sites.flatMap(storedRulesOf)) if (rule.caller === droppedCaller) droppedRules.add(rule)
   const endMs = performance.now() + seconds * 1000
   do {
+    if (hasDrills) await inflictWhileQuiet(sites, dice.fork())
     if (hasDrills) await checkDuringOutage(dice.pick(sites), dice.fork())
     await runRound(sites, dice.fork())
     if (hasDrills) await replaceServer(dice.pick(sites), dice.fork())

@@ -8,6 +8,7 @@ import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import type * as isthmus from '../../src/index.ts'
 import { noAddress } from '../../src/lib/net/address.ts'
+import { wanBindKey } from '../../src/mesh/catalog/single-host.ts'
 import { call } from '../../test/support/processes.ts'
 import { answers, type Order } from './orders.ts'
 
@@ -36,7 +37,8 @@ async function start(number: number, PeeringToken: string): Promise<void> {
   const { port: Port } = app.address() as AddressInfo
   const Upstreams = [{ DestinationName: 'api', DestinationPeer: 'vendor', LocalBindPort: api }]
   await write('/v1/agent/service/register', { Name: 'db', Port })
-  await run('gateway', gateway, { Kind: 'mesh-gateway', TaggedAddresses: { wan: { Address: noAddress, Port: gateway } } }, startGateway)
+  const dialsOut = { TaggedAddresses: { wan: { Address: noAddress, Port: gateway } }, Proxy: { Config: { [wanBindKey]: '127.0.0.1' } } }
+  await run('gateway', gateway, { Kind: 'mesh-gateway', ...dialsOut }, startGateway)
   await run('db-proxy', db, { Proxy: { DestinationServiceName: 'db', LocalServicePort: Port } }, startSidecar)
   await run('host-proxy', host, { Proxy: { DestinationServiceName: 'host', Upstreams } }, startSidecar)
   await write('/v1/peering/establish', { PeerName: 'vendor', PeeringToken }, 'POST')

@@ -80,7 +80,7 @@ export class Fleet {
       if (statusOf(error) !== 404) throw error
       await this.#run(`import db@${Peer} --listen ${body.Listen}`)
     })
-    await until(`${Peer} is connected`, () => this.works(number), 120_000)
+    await until(`${Peer} is connected`, () => this.works(number), 600_000)
   }
 
   async share(method: 'PUT' | 'DELETE', number: number): Promise<void> {

@@ -22,8 +22,9 @@ const { values } = parseArgs({
     inside: { type: 'string' },
   },
 })
+const ownBuild = resolve(import.meta.dirname, '../..')
 const quietMs = 90_000
-const changes = 5
+const changes = 9
 
 const sum = (all: number[]) => all.reduce((a, b) => a + b, 0)
 const byRole = (all: number[]) => `${sum(all).toFixed(0)} (${all.map(each => each.toFixed(0)).join(' + ')})`
@@ -91,7 +92,8 @@ async function measure(fleet: Fleet): Promise<void> {
   await fleet.add()
   const base = await idleCost(fleet)
   for (const size of values.customers.split(',').map(Number)) {
-    while (fleet.size < size) await fleet.add()
+    // Release 92ab3a5 can lose a port if two are opened at once.
+    await forEachOf(size - fleet.size, () => fleet.add(), values.inside === ownBuild ? 6 : 1)
     const { cpu, pss, dailyMB } = await idleCost(fleet)
     const each = (all: number[], ofOne: number[]) => ((sum(all) - sum(ofOne)) / (fleet.size - 1)).toFixed(2)
     report(fleet, `idle ${byRole(cpu)} ms/s, ${byRole(pss)} MiB`)
@@ -115,6 +117,6 @@ async function runInNamespaces(build: string, customers: string): Promise<void> 
 
 if (values.inside) await measure(new Fleet(values.inside)).then(() => process.exit())
 await Promise.all([
-  runInNamespaces(resolve(import.meta.dirname, '../..'), values.customers),
+  runInNamespaces(ownBuild, values.customers),
   ...values.build.map(build => runInNamespaces(build, values['other-customers'])),
 ])

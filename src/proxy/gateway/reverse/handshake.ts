@@ -25,7 +25,9 @@ export interface SessionName {
   replaces: number
 }
 
-export const clusterTagLength = 12
+const clusterTagLength = 12
+/** The length of a probe's gateway ID, and of a session's. */
+const idLengths = new Set([1, 16])
 
 /**
  * A hash of the dialler's trust domain, from which the acceptor selects the roots for the handshake. The tag authenticates nothing. Earlier
@@ -33,6 +35,11 @@ export const clusterTagLength = 12
  */
 export function clusterTag(trustDomain: string): string {
   return hash('sha256', trustDomain).slice(0, clusterTagLength)
+}
+
+/** Returns the tag with which a server name begins, or an empty string for the name of an earlier release. */
+export function clusterTagIn(sni: string): string {
+  return idLengths.has(sni.indexOf('-') - clusterTagLength) ? sni.slice(0, clusterTagLength) : ''
 }
 
 export function reverseServerName({ gateway, number, replaces }: SessionName, trustDomain: string): string {

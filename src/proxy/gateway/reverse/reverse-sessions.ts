@@ -24,7 +24,7 @@ import type { Recorder } from '../../telemetry/recorder.ts'
 import { useSharedBuffer } from '../../../lib/node-internals/socket-reads.ts'
 import { AcceptedSessions, type NoStream } from './accepted-sessions.ts'
 import { DialledSessions } from './dialled-sessions.ts'
-import { clusterTag, clusterTagLength, parseReverseServerName, probeProtocol, sessionProtocol, type PeerTls } from './handshake.ts'
+import { clusterTag, clusterTagIn, parseReverseServerName, probeProtocol, sessionProtocol, type PeerTls } from './handshake.ts'
 import { reverseLimits } from './limits.ts'
 import { ReachabilityProbe } from './reachability-probe.ts'
 
@@ -65,14 +65,14 @@ export class ReverseSessions {
    */
   readonly #handshakes = new Map<string, () => void>()
   /**
-   * Selects the roots for a handshake: those of the peers whose `tag` is a prefix of the server name, or those of all peers if no tag
-   * matches.
+   * Selects the roots for a handshake: those of the peers with the server name's tag. Only a name without a tag gets those of all peers,
+   * because that context is slow to build. Every new peer dials with an unknown tag until the plan has it.
    */
   readonly #trust: HandshakeTrust = {
     groupOf: received => {
       const hello = peekServerName(received)
-      const tag = hello.state === 'done' ? hello.sni.slice(0, clusterTagLength) : ''
-      return [...this.#peers.values()].some(peer => peer.tag === tag) ? tag : ''
+      const tag = hello.state === 'done' ? clusterTagIn(hello.sni) : ''
+      return tag === '' || [...this.#peers.values()].some(peer => peer.tag === tag) ? tag : 'unknown'
     },
     rootPemsOf: group => [...this.#peers.values()].flatMap(({ tag, plan }) => (group === '' || group === tag ? plan.roots.pems : [])),
   }

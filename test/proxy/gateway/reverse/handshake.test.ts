@@ -23,6 +23,9 @@ t.test('the tag selects the roots', async t => {
   await dialAs(`${clusterTag(westDomain)}a`)
   await until(async () => (await metricOf(own, 'isthmus_proxy_refused_total\\{[^}]*reason="tls"[^}]*\\}')) > 0)
   t.equal(await sessions('north'), 0, 'the tag of another peer fails the handshake')
+  await dialAs(`${clusterTag('unknown.consul')}0123456789abcdef`)
+  await until(async () => (await metricOf(own, 'isthmus_proxy_refused_total\\{[^}]*reason="tls"[^}]*\\}')) > 1)
+  t.equal(await sessions('north'), 0, 'an unknown tag does not get the roots of all peers')
   await dialAs(`${clusterTag(northDomain)}a`)
   await t.resolves(
     until(async () => (await sessions('north')) === 1),

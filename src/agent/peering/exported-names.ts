@@ -16,6 +16,14 @@ export function exportable(name: string, instances: readonly CheckServiceNode[])
   return name.endsWith(sidecarSuffix) ? [] : instances.filter(instance => isTypical(instance.service.kind))
 }
 
+/** Every peer's digest searches the consumers, which may name a thousand peers. */
+const consumingPeers = new WeakMap<object, ReadonlySet<string | undefined>>()
+
+function peersIn(consumers: readonly { peer?: string | undefined }[]): ReadonlySet<string | undefined> {
+  if (!consumingPeers.has(consumers)) consumingPeers.set(consumers, new Set(consumers.map(each => each.peer)))
+  return consumingPeers.get(consumers)!
+}
+
 /** Sorted service names: those listed by name, registered or not, and for `*` all ordinary ones. `note` receives every table reading. */
 export function exportedNames(
   tables: Tables,
@@ -25,7 +33,7 @@ export function exportedNames(
   isOrdinary: (name: string) => boolean,
 ): string[] {
   const entry = note(peer === undefined ? tables.configEntry('exported-services', tables.partitionName) : tables.exportsFor(peer))
-  const rows = entry?.services.filter(each => peer === undefined || each.consumers.some(consumer => consumer.peer === peer)) ?? []
+  const rows = entry?.services.filter(each => peer === undefined || peersIn(each.consumers).has(peer)) ?? []
   const names = new Set<string>()
   for (const { name } of rows) {
     if (name !== '*') names.add(name)

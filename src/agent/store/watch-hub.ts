@@ -12,7 +12,7 @@ export interface HistoryLimits {
   maxBytes: number
 }
 
-export const historyLimits: HistoryLimits = { maxRevisions: 8192, maxBytes: 32 * 1024 * 1024 }
+export const historyLimits: HistoryLimits = { maxRevisions: 8192, maxBytes: 8 * 1024 * 1024 }
 
 interface Watcher {
   prefix: string

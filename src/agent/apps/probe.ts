@@ -13,6 +13,7 @@ import { hostPort } from '../../lib/net/address.ts'
 import { isOwnAddress } from '../../lib/net/own-addresses.ts'
 import { withTrust } from '../../lib/tls/tls-trust.ts'
 import type { AppUrl } from '../../mesh/catalog/app-url.ts'
+import { hostSource } from '../../mesh/catalog/source-address.ts'
 
 const connectMs = 5000
 const replyMs = 1500
@@ -146,6 +147,11 @@ async function explainFailure({ cause, reason, wasAccepted }: DialFailure, app: 
     return refusal(
       `The app listens only on [::1]:${url.port}, where it would take the partner for a local client`,
       `Let it listen on ${ipv4Loopback}.`,
+    )
+  if (reason === 'timeout' && app.address === ipv4Loopback && app.sourceAddress === hostSource)
+    return refusal(
+      `The connection from this host's network address to ${at} timed out`,
+      'A firewall may drop it, as on a Kubernetes node. Allow it, or add: --source-address 127.0.0.6',
     )
   const note = code === 'ECONNREFUSED' ? await noteOnRefusal(app.address, url.port) : undefined
   return refusal(

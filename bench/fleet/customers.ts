@@ -41,7 +41,9 @@ async function start(number: number, PeeringToken: string): Promise<void> {
   await run('gateway', gateway, { Kind: 'mesh-gateway', ...dialsOut }, startGateway)
   await run('db-proxy', db, { Proxy: { DestinationServiceName: 'db', LocalServicePort: Port } }, startSidecar)
   await run('host-proxy', host, { Proxy: { DestinationServiceName: 'host', Upstreams } }, startSidecar)
-  await write('/v1/peering/establish', { PeerName: 'vendor', PeeringToken }, 'POST')
+  // This process can stall for longer than the connect timeout.
+  const establish = () => write('/v1/peering/establish', { PeerName: 'vendor', PeeringToken }, 'POST')
+  await establish().catch(establish).catch(establish)
   await write('/v1/isthmus/shares', { Services: ['db'], Callers: ['host@vendor'] })
 }
 

@@ -20,6 +20,7 @@ const loads: Load[] = [
   { name: '200', rate: 200, seconds: 15 },
   { name: '200-limited', rate: 200, seconds: 15, millicores: 250 },
   { name: '200-peered', rate: 200, seconds: 15, isPeered: true },
+  { name: '200-warm', rate: 200, seconds: 15, isPeered: true, isWarm: true },
   { name: '2000', rate: 2000, seconds: 8 },
   { name: '200-daily', rate: 200, seconds: 60, isDaily: true },
   { name: '100-tcp', rate: 100, seconds: 15, isTcp: true },

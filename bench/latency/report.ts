@@ -13,8 +13,8 @@ const columns = [...percentileKeys, 'cpu', 'rss'] as const
 const valuesOf = (rounds: Round[], key: keyof Round) => rounds.map(round => round[key])
 const medianOf = (rounds: Round[], key: keyof Round) => quantile(valuesOf(rounds, key), 0.5)
 
-function titleOf({ rate, millicores, isPeered, isDaily, isTcp }: Load): string {
-  return `${rate.toLocaleString('en')}/s${millicores ? `, ${millicores} millicores` : ''}${isPeered ? ', from a peer' : ''}${isDaily ? ', busy cluster' : ''}${isTcp ? ', TCP connections' : ''}`
+function titleOf({ rate, millicores, isPeered, isDaily, isTcp, isWarm }: Load): string {
+  return `${rate.toLocaleString('en')}/s${millicores ? `, ${millicores} millicores` : ''}${isPeered ? ', from a peer' : ''}${isDaily ? ', busy cluster' : ''}${isTcp ? ', TCP connections' : ''}${isWarm ? ', warm' : ''}`
 }
 
 export function latencyTable(load: Load, results: Results): string {

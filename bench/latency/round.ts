@@ -1,4 +1,4 @@
-/** Measures one contender once: starts new proxies, sends one request, and then applies the load without a warm-up. */
+/** Measures one contender once: starts new proxies, sends one request, and then applies the load. */
 import { spawnSync } from 'node:child_process'
 import { Connection, type Target } from '../load/connection.ts'
 import type { Latency } from '../load/recorder.ts'
@@ -20,6 +20,8 @@ export interface Load {
   isDaily?: boolean
   /** The service has the protocol tcp, and each request opens a connection. */
   isTcp?: boolean
+  /** The proxies first serve enough requests for V8 to optimize their code. */
+  isWarm?: boolean
 }
 
 export interface Round extends Latency {
@@ -35,7 +37,11 @@ export function targetAt(port: number, closes = false): Target {
   return { host: '127.0.0.1', port, method: 'GET', bytes, timeoutMs: 10_000 }
 }
 
-export async function measureRound(contender: Contender, ground: Ground, { rate, seconds, millicores, isTcp }: Load): Promise<Round> {
+export async function measureRound(
+  contender: Contender,
+  ground: Ground,
+  { rate, seconds, millicores, isTcp, isWarm }: Load,
+): Promise<Round> {
   globalThis.gc?.()
   const removals: (() => void)[] = []
   const agents: number[] = []
@@ -52,6 +58,14 @@ export async function measureRound(contender: Contender, ground: Ground, { rate,
     const first = new Connection(target)
     await new Promise(resolve => first.send(resolve))
     first.close()
+    // V8 compiles again when the kind of load changes, so the warm-up ends at the measured rate.
+    for (const warmUp of isWarm
+      ? [
+          { rate: 1500, durationMs: 20_000 },
+          { rate, durationMs: 10_000 },
+        ]
+      : [])
+      await openLoop(target, { connections: 100, usesAll: true, ...warmUp })
     const cpuBefore = total(cpuMicros)
     const report = await openLoop(target, { connections: 100, usesAll: !isTcp, rate, durationMs: seconds * 1000 })
     if (report.errors > 0)

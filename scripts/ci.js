@@ -58,19 +58,20 @@ async function npmTest() {
   return isExplained ? ofFiles : [{ name: 'npm test', pass: 0, fail: 1, skip: 0, elapsedS, cpuS, details: problem ?? 'it ran no test' }]
 }
 
+const as = (variant, ...names) => names.map(name => `dist/test/${name}.test.js@${variant}`)
+
 /** Raw sockets use Node's internals, and a mismatch can abort the process. See `newestTestedNode` in src/lib/node-internals/stream-binding.ts. */
 function smokeTests() {
-  const rawSockets = ['e2e/main-job', 'lib/raw-socket', 'lib/direct-writer', 'proxy/calls', 'proxy/tcp-endings']
-  const as = (variant, ...names) => names.map(name => `dist/test/${name}.test.js@${variant}`)
+  const rawSockets = ['lib/raw-socket', 'lib/direct-writer', 'proxy/calls', 'proxy/tcp-endings']
   const onNode = (variant, ...more) => {
     if (existsSync(nodeOf(variant))) return [...as(variant, ...rawSockets, 'lib/read-gate', 'cli/proxy-runtime'), ...more]
     skippedSteps.push(`the smoke tests on ${variant}: needs ${variant.toUpperCase()}_BIN or micromamba`)
     return []
   }
   return [
-    ...as('no-raw-sockets', ...rawSockets, 'e2e/by-name'),
+    ...as('no-raw-sockets', ...rawSockets, 'e2e/main-job'),
     ...onNode('node22'),
-    ...onNode('node24', ...as('node24', 'e2e/demo', 'released', 'host-program'), ...as('node24@in-process', 'proxy/calls')),
+    ...onNode('node24', ...as('node24', 'e2e/main-job', 'host-program'), ...as('node24@in-process', 'proxy/calls')),
     ...onNode('node26'),
   ]
 }
@@ -113,8 +114,9 @@ async function runAll() {
   })
 }
 
-/** Runs the examples that repeat a test of CI, for the release check. test/README.md names those tests. */
+/** Runs the examples and variants that repeat a test of CI, for the release check. test/README.md names those tests. */
 function runReleaseSteps() {
+  const variantStep = (variant, ...names) => step(`tests with ${variant}`, `node scripts/test.js ${as(variant, ...names).join(' ')}`)
   return runJobs([
     ...step('test:kubernetes', `ISTHMUS_DEEP=1 ${kubernetes}`, { needs: ['Kubernetes (see test/README.md)'], timeoutS: 3600 }),
     ...example('three-hosts'),
@@ -122,6 +124,9 @@ function runReleaseSteps() {
     ...example('partitions'),
     ...example('behind-nat', 'NAT'),
     ...example('three-servers', 'etcd'),
+    ...['node22', 'node26'].flatMap(variant => variantStep(variant, 'e2e/main-job')),
+    ...variantStep('node24', 'released', 'e2e/demo'),
+    ...variantStep('no-raw-sockets', 'e2e/by-name'),
   ])
 }
 

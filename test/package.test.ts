@@ -5,6 +5,7 @@ import { chmodSync, cpSync, existsSync, mkdirSync, readdirSync, readFileSync, wr
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
+import { isDeep } from './support/deep.ts'
 import { temporaryDirectory } from './support/temporary-directory.ts'
 import { until } from './support/until.ts'
 
@@ -132,7 +133,7 @@ t.test('a strict program compiles against the package and runs; its first call a
   writeFileSync(join(home, 'package.json'), '{ "name": "embedder", "private": true, "type": "module" }')
   writeFileSync(join(home, 'tsconfig.json'), JSON.stringify({ compilerOptions, files: ['program.ts'] }))
   writeFileSync(join(home, 'program.ts'), program)
-  t.equal(await tsc('--module', 'esnext', '--moduleResolution', 'bundler', '--noEmit'), '', 'as bundlers resolve it')
+  if (isDeep) t.equal(await tsc('--module', 'esnext', '--moduleResolution', 'bundler', '--noEmit'), '', 'as bundlers resolve it')
   t.equal(await tsc('--module', 'nodenext'), '', 'as Node resolves it')
   t.equal(await run(home, process.execPath, 'out/program.js'), '200 api answers /hello\n')
 })

@@ -5,6 +5,7 @@ import t from 'tap'
 import { appPorts } from '../../../bench/wan/client.ts'
 import { enterNetwork, networkUnavailable } from '../../../bench/wan/network.ts'
 import { api, isthmusPath, ports, ways } from '../../../bench/wan/paths.ts'
+import { onlyDeep } from '../../support/deep.ts'
 import { loudly } from '../../support/go-program.ts'
 import { until } from '../../support/until.ts'
 
@@ -30,7 +31,8 @@ function post(host: string, port: number, path = '/') {
 }
 
 for (const way of ways)
-  t.test(way, { skip }, async t => {
+  // Reverse sessions also pass the caller's own gateway.
+  t.test(way, { skip: skip || (way === 'local' && onlyDeep) }, async t => {
     const path = await isthmusPath('http', { way, shape: { rtt: 80, rate: 100, loss: 1 } }, appPorts.http)
     t.teardown(() => path.stop())
     const { home, west } = path

@@ -10,7 +10,7 @@ import { needsProc } from '../../support/needs.ts'
 import { call, until } from '../../support/processes.ts'
 import { startSharedHost } from '../../support/scenes/shared-host.ts'
 
-const services = isDeep ? 200 : 50
+const services = isDeep ? 200 : 20
 const periodMs = isDeep ? 300_000 : 2000
 const periods = 6
 /** Preloaded into the proxy. Unlike `gc()`, this collection also releases V8's spare pages, which vary by more than a leak would add. */

@@ -5,6 +5,7 @@ import { mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
+import { onlyDeep } from '../../support/deep.ts'
 import { freePorts, isFree } from '../../support/free-ports.ts'
 import { call, ClusterProcess, isAlive, until } from '../../support/processes.ts'
 import { rootToken, startSharedHost } from '../../support/scenes/shared-host.ts'
@@ -14,7 +15,7 @@ import { eventually } from '../../support/until.ts'
 const byName = 'http://api.virtual.consul/'
 
 for (const workers of [1, 2]) {
-  t.test(`with ${workers} workers`, async t => {
+  t.test(`with ${workers} workers`, { skip: workers === 2 && onlyDeep }, async t => {
     const host = await startSharedHost()
     t.teardown(() => host.stop())
     const { cluster } = host
@@ -133,7 +134,7 @@ for (const workers of [1, 2]) {
 }
 
 for (const workers of ['1', '2'])
-  t.test(`with ACLs and ${workers} workers, each service uses its own token`, async t => {
+  t.test(`with ACLs and ${workers} workers, each service uses its own token`, { skip: workers === '1' && onlyDeep }, async t => {
     const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: rootToken } }
     const host = await startSharedHost({ acl, default_intention_policy: 'allow' })
     t.teardown(() => host.stop())

@@ -39,7 +39,7 @@ t.test('a round measures isthmus beside the direct way', { skip: hasProc() ? fal
   })
   t.same(missing, [], 'nothing was left out')
   const [scenario] = report.scenarios
-  t.match(scenario, { name: 'small-8', hop: 'http', connections: 8, ratios: [] })
+  t.match(scenario, { name: 'small-8', hop: 'http', connections: 8, ratios: { length: 0 } })
   t.same(
     scenario!.measured.map(({ name }) => name),
     ['isthmus', 'direct'],

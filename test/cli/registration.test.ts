@@ -63,7 +63,7 @@ t.test('a service has a sidecar and a check, unless its file says something else
     checks: [{ tcp: '10.0.0.7:21000' }, { aliasService: 'api' }],
   })
   const [, behind] = expandService(definition, { ...place, listensAt: '0.0.0.0' })
-  t.match(behind, { service: { proxy: { config: { bind_address: '0.0.0.0' } } }, checks: [{ tcp: '127.0.0.1:21000' }, {}] })
+  t.match(behind, { service: { proxy: { config: { bind_address: '0.0.0.0' } } }, checks: [{ tcp: '127.0.0.1:21000' }, Object] })
 })
 
 t.test('sidecars that start at the same time get different ports', async t => {

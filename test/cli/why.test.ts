@@ -142,7 +142,7 @@ t.test('inside one cluster', async t => {
   await until('it is allowed', async () => (await call(apiPort, '/')).status === 200)
 
   t.match(await why('nobody', 'api'), { Verdict: 'unreachable', Code: 'unknown-source', Text: 'no service nobody is registered' })
-  t.match(await why('web', 'api@mars'), { Code: 'upstream-missing', Steps: [{}, {}, { Step: 'peering', Code: 'unknown-peer' }] })
+  t.match(await why('web', 'api@mars'), { Code: 'upstream-missing', Steps: [Object, Object, { Step: 'peering', Code: 'unknown-peer' }] })
   t.match(await why('web', 'shop', '--live'), { Code: 'no-endpoint', Live: { verdict: 'unreachable' } })
 
   // What the app means by its bytes is not what the other side reads.

@@ -273,7 +273,7 @@ t.test('why follows a call from the gateway', async t => {
     Probe: undefined,
     Steps: [{ Step: 'source' }, { Details: [/^port \d+, host \*, prefix \/ \[http-route\/all\[0\]\]$/] }],
   })
-  t.match(await why('other'), { Verdict: 'unreachable', Steps: [{}, { Code: 'upstream-missing' }] })
+  t.match(await why('other'), { Verdict: 'unreachable', Steps: [Object, { Code: 'upstream-missing' }] })
   await write({ Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'edge', Action: 'deny' }] })
   t.match(await why('api'), { Verdict: 'deny' })
 })

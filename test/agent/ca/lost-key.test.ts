@@ -32,5 +32,5 @@ t.test('a lost cluster key costs the root and the secrets of peerings, and nothi
   t.ok(after.parts.tables.kv('a').value)
   t.match(after.parts.peerings.read('north').value, { state: 'FAILING', warnings: [/needs a new token: generate a token here/] })
   await after.parts.peerings.generateToken({ peerName: 'north' })
-  t.match(after.parts.peerings.read('north').value, { state: 'PENDING', warnings: [] })
+  t.match(after.parts.peerings.read('north').value, { state: 'PENDING', warnings: { length: 0 } })
 })

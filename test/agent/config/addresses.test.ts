@@ -36,7 +36,7 @@ t.test('the address of the default route is advertised, with a list of the other
   ])
   t.same(settled({ advertise_addr: '192.168.7.5' }).warnings, [])
   const one = { ...network, interfaces: { lo: network.interfaces['lo'], eth0: network.interfaces['eth0'] } }
-  t.match(settled({}, one), { advertiseAddr: '10.2.0.9', warnings: [] })
+  t.match(settled({}, one), { advertiseAddr: '10.2.0.9', warnings: { length: 0 } })
   t.equal(settled({}, { interfaces: { lo: network.interfaces['lo'] }, routes: '', routes6: '' }).advertiseAddr, '127.0.0.1')
   const open = { ...network, interfaces: { eth0: [of('8.8.4.4', 24)] } }
   t.match(settled({}, open), {

@@ -173,7 +173,7 @@ t.test('a file may hold the join token, until the agent has joined', t => {
 t.test('a container joins by its environment', t => {
   const dir = t.testdir({ token: 'text' })
   const load = (env: Record<string, string>) => loadConfig({ flags: { data_dir: join(dir, 'none'), bind_addr: '127.0.0.1' }, env }).join
-  t.match(load({ ISTHMUS_AGENT_JOIN_TOKEN: `@${join(dir, 'token')}` }), { token: 'text', addresses: [] })
+  t.match(load({ ISTHMUS_AGENT_JOIN_TOKEN: `@${join(dir, 'token')}` }), { token: 'text', addresses: { length: 0 } })
   const addresses = [
     { host: '10.0.0.2', port: 8300 },
     { host: 'server', port: 8300 },

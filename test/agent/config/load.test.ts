@@ -305,7 +305,7 @@ t.test('a YAML file of another program in the directory is passed over, and a mi
       warnings: [/other\.yml is not read: it has no key of an agent's configuration$/],
     })
   }
-  t.match(load({ 'own.yaml': 'datacenter: west\n' }), { datacenter: 'west', warnings: [] })
+  t.match(load({ 'own.yaml': 'datacenter: west\n' }), { datacenter: 'west', warnings: { length: 0 } })
   t.throws(() => load({ 'own.yaml': 'datacentre: west\n' }), /invalid config key datacentre/)
   t.throws(() => load({ 'own.yaml': 'acl:\n  enabeld: true\nvolumes: {}\n' }), /invalid config key acl\.enabeld/)
   t.throws(() => load({ 'own.yaml': 'services:\n  - name: web\n    prot: 1\n' }), /prot/)

@@ -88,7 +88,7 @@ t.test('without encrypt, only a server that has the cluster key may start', t =>
   const files = [join(dir, 'a.hcl')]
   const start = (data: string) => loadConfig({ files, flags: { data_dir: join(dir, data), bind_addr: '127.0.0.1' } })
   t.throws(() => start('new'), { code: 'invalid', message: /^store\.etcd needs encrypt: .*"isthmus keygen" makes one/ })
-  t.match(start('known'), { encryptKey: undefined, warnings: [] })
+  t.match(start('known'), { encryptKey: undefined, warnings: { length: 0 } })
   t.match(judgeConfig({ files }).warnings, [/^store\.etcd needs encrypt/])
   t.end()
 })

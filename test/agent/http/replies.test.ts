@@ -64,7 +64,7 @@ t.test('metrics come again and again to those who read on', async t => {
   const answer = await fetch(`${agent.url}/v1/agent/metrics/stream`)
   const reader = answer.body!.getReader()
   const { value } = await reader.read()
-  t.match(JSON.parse(Buffer.from(value ?? []).toString()), { Gauges: [{ Name: 'consul.runtime.alloc_bytes' }], Counters: [] })
+  t.match(JSON.parse(Buffer.from(value ?? []).toString()), { Gauges: [{ Name: 'consul.runtime.alloc_bytes' }], Counters: Array })
   await reader.cancel()
 })
 

@@ -102,7 +102,7 @@ void t.test('bad requests end the stream as real Consul ends it', async t => {
 void t.test('a dialer leaves when a subscription carries another PeerID', async t => {
   const hand = new Hand('dialer')
   t.match(hand.hear(subscription(typeUrls.service, 'other')), [{ type: 'close', status: { code: 3, message: /consistent PeerID/ } }])
-  t.match(new Hand('dialer').hear(subscription(typeUrls.service, 'the-id')), [])
+  t.strictSame(new Hand('dialer').hear(subscription(typeUrls.service, 'the-id')), [])
 })
 
 void t.test('the recorded silence of 120 s ends the stream', async t => {

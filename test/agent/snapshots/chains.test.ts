@@ -100,7 +100,7 @@ t.test('more than one target is a chain, and its plan has them all; what a peer 
     t.match(upstreams[name], { connectTimeoutMs: 3000, balance: { policy: 'least_request' }, listen: undefined }, name)
   }
   const plan = compile(new Map(told.map(each => [resourceKey(each), each])))
-  t.match(plan, { kind: 'sidecar', problems: [] })
+  t.match(plan, { kind: 'sidecar', problems: { length: 0 } })
   if (plan?.kind !== 'sidecar') return
   t.same(
     plan.chains.get('api')!.routing.resolvers.map(({ name }) => name),
@@ -114,7 +114,7 @@ t.test('entries that make no chain lead nowhere', async t => {
   await world.meshService('web', { upstreams: [upstream('api')] })
   // Written directly, because the API would refuse it.
   await write({ Kind: 'service-router', Name: 'api', Routes: [] })
-  t.match(valuesOf(resources(), 'upstream')['api'], { sni: '', spiffeIds: [], listen: { port: 9001 } })
+  t.match(valuesOf(resources(), 'upstream')['api'], { sni: '', spiffeIds: { length: 0 }, listen: { port: 9001 } })
   const plan = compile(new Map(resources().map(each => [resourceKey(each), each])))
   t.match(plan, { problems: ['upstream api: no identity to verify'] })
 })
@@ -167,7 +167,7 @@ t.test('where requests must be looked at, they end at the gateway and go on by t
     [`shop/${target}`]: { sni: `v2.api.default.dc1.internal.${own}`, endpoints: 'api#v2', listen: undefined },
   })
   const plan = compile(new Map(gateway.map(each => [resourceKey(each), each])))
-  t.match(plan, { kind: 'gateway', problems: [] })
+  t.match(plan, { kind: 'gateway', problems: { length: 0 } })
   if (plan?.kind !== 'gateway') return
   t.same(
     plan.chains.get('shop')!.routing.resolvers.map(({ targets }) => targets),

@@ -121,7 +121,7 @@ t.test('where the gateway is told to, exported http ends at it and goes on to th
   })
   t.ok(valuesOf(resources(), 'roots')['east'], 'it knows whom callers are believed by')
   const { wan, upstreams, problems } = plan()
-  t.match([wan.get(externalSni('api', 'east', own))?.upstream, [...upstreams.keys()], problems], ['api', ['api'], []])
+  t.strictSame([wan.get(externalSni('api', 'east', own))?.upstream, [...upstreams.keys()], problems], ['api', ['api'], []])
 })
 
 t.test('own services have internal names', async t => {

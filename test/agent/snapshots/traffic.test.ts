@@ -77,7 +77,7 @@ t.test('the resolver of the dialled name says how to balance, for gateways of a 
   t.match(told('api'), { connectTimeoutMs: 2000, requestTimeoutMs: 9000 })
   t.match(told('api?peer=east'), { connectTimeoutMs: 2000, requestTimeoutMs: 9000 })
   await write({ Kind: 'service-resolver', Name: 'api', LoadBalancer: { Policy: 'peak_ewma', LeastRequestConfig: { ChoiceCount: 5 } } })
-  t.match(told('api')?.balance, { policy: 'peak_ewma', choiceCount: 5, hashPolicies: [] })
+  t.match(told('api')?.balance, { policy: 'peak_ewma', choiceCount: 5, hashPolicies: { length: 0 } })
 })
 
 t.test('limits and passive checks: the registration, then the override by name and peer, then the defaults', async t => {

@@ -85,7 +85,8 @@ t.test('a change at one server is confirmed by the proxy of another', async t =>
   const sidecar = await startSidecar({ agent: { url: two.url }, proxyId: proxy.proxyId, logger: silentLogger() })
   t.teardown(() => sidecar.close())
   await within('the sidecar follows its server', sidecar.serving())
-  for (const server of [one, two]) t.has(await deny(server.url, randomUUID()), { IsEnforced: true, Confirmed: 1, Unconfirmed: [] })
+  for (const server of [one, two])
+    t.has(await deny(server.url, randomUUID()), { IsEnforced: true, Confirmed: 1, Unconfirmed: { length: 0 } })
 })
 
 t.test('a proxy that was cut off is named after its node was removed, until the operator dismisses it', async t => {
@@ -102,5 +103,5 @@ t.test('a proxy that was cut off is named after its node was removed, until the 
   t.match(await deny(agent.url, 'b'), { IsEnforced: false, Unconfirmed: [{ Advice: /force-leave --prune api--far/ }] })
   t.match(await fetch(`${agent.url}/v1/isthmus/traffic`).then(each => each.text()), 'api on api--far went silent', 'check names it, too')
   await put(agent.url, 'agent/force-leave/api--far?prune')
-  t.has(await deny(agent.url, 'c'), { IsEnforced: true, Unconfirmed: [] })
+  t.has(await deny(agent.url, 'c'), { IsEnforced: true, Unconfirmed: { length: 0 } })
 })

@@ -48,7 +48,7 @@ t.test('no call passes once a request has reported its change as enforced', asyn
     const answer = await west.api(method, path, body)
     const results = await Promise.all([passes(), passes(), passes(), passes()])
     const report = readAccessHeader(String(answer.headers['x-isthmus-access']))
-    t.has(report, { IsEnforced: true, Unconfirmed: [] }, `${method} ${path} is enforced`)
+    t.has(report, { IsEnforced: true, Unconfirmed: { length: 0 } }, `${method} ${path} is enforced`)
     t.ok(report!.Confirmed >= 2, 'by the sidecar and the gateway')
     t.strictSame(results, [false, false, false, false], 'and the next calls fail')
     await west.api('DELETE', '/v1/config/service-intentions/api')

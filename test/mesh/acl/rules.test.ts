@@ -73,7 +73,8 @@ t.test('what is not known is ignored as in Consul, and named', async t => {
       /^service "a" has no member "intention"; it takes policy and intentions$/,
     ],
   ]
-  for (const [text, named, ignored] of cases) t.match(parseRules(text), { ok: true, rules: { plain: {}, named }, ignored: [ignored] }, text)
+  for (const [text, named, ignored] of cases)
+    t.matchOnly(parseRules(text), { ok: true, rules: { plain: {}, named }, ignored: [ignored] }, text)
 })
 
 t.test('what cannot be read is refused, and says what was meant', async t => {

@@ -295,7 +295,7 @@ t.test('requests that end at a gateway go on by an upstream of its own', t => {
   const exported = externalSni('api', 'them', own)
   const rows = [ending('exported', exported, 'east'), upstream('', own), endpoints('api', 6)]
   const plan = gateway(compile(set(gatewaySelf(), localRoots, roots('east', east), endpoints('e', 5), ...rows)))
-  t.match([plan.problems, plan.wan.get(exported)?.upstream], [[], 'api'])
+  t.strictSame([plan.problems, plan.wan.get(exported)?.upstream], [[], 'api'])
   t.equal(plan.upstreams.get('api')!.picker.pick()?.port, 6)
   t.same(
     [...plan.roots.values()].map(each => each.peer),

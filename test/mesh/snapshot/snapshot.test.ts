@@ -17,8 +17,8 @@ t.test('a self that an older agent wrote gets the defaults of what it did not kn
     defaultAction: 'deny',
   })
   t.match(self, {
-    expose: [],
-    inboundPeers: [],
+    expose: { length: 0 },
+    inboundPeers: { length: 0 },
     draining: false,
     lanNamesOnWan: false,
     maxInboundConnections: 0,

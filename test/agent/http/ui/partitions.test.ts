@@ -122,7 +122,7 @@ t.test('a preview warns of a split only if a caller loses by it', async t => {
   t.same(home.Breaks, false, 'the preview does not warn')
   t.match((await preview(split(0))).Changed[0]?.After, { Verdict: 'unknown', Targets: ['team-a/default/quotes'] })
   const closed = await preview({ ...split(50), Splits: [{ Weight: 50 }, { Weight: 50, Service: 'private', Partition: 'team-a' }] })
-  t.match(closed, { Breaks: true, Changed: [{}, { After: { Text: /team-a does not export private to team-b/ } }] })
+  t.match(closed, { Breaks: true, Changed: [Object, { After: { Text: /team-a does not export private to team-b/ } }] })
 })
 
 t.test('a preview tells of calls whose mesh gateway mode needs a gateway that is missing', async t => {

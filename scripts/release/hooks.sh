@@ -15,10 +15,9 @@ apply_upgrade() {
   disabled=$(for unit in $units; do systemctl --quiet is-enabled "$unit" || echo "$unit"; done)
   status=0
   # The administrator's variables, such as NODE_OPTIONS or the token of another cluster, must not reach the command.
-  output=$(env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin $program up --data-dir "$data_dir" 2>&1) || status=$?
-  printf '%s\n' "$output"
-  # An item of the file of --apply may fail because of a partner. The upgrade is applied by then.
-  case $output in *' is up, and retries '*) status=0 ;; esac
+  env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin $program up --data-dir "$data_dir" 2>&1 || status=$?
+  # 75 means that an item of the file of --apply has failed, perhaps because of a partner. The upgrade is applied by then.
+  [ $status != 75 ] || status=0
   # "up" enables the units, but an upgrade must not change what starts at boot.
   for unit in $disabled; do systemctl --quiet disable "$unit"; done
   [ $status = 0 ] || echo "The files of isthmus are installed, but \"isthmus up\" has failed. Correct the cause above, and run: $1" >&2

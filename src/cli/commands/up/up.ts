@@ -40,6 +40,9 @@ interface Flags extends SettingFlags {
   dataDir?: string
 }
 
+/** EX_TEMPFAIL of sysexits.h: the host runs, but an item of its file is not applied. scripts/release/hooks.sh tests for it. */
+const unappliedExitCode = 75
+
 export function registerUp(program: Command, context: CliContext): void {
   const command = program
     .command('up')
@@ -51,7 +54,10 @@ export function registerUp(program: Command, context: CliContext): void {
     .option('--no-listen', 'listen on the public port again')
     .option('--accept <file>', "accept a partner's invitation; - for standard input")
     .option('--join <file>', 'become a further host of a cluster, with the file of "join-token create --host"; needs --bind')
-    .option('--apply <file>', 'share the apps and open the ports that this YAML file lists, and follow its changes')
+    .option(
+      '--apply <file>',
+      `share the apps and open the ports that this YAML file lists, and follow its changes; exits with ${unappliedExitCode} if only an item fails`,
+    )
     .option('--no-apply', 'stop following the file, and keep what is open')
     .option('--foreground', 'run until stopped, without systemd or root')
     .option('--bind <ip>', 'a fixed address of this host, at which the other hosts of the cluster reach it')
@@ -131,7 +137,7 @@ async function up(host: Host, runner: Runner, flags: Flags, context: CliContext,
   // A failed item must not undo the host, because its invitation is used up.
   await applyFile?.().catch((error: unknown) => {
     if (runner instanceof Foreground) return warn(error)
-    throw new UserError(`${messageOf(error)}\n${host.settings.name} is up, and retries that.`, 1, { cause: error })
+    throw new UserError(`${messageOf(error)}\n${host.settings.name} is up, and retries that.`, unappliedExitCode, { cause: error })
   })
   return text
 }

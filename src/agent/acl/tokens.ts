@@ -13,6 +13,7 @@ import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { reservedIds } from '../../mesh/acl/builtin-policies.ts'
 import { isReservedId, isUuid } from '../../mesh/acl/names.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
+import { joinedHostOf } from '../../mesh/catalog/single-host.ts'
 import { actingAs } from '../audit/actor.ts'
 import { commit, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
@@ -166,6 +167,9 @@ export class Tokens {
       if (request.secretId !== '' && request.secretId !== current.secretId) throw invalid("Changing a token's SecretID is not permitted")
       if (request.local !== current.local) throw invalid(`Cannot toggle local mode of ${accessorId}`)
       if (request.authMethod && request.authMethod !== current.authMethod) throw invalid(`Cannot change AuthMethod of ${accessorId}`)
+      const host = joinedHostOf(current.description)
+      if (host && request.description !== current.description)
+        throw invalid(`Cannot change the description of ${accessorId}, because "isthmus evict ${host}" finds the token by it`)
       const { expirationTime } = request
       const sameEnd = !expirationTime || Date.parse(expirationTime) === Date.parse(current.expirationTime ?? '')
       if (request.expirationTtlMs || !sameEnd) throw invalid(`Cannot change expiration time of ${accessorId}`)

@@ -12,7 +12,7 @@ export function registerEvict(program: Command, context: CliContext): void {
     checkFormat(call.flags.format)
     const body = { Name: call.args[0], DryRun: call.flags.dryRun }
     const removal = await doing('evicting', call.client.json<Removal>('POST', evictPath, { body }))
-    printRemoval(call, removal, 'The eviction is stored, but the workload may still get calls, or return. Take the steps above.')
+    printRemoval(call, removal, 'The eviction is stored, but the workload may still make or get calls, or return. Take the steps above.')
   })
   withFormat(command)
     .argument('<name>', 'a node; or the accessor of a token, or the id of a join token, for all that use it')

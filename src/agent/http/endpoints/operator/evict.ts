@@ -99,6 +99,7 @@ async function evict(call: Call): Promise<Reply> {
     [...uses, ...holders].filter(each => isEvicted(each.node) && !isDeleted(each.accessorId)),
     members,
   )
+  ways.unshift(...keysOfJoinedHosts(tokens))
   const stranded = streams.filter(each => isDeleted(each.accessorId) && tables.serviceOf(each.node, each.proxyId))
   const held = holders.filter(each => isEvicted(each.node) || accessors.includes(each.accessorId)).map(each => each.service)
   const open = [
@@ -211,6 +212,15 @@ function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly
       const Text = `the token ${token.accessorId} was enrolled for ${same.join(', ')} too, and no node uses it now. The workload may have kept it.`
       return same.length > 0 ? [{ Text, Advice: `To end it: isthmus evict ${token.accessorId}` }] : []
     })
+}
+
+/** A joined host had a management token, with which it could read every other token and a backup. Only new keys end its access. */
+function keysOfJoinedHosts(deleted: readonly AclToken[]): (OpenAccess & { isCertain: boolean })[] {
+  return [...new Set(deleted.flatMap(each => joinedHostOf(each.description) ?? []))].map(host => ({
+    Text: `${host} can call partners until its certificates expire, and may have copied the keys and tokens of this cluster.`,
+    Advice: 'To end it, run on the first host: isthmus replace-keys',
+    isCertain: true,
+  }))
 }
 
 /** Reports the credentials with which an evicted node could return. `isCertain` is true if the node is known to have the credential. */

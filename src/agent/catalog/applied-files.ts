@@ -16,12 +16,11 @@ export class AppliedFiles {
     this.#store = store
   }
 
-  /** Omits the records of removed hosts, which apply again if the host rejoins. */
   async list(): Promise<AppliedEntry[]> {
     const { entries } = await this.#store.list(keys.appliedFile(''))
-    return entries.flatMap(({ value, modRevision }) => {
+    return entries.map(({ value, modRevision }) => {
       const { node, applied } = parseRecord(value) as AppliedEntry
-      return this.#tables.node(node).value ? { node, applied, index: modRevision } : []
+      return { node, applied, index: modRevision, isRemoved: !this.#tables.node(node).value }
     })
   }
 

@@ -249,7 +249,7 @@ export class Traffic {
       backup,
       ofPlatform,
       earlyTokens,
-      appliedFiles,
+      appliedFiles: appliedFiles.filter(each => !each.isRemoved),
       isUp,
       isTemporary,
       streams: routed?.streams ?? [],

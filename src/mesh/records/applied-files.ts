@@ -13,6 +13,8 @@ export const Applied = z.looseObject({
   shares: z.record(z.string(), z.object({ flags: z.string(), ttl: z.string().optional(), stored: z.string().optional() })).default({}),
   /** By `SERVICE@PEER`: the flags of `isthmus import`. */
   ports: z.record(z.string(), z.string()).default({}),
+  /** The items that were copied from the records of removed hosts, each as `INDEX KEY`. */
+  inherited: z.array(z.string()).optional(),
   failures: z.array(z.string()).default([]),
   /** The items that wait for a partner, or for an app's name to resolve. */
   waiting: z.array(z.string()).default([]),
@@ -22,4 +24,7 @@ export type Applied = z.infer<typeof Applied>
 
 /** A write succeeds only if `index` is that of the stored record, or 0 while there is none. */
 export const AppliedEntry = z.object({ node: z.string().min(1).max(256), applied: Applied, index: z.int().min(0) })
-export type AppliedEntry = z.infer<typeof AppliedEntry>
+export type AppliedEntry = z.infer<typeof AppliedEntry> & {
+  /** Set by the agent if the node has left the catalog. */
+  isRemoved?: boolean
+}

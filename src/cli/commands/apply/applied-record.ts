@@ -24,16 +24,16 @@ async function readEntries(client: AgentClient): Promise<AppliedEntry[]> {
   return client.parse(body) as AppliedEntry[]
 }
 
-/** Returns the records of all hosts, or none if they cannot be read. */
+/** Returns the records of the present hosts, or none if they cannot be read. */
 export async function appliedRecords(client: AgentClient): Promise<Applied[]> {
-  return (await readEntries(client).catch(() => [])).map(each => each.applied)
+  return (await readEntries(client).catch(() => [])).flatMap(each => (each.isRemoved ? [] : each.applied))
 }
 
 export interface OpenRecord {
   node: string
   applied: Applied
-  /** The records of the other hosts, from a moment at which none of them was applying its file. */
-  others: Applied[]
+  /** The records of the other hosts, removed ones included, from a moment at which none of them was applying its file. */
+  others: AppliedEntry[]
   save(): Promise<void>
   /** Saves only if the lease needs that. */
   renew(): Promise<void>
@@ -45,7 +45,7 @@ export async function withRecord<T>(client: AgentClient, isDryRun: boolean, work
   const read = async () => {
     const entries = await readEntries(client)
     const own = entries.find(each => isSameName(each.node, node)) ?? { applied: Applied.parse({}), index: 0 }
-    return { ...own, others: entries.flatMap(each => (each === own ? [] : each.applied)) }
+    return { ...own, others: entries.filter(each => each !== own) }
   }
   let { applied, index, others } = await read()
   if (isDryRun) return work({ node, applied, others, save: async () => {}, renew: async () => {} })
@@ -59,7 +59,7 @@ export async function withRecord<T>(client: AgentClient, isDryRun: boolean, work
   const acquire = async () => {
     ;({ applied, index, others } = await read())
     // Another host's run records an item before it opens it, which would look like a revocation.
-    const leases = [applied, ...others].map(each => each.leaseEndMs - Date.now())
+    const leases = [applied, ...others.map(each => each.applied)].map(each => each.leaseEndMs - Date.now())
     return leases.every(leftMs => leftMs <= 0 || leftMs > leaseMs) && write(Date.now() + leaseMs)
   }
   const busy = new UserError('Another process applies the file. Repeat this command.')
@@ -73,10 +73,16 @@ export async function withRecord<T>(client: AgentClient, isDryRun: boolean, work
 
 /** Copies what other hosts have applied of these items, so that a second file neither restores a revoked item nor extends its expiry. */
 export function adoptFromOtherHosts({ applied, others }: OpenRecord, shareKeys: string[], targets: string[]): void {
-  for (const other of others) {
-    for (const key of shareKeys) if (other.shares[key]) applied.shares[key] ??= other.shares[key]
+  for (const { applied: other, index, isRemoved } of others) {
+    // Nobody edits the file of a removed host. Its items are copied only once, so that removing and listing one again restores it.
+    const adopts = (key: string) => {
+      if (applied.inherited?.includes(`${index} ${key}`)) return false
+      if (isRemoved) (applied.inherited ??= []).push(`${index} ${key}`)
+      return true
+    }
+    for (const key of shareKeys) if (other.shares[key] && adopts(key)) applied.shares[key] ??= other.shares[key]
     // Empty flags differ from those of any file, so this host still opens its own port.
-    for (const target of targets) if (target in other.ports) applied.ports[target] ??= ''
+    for (const target of targets) if (target in other.ports && adopts(target)) applied.ports[target] ??= ''
   }
 }
 

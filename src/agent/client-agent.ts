@@ -26,6 +26,7 @@ import { Connection } from './client/link/connection.ts'
 import { RemoteNames } from './client/dns/names.ts'
 import { partitionOfNode } from './client/link/identity.ts'
 import { FormerPorts } from './client/former-ports.ts'
+import { OutageCache } from './client/outage-cache.ts'
 import { NameDiskCache } from './client/dns/disk-cache.ts'
 import { askForPending, askServer } from './client/relay/ask-server.ts'
 import { SnapshotCache } from './client/snapshots/snapshot-cache.ts'
@@ -285,7 +286,9 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
       clock,
     }),
   )
-  const kept = new SnapshotCache({ directory: dataDir && join(dataDir, clientDirectory, 'snapshots'), secret, logger })
+  const cache = { directory: dataDir && join(dataDir, clientDirectory, 'snapshots'), secret, logger }
+  // A removed host needs the cached snapshots to make its running sidecars refuse their callers.
+  const kept = hostToken ? new OutageCache(cache, () => connection.isCutOff || membership.isRefused) : new SnapshotCache(cache)
   const snapshots = closing.keep(
     new ProxySnapshots({
       link: connection,
@@ -337,7 +340,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
 
 const leaveTimeoutMs = 5000
 const serverPatienceMs = 1000
-/** A joined host waits this long for a slow server, because its cache may have revoked shares. A proxy gives up after 10 s. */
+/** A joined host waits this long for a slow server, and then its proxies must ask again. Their requests time out after 10 s. */
 const currentRulesMs = 8000
 
 /**

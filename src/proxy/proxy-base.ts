@@ -43,6 +43,7 @@ export interface ProxyOptions {
    * directory. An empty string disables that, too.
    */
   cacheDir?: string | undefined
+  cachedPlan?: ControlOptions['cachedPlan']
   /** Called after each attempt that fails because the agent does not know the proxy. */
   onUnknown?: (() => void) | undefined
   /** Receives the TTL check updates that the app sends to the admin address. */

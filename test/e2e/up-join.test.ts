@@ -1,7 +1,6 @@
 // A vendor with two hosts of `isthmus up`, and its customer: docs/second-host.md.
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
 import { onlyDeep } from '../support/deep.ts'
 import { skipWithoutEtcd } from '../support/etcd.ts'
@@ -58,10 +57,10 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     const server = first.pidOf('agent')
     process.kill(server, 'SIGSTOP')
     supervisor.child.kill('SIGCONT')
-    const resumed = delay(4000).then(() => process.kill(server, 'SIGCONT'))
-    let answers = ''
-    while (!(await Promise.race([resumed, delay(100)]))) answers += await second.call(port)
-    t.equal(answers, '', 'no call passes')
+    const logged = supervisor.log().length
+    await until('the agent has stopped waiting', async () => supervisor.log().includes('serves nothing until', logged), 90_000)
+    t.equal(await second.call(port), '', 'no call passes')
+    process.kill(server, 'SIGCONT')
     for (const host of [first, second]) await host.must('import db@acme --listen auto')
     await callsPassThrough(second, 'second')
   })

@@ -69,7 +69,8 @@ export function registerGateway(program: Command, context: CliContext): void {
       async start(sockets, admin, logger) {
         // The data plane is imported only in this function, so that other commands start faster.
         const { proxyId, agent, report } = registration
-        const options = { proxyId, agent, admin, cacheDir: flags.cacheDir, sockets, logger, report, onUnknown: () => registration.again() }
+        const { cacheDir, cachedPlan } = flags
+        const options = { proxyId, agent, admin, cacheDir, cachedPlan, sockets, logger, report, onUnknown: () => registration.again() }
         if (isEdgeKind(kind)) return (await import('../../proxy/edge-gateway.ts')).startEdgeGateway({ ...options, kind, proxyProtocolFrom })
         if (kind === 'terminating-gateway')
           return (await import('../../proxy/terminating-gateway.ts')).startTerminatingGateway({ ...options, dnsServers: flags.dnsServer })

@@ -30,7 +30,7 @@ export function registerSidecar(program: Command, context: CliContext): void {
     const { client, flags } = call
     if (flags.all) return runAll(client, flags)
     if ((flags.tokenDir ?? flags.maxConnections) !== undefined) throw new UserError('--token-dir and --max-connections need --all')
-    const { cacheDir } = flags
+    const { cacheDir, cachedPlan } = flags
     const service = serviceSource(flags)
     if (flags.as !== undefined && flags.port === undefined) throw new UserError('--as needs --port PORT, on which the app listens')
     if (service === undefined && (flags.node ?? flags.address) !== undefined)
@@ -61,6 +61,7 @@ export function registerSidecar(program: Command, context: CliContext): void {
           agent,
           admin,
           cacheDir,
+          cachedPlan,
           sockets,
           logger,
           report: registration?.report,
@@ -103,7 +104,7 @@ export function registerSidecar(program: Command, context: CliContext): void {
 }
 
 async function runAll(client: AgentClient, flags: SidecarFlags): Promise<void> {
-  const { cacheDir, tokenDir, maxConnections, drainTime: drainMs } = flags
+  const { cacheDir, cachedPlan, tokenDir, maxConnections, drainTime: drainMs } = flags
   if ((flags.httpProxy ?? flags.upstream) !== undefined)
     throw new UserError(
       'with --all, each service needs its own ports: instead of --http-proxy and --upstream, register its sidecar with Proxy.Config.isthmus_http_proxy_port or Proxy.Upstreams',
@@ -117,7 +118,17 @@ async function runAll(client: AgentClient, flags: SidecarFlags): Promise<void> {
     name: 'sidecar --all',
     async start(sockets, admin, logger) {
       const { SharedSidecars } = await import('../../proxy/shared/shared-sidecars.ts')
-      return SharedSidecars.start({ agent: client.endpoint, admin, cacheDir, tokenDir, maxConnections, drainMs, sockets, logger })
+      return SharedSidecars.start({
+        agent: client.endpoint,
+        admin,
+        cacheDir,
+        cachedPlan,
+        tokenDir,
+        maxConnections,
+        drainMs,
+        sockets,
+        logger,
+      })
     },
   })
 }

@@ -33,6 +33,7 @@ import { runWorker } from './worker.ts'
 export interface ProxyFlags {
   admin?: HostPort
   cacheDir?: string
+  cachedPlan?: boolean
   drainTime: number
   restartDrainTime: number
   workers: number
@@ -66,6 +67,7 @@ export function withProxyFlags(command: Command): Command {
       '--cache-dir <dir>',
       'directory that caches the configuration, certificate and key (mode 0600), to start while the agent is down',
     )
+    .option('--no-cached-plan', 'wait for the agent, instead of starting with the configuration in --cache-dir')
     .addOption(drainOption('--drain-time <duration>', 'time to drain requests and connections after SIGTERM', drainMs))
     .addOption(
       drainOption('--restart-drain-time <duration>', 'time to drain the old process after a hot restart (SIGUSR2)', drainTimes.handOverMs),

@@ -41,6 +41,8 @@ export interface ControlOptions {
   kind: Self['kind']
   agent: AgentAddress
   cacheDir?: string | undefined
+  /** If false, the proxy never starts with the plan in `cacheDir`, and waits for its agent. */
+  cachedPlan?: boolean | undefined
   /** True if the owner deletes the cache when the proxy is deregistered. */
   deletesCache?: boolean
   logger: Logger
@@ -229,7 +231,7 @@ export class Control {
   start(): void {
     const leaf = this.#cache?.loadLeaf()
     if (leaf) this.#leaf.restore(leaf)
-    const saved = this.#cache?.loadResources()
+    const saved = this.#options.cachedPlan === false ? undefined : this.#cache?.loadResources()
     const { partition } = this.#options.agent
     // Proxies of two partitions may have the same id and cache directory.
     if (saved && (partition === undefined || partition === partitionOf(selfIn(saved.resources)?.partition))) {

@@ -16,6 +16,7 @@ export interface HostParts {
   tokens: ServiceTokens
   scopes: SocketScopes
   cacheDir: string | undefined
+  cachedPlan: boolean | undefined
   maxConnections: number
   logger: Logger
   /** Removed sidecars that are still draining. */
@@ -96,7 +97,7 @@ export class HostedSidecar {
   }
 
   async #start(): Promise<void> {
-    const { tokens, scopes, cacheDir, maxConnections, draining } = this.#parts
+    const { tokens, scopes, cacheDir, cachedPlan, maxConnections, draining } = this.#parts
     const { proxyId } = this.entry
     // Make a removed sidecar with the same id or port release its ports now, or it would answer this sidecar's health check. Its open
     // connections keep draining.
@@ -109,6 +110,7 @@ export class HostedSidecar {
     const sidecar = (this.sidecar = new loaded.Sidecar({
       proxyId,
       cacheDir,
+      cachedPlan,
       agent: tokens.agentFor(() => this.entry.service),
       httpProxy: httpProxyOf(this.entry),
       sockets: this.#scope,

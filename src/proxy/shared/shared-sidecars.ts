@@ -17,7 +17,7 @@ import { ServiceTokens } from './service-tokens.ts'
 import { SidecarList } from './sidecar-list.ts'
 import { SocketScopes } from './socket-scopes.ts'
 
-export interface SharedSidecarsOptions extends Pick<ProxyOptions, 'agent' | 'admin' | 'cacheDir' | 'logger'> {
+export interface SharedSidecarsOptions extends Pick<ProxyOptions, 'agent' | 'admin' | 'cacheDir' | 'cachedPlan' | 'logger'> {
   sockets: SocketSource
   tokenDir: string | undefined
   maxConnections: number | undefined
@@ -48,9 +48,9 @@ export class SharedSidecars implements ProcessProxy {
   }
 
   private constructor(options: SharedSidecarsOptions) {
-    const { sockets, cacheDir, logger, maxConnections = connectionsOfSharedSidecar() } = (this.#options = options)
+    const { sockets, cacheDir, cachedPlan, logger, maxConnections = connectionsOfSharedSidecar() } = (this.#options = options)
     const tokens = new ServiceTokens(options.agent, options.tokenDir)
-    this.#parts = { tokens, scopes: new SocketScopes(sockets), cacheDir, maxConnections, logger, draining: this.#draining }
+    this.#parts = { tokens, scopes: new SocketScopes(sockets), cacheDir, cachedPlan, maxConnections, logger, draining: this.#draining }
     this.#list = new SidecarList({ tokens, cacheDir, logger, onList: list => this.#reconcile(list) })
     this.#adminSockets = new ListeningSockets(sockets)
     this.#serving = new Promise<void>(resolve => (this.#onFirstList = resolve)).then(() => this.#becomeReady())

@@ -177,6 +177,17 @@ t.test('the agent is told once when the proxy serves, and need not be there for 
   t.equal((await greet(again.port('public')!)).heard, 'hello')
 })
 
+t.test('with --no-cached-plan, a proxy does not start without its agent', async t => {
+  const { agent, cacheDir, open } = await start(t)
+  const first = await open({ cacheDir })
+  await first.ready()
+  await first.close()
+  const { url } = agent
+  await agent.stop()
+  const again = await open({ cacheDir, cachedPlan: false, agent: { url } })
+  await t.rejects(again.ready(), /no snapshot from the agent/)
+})
+
 t.test('without a cache directory no key is written anywhere', async t => {
   const { cacheDir, open } = await start(t)
   const sidecar = await open()

@@ -99,6 +99,8 @@ export class Connection implements ServerLink {
   #better: Timer | undefined
   /** The last error of each server, by address, so that a repeated error is logged only once. */
   readonly #problems = new Map<string, string>()
+  /** The servers whose last TCP connection attempt has failed. */
+  readonly #down = new Set<string>()
   #pings: LinkPings | undefined
   lastHeardMs: number | undefined
   /** The connected server. */
@@ -111,6 +113,11 @@ export class Connection implements ServerLink {
 
   get isUp(): boolean {
     return this.#session !== undefined && !this.#session.closed && !this.#session.destroyed
+  }
+
+  /** True once every server has failed to accept a TCP connection. A slow or frozen server still accepts one. */
+  get isCutOff(): boolean {
+    return !this.isUp && this.#options.addresses().every(each => this.#down.has(nameOf(each)))
   }
 
   onChange(listener: () => void): { close(): void } {
@@ -278,7 +285,8 @@ export class Connection implements ServerLink {
     const identity = identityNow()
     const server = hostPort(address.host, address.port)
     const beganMs = clock.monotonicMs()
-    const socket = await dial(address, serversOf(identity), { cert: identity.certPem, key: identity.privateKeyPem }, over)
+    const onTcpResult = (isConnected: boolean) => (isConnected ? this.#down.delete(server) : this.#down.add(server))
+    const socket = await dial(address, serversOf(identity), { cert: identity.certPem, key: identity.privateKeyPem }, over, onTcpResult)
     const session = connectHttp2(`https://${server}`, {
       createConnection: () => readAhead(socket, windowBytes * 5),
       settings: { enablePush: false, initialWindowSize: windowBytes },

@@ -59,6 +59,7 @@ export async function dial(
   trust: ServerTrust,
   pair?: { cert: string; key: string },
   over?: AbortSignal,
+  onTcpResult?: (isConnected: boolean) => void,
 ): Promise<TLSSocket> {
   const attempt = new AbortController()
   const late = (ms: number) => patience(systemClock, ms, () => attempt.abort(new Error(`no answer within ${ms / 1000} s`)))
@@ -69,6 +70,7 @@ export async function dial(
   try {
     socket = (await dialer.connect({ host, port }, attempt.signal)).socket
     timer.cancel()
+    onTcpResult?.(true)
     // The handshake gets more time: a restarted server has many to complete, and agents that give up would have to start over.
     timer = late(handshakeTimeoutMs)
     const secure = connect({
@@ -89,6 +91,7 @@ export async function dial(
     if (secure.alpnProtocol === nodeProtocol) return secure
     throw new Error('another program answers there; set the port of the server (ports.server there)')
   } catch (error) {
+    if (!socket && !over?.aborted) onTcpResult?.(false)
     socket?.destroy()
     throw explained((attempt.signal.reason ?? error) as Error, trust.otherCa)
   } finally {

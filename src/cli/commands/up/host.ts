@@ -196,6 +196,8 @@ export class Host {
     const pidFile = ['--pid-file', this.path(role, 'pid')]
     if (role === 'agent') return ['agent', '--config-dir', this.path('agent.d'), '--data-dir', this.path(role), ...pidFile]
     const command = role === 'gateway' ? ['gateway', '--service', this.path('gateway.json')] : ['sidecar', '--all']
+    // A client agent caches the rules too, and only it knows whether a server is reachable.
+    if (this.settings.joined) command.push('--no-cached-plan')
     return [...command, '--token-file', this.path(`${role}.token`), '--cache-dir', this.path(role), ...pidFile]
   }
 

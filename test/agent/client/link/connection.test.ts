@@ -93,6 +93,20 @@ t.test('a server of a version without generations is refused only by an agent th
   t.equal((await connect(() => [address], 5)).connection.isUp, false)
 })
 
+t.test('an agent is cut off only if no server accepts a TCP connection', async t => {
+  const { connect } = await scene(t)
+  const busy = createServer(socket => socket.once('data', () => socket.destroy())).listen(0, '127.0.0.1')
+  await once(busy, 'listening')
+  const address = { host: '127.0.0.1', port: (busy.address() as AddressInfo).port }
+  const { connection } = await connect(() => [address])
+  t.equal(connection.isCutOff, false, 'a server that completes no handshake is reachable')
+  busy.close()
+  await t.resolves(
+    eventually(async () => connection.isCutOff),
+    'a closed port is not',
+  )
+})
+
 t.test('an agent leaves a remembered server when a configured one answers', async t => {
   const { startServer, connect } = await scene(t)
   const [old, next] = [await startServer(0), await startServer(7)]

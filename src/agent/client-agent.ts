@@ -46,6 +46,7 @@ import type { JoinSettings } from './config/join-settings.ts'
 import type { AgentConfig } from './config/load.ts'
 import { mistakenFile, withMistakenToken } from './config/mistaken-token.ts'
 import { clientDirectory, hasJoined } from './config/own-data.ts'
+import { serveClientMetrics } from './host-metrics.ts'
 import { Coordinates } from './http/endpoints/catalog/coordinate.ts'
 import { isForwarded } from './http/guard.ts'
 import type { LocalParts } from './http/parts.ts'
@@ -140,6 +141,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   )
   membership.follow(connection)
   measureLink(connection, metrics, clock)
+  closing.keep(serveClientMetrics(config.telemetry.hostMetricsAddress, connection, metrics, logger))
   const clusterClock = new ClusterClock(clock)
   if (dataDir) {
     const path = join(dataDir, clientDirectory, 'clock.json')

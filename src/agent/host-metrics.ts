@@ -1,5 +1,5 @@
 /**
- * Serves the metrics of all proxies on a server's host at one address, because they cannot share a port. The address of
+ * Serves the metrics of all proxies on an agent's host at one address, because they cannot share a port. The address of
  * `telemetry.host_metrics_address` also has the agent's own metrics. On a host of `isthmus up`, this serves the
  * `envoy_prometheus_bind_addr` of proxy-defaults, too.
  */
@@ -13,6 +13,9 @@ import { type HostPort, hostPort, splitHostPort } from '../lib/net/address.ts'
 import { scrapeServer } from '../lib/net/scrape-server.ts'
 import { isHostOfUp } from '../mesh/catalog/single-host.ts'
 import { metricsSettings } from '../mesh/config/metrics-settings.ts'
+import { nodeApi } from '../wire/node-link.ts'
+import type { ServerLink } from './client/link/server-link.ts'
+import type { ProxyQueries } from './traffic/proxy-queries.ts'
 import type { ServerParts } from './http/parts.ts'
 
 /** Prometheus gives up after 10 s by default. */
@@ -48,6 +51,19 @@ export function serveHostMetrics(address: string | undefined, parts: Parts, logg
   }
 }
 
+/** Only a server can query proxies, so a client agent asks one. Without an answer, it serves only its own metrics. */
+export function serveClientMetrics(address: string | undefined, link: ServerLink, metrics: Registry, logger: Logger): { close(): void } {
+  const at = splitHostPort(address ?? '')
+  const render = async () => {
+    const ofProxies = await link.call(nodeApi.metrics, Buffer.from('{}'), { timeoutMs: patienceMs + 1000 }).then(
+      reply => JSON.parse(reply.toString()) as MetricsJson[],
+      () => [],
+    )
+    return addUp([await readMetrics(metrics, { component: 'agent' }), ...ofProxies])
+  }
+  return { close: at ? keepListening(scrapeServer(render), at, logger) : () => {} }
+}
+
 /** A taken port must not stop the agent. Returns the function that closes the server. */
 function keepListening(server: Server, { host, port }: HostPort, logger: Logger): () => void {
   let retry: NodeJS.Timeout | undefined
@@ -64,8 +80,13 @@ function keepListening(server: Server, { host, port }: HostPort, logger: Logger)
 }
 
 async function hostMetrics({ traffic: { queries }, metrics, config }: Parts, withAgent: boolean): Promise<string> {
+  const own = withAgent ? [await readMetrics(metrics, { component: 'agent' })] : []
+  return addUp([...own, ...(await proxyMetrics(queries, config.nodeName))])
+}
+
+export async function proxyMetrics(queries: ProxyQueries, node: string): Promise<MetricsJson[]> {
   const endMs = performance.now() + patienceMs
-  const proxies = queries.on(config.nodeName).sort((a, b) => compareText(a.kind, b.kind))
+  const proxies = queries.on(node).sort((a, b) => compareText(a.kind, b.kind))
   const firstSidecar = proxies.find(each => each.kind === 'sidecar')
   const status = new Registry()
   const answered = new Gauge({
@@ -74,7 +95,7 @@ async function hostMetrics({ traffic: { queries }, metrics, config }: Parts, wit
     labelNames: ['proxy'],
     registers: [status],
   })
-  const all: MetricsJson[] = withAgent ? [await readMetrics(metrics, { component: 'agent' })] : []
+  const all: MetricsJson[] = []
   const work = async () => {
     for (let each = proxies.shift(); each; each = proxies.shift()) {
       const answer = await queries.ask(
@@ -88,7 +109,7 @@ async function hostMetrics({ traffic: { queries }, metrics, config }: Parts, wit
     }
   }
   await Promise.all(Array.from({ length: proxiesAtOnce }, work))
-  return addUp([...all, await status.getMetricsAsJSON()])
+  return [...all, await status.getMetricsAsJSON()]
 }
 
 function labelled(families: MetricsAnswer['own'], labels: object): MetricsJson {

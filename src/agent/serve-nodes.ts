@@ -18,6 +18,7 @@ import { collectPending } from './catalog/pending-changes.ts'
 import type { Tables } from './catalog/tables/tables.ts'
 import type { AgentConfig } from './config/load.ts'
 import { NameService, type NameServiceOptions } from './dns/name-service.ts'
+import { proxyMetrics } from './host-metrics.ts'
 import type { OtherServers } from './http/other-servers.ts'
 import { asJson, parsed } from './members/call-body.ts'
 import { CutOffWatch } from './members/cut-off-watch.ts'
@@ -201,6 +202,7 @@ function servePartition(
       await tables.catchUp()
       return asJson(await collectPending(from.name, parsed(PendingChange.shape.service.array(), body), parts))
     },
+    [nodeApi.metrics]: async (_body, from) => asJson(await proxyMetrics(traffic.queries, from.name)),
     [nodeApi.epoch]: (_body, from) => Promise.resolve(asJson({ epoch: records.epochOf(from.id) })),
     [nodeApi.leave]: async (body, from) => {
       const { mayReturn, hasProxies } = parsed(LeaveRequest, body)

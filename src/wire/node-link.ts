@@ -44,6 +44,8 @@ export const nodeApi = {
   epoch: '/epoch',
   /** POST the names of the node's managed services -> PendingChange[]: the changes that its agent has yet to register. */
   pending: '/pending',
+  /** POST {} -> MetricsJson[]: the metrics of the node's proxies. */
+  metrics: '/metrics',
   /** POST LeaveRequest -> {}: the node leaves, and its services with it. */
   leave: '/leave',
   /** POST TokenQuestion -> TokenAnswer: fetches the rules of ACL tokens. */

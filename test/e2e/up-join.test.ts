@@ -28,7 +28,7 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
   const closed = await second.up('--join', await first.saved('join-token create --host second'))
   t.match(closed.log(), /its own --public.*Nothing was installed/s, 'each host of a vendor must be public')
   const file = await first.saved('join-token create --host second')
-  let supervisor = await second.up('--join', file, '--public', '10.0.0.2:8443')
+  let supervisor = await second.up('--join', file, '--public', '10.0.0.2:8443', '--metrics')
   t.match(supervisor.log(), 'second is up.')
   t.match((await third.up('--join', file)).log(), /used once.*--host second/, 'a join file works once')
   t.notOk(existsSync(third.directory), 'and a refused host keeps nothing')
@@ -41,6 +41,9 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
   }
   await acme.must(`import api@vendor --listen ${port}`)
   await callsPassThrough(second, 'second')
+
+  const hasMetrics = async () => /^isthmus_.*service="api"/m.test(await second.call(9102, '/metrics'))
+  await t.resolves(until('a scrape is complete', hasMetrics, 90_000), 'the joined host serves the metrics of its proxies')
 
   await t.test("a second host's file restores nothing that was revoked", async t => {
     const listed = join(temporaryDirectory('apply'), 'access.yaml')

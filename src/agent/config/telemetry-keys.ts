@@ -1,19 +1,15 @@
 /** The keys of `telemetry` that have an effect. The keys that are accepted without effect are in unserved.ts. */
 import * as z from 'zod'
 import { splitHostPort } from '../../lib/net/address.ts'
-import { ofServers } from './noted.ts'
 
 export const Telemetry = z.object({
   statsdAddress: z.string().optional(),
   dogstatsdAddr: z.string().optional(),
   dogstatsdTags: z.array(z.string()).default([]),
-  hostMetricsAddress: ofServers(
-    z
-      .string()
-      .refine(text => splitHostPort(text) !== undefined, 'write HOST:PORT')
-      .optional(),
-    'only a server collects the metrics of proxies',
-  ),
+  hostMetricsAddress: z
+    .string()
+    .refine(text => splitHostPort(text) !== undefined, 'write HOST:PORT')
+    .optional(),
   metricsPrefix: z.string().default('isthmus'),
   disableHostname: z.boolean().default(false),
 })

@@ -71,7 +71,7 @@ export async function startMachine(name: string, address: string) {
       return path
     },
     /** Returns the name of the machine whose app has answered, or an empty string. */
-    call: async (port: number) => (await exec('curl', '-sf', '-m', '10', `http://127.0.0.1:${port}`)).stdout,
+    call: async (port: number, path = '') => (await exec('curl', '-sf', '-m', '10', `http://127.0.0.1:${port}${path}`)).stdout,
     async up(...flags: string[]) {
       plugIn()
       const up = launch(process.execPath, cliPath, 'up', '--foreground', '--bind', address, ...flags)

@@ -32,8 +32,8 @@ export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags
   if (host.exists && name !== settings.name)
     throw new UserError(`This host is named ${settings.name}, and its certificates carry that name. To start anew: isthmus down --purge`)
   if (isIP(bind) === 0 || isAnyAddress(bind)) throw new UserError('--bind needs one fixed IP address of this host, such as 10.0.0.5.')
-  if (settings.joined && (flags.metrics || flags.backupDir))
-    throw new UserError(`${flags.metrics ? '--metrics' : '--backup-dir'} needs a server. Use it on the first host, and leave it out here.`)
+  if (settings.joined && flags.backupDir)
+    throw new UserError('--backup-dir needs a server. Use it on the first host, and leave it out here.')
   const [stranded] = bind !== settings.bind && !settings.joined && runner.isRunning('agent') ? await joinedHosts(host.client()) : []
   if (stranded)
     throw new UserError(

@@ -2,6 +2,7 @@
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
+import { Host } from '../../src/cli/commands/up/host.ts'
 import { onlyDeep } from '../support/deep.ts'
 import { skipWithoutEtcd } from '../support/etcd.ts'
 import { cliPath, until } from '../support/processes.ts'
@@ -45,12 +46,22 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
   const hasMetrics = async () => /^isthmus_.*service="api"/m.test(await second.call(9102, '/metrics'))
   await t.resolves(until('a scrape is complete', hasMetrics, 90_000), 'the joined host serves the metrics of its proxies')
 
+  const listed = join(temporaryDirectory('apply'), 'access.yaml')
+  const apply = (host: typeof first, ...names: string[]) => {
+    writeFileSync(listed, JSON.stringify({ apps: names.map(name => ({ name, app: '3000', shares: [{ with: 'acme' }] })) }))
+    return host.run(`apply ${listed}`)
+  }
+  const staysClosed = { stdout: 'Nothing was changed.', stderr: /stays closed/ }
+
   await t.test("a second host's file restores nothing that was revoked", async t => {
-    const listed = join(temporaryDirectory('apply'), 'access.yaml')
-    writeFileSync(listed, 'apps: [{ name: old, app: "3000", shares: [{ with: acme }] }]')
-    await first.must(`apply ${listed}`)
-    await first.must('unshare old --with acme')
-    t.match(await second.run(`apply ${listed}`), { stdout: 'Nothing was changed.', stderr: /stays closed/ })
+    await apply(second, 'old', 'older')
+    await first.must('unshare old older --with acme')
+    t.match(await apply(first, 'old'), staysClosed)
+  })
+
+  await t.test('the tokens of a joined host keep the description by which an eviction finds them', async t => {
+    const update = `acl token update --accessor-id ${new Host(second.directory).accessors.gateway} --description edited`
+    t.match(await first.run(update), { code: 1, stderr: /Cannot change the description/ })
   })
 
   await t.test('a returning sidecar waits for a slow server, and serves nothing that was revoked', async t => {
@@ -100,6 +111,27 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     t.notOk(await hasTokens(), 'and none afterwards')
     t.notMatch(await first.must('catalog nodes'), 'second', 'its node is gone')
     await t.resolves(callsPassThrough(first, 'first'), 'the partnership stays')
+  })
+
+  await t.test("the revocations of a removed host's file stay", async t => {
+    t.match(await apply(first, 'old', 'older'), staysClosed)
+    await apply(first)
+    t.match(await apply(first, 'older'), { code: 0, stdout: '+ service-intentions/older' }, 'until the share is removed and listed again')
+  })
+
+  await t.test('evict fails for a joined host, and names the step that ends its access', async t => {
+    await third.up('--join', await first.saved('join-token create --host third'), '--public', '10.0.0.3:8443')
+    await third.must(`import db@acme --listen ${port}`)
+    await until('it reaches acme', async () => (await third.call(port)) === 'acme', 90_000)
+    const { code, stdout, stderr } = await first.run('evict third')
+    t.equal(code, 1)
+    t.match(stdout + stderr, /third can call partners.*: isthmus replace-keys/)
+    await t.test('that step', { skip: onlyDeep }, async t => {
+      await first.must('replace-keys')
+      t.equal(await third.call(port), '', 'acme refuses the evicted host')
+      await t.resolves(callsPassThrough(first, 'first'), 'and accepts the first one')
+    })
+    await third.must('down')
   })
 
   await t.test('three servers on etcd', { skip: onlyDeep || skipWithoutEtcd }, async t => {

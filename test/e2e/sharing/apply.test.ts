@@ -54,6 +54,14 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
     await problem(/terms of hook for host@vendor differ/)
   })
 
+  await t.test('up has its own exit code if only an item fails', async t => {
+    const former = readFileSync(file, 'utf8')
+    writeFileSync(file, `${former}\nimports: [{ service: db@vendor, listen: ${publicPort} }]`)
+    t.match(await acme.run('up'), { code: 75, stderr: /db@vendor is not applied/ })
+    writeFileSync(file, former)
+    await acme.must(`apply ${file}`)
+  })
+
   await t.test('a retry repeats an item that has failed', async t => {
     const own = written('retry.yaml', `imports: [{ service: hook@acme, listen: ${publicPort} }]`)
     const [client, listed] = [new Host(vendor.directory).client(), await readAccessFile(own)]

@@ -49,6 +49,8 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
     throw new UserError('The mesh gateway runs, but its health check fails. Its log has the cause.')
   host.settings.applied = wanted
   host.save()
+  // The proxies of a joined host wait for a slow server, so the steps that were skipped may be possible now.
+  if (!hasServer && stale.includes('gateway') && (await reachesServer(host))) ({ hasServer } = await converge(host, runner, stopped))
   return { hasChanged: isUpgrade || stale.length > 0, hasServer }
 }
 

@@ -6,12 +6,12 @@ import { isNothingAnswers, responseOf, statusOf } from '../../../api-client/erro
 import { messageOf } from '../../../lib/errors.ts'
 import { isLoopbackHost, splitHostPort } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { joinedHostOf } from '../../../mesh/catalog/single-host.ts'
+import { joinedHostOf, sidecarsTokenMeta } from '../../../mesh/catalog/single-host.ts'
 import { evictPath } from '../../../wire/access-report.ts'
 import { decodeJoinToken, enrolPath, type JoinToken, loopbackAdvice } from '../../../wire/join-token.ts'
 import { readTextValue } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-import { type Host, type Runner, roles } from './host.ts'
+import { accessors as firstAccessors, type Host, type Runner, roles } from './host.ts'
 import { partlyPublic } from './public-address.ts'
 
 export const rejoinSteps = (name: string) =>
@@ -96,7 +96,10 @@ export async function leaveCluster(host: Host): Promise<string | undefined> {
   }
 }
 
+/** A host that has been off for days has only its tokens. After the restore of an older backup, a host has only its node. */
 export async function joinedHosts(client: AgentClient): Promise<string[]> {
   const tokens = await client.json<{ Description: string }[]>('GET', '/v1/acl/tokens')
-  return [...new Set(tokens.flatMap(each => joinedHostOf(each.Description) ?? []))]
+  const nodes = await client.json<{ Node: string; Meta: Record<string, string> | null }[]>('GET', '/v1/catalog/nodes')
+  const joined = nodes.filter(({ Meta }) => ![undefined, firstAccessors.sidecars as string].includes(Meta?.[sidecarsTokenMeta]))
+  return [...new Set([...tokens.flatMap(each => joinedHostOf(each.Description) ?? []), ...joined.map(each => each.Node)])]
 }

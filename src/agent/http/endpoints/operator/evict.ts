@@ -20,7 +20,7 @@ import { aclOf } from '../acl/acl-access.ts'
 import { viewerOf, partsOf } from '../../access/sharing.ts'
 import type { OpenAccess } from '../../../../mesh/access/open-access.ts'
 import { nodeMark, tokenMark } from '../../../ca/revocation.ts'
-import { joinedHostOf } from '../../../../mesh/catalog/single-host.ts'
+import { isHostOfUp, joinedHostOf } from '../../../../mesh/catalog/single-host.ts'
 
 /** A token in use on a node. */
 interface Use {
@@ -69,6 +69,7 @@ async function evict(call: Call): Promise<Reply> {
 
   const registered = (await Promise.all(nodes.map(node => servicesOn(call, node)))).flat()
   const members = [...agent.roster.list(), ...agent.roster.absent()].filter(each => nodes.includes(each.name))
+  const ofJoinedHosts = keysOfJoinedHosts(call, tokens, nodes)
   const by = viewerOf(call)
   const isEvicted = (node: string) => nodes.some(each => isSameName(each, node))
   // The confirmation does not wait for the evicted proxies, because their tokens are refused, as intended.
@@ -99,7 +100,7 @@ async function evict(call: Call): Promise<Reply> {
     [...uses, ...holders].filter(each => isEvicted(each.node) && !isDeleted(each.accessorId)),
     members,
   )
-  ways.unshift(...keysOfJoinedHosts(tokens))
+  ways.unshift(...ofJoinedHosts)
   const stranded = streams.filter(each => isDeleted(each.accessorId) && tables.serviceOf(each.node, each.proxyId))
   const held = holders.filter(each => isEvicted(each.node) || accessors.includes(each.accessorId)).map(each => each.service)
   const open = [
@@ -215,8 +216,16 @@ function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly
 }
 
 /** A joined host had a management token, with which it could read every other token and a backup. Only new keys end its access. */
-function keysOfJoinedHosts(deleted: readonly AclToken[]): (OpenAccess & { isCertain: boolean })[] {
-  return [...new Set(deleted.flatMap(each => joinedHostOf(each.description) ?? []))].map(host => ({
+function keysOfJoinedHosts(
+  { unfiltered }: Call,
+  deleted: readonly AclToken[],
+  nodes: readonly string[],
+): (OpenAccess & { isCertain: boolean })[] {
+  const hosts = [
+    ...deleted.flatMap(each => joinedHostOf(each.description) ?? []),
+    ...nodes.filter(node => isHostOfUp(unfiltered.node(node).value?.meta)),
+  ]
+  return [...new Set(hosts)].map(host => ({
     Text: `${host} can call partners until its certificates expire, and may have copied the keys and tokens of this cluster.`,
     Advice: 'To end it, run on the first host: isthmus replace-keys',
     isCertain: true,

@@ -13,7 +13,7 @@ import type { Call, Route } from '../../route.ts'
 import { aclOf } from '../acl/acl-access.ts'
 import { badRequest } from '../../errors.ts'
 import { managementPolicyId } from '../../../../mesh/acl/builtin-policies.ts'
-import { hostTokenDescription, joinedHostOf } from '../../../../mesh/catalog/single-host.ts'
+import { hostTokenDescription, isHostOfUp, joinedHostOf } from '../../../../mesh/catalog/single-host.ts'
 
 /** The workload chooses and stores its token secret before it enrols, so that it can retry after a lost response. */
 const EnrolRequest = z.object({ joinSecret: z.string().max(256), secretId: z.uuid() })
@@ -60,9 +60,10 @@ export function demandNewHost(call: Call, name: string): void {
   const hasTokens = aclOf(call)
     .tokens.list({})
     .value.some(each => joinedHostOf(each.description) === name)
-  if (hasTokens)
+  const node = call.unfiltered.node(name).value
+  if (hasTokens || (isHostOfUp(node?.meta) && name !== call.agent.config.nodeName))
     throw badRequest(`the host ${name} has joined already. Choose another name, or first remove that host: isthmus evict ${name}`)
-  if (call.unfiltered.node(name).value) throw badRequest(`this cluster has a node named ${name}. Choose another name for --host.`)
+  if (node) throw badRequest(`this cluster has a node named ${name}. Choose another name for --host.`)
 }
 
 export const enrolRoute: Route = {

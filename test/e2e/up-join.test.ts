@@ -75,7 +75,8 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     await until('the agent has stopped waiting', async () => supervisor.log().includes('serves nothing until', logged), 90_000)
     t.equal(await second.call(port), '', 'no call passes')
     process.kill(server, 'SIGCONT')
-    for (const host of [first, second]) await host.must('import db@acme --listen auto')
+    for (const host of [first, second])
+      await until('the port is open again', async () => (await host.run('import db@acme --listen auto')).code === 0, 90_000)
     await callsPassThrough(second, 'second')
   })
 

@@ -74,6 +74,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   'open-access': { unshare: 'the other shares of a peer' },
   'route-notes': { share: 'a route to a service that is not shared' },
   evict: {
+    'replace-keys': 'evict fails for a joined host',
     'acl mode': mention,
     evict: 'while the workload has a way back',
     'join-token revoke': 'with which a host can return',
@@ -111,7 +112,7 @@ const folders = words(`
   agent/backup agent/diagnostics agent/http/access agent/http/endpoints/operator agent/sharing agent/traffic cli/commands/check mesh/access`)
 const testFiles = words(`
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/traffic/lost-servers agent/traffic/targets
-  e2e/diagnostics/outages e2e/security/copied-host`)
+  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join`)
 const command = /(?<!of |this )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
 const changesNothing = /\b(?:catalog|status|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
 

@@ -57,7 +57,9 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
   await t.test('up has its own exit code if only an item fails', async t => {
     const former = readFileSync(file, 'utf8')
     writeFileSync(file, `${former}\nimports: [{ service: db@vendor, listen: ${publicPort} }]`)
-    t.match(await acme.run('up'), { code: 75, stderr: /db@vendor is not applied/ })
+    const up = await acme.up()
+    await until('it exits', async () => up.child.exitCode !== null)
+    t.match({ code: up.child.exitCode, log: up.log() }, { code: 75, log: /db@vendor is not applied/ })
     writeFileSync(file, former)
     await acme.must(`apply ${file}`)
   })

@@ -4,7 +4,7 @@ import { PassThrough } from 'node:stream'
 import { mock } from 'node:test'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import t from 'tap'
-import { HandshakeQueue } from '../../../src/proxy/gateway/guests/handshake-queue.ts'
+import { HandshakeQueue } from '../../../src/proxy/gateway/handshake-queue.ts'
 import { tlsServerLimits } from '../../../src/proxy/identity/tls-server.ts'
 
 let nowMs = 0

@@ -11,7 +11,7 @@ import type { ProxyIdentity } from '../../identity/tls.ts'
 import { CpuBudget } from '../../io/cpu-budget.ts'
 import type { TerminatorOptions } from '../terminator.ts'
 import { GuestTerminator, type GuestRouting } from './guest-terminator.ts'
-import { HandshakeQueue } from './handshake-queue.ts'
+import { HandshakeQueue } from '../handshake-queue.ts'
 
 /** Stands for all names in the guests' domain that belong to no guest. No guest or peer can have this name. */
 const unknownGuest = '-'

@@ -86,7 +86,7 @@ export class AcceptedSessions {
     return session
   }
 
-  /** Opens a stream, and sends the ClientHello of a connection. That is no call data, so it is repeated if a quiet session does not answer. */
+  /** Opens a stream, and sends the ClientHello of a connection. That is no call data, so it is repeated if its session falls silent. */
   async open(service: string, hello: Buffer): Promise<MuxStream | NoStream> {
     const deadlineMs = performance.now() + linkLimits.redialWaitMs
     if (this.usable === 0 && performance.now() - this.#plannedMs < reverseLimits.plannedMs) await this.#nextSession(reverseLimits.awaitMs)
@@ -94,19 +94,31 @@ export class AcceptedSessions {
       const stream = this.#openOnBest(service)
       if (typeof stream === 'string') {
         for (const each of this.#sessions) this.#expectReplacement(each)
-        if (stream === 'limit' || performance.now() >= this.#replacedByMs) return stream
+        if (stream === 'limit' || (performance.now() >= this.#replacedByMs && !this.#mayResume())) return stream
         await this.#nextSession(reverseLimits.tickMs)
         continue
       }
       stream.write(hello)
-      if (![...this.#sessions].some(each => each.session === stream.session && each.isQuiet)) return stream
-      const { link } = stream.session
-      link.ping()
-      const timeoutMs = reverseLimits.probeMs + reverseLimits.probeRtts * link.rttMs
-      if ((await acceptanceOf(stream.pause(), timeoutMs)) === 'accepted') return stream
+      if (await this.#isAccepted(stream, deadlineMs)) return stream
       if (stream.wasReset && !stream.session.isClosed && !stream.session.leaving) return 'limit'
     }
     return 'no-session'
+  }
+
+  /** Waits for the peer to accept a stream. Closes the stream if its session falls silent while another one could carry it. */
+  async #isAccepted(stream: MuxStream, deadlineMs: number): Promise<boolean> {
+    const { link } = stream.session
+    if (link.silentForMs > reverseLimits.tickMs) link.ping()
+    const watch = { check: () => void (link.overdueMs >= reverseLimits.silentMs && this.usable > 0 && stream.destroy()) }
+    this.#timers.add(watch)
+    const outcome = await acceptanceOf(stream.pause(), deadlineMs - performance.now())
+    this.#timers.delete(watch)
+    return outcome === 'accepted'
+  }
+
+  /** A peer that has only just fallen silent may be paused or overloaded. A directly dialled gateway would get as long to answer. */
+  #mayResume(): boolean {
+    return [...this.#sessions].some(({ session }) => !session.leaving && session.link.overdueMs < reverseLimits.connectMs)
   }
 
   #expectReplacement({ isQuiet, session }: Accepted): void {

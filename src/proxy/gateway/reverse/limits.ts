@@ -16,6 +16,10 @@ export const reverseLimits = {
   burstGapMs: 15_000,
   /** Timeout for connecting, including the TLS handshake. */
   connectMs: 5000,
+  /** A handshake that has waited this long is dropped. A gateway that serves diallers who are about to give up never catches up. */
+  queueMs: 2500,
+  /** A draining gateway asks its quiet peers within this time to dial again. Calls to them wait for that. */
+  spreadMs: 15_000,
   /** Interval between dials while a gateway of the peer does not answer. The kernel would retransmit a lost SYN too late. */
   redialMs: 250,
   /** This long after the last call, or without an answer, the interval grows to `idleRedialMs`. After refusals, it grows to `slowRedialMs`. */
@@ -33,7 +37,7 @@ export const reverseLimits = {
   retireMs: 15_000,
   /**
    * A connection waits up to `awaitMs` for a session, but only within `plannedMs` after the gateway started or received a GOAWAY. It also
-   * waits if a quiet session was lost. At other times, a connection without a session is refused at once.
+   * waits if a quiet session was lost, or a ping is overdue for less than `connectMs`. Otherwise, it is refused at once.
    */
   awaitMs: 2000,
   plannedMs: 10_000,

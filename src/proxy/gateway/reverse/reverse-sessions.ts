@@ -22,6 +22,7 @@ import type { ProxyMetrics } from '../../telemetry/metrics.ts'
 import type { MuxStream } from '../../mux/stream.ts'
 import type { Recorder } from '../../telemetry/recorder.ts'
 import { useSharedBuffer } from '../../../lib/node-internals/socket-reads.ts'
+import { HandshakeQueue } from '../handshake-queue.ts'
 import { AcceptedSessions, type NoStream } from './accepted-sessions.ts'
 import { DialledSessions } from './dialled-sessions.ts'
 import { clusterTag, clusterTagIn, parseReverseServerName, probeProtocol, sessionProtocol, type PeerTls } from './handshake.ts'
@@ -58,6 +59,7 @@ export class ReverseSessions {
   readonly #contexts = new ClientContexts()
   readonly #failures: FailureLog
   readonly #tlsServer: TlsServer<PeerGateway>
+  readonly #queue = new HandshakeQueue()
   readonly #peers = new Map<string, Peer>()
   /**
    * The `onSession` callbacks of pending handshakes. They are keyed by remote address and port, because a TLS socket does not expose its
@@ -145,12 +147,12 @@ export class ReverseSessions {
     return this.#peers.size > 0 && parseReverseServerName(sni, this.#trustDomain) !== undefined
   }
 
-  /** Runs the handshake on a connection whose ClientHello was pushed back. `onSession` is called if the connection becomes a session. */
+  /** Queues the handshake of a connection whose ClientHello was pushed back. `onSession` is called if the connection becomes a session. */
   accept(socket: Socket, onSession: () => void): void {
     const key = remoteOf(socket)
     this.#handshakes.set(key, onSession)
     socket.once('close', () => this.#handshakes.get(key) === onSession && this.#handshakes.delete(key))
-    this.#tlsServer.accept(socket)
+    this.#queue.add(socket, () => this.#tlsServer.accept(socket), reverseLimits.queueMs)
   }
 
   /** Whether the calls to this peer go over the sessions that it has dialled. */
@@ -257,7 +259,15 @@ export class ReverseSessions {
     if (session === undefined) return refuse(`it has ${reverseLimits.sessionsPerPeer} already`, 'limit')
     this.#handshakes.get(remoteOf(socket))?.()
     peer.accepted.finder.start()
-    return { socket, tlsPeer, peer, served: { reauthorize: () => {}, drain: () => session.goAway() } }
+    // Quiet peers are asked over some time, so that those with calls reach the next process first.
+    const drain = () => {
+      if (!peer.accepted!.sessions.isQuiet) return session.goAway()
+      setTimeout(
+        () => session.goAway(),
+        Math.random() * Math.min(this.#peers.size * reverseLimits.handshakeMs, reverseLimits.spreadMs),
+      ).unref()
+    }
+    return { socket, tlsPeer, peer, served: { reauthorize: () => {}, drain } }
   }
 }
 

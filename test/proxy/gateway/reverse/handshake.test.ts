@@ -1,8 +1,10 @@
 // The handshake of a reverse session gets only the roots of the cluster that its server name announces.
 import t from 'tap'
 import { meshGatewayId } from '../../../../src/mesh/names/spiffe.ts'
+import { HandshakeQueue } from '../../../../src/proxy/gateway/handshake-queue.ts'
 import { AcceptedSessions } from '../../../../src/proxy/gateway/reverse/accepted-sessions.ts'
 import { clusterTag, reverseServerName } from '../../../../src/proxy/gateway/reverse/handshake.ts'
+import { reverseLimits } from '../../../../src/proxy/gateway/reverse/limits.ts'
 import { eastDomain, metricOf, until, westDomain } from '../../../support/scenes/proxy-scene.ts'
 import { northDomain, startReverse } from './scene.ts'
 
@@ -36,4 +38,12 @@ t.test('the tag selects the roots', async t => {
     until(async () => (await sessions('north')) === 2),
     'an earlier release sends no tag, and is accepted',
   )
+})
+
+t.test('handshakes wait in a queue, for less time than their dialler', async t => {
+  const { dial, sessions } = await startReverse(t)
+  const queued = t.capture(HandshakeQueue.prototype, 'add', Reflect.get(HandshakeQueue.prototype, 'add'))
+  dial()
+  await until(async () => (await sessions()) > 0)
+  t.ok(queued.calls[0]!.args[2]! < reverseLimits.connectMs)
 })

@@ -107,9 +107,10 @@ export class AddressConnections<Lease> implements ConnectionGroup {
 
   /**
    * Returns true if the caller must open a connection now, because no open one would be usable for the next request. Returns true at most
-   * once per `rewarmMs`.
+   * once per `rewarmMs`. A quiet pool only replaces a connection that works, or all idle callers of a restarted server would dial at once.
    */
-  takeRewarm(nowMs: number): boolean {
+  takeRewarm(nowMs: number, isQuiet: boolean): boolean {
+    if (isQuiet && this.#multiplexed.every(each => each.isSilent)) return false
     if (this.dials.length > 0 || this.expectedRequests === 1 || nowMs < this.#rewarmAtMs) return false
     if (!this.mayDial || this.#multiplexed.some(each => !each.isExpiring && !each.isSilent && !each.isCongested)) return false
     this.#rewarmAtMs = nowMs + this.#limits.rewarmMs

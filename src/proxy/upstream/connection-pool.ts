@@ -8,6 +8,7 @@ import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import { addressOf, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { ConnectFailure } from '../http1/request-handler.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
+import { linkLimits } from '../link/link-monitor.ts'
 import { AddressConnections, type AddressOwner, type Dial } from './address-connections.ts'
 import { poolLimits, type PoolLimits } from './pool-limits.ts'
 import { StickyRun } from './sticky-run.ts'
@@ -455,7 +456,11 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       // An ejected endpoint is not dialed here, because the probes already do that.
       if (this.#dialer.needsNewConnection?.(endpoint) === true) continue
       // A standby gateway has a single connection, and needs its minimum number to reach every instance.
-      if (address.takeRewarm(nowMs) || (needsPath && rttMs < Infinity && address.growAt === 0)) this.#dial(endpoint, true)
+      if (
+        address.takeRewarm(nowMs, nowMs - this.#usedAtMs >= linkLimits.quietMs && this.busyCount === 0) ||
+        (needsPath && rttMs < Infinity && address.growAt === 0)
+      )
+        this.#dial(endpoint, true)
     }
     if (isUnused) this.#timers.delete(this)
   }

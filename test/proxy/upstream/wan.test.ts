@@ -11,6 +11,7 @@ import { defaultBalance } from '../../../src/mesh/routing/balance-settings.ts'
 import type { UpstreamResource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
 import { windowBudget } from '../../../src/proxy/link/stream-window.ts'
+import { AddressConnections } from '../../../src/proxy/upstream/address-connections.ts'
 import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { setLimits } from '../../support/limits.ts'
 import {
@@ -188,6 +189,22 @@ for (const protocol of ['http', 'http2', 'tcp']) {
     await until(() => windowBudget.used > 0)
     t.equal((await response).length, 20_000_000)
     await until(() => windowBudget.used === 0)
+  })
+
+  t.test(`${protocol}: a quiet caller replaces a lost connection only at its next call`, async t => {
+    setLimits(t, poolLimits, { rewarmMs: 0 })
+    setLimits(t, linkLimits, { quietMs: 0 })
+    const { ways, send } = await start(t, protocol, [0])
+    const rewarms = t.capture(AddressConnections.prototype, 'takeRewarm', Reflect.get(AddressConnections.prototype, 'takeRewarm'))
+    await send('/1')
+    rewarms()
+    ways[0]!.cut()
+    await until(() => rewarms.calls.length >= 4)
+    t.notOk(
+      rewarms.calls.some(each => 'returned' in each && each.returned),
+      'no connection is opened in advance',
+    )
+    t.equal(await send('/1'), 'x', 'the next call connects')
   })
 
   t.test(`${protocol}: one connection stays warm without requests, also beyond its maximum age`, async t => {

@@ -142,6 +142,9 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     t.match(await vendor.run(`acl token delete --accessor-id ${accessors.sidecars}`), { code: 0 })
     await vendor.up()
     t.match((await vendor.run(`acl token read --accessor-id ${accessors.sidecars}`)).stdout, /\bapi\b/, 'with the identities of the apps')
+    t.match(await vendor.run(`acl token update --accessor-id ${accessors.sidecars} --service-identity host`), { code: 0 })
+    await vendor.up()
+    t.match((await vendor.run(`acl token read --accessor-id ${accessors.sidecars}`)).stdout, /\bapi\b/, 'a missing identity is added')
   })
 
   await t.test('down reports no success for a host that it cannot stop', async t => {

@@ -91,7 +91,15 @@ async function provideToken(host: Host, role: keyof typeof accessors): Promise<v
   const found = await client.call('GET', apiPath`/v1/acl/token/${AccessorID}`, {}, [403, 404])
   const token =
     found.status === 200 ? found : await doing(`creating the token of the ${role}`, client.call('PUT', '/v1/acl/token', { body }))
-  host.write(`${role}.token`, `${(client.parse(token.body) as { SecretID: string }).SecretID}\n`, 0o600)
+  const stored = client.parse(token.body) as { SecretID: string; ServiceIdentities?: typeof ServiceIdentities }
+  // A restored token lacks the apps that were added after the backup.
+  const present = stored.ServiceIdentities ?? []
+  const missing = ServiceIdentities.filter(({ ServiceName }) => !present.some(each => each.ServiceName === ServiceName))
+  if (missing.length > 0) {
+    const update = { body: { ...stored, ServiceIdentities: [...present, ...missing] } }
+    await doing(`updating the token of the ${role}`, client.call('PUT', apiPath`/v1/acl/token/${AccessorID}`, update))
+  }
+  host.write(`${role}.token`, `${stored.SecretID}\n`, 0o600)
 }
 
 async function hotRestart(host: Host, runner: Runner, role: Role): Promise<void> {

@@ -87,6 +87,12 @@ export class Fleet {
     await this.#host.client().call(method, '/v1/isthmus/shares', { body: { Services: ['api'], Callers: [`host@c${number}`] } })
   }
 
+  /** Counts the customers whose peering stream has delivered something since this time. */
+  async heardSince(sinceMs: number): Promise<number> {
+    const all = await this.#host.client().json<{ StreamStatus: { LastReceive: string | null } }[]>('GET', '/v1/peerings')
+    return all.filter(each => Date.parse(each.StreamStatus.LastReceive ?? '') >= sinceMs).length
+  }
+
   /** Makes one call in each direction. */
   async works(number: number): Promise<boolean> {
     return (await Promise.all([answers(portOf(number)), this.#order(number)])).every(Boolean)
@@ -111,7 +117,10 @@ export class Fleet {
 
   async #spawn(): Promise<ChildProcess> {
     const command = ['netns', 'exec', 'customers', process.execPath, join(import.meta.dirname, 'customers.js'), this.#build]
-    const child = spawn('ip', command, { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] })
+    // Real customers take no CPU from their vendor.
+    const child = spawn('nice', ['-n', this.#processes.length === 0 ? '0' : '10', 'ip', ...command], {
+      stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
+    })
     child.on('message', ({ id, isOk }: { id: number; isOk: boolean }) => this.#replies.get(id)?.(isOk))
     child.on('exit', () => process.exit(1))
     await once(child, 'message')

@@ -25,6 +25,7 @@ const { values } = parseArgs({
 const ownBuild = resolve(import.meta.dirname, '../..')
 const quietMs = 90_000
 const changes = 9
+const sampledCustomers = 100
 
 const sum = (all: number[]) => all.reduce((a, b) => a + b, 0)
 const byRole = (all: number[]) => `${sum(all).toFixed(0)} (${all.map(each => each.toFixed(0)).join(' + ')})`
@@ -77,14 +78,21 @@ async function restart(fleet: Fleet): Promise<void> {
   const before = fleet.refusedDials
   await delay(20_000)
   report(fleet, `each dials a stopped vendor ${((fleet.refusedDials - before) / 20 / fleet.size).toFixed(2)} times a second`)
-  const [back, beganMs] = [[] as number[], performance.now()]
+  const [back, beganMs] = [[] as number[], Date.now()]
   await fleet.startVendor()
+  // Calling all customers at once would measure their own processes, so the probed ones and a sample are called.
+  const stride = Math.ceil(fleet.size / sampledCustomers)
   const awaitBack = async (number: number) => {
+    if (number >= probedCustomers && number % stride !== 0) return
     while (!(await fleet.works(number))) await delay(1000)
-    back.push(number)
+    if (number < probedCustomers) back.push(number)
   }
-  const failures = await failuresDuring(fleet, call => back[call % back.length], forEachOf(fleet.size, awaitBack, 8))
-  report(fleet, `all have answered ${((performance.now() - beganMs) / 1000).toFixed(0)} s after the start; with those back, ${failures}`)
+  const awaitStreams = async () => {
+    while ((await fleet.heardSince(beganMs).catch(() => 0)) < fleet.size) await delay(3000)
+  }
+  const allBack = Promise.all([awaitStreams(), forEachOf(fleet.size, awaitBack, 8)])
+  const failures = await failuresDuring(fleet, call => back[call % back.length], allBack)
+  report(fleet, `all are back ${((Date.now() - beganMs) / 1000).toFixed(0)} s after the start; with those back, ${failures}`)
 }
 
 async function measure(fleet: Fleet): Promise<void> {

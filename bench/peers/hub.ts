@@ -65,8 +65,8 @@ async function round({ hub, pids, costs }: Awaited<ReturnType<typeof start>>, nu
   await measure('one share of the common service', () => hub.share('PUT', 'api', [name]))
   await measure('one share of another service', () => hub.share('PUT', 'reports', [name]))
   for (const service of ['api', 'reports']) await hub.share('DELETE', service, [name])
-  await hub.cluster.api('DELETE', `/v1/peering/${name}`)
   peer.close()
+  await hub.cluster.api('DELETE', `/v1/peering/${name}`)
   await settle()
 }
 

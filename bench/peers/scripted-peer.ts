@@ -22,6 +22,7 @@ export class ScriptedPeer {
   #heartbeat: NodeJS.Timeout | undefined
   #ca: Awaited<ReturnType<typeof newRoot>> | undefined
   #nonce = 0
+  #isClosing = false
   #onStored = () => {}
 
   constructor(name: string) {
@@ -46,7 +47,10 @@ export class ScriptedPeer {
       this.#link = link
       return { open, receive: (message: ReplicationMessage) => this.#receive(message), ended: () => clearInterval(this.#heartbeat) }
     }
-    grpcTransport.openStream(target, begin, systemClock, () => {})
+    grpcTransport.openStream(target, begin, systemClock, ({ message }) => {
+      // Otherwise the benchmark would wait forever for an acknowledgement, or measure fewer peers.
+      if (!this.#isClosing) throw new Error(`the stream of ${this.name} has ended: ${message}`)
+    })
     this.#heartbeat = setInterval(() => this.#send(heartbeat), heartbeatMs)
     await this.rotateRoot()
   }
@@ -77,6 +81,7 @@ export class ScriptedPeer {
   }
 
   close(): void {
+    this.#isClosing = true
     this.#link?.close({ code: 0, message: '' })
   }
 

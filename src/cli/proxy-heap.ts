@@ -16,9 +16,14 @@ const firstGrowthPercent = 1400
 /** From Node 24 on, V8 computes the limit again whenever little is allocated. This growth then applies, while the heap is small. */
 const heldGrowthPercent = 700
 const smallHeapBytes = 32 * mebibyte
+/** V8 does not count the native memory of TLS contexts and sockets. This much growth of the process ends the postponement. */
+const maxGrowthBytes = 80 * mebibyte
 const minMemoryLimitBytes = 256 * mebibyte
 /** A proxy is idle if it uses less CPU than this in such a period. */
 const idle = { seconds: 20, cpuMicros: 80_000 } as const
+
+/** Unlike `memoryUsage`, this needs neither /proc nor a free descriptor. */
+const peakBytes = () => process.resourceUsage().maxRSS * 1024
 
 export interface ProxyHeap {
   /** Moves what start-up has allocated to the old generation. The first two minor collections would otherwise copy it during requests. */
@@ -70,12 +75,14 @@ function watchHeap(postponed: Postponed, growthPercent: number): void {
     setGrowth(isSmall ? heldGrowthPercent : growthPercent)
   }
   const cpuBySecond: number[] = []
+  const maxResidentBytes = peakBytes() + maxGrowthBytes
   const timer = setInterval(() => {
     const { user, system } = process.cpuUsage()
     const isIdle = cpuBySecond.push(user + system) > idle.seconds && user + system - cpuBySecond.shift()! < idle.cpuMicros
-    if (!isIdle && !postponed.hasCollected()) return holdLimit()
+    const isLarge = peakBytes() > maxResidentBytes
+    if (!isIdle && !isLarge && !postponed.hasCollected()) return holdLimit()
     clearInterval(timer)
-    setGrowth(growthPercent)
+    setGrowth(isLarge ? largeHeapGrowthPercent : growthPercent)
     if (!postponed.hasCollected()) postponed.collect()
   }, 1000).unref()
   holdLimit()

@@ -39,6 +39,8 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
   for (const host of [first, second]) {
     await host.must('share api --app 3000 --with acme')
     t.match(await host.must('import db@acme --listen auto'), `:${port} leads to db@acme`, 'both hosts choose the same port')
+    const isNamed = (await second.must('status')).includes(`:${port} on vendor`)
+    t.equal(isNamed, host === first, 'status names the host of a port while only that host has it')
   }
   await acme.must(`import api@vendor --listen ${port}`)
   await callsPassThrough(second, 'second')

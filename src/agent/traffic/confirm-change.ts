@@ -5,6 +5,7 @@ import { anonymousAccessorId, type Authorizer } from '../../mesh/acl/authorizer.
 import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../mesh/catalog/check.ts'
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
 import { relayedProcess } from '../../wire/internal-api.ts'
 import { ProxyStreams, serverApi, type ConcernedProxies, type ProxyStream } from '../../wire/server-link.ts'
 import { proxyKey, type RefusedProxy } from '../../wire/traffic-report.ts'
@@ -229,9 +230,11 @@ function described(
       Advice: 'To see it, run isthmus check with a token that reads services and nodes.',
       lacking,
     }
+  const isJoined = reason === 'cutOff' && isHostOfUp(tables.node(node).value?.meta)
+  const ifLost = isJoined ? `. If someone else may have that machine: isthmus evict ${shellWord(node)}` : ''
   // Show the proxy's address if it differs from the node's: the proxy may be registered with the agent of another host.
   const at = registered?.address ?? from
   const address = at && at !== tables.node(node).value?.address ? ` (at ${at})` : ''
   const subject = `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node}${address}`
-  return { Text: `${subject} ${text}.`, Advice: advice, lacking, subject, service }
+  return { Text: `${subject} ${text}.`, Advice: `${advice}${ifLost}`, lacking, subject, service }
 }

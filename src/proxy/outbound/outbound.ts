@@ -94,6 +94,8 @@ interface OpenListener extends UpstreamPort {
   spareListener?: Listener
   /** The listener on `listen.twin`. Unset if the host has no such address. */
   twinListener?: Listener | undefined
+  /** True once the first attempt to bind has ended. Until then, a closed port is no fault. */
+  wasTried?: boolean
   /** Address and protocol. When one of them changes, the listener is replaced. */
   key: string
   connections: ConnectionSet<ClientSocket>
@@ -161,7 +163,7 @@ export class Outbound {
     if (this.#options.sockets.failures.length === 0 && !this.#plan?.self.isManaged) return []
     const unbound: string[] = []
     this.#listeners.forEach((open, name) => {
-      if (!open.isOnDemand && (!open.isBound() || open.twinListener?.listening === false)) unbound.push(name)
+      if (open.wasTried && !open.isOnDemand && (!open.isBound() || open.twinListener?.listening === false)) unbound.push(name)
     })
     return unbound
   }
@@ -322,6 +324,7 @@ export class Outbound {
         open.twinListener = new Listener({ ...common, at, purpose: `twin of upstream ${name}`, optional: 'warn', onFailure })
       }
       await Promise.all([open.listener.firstAttempt(), open.twinListener?.firstAttempt()])
+      open.wasTried = true
       if (!hasSpares || open.isBound() || this.#listeners.get(name) !== open) return
       open.spareListener = new Listener({ ...common, at: spareAt, purpose: `spare of upstream ${name}`, onFailure: () => false })
       await open.spareListener.firstAttempt()

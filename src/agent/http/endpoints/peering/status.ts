@@ -4,6 +4,7 @@ import { compareText } from '../../../../lib/collections/order.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import { encode } from '../../../../lib/shape.ts'
 import type { Permission } from '../../../../mesh/acl/permission.ts'
+import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { type StoredPeering, isAway } from '../../../../mesh/peering/peering.ts'
 import { Problem } from '../../../../mesh/records/traffic-summary.ts'
@@ -41,6 +42,7 @@ export async function readStatus(call: StatusCall): Promise<Status> {
   const shares = groupBy(await listShares(call), row => row.Peer)
   const imports = groupBy(importRows(unfiltered), row => row.Peer)
   const upstreams = groupBy(imports.size > 0 ? peerUpstreams(call) : [], each => each.destination)
+  const hosts = unfiltered.gateways().value.flatMap(({ node }) => (isHostOfUp(node.meta) ? node.node : []))
   const names = new Set([...unfiltered.peerings().value.map(each => each.name), ...shares.keys(), ...imports.keys()])
   names.delete('*')
 
@@ -55,9 +57,8 @@ export async function readStatus(call: StatusCall): Promise<Status> {
       )
       return found.length === 0 ? '' : new Date(found.reduce((latest, each) => Math.max(latest, each.lastMs), 0)).toISOString()
     }
-    const listen = (service: string, local: string) => [
-      ...new Set(upstreams.get(`${service}@${name}`)?.flatMap(each => (covers(local, each.caller) ? each.at : []))),
-    ]
+    const listen = (service: string, local: string) =>
+      addressesOf(upstreams.get(`${service}@${name}`)?.filter(each => covers(local, each.caller)) ?? [], hosts)
     return {
       Name: name,
       State,
@@ -93,17 +94,29 @@ function covers(inRow: string, name: string): boolean {
   return inRow === '*' || inRow === '' || isSameName(inRow, name)
 }
 
+/** Names the nodes of an address if only some of the `hosts` of `isthmus up` have it. */
+function addressesOf(upstreams: { at: string; node: string }[], hosts: string[]): string[] {
+  return Array.from(
+    groupBy(upstreams, each => each.at),
+    ([at, same]) => {
+      const having = hosts.filter(host => same.some(each => each.node === host))
+      return having.length === 0 || having.length === hosts.length ? at : `${at} on ${having.join(' and ')}`
+    },
+  )
+}
+
 /** Lists the registered upstreams to peers that have a listener, as far as the token may read their sidecars. */
 function peerUpstreams({ agent: { tables }, unfiltered }: StatusCall) {
   const proxies = [...tables.services().value.keys()].flatMap(name =>
-    tables.connectInstances(name).value.map(each => withPending(each, unfiltered).service.proxy),
+    tables.connectInstances(name).value.map(each => ({ node: each.node.node, proxy: withPending(each, unfiltered).service.proxy })),
   )
-  return proxies.flatMap(({ destinationServiceName: caller = '', upstreams = [] }) =>
+  return proxies.flatMap(({ node, proxy: { destinationServiceName: caller = '', upstreams = [] } }) =>
     upstreams.flatMap(each => {
       const { address, port, socketPath } = listenOf(each)
       if (!each.destinationPeer || !(socketPath ?? port)) return []
       return {
         caller,
+        node,
         destination: `${each.destinationName}@${each.destinationPeer}`.toLowerCase(),
         at: socketPath ?? hostPort(address, port),
       }

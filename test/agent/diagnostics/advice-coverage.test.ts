@@ -60,7 +60,11 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'intention create': mention,
     unshare: mention,
   },
-  'confirm-change': { 'force-leave': 'a node that cannot confirm', 'services deregister': 'a sidecar that is gone' },
+  'confirm-change': {
+    evict: 'evict fails for a joined host',
+    'force-leave': 'a node that cannot confirm',
+    'services deregister': 'a sidecar that is gone',
+  },
   imports: { import: 'a host name that leaves the mesh', unimport: 'an import that overlaps' },
   nodes: { evict: 'a host that joined with a leaked token' },
   report: { 'peering offboard': 'a deleted peering', unshare: 'the advised command ends that' },

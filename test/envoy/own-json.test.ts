@@ -169,5 +169,6 @@ t.test('they get the TLS of the mesh and the intentions', { skip }, async t => {
   await until('it is not counted any more', async () => (await problems()) === undefined)
   t.match((await registerApi('{')).headers['x-isthmus-note'], /must be JSON/)
   await until('the listener is gone', async () => !(await call(api.admin, '/listeners')).text.includes(`:${Port}`))
-  t.match(cluster.agent.log(), /envoy_public_listener_json cannot be read, so that port stays closed/)
+  const warning = 'envoy_public_listener_json cannot be read, so that port stays closed'
+  await t.resolves(until('the agent logs the cause', async () => cluster.agent.log().includes(warning)))
 })

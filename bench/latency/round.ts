@@ -58,14 +58,11 @@ export async function measureRound(
     const first = new Connection(target)
     await new Promise(resolve => first.send(resolve))
     first.close()
-    // V8 compiles again when the kind of load changes, so the warm-up ends at the measured rate.
-    for (const warmUp of isWarm
-      ? [
-          { rate: 1500, durationMs: 20_000 },
-          { rate, durationMs: 10_000 },
-        ]
-      : [])
-      await openLoop(target, { connections: 100, usesAll: true, ...warmUp })
+    if (isWarm) {
+      await openLoop(target, { connections: 100, usesAll: true, rate: 1500, durationMs: 20_000 })
+      // V8 compiles again when the kind of load changes, so the warm-up ends at the measured rate.
+      await openLoop(target, { connections: 100, usesAll: true, rate, durationMs: 10_000 })
+    }
     const cpuBefore = total(cpuMicros)
     const report = await openLoop(target, { connections: 100, usesAll: !isTcp, rate, durationMs: seconds * 1000 })
     if (report.errors > 0)

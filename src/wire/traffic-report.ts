@@ -153,6 +153,8 @@ export const TrafficReport = z.object({
   upstreams: z.array(UpstreamCounts).max(reportLimits.upstreams),
   /** Upstreams whose local port cannot be bound. */
   unbound: z.array(z.object(otherEnd)).max(reportLimits.upstreams).optional(),
+  /** True while a sidecar has not tried all its ports, so that `unbound` is incomplete. */
+  isBinding: z.boolean().optional(),
   /** Recent inbound call and error rates for each peer. The row with an empty `peer` covers all callers. */
   history: z
     .array(z.object({ peer: name, calls: rates, errors: rates }))

@@ -108,6 +108,7 @@ export class TrafficReporter {
       certificateMs: identity ? identity.validBeforeMs - Date.now() : null,
       boundsMs: isEmpty(counted.inbound) && counted.upstreams.length === 0 ? [] : [...durationBoundsMs],
       ...counted,
+      ...(gauges.isBinding() && { isBinding: true }),
       ...this.#history.report(),
       ...(this.#options.kind === 'mesh-gateway' && { guests: guests.read(), reversePeers }),
       keyFailures: Array.from(keyFailures, ({ sinceMs, ...each }) => ({ ...each, ageMs: Math.max(0, last.atMs - sinceMs) })),

@@ -128,6 +128,7 @@ export class Outbound {
   /** Connections of the app that belong to no single upstream (see `track`). */
   readonly #shared: ConnectionSet<ClientSocket>
   #plan: SidecarPlan | undefined
+  #pendingUpdates = 0
   /** The open listeners by the `nameKey` of their upstream. */
   #byNameKey = new Map<string, OpenListener>()
   /** The subscribed names by their virtual address; built on demand. */
@@ -166,6 +167,11 @@ export class Outbound {
       if (open.wasTried && !open.isOnDemand && (!open.isBound() || open.twinListener?.listening === false)) unbound.push(name)
     })
     return unbound
+  }
+
+  /** True until every port has been tried once. Meanwhile, `unbound` is incomplete. */
+  get isBinding(): boolean {
+    return this.#plan === undefined || this.#pendingUpdates > 0
   }
 
   /** The local port of an upstream. */
@@ -248,7 +254,9 @@ export class Outbound {
       else if (plan.roots.has(open.realm)) drainListener(open, this.#listeners.get(open.name))
       else open.connections.cut()
     }
-    await Promise.all(tried)
+    if (tried.length === 0) return
+    this.#pendingUpdates += 1
+    await Promise.all(tried).finally(() => (this.#pendingUpdates -= 1))
   }
 
   close(): void {

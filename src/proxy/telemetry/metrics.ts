@@ -95,6 +95,7 @@ export class ProxyMetrics {
     cacheStale: (): number => 0,
     /** Names of the upstreams whose port cannot be bound. */
     unbound: (): readonly string[] => [],
+    isBinding: (): boolean => false,
     open: new Map<Direction, () => number>(),
     /** The number of ejected endpoints of each upstream. A gateway has a single entry. */
     ejected: new Map<string, () => number>(),

@@ -76,25 +76,34 @@ const numberStep = clusterStep(
   },
 )
 
+/** How long a sidecar may take to report its ports, and to try them after its start. */
 const reportMs = 5000
+const bindingMs = 20_000
 
 /** Another program may have taken a registered port while its sidecar was stopped. Only the sidecar knows whose socket it is. */
 async function demandBound(call: Call, port: Upstream): Promise<void> {
   const [key, beganMs] = [proxyKey(askedNode(call), sidecarId(hostService)), performance.now()]
   const isOfPort = ({ service, peer }: { service: string; peer: string }) => isSameName(`${service}@${peer}`, portTarget(port))
-  let isTaken = false
-  for (let waitedMs = 0; waitedMs < reportMs; waitedMs = performance.now() - beganMs) {
+  let [isTaken, wasBinding] = [false, false]
+  for (let waitedMs = 0; waitedMs < (wasBinding && !isTaken ? bindingMs : reportMs); waitedMs = performance.now() - beganMs) {
     const { heard } = await call.agent.traffic.scene()
     const fresh = heard.flatMap(each => each.reports).filter(each => each.proxy === key && each.ageMs <= waitedMs)
-    if (fresh.some(({ report }) => !report.unbound?.some(isOfPort))) return
+    const complete = fresh.filter(({ report }) => !report.isBinding)
+    if (complete.some(({ report }) => !report.unbound?.some(isOfPort))) return
     // The report may have been on its way while the sidecar bound the port, so wait for a later one.
-    isTaken ||= fresh.length > 0
+    isTaken ||= complete.length > 0
+    wasBinding ||= complete.length < fresh.length
     await delay(100)
   }
   if (isTaken)
     throw new MeshError(
       'conflict',
       `Another program has taken port ${port.localBindPort}, and gets the calls to ${portTarget(port)}. Stop it, or choose another --listen.`,
+    )
+  if (wasBinding)
+    throw new MeshError(
+      'unavailable',
+      `The sidecar has not opened port ${port.localBindPort} yet. Its log has the cause; then repeat this command.`,
     )
 }
 

@@ -2,93 +2,134 @@
  * Compiles a gateway's routes: which SNI leads where, for each listening address. A route whose server name does not belong to its cluster
  * and partition is refused, and so are all routes of a name that is claimed more than once.
  */
-import type { Memo } from './memo.ts'
+import { groupBy } from '../../lib/collections/group-by.ts'
+import { patched } from '../../lib/collections/map-versions.ts'
+import { RoundRobin } from '../balance/round-robin.ts'
 import { partitionOf } from '../names/partition-name.ts'
 import type { EndpointsPlan, GatewayRoute, RootsPlan } from './plan.ts'
 import { internalSni, isExternalSniOf, isPeeringServerName, peeringServerName } from '../names/sni.ts'
 import type { Self, SniRoute } from '../snapshot/snapshot.ts'
 
-export interface RouteRow {
+export const routeScopes = ['exported', 'server', 'internal', 'imported', 'peer-server'] as const
+
+interface RouteResource {
   scope: GatewayRoute['scope']
   version: string
   value: SniRoute
 }
 
+interface RouteRow extends RouteResource {
+  key: string
+  route: GatewayRoute
+  fault: string | undefined
+}
+
 interface RouteContext {
   self: Self
+  resourceOf(key: string): RouteResource | undefined
   /** True if proxies of this cluster call the peer through this gateway. Pass an empty string to ask about calls to other partitions. */
   passesTo(peer: string): boolean
   rootsOf: (peer: string) => RootsPlan | undefined
   /** Names of the upstreams and chains that requests may be routed to. */
   routableNames: ReadonlySet<string>
-  memo: Memo
-  /** Returns the same object as in the previous compilation while the endpoints are unchanged. */
-  endpoints(name: string): EndpointsPlan
+  endpoints: ReadonlyMap<string, EndpointsPlan>
 }
 
-interface Tables {
-  wan: Map<string, GatewayRoute>
-  /** Routes for the LAN address. Identical to `shared` if the gateway has only one address. */
-  lan: Map<string, GatewayRoute>
+/** What differs from the previous compilation. */
+interface RouteChanges {
+  /** The resource keys of routes. */
+  keys: readonly string[]
+  /** The names of endpoint lists. */
+  endpoints: ReadonlySet<string>
+  /** The peers for which `rootsOf` or `passesTo` may give another result. */
+  peers: ReadonlySet<string>
+}
+
+/** All maps but `rows` are keyed by lower-case SNI. */
+export interface RouteTables {
+  wan: ReadonlyMap<string, GatewayRoute>
+  lan: ReadonlyMap<string, GatewayRoute>
   /** Routes for a single address, at which local callers cannot be told apart from callers in other clusters. */
-  shared: Map<string, GatewayRoute>
-  problems: string[]
+  shared: ReadonlyMap<string, GatewayRoute>
+  problems: ReadonlyMap<string, readonly string[]>
+  /** The settings on which all rows depend, as text. */
+  settings: string
+  rows: ReadonlyMap<string, RouteRow>
+  claims: ReadonlyMap<string, readonly RouteRow[]>
 }
 
-export function compileRoutes(rows: readonly RouteRow[], context: RouteContext): Tables {
-  const { self } = context
-  const problems: string[] = []
-  const claims = new Map<string, number>()
-  const checked = rows.map(row => ({ row, sni: row.value.sni.toLowerCase(), fault: rowProblem(row.scope, row.value, context) }))
-  // Count only valid routes, so that a peer cannot disable another peer's route by claiming its server name.
-  for (const { sni, fault } of checked) if (fault === undefined) claims.set(sni, (claims.get(sni) ?? 0) + 1)
-  const routeOf = routeCompiler(context)
-  const wan = new Map<string, GatewayRoute>()
-  const lan = new Map<string, GatewayRoute>()
-  const shared = new Map<string, GatewayRoute>()
-  for (const { row, sni, fault } of checked) {
-    const { scope, value } = row
-    const problem = fault ?? (claims.get(sni)! > 1 ? 'claimed more than once' : undefined)
-    if (problem !== undefined) {
-      problems.push(`${scope} ${value.sni}: ${problem}: refused`)
-      continue
-    }
-    const route = routeOf(row, sni)
-    lan.set(sni, route)
-    const isForPeers = scope === 'exported' || scope === 'server' || self.lanNamesOnWan
-    if (isForPeers) wan.set(sni, route)
-    const isToPeer = scope === 'imported' || scope === 'peer-server'
-    if (isForPeers || (isToPeer && context.passesTo(value.peer))) shared.set(sni, route)
+const noEndpoints: EndpointsPlan = { endpoints: [], picker: new RoundRobin([]) }
+
+/** Compiles only the server names that the changes concern. `before` must be of the same local trust domain. */
+export function compileRoutes(before: RouteTables | undefined, changes: RouteChanges, context: RouteContext): RouteTables {
+  const { datacenter, partition, lanNamesOnWan, passesToPeers } = context.self
+  const settings = JSON.stringify([datacenter, partition, lanNamesOnWan, passesToPeers, ...context.routableNames])
+  const stale = staleKeys(before, changes, settings)
+  const rows = patched(before?.rows, stale, key => compileRow(key, before?.rows.get(key), context))
+
+  const added = groupBy(
+    [...stale].flatMap(key => rows.get(key) ?? []),
+    row => row.route.sni,
+  )
+  const names = [...added.keys(), ...[...stale].flatMap(key => before?.rows.get(key)?.route.sni ?? [])]
+  const claims = patched(before?.claims, names, sni => {
+    const kept = before?.claims.get(sni)?.filter(row => !stale.has(row.key)) ?? []
+    return unlessEmpty(kept.concat(added.get(sni) ?? []))
+  })
+
+  const lan = patched(before?.lan, names, sni => {
+    // Count only valid routes, so that a peer cannot disable another peer's route by claiming its server name.
+    const valid = claims.get(sni)?.filter(row => row.fault === undefined)
+    return valid?.length === 1 ? valid[0]!.route : undefined
+  })
+  const wan = patched(before?.wan, names, sni => {
+    const route = lan.get(sni)
+    return route?.scope === 'exported' || route?.scope === 'server' || lanNamesOnWan ? route : undefined
+  })
+  const shared = patched(before?.shared, names, sni => {
+    const route = lan.get(sni)
+    const isToPeer = route?.scope === 'imported' || route?.scope === 'peer-server'
+    return isToPeer && context.passesTo(route.peer) ? route : wan.get(sni)
+  })
+  const problems = patched(before?.problems, names, sni => {
+    const refused = claims.get(sni)?.filter(row => row.route !== lan.get(sni)) ?? []
+    return unlessEmpty(refused.map(row => `${row.scope} ${row.value.sni}: ${row.fault ?? 'claimed more than once'}: refused`).sort())
+  })
+  return { wan, lan, shared, problems, settings, rows, claims }
+}
+
+function staleKeys(before: RouteTables | undefined, { keys, endpoints, peers }: RouteChanges, settings: string): Set<string> {
+  const stale = new Set(keys)
+  const concernsAll = before?.settings !== settings
+  if (!before || (!concernsAll && endpoints.size + peers.size === 0)) return stale
+  for (const { key, value } of before.rows.values())
+    if (concernsAll || endpoints.has(value.endpoints) || peers.has(value.peer)) stale.add(key)
+  return stale
+}
+
+/** Reuses the route of `before` if its resource and its endpoints are unchanged. */
+function compileRow(key: string, before: RouteRow | undefined, context: RouteContext): RouteRow | undefined {
+  const resource = context.resourceOf(key)
+  if (!resource) return undefined
+  const { scope, version, value } = resource
+  const fault = rowProblem(scope, value, context)
+  const { endpoints, picker } = context.endpoints.get(value.endpoints) ?? noEndpoints
+  if (before?.version === version && before.route.picker === picker) return { ...before, fault }
+  const { sni, service, peer, partition, upstream, hasRequests, failover } = value
+  const optional = {
+    ...(partition && { partition }),
+    ...(upstream === undefined ? {} : { upstream }),
+    ...(hasRequests && { hasRequests }),
+    ...(failover && { failover }),
   }
-  return hasOwnLan(self) ? { wan, lan, shared, problems } : { wan: shared, lan: shared, shared, problems }
+  return { key, scope, version, value, fault, route: { sni: sni.toLowerCase(), service, peer, scope, endpoints, picker, ...optional } }
 }
 
-/** The returned function reuses the route of the previous compilation if its row and its endpoints are unchanged. */
-function routeCompiler(context: RouteContext): (row: RouteRow, sni: string) => GatewayRoute {
-  type Compiled = Map<string, { version: string; route: GatewayRoute }>
-  const previous = context.memo.previous('routes') as Compiled | undefined
-  const compiled = context.memo.store<Compiled>('routes', new Map())
-  const targets = new Map<string, EndpointsPlan>()
-  return ({ scope, version, value }, sni) => {
-    if (!targets.has(value.endpoints)) targets.set(value.endpoints, context.endpoints(value.endpoints))
-    const { endpoints, picker } = targets.get(value.endpoints)!
-    let known = previous?.get(value.sni)
-    if (known?.version !== version || known.route.scope !== scope || known.route.picker !== picker) {
-      const { service, peer, partition, upstream, hasRequests, failover } = value
-      const optional = {
-        ...(partition && { partition }),
-        ...(upstream === undefined ? {} : { upstream }),
-        ...(hasRequests && { hasRequests }),
-        ...(failover && { failover }),
-      }
-      known = { version, route: { sni, service, peer, scope, endpoints, picker, ...optional } }
-    }
-    compiled.set(value.sni, known)
-    return known.route
-  }
+function unlessEmpty<T>(list: T[]): T[] | undefined {
+  return list.length > 0 ? list : undefined
 }
 
-function hasOwnLan({ listen, wan }: Self): boolean {
+export function hasOwnLan({ listen, wan }: Self): boolean {
   return wan !== undefined && (wan.address !== listen.address || wan.port !== listen.port)
 }
 

@@ -25,7 +25,7 @@ import type { EdgeListener } from '../snapshot/edge-listener.ts'
 import { importRefusal } from '../authorization/imports.ts'
 import { compilePodRanges } from '../catalog/kubernetes.ts'
 import { isHttpLike } from '../config/protocol.ts'
-import { compileRoutes } from './gateway-routes.ts'
+import { type RouteTables, compileRoutes, hasOwnLan, routeScopes } from './gateway-routes.ts'
 import { Memo } from './memo.ts'
 import { compileRoots, inboundRootsOf, rootsOf, type RootsPlan, type TrustedRoots } from './trusted-roots.ts'
 import { compileRouting, type RoutingPlan } from '../routing/routing.ts'
@@ -207,8 +207,10 @@ export interface GatewayPlan {
   guests: ReadonlyMap<string, GuestResource>
   /** The names of the upstreams and chains that speak HTTP, by lower-case name. */
   routable: ReadonlyMap<string, string>
+  /** All endpoint lists by name, whether or not a route leads to them. */
+  endpoints: ReadonlyMap<string, EndpointsPlan>
   /** The endpoint with this address, if any service has one, whether or not a route leads to it. */
-  listed(endpoint: Endpoint): Endpoint | undefined
+  listed: (endpoint: Endpoint) => Endpoint | undefined
   problems: readonly string[]
   resources: Resources
   memo: Memo
@@ -257,7 +259,16 @@ function allOf<K extends ResourceKind>(resources: Resources, kind: K): Found<K>[
 }
 
 /** A proxy may have thousands of resources of these kinds. Only the changed ones are compiled. */
-const patchedKinds: ReadonlySet<string> = new Set<ResourceKind>(['name', 'upstream', 'chain', 'endpoints', 'roots', 'guest'])
+const patchedKinds: ReadonlySet<string> = new Set<ResourceKind>([
+  'name',
+  'upstream',
+  'chain',
+  'endpoints',
+  'roots',
+  'guest',
+  'reverse',
+  ...routeScopes,
+])
 
 interface Input {
   resources: Resources
@@ -334,52 +345,68 @@ class Compiler {
 
   gateway(revision: number): GatewayPlan {
     const self = this.#self
-    const rows = (['exported', 'server', 'internal', 'imported', 'peer-server'] as const).flatMap(scope =>
-      allOf(this.#others, scope).map(({ version, value }) => ({ scope, version, value })),
-    )
+    const previous = this.#previous as GatewayPlan | undefined
     const upstreams = this.#upstreams()
     const chains = this.#chains()
-    const reverse = new Map<string, ReversePlan>()
-    for (const { name, value } of allOf(this.#others, 'reverse')) {
-      const pinned = rootsOf(this.#roots, name)
-      if (pinned !== undefined) reverse.set(name, { ...value, roots: pinned })
-    }
-    const { wan, lan, shared, problems } = compileRoutes(rows, {
-      self,
-      passesTo: peer => self.passesToPeers === true || reverse.get(peer)?.wasReverse === true,
-      rootsOf: peer => rootsOf(this.#roots, peer),
-      routableNames: new Set([...upstreams.keys(), ...chains.keys()]),
-      memo: this.#memo,
-      endpoints: name => this.#endpoints(name),
+    const endpoints = this.#endpoints()
+    const peers = new Set([...this.#changedNames('reverse'), ...this.#peersWithOtherRoots()])
+    const reverse = patched(previous?.reverse, peers, peer => {
+      const [found, roots] = [valueOf(this.#resources, 'reverse', peer), rootsOf(this.#roots, peer)]
+      return found && roots && { ...found.value, roots }
     })
-    this.#problems.push(...problems)
+    const { wan, lan, shared } = this.#routes(peers, { upstreams, chains, endpoints, reverse })
     return {
       kind: 'gateway',
       revision,
       self,
-      wan,
-      lan,
+      wan: hasOwnLan(self) ? wan : shared,
+      lan: hasOwnLan(self) ? lan : shared,
       shared,
       roots: this.#roots.accepted,
       upstreams,
       chains,
       calledNames: this.#calledNames(),
       reverse,
-      guests: patched(
-        (this.#previous as GatewayPlan | undefined)?.guests,
-        this.#changedNames('guest'),
-        name => valueOf(this.#resources, 'guest', name)?.value,
-      ),
+      guests: patched(previous?.guests, this.#changedNames('guest'), name => valueOf(this.#resources, 'guest', name)?.value),
       routable: new Map(
         [...upstreams.values(), ...chains.values()].flatMap(({ name, resource }) =>
           isHttpLike(resource.protocol) ? [[nameKey(name), name]] : [],
         ),
       ),
-      listed: endpointFinder(this.#resources),
+      endpoints,
+      listed: previous?.endpoints === endpoints ? previous.listed : endpointFinder(endpoints),
       problems: this.#problems,
       resources: this.#resources,
       memo: this.#memo,
     }
+  }
+
+  #routes(
+    changedPeers: ReadonlySet<string>,
+    { upstreams, chains, endpoints, reverse }: Pick<GatewayPlan, 'upstreams' | 'chains' | 'endpoints' | 'reverse'>,
+  ): RouteTables {
+    const keys = routeScopes.flatMap(scope => this.#changed.filter(key => key.startsWith(`${scope}/`)))
+    const changes = { keys, peers: changedPeers, endpoints: new Set(this.#changedNames('endpoints')) }
+    const tables = compileRoutes(this.#previous && (this.#memo.previous('routes') as RouteTables), changes, {
+      self: this.#self,
+      resourceOf: key => {
+        const scope = key.slice(0, key.indexOf('/')) as GatewayRoute['scope']
+        const found = valueOf(this.#resources, scope, key.slice(scope.length + 1))
+        return found && { ...found, scope }
+      },
+      passesTo: peer => this.#self.passesToPeers === true || reverse.get(peer)?.wasReverse === true,
+      rootsOf: peer => rootsOf(this.#roots, peer),
+      routableNames: new Set([...upstreams.keys(), ...chains.keys()]),
+      endpoints,
+    })
+    for (const problems of tables.problems.values()) this.#problems.push(...problems)
+    return this.#memo.store('routes', tables)
+  }
+
+  /** Includes a peer whose own resource is unchanged, because another one has claimed or released its realm. */
+  #peersWithOtherRoots(): string[] {
+    const [before, after] = [this.#previousRoots?.accepted, this.#roots.accepted]
+    return changedKeys(before, after).flatMap(realm => [before, after].flatMap(roots => roots?.get(realm)?.peer ?? []))
   }
 
   /** Each service is compiled from its own resources alone, so that no rule or token provider of another one applies to it. */
@@ -456,11 +483,10 @@ class Compiler {
     return { authorizer, intentions: sources }
   }
 
-  #endpoints(name: string): EndpointsPlan {
-    const found = valueOf(this.#resources, 'endpoints', name)
-    return this.#memo.part<EndpointsPlan & { picker: RoundRobin }>(`endpoints/${name}`, found?.version ?? '', before => {
-      const endpoints = found?.value.endpoints ?? []
-      return { endpoints, picker: new RoundRobin(endpoints, before?.picker) }
+  #endpoints(): ReadonlyMap<string, EndpointsPlan> {
+    return this.#patch<EndpointsPlan & { picker: RoundRobin }>('endpoints', this.#changedNames('endpoints'), (name, before) => {
+      const endpoints = valueOf(this.#resources, 'endpoints', name)?.value.endpoints
+      return endpoints && { endpoints, picker: new RoundRobin(endpoints, before?.picker) }
     })
   }
 
@@ -507,7 +533,7 @@ class Compiler {
     })
   }
 
-  /** Like `patched`, for a map that only the next compilation needs. */
+  /** Like `patched`, for a map that the memo passes to the next compilation. */
   #patch<T>(part: string, keys: string[], build: (key: string, before: T | undefined) => T | undefined): ReadonlyMap<string, T> {
     const before = this.#previous && (this.#memo.previous(part) as ReadonlyMap<string, T>)
     const after = patched(before, keys, key => build(key, before?.get(key)))
@@ -516,14 +542,12 @@ class Compiler {
 }
 
 /** A closure made inside the compiler would keep the compiler, and through it every earlier plan, in memory. */
-function endpointFinder(resources: Resources): GatewayPlan['listed'] {
+function endpointFinder(lists: GatewayPlan['endpoints']): GatewayPlan['listed'] {
   let listed: Map<string, Endpoint> | undefined
-  return endpoint => (listed ??= endpointsByAddress(resources)).get(addressOf(endpoint))
-}
-
-function endpointsByAddress(resources: Resources): Map<string, Endpoint> {
-  const lists = [...resources.values()].flatMap(each => (each.kind === 'endpoints' && each.value ? each.value.endpoints : []))
-  return new Map(lists.map(each => [addressOf(each), each]))
+  return endpoint => {
+    listed ??= new Map([...lists.values()].flatMap(list => list.endpoints).map(each => [addressOf(each), each]))
+    return listed.get(addressOf(endpoint))
+  }
 }
 
 /** Returns `before` if nothing has changed. The picker keeps its state when endpoints or settings change. */

@@ -207,7 +207,7 @@ export class Gateway {
     this.#terminator.update(plan, identity)
     this.#guests.update(plan, identity)
     this.#reverse.update(plan, identity)
-    this.#dialer.update([...plan.wan.values(), ...plan.lan.values()])
+    if (plan.endpoints !== before?.endpoints) this.#dialer.update([...plan.endpoints.values()])
     const { listen, wan } = plan.self
     // A WAN listener on the same port cannot be told apart from a LAN listener that is bound to all addresses.
     const separate = wan !== undefined && plan.lan !== plan.wan && !(isAnyAddress(listen.address) && wan.port === listen.port)

@@ -7,7 +7,7 @@ import type { Logger } from '../../lib/log.ts'
 import { distanceLimits, Distances } from '../../mesh/balance/distances.ts'
 import { Outlier } from '../../mesh/balance/outlier.ts'
 import type { Picker } from '../../mesh/balance/picker.ts'
-import type { GatewayRoute } from '../../mesh/plan/plan.ts'
+import type { GatewayRoute, EndpointsPlan } from '../../mesh/plan/plan.ts'
 import { noDescriptors, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { addressOf, names, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
@@ -49,9 +49,8 @@ export class RouteDialer {
     metrics.gauges.ejected.set('', () => this.#outlier.ejected)
   }
 
-  update(routes: readonly GatewayRoute[]): void {
-    // A service has one route for each peer, and these routes share one endpoint list, so deduplicate the lists.
-    const endpoints = [...new Set(routes.map(route => route.endpoints))].flat()
+  update(lists: readonly EndpointsPlan[]): void {
+    const endpoints = lists.flatMap(list => list.endpoints)
     const addresses = new Set(endpoints.map(addressOf))
     this.#outlier.update(undefined, addresses)
     this.#distances.keep(addresses)

@@ -67,8 +67,8 @@ t.test('a gateway serves the names of its own partition, and each imported one f
     route('imported', '9', ofA, { peer: 'b' }),
   ) as GatewayPlan
   const wan = [internal('own'), `v2.${internal('own')}`, toPeer]
-  t.same([...plan.wan.keys()], wan)
-  t.same([...plan.lan.keys()], [...wan, internal('other'), ofA], 'the LAN address also serves the names imported for their owners')
+  t.same([...plan.wan.keys()], wan.toSorted())
+  t.same([...plan.lan.keys()], [...wan, internal('other'), ofA].sort(), 'the LAN address also serves the names imported for their owners')
   t.equal(plan.lan.get(ofA)!.peer, 'a')
 })
 

@@ -26,6 +26,7 @@ const self = fc.record({
     listen: fc.constant({ address: '127.0.0.1', port: 1 }),
     wan: fc.constantFrom(undefined, { address: '127.0.0.1', port: 1 }, { address: '127.0.0.1', port: 2 }),
     lanNamesOnWan: fc.boolean(),
+    passesToPeers: fc.boolean(),
     defaultAction: fc.constantFrom('allow', 'deny'),
     inboundPeers: fc.subarray(['east', 'west']),
   }),
@@ -93,7 +94,7 @@ function said(plan: Plan | undefined): unknown {
   if (plan.kind === 'gateway') {
     const table = (routes: typeof plan.wan) =>
       [...routes].map(([sni, { scope, peer, endpoints, picker }]) => [sni, scope, peer, endpoints, picker.size])
-    return { wan: table(plan.wan), lan: table(plan.lan), problems: plan.problems }
+    return { wan: table(plan.wan), lan: table(plan.lan), shared: table(plan.shared), reverse: [...plan.reverse], problems: plan.problems }
   }
   const upstreams = [...plan.upstreams.values()].map(({ name, trustDomain, spiffeIds, rootPems, endpoints, picker, version }) => {
     return [name, trustDomain, [...spiffeIds], rootPems, endpoints, picker.size, version]
@@ -170,6 +171,34 @@ t.test('valid upstreams follow every change of their endpoints and roots', async
     { numRuns: numRuns / 10 },
   )
   t.ok(usable > numRuns / 10, 'upstreams had endpoints')
+})
+
+t.test('valid routes follow every change of their endpoints, roots, rivals and settings', async t => {
+  const gateway = self.map(each => ({ ...each, value: { ...each.value, kind: 'mesh-gateway' } }))
+  const reverse = fc.record({
+    kind: fc.constant('reverse'),
+    name: fc.constantFrom('east', 'west'),
+    value: fc.record({ wasReverse: fc.boolean() }),
+  })
+  const terminated = honestRow.map(each => ({ ...each, value: { ...each.value, upstream: 'api' } }))
+  const added = fc.oneof(honestRow, honestRow, terminated, honestUpstream, endpoints, roots, fc.constantFrom(...usualRoots), reverse)
+  const removed = added.map(each => ({ ...each, value: null }))
+  const changes = fc.array(fc.oneof({ arbitrary: added, weight: 10 }, removed, gateway), { minLength: 30, maxLength: 30 })
+  let served = 0
+  fc.assert(
+    fc.property(gateway, changes, (first, list) => {
+      const resources = new Map<string, Resource>()
+      let plan: Plan | undefined
+      for (const each of [first, ...usualRoots, ...list]) {
+        resources.set(resourceKey(each), { ...each, version: JSON.stringify(each.value) } as unknown as Resource)
+        plan = compile(new Map(resources), plan)!
+        deepStrictEqual(said(plan), said(compile(resources)))
+        if (plan.kind === 'gateway') served += plan.lan.size
+      }
+    }),
+    { numRuns: numRuns / 10 },
+  )
+  t.ok(served > numRuns, 'the gateway had routes')
 })
 
 t.test('a gateway serves no name outside its owner’s trust domain, and none that two may claim', t => {

@@ -249,7 +249,7 @@ t.test('a gateway serves each name where it belongs', t => {
   const plan = gateway(compile(all({})))
   t.same(plan.problems, [])
   t.same([...plan.wan.keys()], [exported, server], 'the WAN address serves only the exported and the server name')
-  t.same([...plan.lan.keys()], [exported, server, internal, imported], 'the LAN address serves all names')
+  t.same([...plan.lan.keys()], [internal, exported, imported, server], 'the LAN address serves all names')
   t.match(plan.lan.get(imported), { scope: 'imported', peer: 'east', service: 'api', sni: imported })
   t.equal(plan.wan.get(exported)!.picker.pick()?.port, 5)
 
@@ -260,10 +260,10 @@ t.test('a gateway serves each name where it belongs', t => {
   const asked = gateway(compile(all({ wan: undefined, lanNamesOnWan: true })))
   t.equal(asked.wan.size, 4, 'unless asked for')
   const passing = gateway(compile(all({ wan: undefined, passesToPeers: true })))
-  t.same([...passing.lan.keys()], [exported, server, imported], 'or callers of this cluster need it to reach a peer')
+  t.same([...passing.lan.keys()], [exported, imported, server], 'or callers of this cluster need it to reach a peer')
   const apart = gateway(compile(all({ passesToPeers: true })))
   t.same([...apart.wan.keys()], [exported, server], 'a separate WAN address does not serve the imported name')
-  t.same([...apart.shared.keys()], [exported, server, imported], 'the shared routes include the imported name')
+  t.same([...apart.shared.keys()], [exported, imported, server], 'the shared routes include the imported name')
   t.end()
 })
 

@@ -54,6 +54,8 @@ experimental.registerResolver(scheme, PassthroughResolver)
 export class GrpcClient extends Client {
   readonly #closed = new AbortController()
   #proxyProblem: string | undefined
+  /** True once a TCP connection was established. */
+  hasConnected = false
 
   constructor(
     { address, leavesCluster = false }: { address: string; leavesCluster?: boolean },
@@ -90,6 +92,7 @@ export class GrpcClient extends Client {
       abortAfter(this.#closed.signal, connectTimeoutMs),
     )
     this.#proxyProblem = undefined
+    this.hasConnected = true
     return socket
   }
 }

@@ -166,7 +166,7 @@ export class Dialer {
     const rounds = Math.floor(this.#failures / ring.length)
     this.#current = {
       ...transport.openStream(
-        ring.length > 1 ? { ...target, connectMs: connectMs * (1 + rounds) } : target,
+        ring.length > 1 ? { ...target, connectMs: connectMs * (1 + rounds) } : { ...target, mayBeBusy: rounds > 1 },
         link => this.#begin(target, link),
         clock,
         status => this.#over(target, status),

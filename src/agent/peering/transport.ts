@@ -29,6 +29,8 @@ export interface Target {
   former?: boolean
   /** Connect timeout. It is set when there are other addresses to try. */
   connectMs?: number
+  /** True after an outage of the server, when all its peers reconnect at once. */
+  mayBeBusy?: boolean
 }
 
 export interface PeerTransport {
@@ -53,6 +55,8 @@ export interface PeerTransport {
 
 /** Deadline for the first message. Acceptors subscribe at once, so silence means that the server hangs or is not a peering server. */
 const answerMs = 10_000
+/** Replaces `answerMs` once a server that may be busy has accepted the connection. Giving up would only add to its backlog. */
+const busyAnswerMs = 60_000
 /** Timeout of a silent connection when there are other addresses to try. It is shorter than the default. */
 const failoverMs = 30_000
 /** Deadline of the secret exchange. It is long, because the peer accepts the secret only once, so giving up wastes the token. */
@@ -104,13 +108,16 @@ export const grpcTransport: PeerTransport = {
     )
     let finished = false
     let silentMs: number | undefined
-    const giveUpAfter = (ms: number) =>
-      clock.after(ms, () => {
-        silentMs = ms
-        call.cancel()
-      })
-    const patience = giveUpAfter(answerMs)
-    const connecting = target.connectMs === undefined ? undefined : giveUpAfter(target.connectMs)
+    const giveUp = (afterMs: number) => {
+      silentMs = afterMs
+      call.cancel()
+    }
+    const { connectMs, mayBeBusy } = target
+    let patience = clock.after(answerMs, () => {
+      if (mayBeBusy && client.hasConnected) patience = clock.after(busyAnswerMs - answerMs, () => giveUp(busyAnswerMs))
+      else giveUp(answerMs)
+    })
+    const connecting = connectMs === undefined ? undefined : clock.after(connectMs, () => giveUp(connectMs))
     client.waitForReady(Infinity, () => {
       connecting?.cancel()
       // grpc-js reports a connection just before it stores it, so attach the monitor in a microtask.

@@ -200,6 +200,24 @@ void t.test('an address that takes the connection and says nothing is left for t
   t.same(ends, ['no answer within 3 s'])
 })
 
+void t.test('after an outage, a server that has accepted the connection gets a minute to answer', async t => {
+  const { target, times } = await acceptor(t, () => undefined)
+  const clock = new FakeClock()
+  const ends: string[] = []
+  dialer(
+    t,
+    () => [target],
+    () => ({ ended: error => void ends.push(error?.message ?? '') }),
+    clock,
+  )
+  for (const attempt of [1, 2, 3]) {
+    await until(() => times.length === attempt)
+    await until(() => clock.advance(1000).then(() => ends.length === attempt))
+    await clock.advance(2000)
+  }
+  t.same(ends, ['no answer within 10 s', 'no answer within 10 s', 'no answer within 60 s'])
+})
+
 void t.test('with other addresses the first of them is dialled first', async t => {
   const first = await acceptor(t, call => fail(call, status.FAILED_PRECONDITION))
   const second = await acceptor(t, call => fail(call, status.FAILED_PRECONDITION))

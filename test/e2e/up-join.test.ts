@@ -24,8 +24,20 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
   }
   const joinSecond = async () => second.up('--join', await first.saved('join-token create --host second'), '--public', '10.0.0.2:8443')
 
-  await first.up('--name', 'vendor', '--public', '10.0.0.1:8443')
+  await first.up('--name', 'vendor', '--public', '10.0.0.1:8443', '--bind', '127.0.0.1')
   await acme.up('--name', 'acme', '--accept', await first.saved('invite acme'))
+  await first.must('share api --app 3000 --with acme')
+  await acme.must(`import api@vendor --listen ${port}`)
+
+  await t.test('the public port stays open while the first host gets an address for other hosts', async t => {
+    const dialling = acme.launch('bash', '-c', 'while true < /dev/tcp/10.0.0.1/8443; do echo open; sleep 0.1; done')
+    await until('acme dials', async () => dialling.log().includes('open'))
+    await first.must('up --foreground --bind 10.0.0.1')
+    t.notMatch(dialling.log(), 'refused')
+    await dialling.stop()
+    await t.resolves(until('acme reaches the app', async () => (await acme.call(port)) === 'first', 90_000))
+  })
+
   const closed = await second.up('--join', await first.saved('join-token create --host second'))
   t.match(closed.log(), /its own --public.*Nothing was installed/s, 'each host of a vendor must be public')
   const file = await first.saved('join-token create --host second')
@@ -36,13 +48,12 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
   t.match(await first.run('join-token create --host second'), { code: 1, stderr: /isthmus evict second/ }, 'a name is given once')
 
   await acme.must('share db --app tcp://localhost:3000 --with vendor')
+  await second.must('share api --app 3000 --with acme')
   for (const host of [first, second]) {
-    await host.must('share api --app 3000 --with acme')
     t.match(await host.must('import db@acme --listen auto'), `:${port} leads to db@acme`, 'both hosts choose the same port')
     const isNamed = (await second.must('status')).includes(`:${port} on vendor`)
     t.equal(isNamed, host === first, 'status names the host of a port while only that host has it')
   }
-  await acme.must(`import api@vendor --listen ${port}`)
   await callsPassThrough(second, 'second')
 
   const hasMetrics = async () => /^isthmus_.*service="api"/m.test(await second.call(9102, '/metrics'))

@@ -8,15 +8,24 @@ import { hostService, hostTokenDescription, managedTag, wanBindPortKey } from '.
 import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
 import { validateConfig } from '../agent/validate.ts'
-import { type accessors, roles, type Host, type Role, type Runner } from './host.ts'
+import { type accessors, roles, type Role, type Runner, Host } from './host.ts'
 import { digest, programDigest, programPath } from './installation.ts'
 import { reachesServer } from './join.ts'
 
 /** Connected partners get this long to store a new public address before the former one closes. */
 const announceMs = 2000
 
-function configurationDigest(host: Host, runner: Runner, role: Role): string {
-  return digest(host.agentUrl + host.configuration(role) + runner.definition(role) + (role === 'agent' ? host.ownConfiguration() : ''))
+function configurationDigest(host: Host, runner: Runner, role: Role, configuration = host.configuration(role)): string {
+  return digest(host.agentUrl + configuration + runner.definition(role) + (role === 'agent' ? host.ownConfiguration() : ''))
+}
+
+/** True if the running gateway differs from the wanted one only by `--bind`. A hot restart applies that, and keeps the public port open. */
+function isOnlyRebound(host: Host, runner: Runner): boolean {
+  const former = new Host(host.directory)
+  const isUpToDate = former.settings.applied?.gateway === configurationDigest(host, runner, 'gateway', former.configuration('gateway'))
+  const hasMoved = former.settings.bind !== host.settings.bind
+  former.settings.bind = host.settings.bind
+  return hasMoved && isUpToDate && runner.isRunning('gateway') && former.configuration('gateway') === host.configuration('gateway')
 }
 
 /** `hasChanged` says whether any process was started or replaced. A joined host also starts without a server, from its caches. */
@@ -27,6 +36,7 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
   const wanted = { agent: of('agent'), gateway: of('gateway'), sidecars: of('sidecars'), program }
   const stale = roles.filter(role => !runner.isRunning(role) || applied?.[role] !== wanted[role])
   const isUpgrade = applied?.program !== program
+  const isRebound = isOnlyRebound(host, runner)
   // The digests of stale processes are dropped first, so that the next run restarts them if this one fails.
   host.settings.applied = applied && { ...applied, ...Object.fromEntries(stale.map(role => [role, ''])) }
   host.save()
@@ -40,8 +50,9 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
     if (role === 'gateway') hasServer = await reachesServer(host)
     if (role !== 'agent' && hasServer) await provideToken(host, role)
     if (role === 'gateway' && hasServer) await advertiseGateway(host, runner.isRunning(role))
+    if (role === 'gateway' && isRebound) await hotRestart(host, runner, role)
     // Proxies keep serving while their agent restarts.
-    if (stale.includes(role) || (isUpgrade && role === 'agent')) await runner.restart(role)
+    else if (stale.includes(role) || (isUpgrade && role === 'agent')) await runner.restart(role)
     else if (isUpgrade) await hotRestart(host, runner, role)
   }
   const path = '/v1/agent/health/service/id/mesh-gateway'

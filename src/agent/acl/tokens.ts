@@ -11,6 +11,7 @@ import type { Logger } from '../../lib/log.ts'
 import { whenDue } from '../../lib/time/validity.ts'
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { reservedIds } from '../../mesh/acl/builtin-policies.ts'
+import { updatedDescription } from '../../mesh/acl/enrolled-tokens.ts'
 import { isReservedId, isUuid } from '../../mesh/acl/names.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
 import { joinedHostOf } from '../../mesh/catalog/single-host.ts'
@@ -173,7 +174,7 @@ export class Tokens {
       const { expirationTime } = request
       const sameEnd = !expirationTime || Date.parse(expirationTime) === Date.parse(current.expirationTime ?? '')
       if (request.expirationTtlMs || !sameEnd) throw invalid(`Cannot change expiration time of ${accessorId}`)
-      return { ...current, ...this.#content(request) }
+      return { ...current, ...this.#content(request), description: updatedDescription(current.description, request.description) }
     })
   }
 

@@ -82,7 +82,10 @@ t.test('a stray workload is named, and evicted with its token', async t => {
   t.match(output, 'Still open: the join token was used once')
   t.match(output, /a workload enrolled as api from 127\.0\.0\.1 at 20.*, and runs on api--stray/, 'by whom')
   const command = /To remove all that it admitted: isthmus (.*)/.exec(output)![1]!
-  t.match(await isthmus(`${command} --dry-run`), { code: 0, output: /- token .* \(service api\)\n- node api--stray\nDry run/ })
+  const planned = await isthmus(`${command} --dry-run`)
+  t.match(planned, { code: 0, output: /- token .* \(service api\)\n- node api--stray\nDry run/ })
+  const edited = await isthmus(`acl token update --accessor-id ${/- token (\S+)/.exec(planned.output)![1]} --description suspect`)
+  t.match(edited.output, `${leaked.id}, suspect`, 'an edited description still names the join token')
 
   const evicted = await isthmus(command)
   t.equal(evicted.code, 0)

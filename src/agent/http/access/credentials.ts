@@ -4,6 +4,7 @@
  */
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { compileRules } from '../../../mesh/acl/compile-rules.ts'
+import { joinTokenOf } from '../../../mesh/acl/enrolled-tokens.ts'
 import type { AclToken, Grants } from '../../../mesh/acl/records.ts'
 import { parseRules } from '../../../mesh/acl/rules.ts'
 import { templateRules } from '../../../mesh/acl/templates.ts'
@@ -17,12 +18,6 @@ import type { Call } from '../route.ts'
 import { accessOf, type AccessRules, type OpenAccess } from '../../../mesh/access/open-access.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { ProxyStream } from '../../../wire/server-link.ts'
-
-export const enrolledDescription = (joinTokenId: string) => `enrolled with the join token ${joinTokenId}`
-
-export function isEnrolledWith({ description }: AclToken, joinTokenId: string): boolean {
-  return `${description},`.startsWith(`${enrolledDescription(joinTokenId)},`)
-}
 
 const timeText = (ms: number) => new Date(ms).toISOString().replace(/\.\d+/, '')
 
@@ -147,7 +142,7 @@ export function admittedBy(
 ): { tokens: AclToken[]; nodes: { id: string; name: string; address: string; joinedAt: number }[] } {
   const all = call.agent.acl.mode === 'off' ? [] : aclOf(call).tokens.list({}).value
   return {
-    tokens: all.filter(each => isEnrolledWith(each, id)),
+    tokens: all.filter(each => joinTokenOf(each.description) === id),
     nodes: [...call.agent.roster.list(), ...call.agent.roster.absent()].filter(each => each.joinToken === id),
   }
 }

@@ -1,13 +1,14 @@
 /** POST /v1/isthmus/evict: removes a stray workload or host with the tokens that would let it return, and revokes its certificates. */
 import { MeshError } from '../../../../lib/errors.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
+import { joinTokenOf } from '../../../../mesh/acl/enrolled-tokens.ts'
 import type { AclToken } from '../../../../mesh/acl/records.ts'
 import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
 import { evictPath, EvictRequest, type Removal } from '../../../../wire/access-report.ts'
 import { isProxyNode, livenessCheck, proxyLivenessName } from '../../../catalog/liveness-check.ts'
 import { currentActor } from '../../../audit/actor.ts'
 import { confirmChange, proxyStreams } from '../../../traffic/confirm-change.ts'
-import { admittedBy, agentlessNodes, enrolledDescription, identitiesOf, revokedAccess, unreachedAgents } from '../../access/credentials.ts'
+import { admittedBy, agentlessNodes, identitiesOf, revokedAccess, unreachedAgents } from '../../access/credentials.ts'
 import { servicesOn } from '../../access/nodes.ts'
 import { reportOf } from '../../access/report.ts'
 import { accessRules } from '../../access/rules.ts'
@@ -207,7 +208,7 @@ function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly
   const used = new Set(uses.map(each => each.accessorId))
   return aclOf(call)
     .tokens.list({})
-    .value.filter(each => each.description.startsWith(enrolledDescription('')) && !used.has(each.accessorId))
+    .value.filter(each => joinTokenOf(each.description) !== undefined && !used.has(each.accessorId))
     .flatMap(token => {
       const same = identitiesOf(token).filter(each => services.has(each))
       const Text = `the token ${token.accessorId} was enrolled for ${same.join(', ')} too, and no node uses it now. The workload may have kept it.`

@@ -5,7 +5,7 @@ import { AclToken } from '../../../../mesh/acl/records.ts'
 import { enrolPath } from '../../../../wire/join-token.ts'
 import { refineActor } from '../../../audit/actor.ts'
 import { type FoundToken, unknownToken } from '../../../members/join-tokens.ts'
-import { enrolledDescription, isEnrolledWith } from '../../access/credentials.ts'
+import { enrolledDescription, joinTokenOf } from '../../../../mesh/acl/enrolled-tokens.ts'
 import { needsNothing } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
@@ -31,7 +31,7 @@ async function enrol(call: Call): Promise<Reply> {
   const { agent, body, unfiltered } = call
   const { joinSecret, secretId } = requestOf(body)
   const { tokens } = aclOf(call)
-  const enrolled = () => [tokens.bySecret(secretId)].find(each => each && isEnrolledWith(each, joinSecret.split('.')[0]!))
+  const enrolled = () => [tokens.bySecret(secretId)].find(each => each && joinTokenOf(each.description) === joinSecret.split('.')[0]!)
   // Retry after a write conflict, which means that another workload has used the join token. The loop therefore ends at the latest when the
   // join token has no uses left.
   for (;;) {

@@ -2,9 +2,10 @@
  * Keeps the apps of `share --app` consistent with their terms across a restore. Agents keep their registrations, so the terms of the backup
  * would otherwise apply to an app that has moved since, and that was never shared on them.
  */
+import { listed } from '../../lib/text/listed.ts'
 import { sourceAddressOf } from '../../mesh/catalog/source-address.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
-import { type App, PendingChange, registeredCa, shownAppUrl, withChange } from '../../mesh/catalog/managed-service.ts'
+import { type App, PendingChange, registeredCa, shownAppUrl, withChange, portTarget } from '../../mesh/catalog/managed-service.ts'
 import { NodeService } from '../../mesh/catalog/service.ts'
 import { isManaged, managedTag } from '../../mesh/catalog/single-host.ts'
 import { keys } from '../catalog/keys.ts'
@@ -17,7 +18,7 @@ export interface RestoredApp {
   records: Map<string, Buffer>
   /** The keys to write in one transaction. */
   together: string[]
-  note?: string
+  note?: string | undefined
 }
 
 /** Returns undefined unless `key` is the present registration of the sidecar of an app, or of a host's imported ports. */
@@ -46,7 +47,8 @@ export function restoredApp(key: string, present: Records, saved: Records): Rest
   const [now, app] = [appIn(present), appIn(saved)]
   // The saved registration would reopen former ports until the agent replaces it, and would end a pending change too early.
   const records = saved.has(key) ? kept(key, pendingKey) : kept(pendingKey)
-  if (!now || app?.url === now.url) return { records, together: [] }
+  if (!now || app?.url === now.url)
+    return { records, together: [], note: closedPortsNote(node, sidecarIn(present, key), sidecarIn(saved, key)) }
   if (!app)
     return {
       // An app from after the backup keeps its protocol and Host for its next share.
@@ -59,6 +61,13 @@ export function restoredApp(key: string, present: Records, saved: Records): Rest
     together: [pendingKey, defaultsKey, partitionPrefix + keys.configEntry('service-intentions', service)],
     note: `The app ${service} on ${node} is at ${app.url} again, with the settings of the backup. To move it to ${now.url}, repeat that share command.`,
   }
+}
+
+function closedPortsNote(node: string, present: NodeService | undefined, saved: NodeService | undefined): string | undefined {
+  const open = new Set(present?.proxy.upstreams?.map(portTarget))
+  const closed = saved?.proxy.upstreams?.map(portTarget).filter(target => !open.has(target)) ?? []
+  if (closed.length === 0) return undefined
+  return `These ports on ${node} were closed after the backup, and stay closed: ${listed(closed)}. To open one, run there: isthmus import SERVICE@PEER --listen PORT`
 }
 
 function sidecarIn(records: Records, key: string): NodeService | undefined {

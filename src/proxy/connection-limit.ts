@@ -29,11 +29,8 @@ export function connectionLimit(limit: number, plan: () => Plan | undefined, met
       return true
     }
     metrics.refused(direction, 'limit').count += 1
-    failures.report(
-      'warn',
-      '',
-      `refused a connection: this service has ${open[direction]} ${direction} connections; raise --max-connections`,
-    )
+    const advice = plan()?.self.isManaged ? 'use fewer, or add a second host' : 'raise --max-connections'
+    failures.report('warn', '', `refused a connection: this service has ${open[direction]} ${direction} connections; ${advice}`)
     return false
   }
 }

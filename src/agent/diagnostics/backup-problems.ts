@@ -39,10 +39,11 @@ export function* backupProblems({ unfinishedRestore, partialRestore, isBackupPar
 const backupEveryMs = 7 * 86_400_000
 
 /** A host of `up` that only dials out needs no backup, because one new invitation replaces it. */
-export function* missingBackup({ backup, scene: { peerings, nowMs }, isUp, isTemporary }: Facts): Generator<Found> {
+export function* missingBackup({ backup, scene: { peerings, nowMs, tables }, isUp, isTemporary }: Facts): Generator<Found> {
   if (!backup) return
   const { latestBackup, scheduleFailure } = backup
-  const advice = isUp ? 'Keep daily backups, on another disk if you can: isthmus up --backup-dir DIR' : 'isthmus snapshot save FILE'
+  const where = tables.gateways().value.length > 1 ? '. Run on the first host' : ''
+  const advice = isUp ? `Keep daily backups, on another disk if you can${where}: isthmus up --backup-dir DIR` : 'isthmus snapshot save FILE'
   if (scheduleFailure !== undefined)
     yield {
       kind: 'backup-missing',

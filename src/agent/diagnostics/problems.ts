@@ -102,12 +102,11 @@ function* ofProxies(
   if (lost.length > 0) {
     const cause = `The agent on ${nodesOf(lost)} does not answer.`
     const text = `${cause} If the ${proxy} still runs there, it gets no changes.`
-    yield {
-      ...asLost,
-      text,
-      cause,
-      advice: `Start the agent, or remove a host that is gone: isthmus force-leave --prune ${shellWord(lost[0]!.node)}`,
-    }
+    const { node } = lost[0]!
+    const advice = isNodeOfUp?.(node)
+      ? `Run "isthmus up" there. If that host is lost, end its access: isthmus evict ${shellWord(node)}`
+      : `Start the agent, or remove a host that is gone: isthmus force-leave --prune ${shellWord(node)}`
+    yield { ...asLost, text, cause, advice }
   }
   const ended = silent.filter(({ isOwnNode }) => isOwnNode)
   if (ended.length > 0) {

@@ -1,6 +1,7 @@
 // Continuous requests while a test changes the mesh. Some clients keep their connection, others open a new one for each request; they read and write in
 // turns. All wrong responses are recorded with the reason.
 import { Agent } from 'node:http'
+import { isDeep } from './deep.ts'
 import { call } from './processes.ts'
 import { until } from './until.ts'
 
@@ -8,6 +9,11 @@ export interface TrafficOptions {
   /** Number of clients of each kind. */
   keepAlive: number
   fresh: number
+  /**
+   * Asks the app to delay each response, so that requests are always in flight without occupying a processor. The app must support the
+   * header `x-delay-ms`. A deep run ignores this option.
+   */
+  isPaced?: boolean
   /** Returns true for a correct response. */
   isRight?: (answer: { status: number; json: unknown }, body: string) => boolean
 }
@@ -44,12 +50,17 @@ export class SteadyTraffic {
   }
 
   async #call(agent: Agent | undefined, caller: number): Promise<void> {
+    const headers: Record<string, string> = this.#options.isPaced && !isDeep ? { 'x-delay-ms': '25' } : {}
     for (let i = 0; !this.#over; i += 1) {
       const body = i % 4 === 3 ? `caller ${caller} says ${i}` : ''
       const path = `/${caller}/${i}`
       const what = `${body === '' ? 'GET' : 'POST'} ${path} ${agent ? 'kept alive' : 'on a new connection'}`
       try {
-        const answer = await call(this.#port, path, { ...(body === '' ? {} : { method: 'POST', body }), ...(agent ? { agent } : {}) })
+        const answer = await call(this.#port, path, {
+          headers,
+          ...(body === '' ? {} : { method: 'POST', body }),
+          ...(agent ? { agent } : {}),
+        })
         const isRight = this.#options.isRight ?? (({ status }) => status === 200)
         if (!isRight(answer, body)) this.failures.push(`${what}: ${answer.status} ${answer.text.slice(0, 100)}`)
       } catch (error) {

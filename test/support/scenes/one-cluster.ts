@@ -40,7 +40,9 @@ export async function startApp(): Promise<Server> {
   const app = createServer((incoming, outgoing) => {
     const chunks: Buffer[] = []
     incoming.on('data', (chunk: Buffer) => chunks.push(chunk))
-    incoming.on('end', () => outgoing.end(`api heard ${Buffer.concat(chunks).toString()}`))
+    const respond = () => outgoing.end(`api heard ${Buffer.concat(chunks).toString()}`)
+    const delayMs = Number(incoming.headers['x-delay-ms'] ?? 0)
+    incoming.on('end', () => (delayMs > 0 ? setTimeout(respond, delayMs) : respond()))
   })
   await new Promise<void>(resolve => app.listen(0, '127.0.0.1', resolve))
   return app

@@ -11,7 +11,7 @@ t.setTimeout(900_000)
 
 const mesh = await startCaMesh(t, () => 'reconnect_timeout = "5s"')
 const { isthmus, east, running, eventually } = mesh
-const members = async () => (await isthmus('members')).output
+const members = () => mesh.outputOf('members')
 
 t.test('more rotations than there are cross-certificates lose no call and no host', async t => {
   const traffic = mesh.load()

@@ -44,7 +44,7 @@ t.test('the provider vault', { skip, timeout: 900_000 }, async t => {
     await eventually('the issuer is renewed', async () => (await issuer()) !== before)
   }
   const limitLifetime = (max_lease_ttl: string) => vault.write('sys/mounts/west/tune', { max_lease_ttl, default_lease_ttl: max_lease_ttl })
-  const certificates = async () => /certificates[^]*?\n(?=\S*\s*clocks)/.exec((await isthmus('check')).output)?.[0] ?? ''
+  const certificates = async () => /certificates[^]*?\n(?=\S*\s*clocks)/.exec(await mesh.outputOf('check'))?.[0] ?? ''
 
   await t.test('the signing CA of Vault is the anchor', async t => {
     t.same(

@@ -8,6 +8,8 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import type { Test } from 'tap'
+import { isthmus as runInProcess } from '../../cli/harness.ts'
+import { isDeep } from '../deep.ts'
 import { freePorts } from '../free-ports.ts'
 import { call, cliPath, ClusterProcess, start, until, type Running } from '../processes.ts'
 import { SteadyTraffic } from '../steady-traffic.ts'
@@ -30,8 +32,9 @@ export async function startCaMesh(t: Test, hcl: (directory: string) => string = 
   const started: Running[] = []
   t.teardown(() => Promise.all(started.map(each => each.stop('SIGKILL'))))
   const file = (name: string, text?: string) => (text !== undefined && writeFileSync(join(directory, name), text), join(directory, name))
+  const serverEnv = { HOME: file('server'), ISTHMUS_HTTP_ADDR: `https://127.0.0.1:${https}` }
   const begin = (host: string, words: string) => {
-    const env = { HOME: file(host), ...(host === 'server' && { ISTHMUS_HTTP_ADDR: `https://127.0.0.1:${https}` }) }
+    const env = host === 'server' ? serverEnv : { HOME: file(host) }
     started.push(start(process.execPath, [cliPath, ...words.split(' ')], env))
     return started.at(-1)!
   }
@@ -40,13 +43,18 @@ export async function startCaMesh(t: Test, hcl: (directory: string) => string = 
     const [code] = await once(running.child, 'close')
     return { code: code as number, output: running.log() }
   }
+  /** Returns the output of a command that a test polls. It runs in this process, because a process for each attempt would occupy a processor. */
+  const outputOf = async (words: string) => {
+    const { stdout, stderr } = await runInProcess(words.split(' '), { env: serverEnv })
+    return stdout + stderr
+  }
   const token = async (words: string) => /^eyJ.*/m.exec((await isthmus(words)).output)![0]
   const eventually = (what: string, holds: () => Promise<unknown>) => until(what, async () => Boolean(await holds()), patienceMs, 250)
 
   const config = { secure: true, bind_addr: '127.0.0.1', data_dir: file('data'), ports: { https, grpc_tls, server, dns: -1 } }
   const files = `--config-file ${file('agent.json', JSON.stringify(config))} --config-file ${file('more.hcl', `datacenter = "west"\n${hcl(directory)}`)}`
   // The delay keeps requests of `load` in flight at all times, without occupying a processor.
-  const app = createServer((_, response) => setTimeout(() => response.end('api'), 40)).listen(0, '127.0.0.1')
+  const app = createServer((_, response) => setTimeout(() => response.end('api'), isDeep ? 40 : 120)).listen(0, '127.0.0.1')
   t.teardown(() => app.close().closeAllConnections())
   const commands = {
     server: () => `agent ${files}`,
@@ -92,6 +100,7 @@ export async function startCaMesh(t: Test, hcl: (directory: string) => string = 
     running,
     file,
     isthmus,
+    outputOf,
     launch,
     roots,
     works,

@@ -2,8 +2,10 @@
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
+import { setTimeout as delay } from 'node:timers/promises'
 import { connect } from 'node:tls'
 import t from 'tap'
+import { against } from '../../cli/harness.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, until, type ClusterProcess } from '../../support/processes.ts'
 import { eastName, registerWeb, startTwoClusters } from '../../support/scenes/two-clusters.ts'
@@ -43,7 +45,10 @@ for (const name of names) await until(`${name} answers`, async () => (await call
 
 /** The warnings and failures of `check` that match, each with its next step. */
 async function findings(cluster: ClusterProcess, about: RegExp): Promise<string[]> {
-  const lines = JSON.parse((await cluster.cli('check', '--format', 'json')).stdout) as { State: string; Text: string; Next?: string }[]
+  // Callers poll this function, and each `check` probes every service.
+  await delay(500)
+  const { stdout } = await against(`127.0.0.1:${cluster.ports.http}`)(['check', '--format', 'json'])
+  const lines = JSON.parse(stdout) as { State: string; Text: string; Next?: string }[]
   return lines.filter(each => each.State !== 'ok' && about.test(each.Text)).map(each => `${each.Text} -> ${each.Next}`)
 }
 /** Repeats `act`, because the proxies report only the last seconds. */

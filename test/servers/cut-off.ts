@@ -4,6 +4,7 @@
  */
 import { fileURLToPath } from 'node:url'
 import { call, ClusterProcess, until } from '../support/processes.ts'
+import { isTimed } from '../support/speed.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { ask, startIsthmus, stopCluster, type Cluster } from './clusters.ts'
 import type { HostedProcess } from './hosts.ts'
@@ -49,7 +50,8 @@ function writeThrough(agents: ClusterProcess[]): () => Promise<number> {
         last = performance.now()
       }
       requests.push(answer.then(({ text }) => record(text)).catch(() => {}))
-      await pause(100)
+      // Only the latency target needs a fine resolution.
+      await pause(isTimed ? 100 : 500)
     }
     longest = Math.max(longest, performance.now() - last)
     await Promise.all(requests)

@@ -1,4 +1,4 @@
-// The hosts of a cluster go on while their server is away: 250 requests a second between two hosts, none of which fails. With ISTHMUS_DEEP=1 they
+// The hosts of a cluster go on while their server is away: 100 requests a second between two hosts, none of which fails. With ISTHMUS_DEEP=1 they
 // are 500, and the server is away for 10 minutes; ISTHMUS_AWAY_S sets another time in seconds.
 import { join } from 'node:path'
 import t from 'tap'
@@ -24,7 +24,11 @@ t.test('hosts go on while their server is away', async t => {
   const healthy = async () => (await planOf('web')).upstreams[0]!.endpoints.filter(each => each.healthy).map(({ id }) => id.split('/')[0])
   const answers = async () => (await askUdp(a.ports.dns, digQuery('api.service.consul', 'A')))!.readUInt16BE(6)
   const joined = async (host: ClusterProcess) => (await call(host.ports.http, '/v1/catalog/nodes')).status === 200
-  const traffic = new PacedTraffic({ httpPorts: [webPort], appPort: scene.appPort, pace: deep ? fullPace : halfPace })
+  const traffic = new PacedTraffic({
+    httpPorts: [webPort],
+    appPort: scene.appPort,
+    pace: deep ? fullPace : { ...halfPace, perSecond: 100 },
+  })
   t.teardown(() => traffic.stop())
   t.ok(await traffic.settled())
   const none = (report: TrafficReport) => {

@@ -104,6 +104,14 @@ async function deploy(t: Test, { agent, isAgentless, isInProcess }: Deployment, 
   return service
 }
 
+const sharedServices = new Map<Deployment, ReturnType<typeof deploy>>()
+
+/** Returns the service that several cases share. Each case reports another status than the one before, and the last one kills it. */
+function sharedService(deployment: Deployment): ReturnType<typeof deploy> {
+  if (!sharedServices.has(deployment)) sharedServices.set(deployment, deploy(t, deployment, { output_max_size: 4 }))
+  return sharedServices.get(deployment)!
+}
+
 /** Runs `observe` for all deployments at once, and expects the same of each. */
 function row(name: string, expected: unknown, observe: (t: Test, deployment: Deployment) => Promise<unknown>): void {
   void t.test(name, async t => {
@@ -119,14 +127,16 @@ row('a token file may be a pipe, in UTF-16 with a byte-order mark and CRLF', 'bu
   return (await service.becomes('warning')).Output
 })
 
-row('the output of a check is cut to its limit', 'disk ... (captured 4 of 9 bytes)', async (t, deployment) => {
-  const service = await deploy(t, deployment, { output_max_size: 4 })
+row('the output of a check is cut to its limit', 'disk ... (captured 4 of 9 bytes)', async (_, deployment) => {
+  const service = await sharedService(deployment)
   await service.report('critical', 'disk full')
   return (await service.becomes('critical')).Output
 })
 
 t.test('a pause of the server fails no node', async t => {
-  const services = await Promise.all(Object.values(deployments).map(each => deploy(t, each)))
+  const services = await Promise.all(Object.values(deployments).map(each => sharedService(each)))
+  for (const service of services) await service.report('passing')
+  for (const service of services) await service.becomes('passing')
   const liveness = () => Promise.all(services.map(async each => (await each.checks()).find(({ CheckID }) => CheckID === 'serfHealth')!))
   const before = await liveness()
   server.agent.child.kill('SIGSTOP')
@@ -140,7 +150,7 @@ t.test('a pause of the server fails no node', async t => {
 })
 
 row('a dead service is deregistered with its sidecar, if its check asks for that', true, async (t, deployment) => {
-  const [other, service] = [await deploy(t, deployment), await deploy(t, deployment, { deregister_critical_service_after: '1s' })]
+  const [other, service] = [await sharedService(deployment), await deploy(t, deployment, { deregister_critical_service_after: '1s' })]
   for (const each of [other, service]) {
     await each.report('critical')
     await each.becomes('critical')

@@ -6,17 +6,26 @@ import { skipWithoutEtcd } from '../support/etcd.ts'
 import { loudly } from '../support/go-program.ts'
 import { call, until, type Answer } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
-import { ask, startIsthmus, stopCluster, type Cluster, type IsthmusOptions } from './clusters.ts'
+import { allReady, ask, startIsthmus, stopCluster, type Cluster, type IsthmusOptions } from './clusters.ts'
 import { loopbackHost, type HostedProcess } from './hosts.ts'
 
 t.setTimeout(900_000)
 const skip = skipWithoutEtcd
 const slowWrites = process.env['ISTHMUS_DEEP'] === '1' ? 30 : 6
 
-async function start(t: Test, options: Omit<IsthmusOptions, 'hosts' | 'directory'> = {}): Promise<Cluster> {
+async function start(t: Pick<Test, 'teardown'>, options: Omit<IsthmusOptions, 'hosts' | 'directory'> = {}): Promise<Cluster> {
   const directory = temporaryDirectory('states')
   const cluster = await startIsthmus({ hosts: [31, 32, 33].map(last => loopbackHost(last)), directory, ...options })
   t.teardown(() => stopCluster(cluster))
+  return cluster
+}
+
+let shared: Promise<Cluster> | undefined
+
+/** Returns the cluster for the cases that need no special etcd. Each case must leave all its processes running. */
+async function sharedCluster(): Promise<Cluster> {
+  const cluster = await (shared ??= start(t))
+  await allReady(cluster)
   return cluster
 }
 
@@ -77,37 +86,6 @@ t.test('a full etcd', { skip }, async t => {
   await sameEverywhere()
 })
 
-t.test('a server that slept while etcd dropped the history that it needs', { skip }, async t => {
-  const cluster = await start(t)
-  const [first, , sleeper] = cluster.servers as [HostedProcess, HostedProcess, HostedProcess]
-  await put(cluster, first, 'slow/changed', 'before')
-  await put(cluster, first, 'slow/deleted', 'before')
-  const { headers } = await ask(cluster, sleeper, '/v1/kv/slow/changed')
-  const waiting = ask(cluster, sleeper, `/v1/kv/slow/changed?raw&wait=2m&index=${String(headers['x-consul-index'])}`, {
-    timeoutMs: 120_000,
-  })
-  await new Promise(resolve => setTimeout(resolve, 500))
-  sleeper.freeze()
-  // More than the connection between etcd and the server holds, and then more revisions than etcd keeps for it.
-  const large = 'x'.repeat(400_000)
-  for (let i = 0; i < 50; i += 1) await put(cluster, first, `slow/large-${i % 3}`, `${i}${large}`)
-  const writers = Array.from({ length: 4 }, async (_, writer) => {
-    for (let i = 0; i < 400; i += 1) await put(cluster, first, 'slow/one-at-a-time', `${writer} ${i}`)
-  })
-  await Promise.all(writers)
-  await put(cluster, first, 'slow/changed', 'after')
-  await ask(cluster, first, '/v1/kv/slow/deleted', { method: 'DELETE' })
-  await put(cluster, first, 'slow/new', 'after')
-  await compact(cluster)
-  sleeper.thaw()
-  t.same(await Promise.all(['changed', 'deleted', 'new'].map(key => read(cluster, sleeper, `slow/${key}`))), ['after', undefined, 'after'])
-  // The server may notice first that it has heard nothing for seconds.
-  t.match((await waiting).text, /^after$|No cluster leader/)
-  t.match(sleeper.log(), /etcd has compacted the history that this server still needed; everything was read again/)
-  t.equal((await put(cluster, sleeper, 'slow/new', 'mine')).text.trim(), 'true')
-  t.equal(await read(cluster, first, 'slow/new'), 'mine')
-})
-
 const strace = ['strace', '-D', '-f', '--seccomp-bpf', '-o', '/dev/null', '-e', 'trace=fdatasync,fsync', '-e']
 const untraced = spawnSync(strace[0]!, [...strace.slice(1), 'inject=fsync:delay_enter=1', 'true']).status !== 0
 
@@ -139,8 +117,39 @@ t.test(
   },
 )
 
+t.test('a server that slept while etcd dropped the history that it needs', { skip }, async t => {
+  const cluster = await sharedCluster()
+  const [first, , sleeper] = cluster.servers as [HostedProcess, HostedProcess, HostedProcess]
+  await put(cluster, first, 'slow/changed', 'before')
+  await put(cluster, first, 'slow/deleted', 'before')
+  const { headers } = await ask(cluster, sleeper, '/v1/kv/slow/changed')
+  const waiting = ask(cluster, sleeper, `/v1/kv/slow/changed?raw&wait=2m&index=${String(headers['x-consul-index'])}`, {
+    timeoutMs: 120_000,
+  })
+  await new Promise(resolve => setTimeout(resolve, 500))
+  sleeper.freeze()
+  // More than the connection between etcd and the server holds, and then more revisions than etcd keeps for it.
+  const large = 'x'.repeat(400_000)
+  for (let i = 0; i < 50; i += 1) await put(cluster, first, `slow/large-${i % 3}`, `${i}${large}`)
+  const writers = Array.from({ length: 4 }, async (_, writer) => {
+    for (let i = 0; i < 400; i += 1) await put(cluster, first, 'slow/one-at-a-time', `${writer} ${i}`)
+  })
+  await Promise.all(writers)
+  await put(cluster, first, 'slow/changed', 'after')
+  await ask(cluster, first, '/v1/kv/slow/deleted', { method: 'DELETE' })
+  await put(cluster, first, 'slow/new', 'after')
+  await compact(cluster)
+  sleeper.thaw()
+  t.same(await Promise.all(['changed', 'deleted', 'new'].map(key => read(cluster, sleeper, `slow/${key}`))), ['after', undefined, 'after'])
+  // The server may notice first that it has heard nothing for seconds.
+  t.match((await waiting).text, /^after$|No cluster leader/)
+  t.match(sleeper.log(), /etcd has compacted the history that this server still needed; everything was read again/)
+  t.equal((await put(cluster, sleeper, 'slow/new', 'mine')).text.trim(), 'true')
+  t.equal(await read(cluster, first, 'slow/new'), 'mine')
+})
+
 t.test('no etcd', { skip }, async t => {
-  const cluster = await start(t)
+  const cluster = await sharedCluster()
   const [first] = cluster.servers as [HostedProcess]
   await put(cluster, first, 'gone/key', 'before')
   for (const server of cluster.servers) t.equal(await read(cluster, server, 'gone/key'), 'before')

@@ -64,6 +64,9 @@ async function forgottenBy(agent: Agent, answers: Record<string, unknown>): Prom
   return forgotten.flat()
 }
 
+/** Releases often have the same program, which needs to be compiled only once. */
+const testedPrograms = new Set<string>()
+
 for (const { name: release } of releases) {
   const folder = join(golden, release)
 
@@ -169,7 +172,12 @@ for (const { name: release } of releases) {
     t.end()
   })
 
-  t.test(`a program written for ${release} compiles and runs`, { skip: !existsSync(join(folder, 'embed.ts')) }, async t => {
+  const source = existsSync(join(folder, 'embed.ts')) ? readFileSync(join(folder, 'embed.ts'), 'utf8') : undefined
+  if (source !== undefined) {
+    if (testedPrograms.has(source)) continue
+    testedPrograms.add(source)
+  }
+  t.test(`a program written for ${release} compiles and runs`, { skip: source === undefined }, async t => {
     const directory = temporaryDirectory('released')
     cpSync(join(folder, 'embed.ts'), join(directory, 'embed.ts'))
     mkdirSync(join(directory, 'node_modules', '@types'), { recursive: true })

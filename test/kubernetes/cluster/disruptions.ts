@@ -64,7 +64,7 @@ t.test('a rolling update of a single pod with the protocol tcp, whose app closes
   })
 })
 
-t.test('a pod deletion', t =>
+t.test('a pod deletion', { skip: onlyDeep }, t =>
   withoutLoss(t, async () => {
     const { name } = (await pods('api'))[0]!
     t.equal((await tokensOf(`shop/${name}`)).length, 1)

@@ -11,6 +11,7 @@ import { h2specFailures, skip as withoutH2spec } from '../proxy/http2/h2spec.ts'
 import { caseLimits, FloodedApp, floodHttp2 } from '../proxy/http2/limit-cases.ts'
 import { ask } from '../proxy/http2/scene.ts'
 import { deniedPath, startServers } from '../support/backends.ts'
+import { onlyDeep } from '../support/deep.ts'
 import { eventually } from '../support/until.ts'
 import { startScene } from './scene.ts'
 import { schemes, writeListeners } from './strangers.ts'
@@ -82,10 +83,12 @@ t.test('smuggling', async t => {
         })
         continue
       }
-      await t.test(`${scheme}: requests of HTTP/1.1 in front of ${name}`, t =>
+      // CI tries each server behind the TLS listener, and node:http behind both listeners.
+      const skip = scheme === 'http' && name !== 'node' && onlyDeep
+      await t.test(`${scheme}: requests of HTTP/1.1 in front of ${name}`, { skip }, t =>
         under(t, servers, { name, port, tap }, { open, send: (caller, text) => caller.say(text), except }, open()),
       )
-      await t.test(`${scheme}: requests of HTTP/2 in front of ${name}`, async t => {
+      await t.test(`${scheme}: requests of HTTP/2 in front of ${name}`, { skip }, async t => {
         for (const [attack, sent] of Object.entries(downgrades)) {
           tap.forget()
           const client = new RawClient(dial('h2'))

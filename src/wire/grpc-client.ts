@@ -5,7 +5,7 @@
  */
 import { setMaxListeners } from 'node:events'
 import type { Socket } from 'node:net'
-import { Client, experimental, type ChannelCredentials, type ClientOptions } from '@grpc/grpc-js'
+import { Client, experimental, type ChannelCredentials, type ClientOptions, type Deadline, connectivityState } from '@grpc/grpc-js'
 import { abortAfter } from '../lib/time/abort.ts'
 import { dialer } from '../lib/dial/dialer.ts'
 
@@ -80,9 +80,21 @@ export class GrpcClient extends Client {
     return this.#proxyProblem === undefined || reason.includes(this.#proxyProblem) ? reason : `${reason}; ${this.#proxyProblem}`
   }
 
+  /** The inherited method restarts a channel that is closed while it waits. That channel then reconnects for ever, and is never freed. */
+  override waitForReady(deadline: Deadline, callback: (error?: Error) => void): void {
+    const channel = this.getChannel()
+    const check = (error?: Error): void => {
+      if (error || this.#closed.signal.aborted) return callback(error ?? new Error('the channel is closed'))
+      const state = channel.getConnectivityState(true)
+      if (state === connectivityState.READY) callback()
+      else channel.watchConnectivityState(state, deadline, check)
+    }
+    setImmediate(check)
+  }
+
   override close(): void {
-    super.close()
     this.#closed.abort()
+    super.close()
   }
 
   async #connect({ host, port }: Address, leavesCluster: boolean): Promise<Socket> {

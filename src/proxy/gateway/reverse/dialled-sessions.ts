@@ -57,6 +57,8 @@ export class DialledSessions implements Watched {
   /** Earlier releases of the peer do not wait for a session, so their links are never quiet. */
   #mayBeQuiet = false
   #isQuiet = false
+  /** True from the start of a quiet time until the link carries a second connection or bulk data. */
+  #isOneEnough = false
   /** When the remaining sessions get a GOAWAY; set by `retire`. */
   #retireAtMs = Infinity
   #dialling = 0
@@ -113,9 +115,10 @@ export class DialledSessions implements Watched {
     if (isRetired && this.#sessions.size === 0) return this.close()
     if (this.#wanted === 0) return
     this.#setQuiet(this.#activity.check(nowMs) && this.#mayBeQuiet && nowMs - this.#startedMs >= linkLimits.quietMs)
+    this.#followDemand()
     const good = this.#good()
-    if (this.#isQuiet) good.sort((a, b) => b.session.size - a.session.size)
-    for (const { session } of good.slice(this.#wanted)) if (!this.#isQuiet || session.size === 0) session.goAway()
+    if (this.#isOneEnough) good.sort((a, b) => b.session.size - a.session.size)
+    for (const { session } of good.slice(this.#wanted)) if (!this.#isOneEnough || session.size === 0) session.goAway()
     if (good.length >= this.#wanted) {
       for (const each of this.#sessions) if (!good.includes(each)) each.session.goAway()
       if (good.some(({ openedMs }) => nowMs - openedMs > refusedWithinMs)) this.#troubleSinceMs = undefined
@@ -128,17 +131,25 @@ export class DialledSessions implements Watched {
 
   /** Behind a load balancer, it takes several sessions to reach every gateway. */
   get #wanted(): number {
-    return this.#isQuiet && this.#gateways === 1 ? 1 : this.#gateways * reverseLimits.sessionsPerGateway
+    return this.#isOneEnough && this.#gateways === 1 ? 1 : this.#gateways * reverseLimits.sessionsPerGateway
   }
 
   #setQuiet(isQuiet: boolean): void {
     if (isQuiet === this.#isQuiet) return
     this.#isQuiet = isQuiet
+    this.#isOneEnough ||= isQuiet
     for (const { session } of this.#sessions) {
       session.announceQuiet(isQuiet)
       session.link.ping()
     }
     this.#fill()
+  }
+
+  /** A vendor that calls each of its customers once would otherwise get four sessions from all of them. */
+  #followDemand(): void {
+    if (this.#isQuiet || !this.#isOneEnough) return
+    this.#isOneEnough = this.#activity.streams <= 1 && ![...this.#sessions].some(({ session }) => session.link.isBusy)
+    if (!this.#isOneEnough) this.#fill()
   }
 
   #isEager(nowMs: number): boolean {

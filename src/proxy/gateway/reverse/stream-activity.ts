@@ -15,6 +15,10 @@ export class StreamActivity {
   activeAtMs = -Infinity
   readonly #streams = new ChurnMap<MuxStream, { bytesRead: number; readAtMs: number; burstBytes: number }>()
 
+  get streams(): number {
+    return this.#streams.size
+  }
+
   add(stream: MuxStream, nowMs: number): void {
     this.activeAtMs = nowMs
     this.#streams.set(stream, { bytesRead: 0, readAtMs: nowMs, burstBytes: Infinity })

@@ -53,6 +53,17 @@ t.test('a quiet peer keeps one session, and calls wait for its replacement', asy
   await hasSessions(reverseLimits.sessionsPerGateway)
 })
 
+t.test('a quiet peer opens further sessions for bulk data, but not for a small call', async t => {
+  const { web, sessions, hasSessions } = await behindNat(t)
+  await hasSessions(reverseLimits.sessionsPerGateway)
+  await hasSessions(1)
+  t.equal(await talk(web), answered[1])
+  await delay(3 * reverseLimits.tickMs)
+  t.equal(await sessions(), 1)
+  const upload = () => converse(web.port('db?peer=west')!, 'x'.repeat(500_000))
+  await t.resolves(until(async () => (await upload().then(() => sessions())) > 1, 60_000))
+})
+
 t.test('a quiet connection gets no call before it has answered', async t => {
   const scene = await startScene()
   t.teardown(() => scene.close())

@@ -5,6 +5,7 @@
 import { crc32 } from 'node:zlib'
 
 const bits = 32
+export const checksumLength = 1 + bits
 const [newline, tab, space] = [0x0a, 0x09, 0x20]
 
 /**
@@ -13,17 +14,21 @@ const [newline, tab, space] = [0x0a, 0x09, 0x20]
  */
 export function withChecksum(json: string | Uint8Array, boundTo = ''): Buffer {
   const body = typeof json === 'string' ? Buffer.from(json) : json
-  const bytes = Buffer.allocUnsafe(body.length + 1 + bits)
-  const checksum = crc32(body, crc32(boundTo))
-  bytes.set(body)
-  bytes[body.length] = newline
-  for (let bit = 0; bit < bits; bit += 1) bytes[body.length + 1 + bit] = (checksum >>> bit) & 1 ? tab : space
+  return fillChecksum(Buffer.concat([body], body.length + checksumLength), boundTo)
+}
+
+/** Like `withChecksum`, without a copy: the line replaces the last `checksumLength` bytes. */
+export function fillChecksum(bytes: Buffer, boundTo = ''): Buffer {
+  const end = bytes.length - checksumLength
+  const checksum = crc32(bytes.subarray(0, end), crc32(boundTo))
+  bytes[end] = newline
+  for (let bit = 0; bit < bits; bit += 1) bytes[end + 1 + bit] = (checksum >>> bit) & 1 ? tab : space
   return bytes
 }
 
 /** Returns the text without its checksum, the argument itself if it has none, and undefined if the checksum does not match. */
 export function verified(bytes: Uint8Array, boundTo = ''): Uint8Array | undefined {
-  const end = bytes.length - 1 - bits
+  const end = bytes.length - checksumLength
   if (bytes[end] !== newline) return bytes
   let checksum = 0
   for (let bit = 0; bit < bits; bit += 1) {

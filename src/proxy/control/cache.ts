@@ -212,11 +212,11 @@ export class ProxyCache {
 
   saveLeaf(identity: ProxyIdentity): void {
     const { certPem, keyPem } = (this.#identity = identity)
-    this.#write('leaf', JSON.stringify({ certPem, keyPem }))
+    this.#write('leaf', withChecksum(JSON.stringify({ certPem, keyPem })))
   }
 
   saveClock(clock: SavedClock): void {
-    this.#write('clock', JSON.stringify(clock))
+    this.#write('clock', withChecksum(JSON.stringify(clock)))
   }
 
   loadClock(): SavedClock | undefined {
@@ -264,9 +264,9 @@ export class ProxyCache {
     return join(this.#dir, `${this.#stem}.${what}.json`)
   }
 
-  #write(what: string, text: string | Buffer, commit?: ReplaceOptions['commit']): boolean {
+  #write(what: string, bytes: Buffer, commit?: ReplaceOptions['commit']): boolean {
     try {
-      replaceFile(this.#path(what), withChecksum(text), 0o600, { isSecret: true, durable: false, commit })
+      replaceFile(this.#path(what), bytes, 0o600, { isSecret: true, durable: false, commit })
       this.#failing.delete(what)
       return true
     } catch (error) {

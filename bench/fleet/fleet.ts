@@ -8,6 +8,7 @@ import { statusOf } from '../../src/api-client/errors.ts'
 import { Host, roles } from '../../src/cli/commands/up/host.ts'
 import { type Running, start, until } from '../../test/support/processes.ts'
 import { scratchDirectory } from '../machine/scratch.ts'
+import type { MemoryLimit } from './memory-limit.ts'
 import { answers, type Order } from './orders.ts'
 
 const customersPerProcess = 125
@@ -50,8 +51,8 @@ export class Fleet {
     return Number(values!.split(' ')[names.split(' ').indexOf('OutRsts')])
   }
 
-  async startVendor(): Promise<void> {
-    const up = (this.#supervisor = this.#start('up --foreground --name vendor --public 10.7.0.1:8443'))
+  async startVendor(limit?: MemoryLimit): Promise<void> {
+    const up = (this.#supervisor = this.#start('up --foreground --name vendor --public 10.7.0.1:8443', limit?.prefix))
     await until('the vendor is up', async () => up.log().includes('is up') || up.child.exitCode !== null, 300_000)
     if (up.child.exitCode !== null) throw new Error(up.log())
   }
@@ -98,9 +99,10 @@ export class Fleet {
     return (await Promise.all([answers(portOf(number)), this.#order(number)])).every(Boolean)
   }
 
-  #start(line: string): Running {
+  #start(line: string, prefix: string[] = []): Running {
     const env = { HOME: this.#home, ISTHMUS_DATA_DIR: this.#host.directory }
-    return start(process.execPath, [join(this.#build, 'bin/isthmus.js'), ...line.split(' ')], env)
+    const [program, ...words] = [...prefix, process.execPath, join(this.#build, 'bin/isthmus.js'), ...line.split(' ')]
+    return start(program!, words, env)
   }
 
   async #run(line: string): Promise<void> {

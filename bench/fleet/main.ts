@@ -4,6 +4,7 @@
  * `--customers 10,100,1000`; `--build OTHER/dist` runs beside this build, up to `--other-customers`. Needs root.
  */
 import { spawn } from 'node:child_process'
+import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
@@ -13,6 +14,7 @@ import { forEachOf } from '../agent-under-test.ts'
 import { cpuMicros } from '../machine/process.ts'
 import { quantile } from '../path/statistics.ts'
 import { Fleet, probedCustomers } from './fleet.ts'
+import { MemoryLimit } from './memory-limit.ts'
 
 const { values } = parseArgs({
   options: {
@@ -25,6 +27,7 @@ const { values } = parseArgs({
 const ownBuild = resolve(import.meta.dirname, '../..')
 const quietMs = 90_000
 const changes = 9
+const limitMiB = 1024
 const sampledCustomers = 100
 
 const sum = (all: number[]) => all.reduce((a, b) => a + b, 0)
@@ -72,14 +75,14 @@ async function failuresDuring(fleet: Fleet, pick: (call: number) => number | und
   return `${(await Promise.all(calls)).filter(isOk => !isOk).length} of ${calls.length} pairs of calls failed`
 }
 
-async function restart(fleet: Fleet): Promise<void> {
+async function restart(fleet: Fleet, limit: MemoryLimit): Promise<void> {
   await fleet.stopVendor()
   await delay(60_000)
   const before = fleet.refusedDials
   await delay(20_000)
   report(fleet, `each dials a stopped vendor ${((fleet.refusedDials - before) / 20 / fleet.size).toFixed(2)} times a second`)
   const [back, beganMs] = [[] as number[], Date.now()]
-  await fleet.startVendor()
+  await fleet.startVendor(limit)
   // Calling all customers at once would measure their own processes, so the probed ones and a sample are called.
   const stride = Math.ceil(fleet.size / sampledCustomers)
   const awaitBack = async (number: number) => {
@@ -93,6 +96,15 @@ async function restart(fleet: Fleet): Promise<void> {
   const allBack = Promise.all([awaitStreams(), forEachOf(fleet.size, awaitBack, 8)])
   const failures = await failuresDuring(fleet, call => back[call % back.length], allBack)
   report(fleet, `all are back ${((Date.now() - beganMs) / 1000).toFixed(0)} s after the start; with those back, ${failures}`)
+}
+
+async function callAll(fleet: Fleet, limit: MemoryLimit): Promise<void> {
+  await delay(quietMs)
+  report(fleet, `with a limit of ${limitMiB} MiB, idle ${byRole(fleet.pids.map(pssMiB))} MiB`)
+  const results: boolean[] = []
+  const { seconds } = await observe(fleet, () => forEachOf(fleet.size, async number => void results.push(await fleet.works(number)), 2))
+  const failures = `${results.filter(isOk => !isOk).length} pairs of calls failed, ${limit.killedProcesses} processes were killed`
+  report(fleet, `after a call to every share in ${seconds.toFixed(0)} s, ${byRole(fleet.pids.map(pssMiB))} MiB; ${failures}`)
 }
 
 async function measure(fleet: Fleet): Promise<void> {
@@ -114,7 +126,11 @@ async function measure(fleet: Fleet): Promise<void> {
   const pick = (call: number) => (call % 2 === 0 ? 0 : Math.floor(call / 20) % probedCustomers)
   const upgrade = fleet.upgradeVendor().then(() => delay(10_000))
   report(fleet, `during an upgrade, ${await failuresDuring(fleet, pick, upgrade)}`)
-  await restart(fleet)
+  const limit = new MemoryLimit(`isthmus-bench-${randomUUID()}`, limitMiB)
+  await restart(fleet, limit)
+  await callAll(fleet, limit)
+  await fleet.stopVendor()
+  limit.remove()
 }
 
 async function runInNamespaces(build: string, customers: string): Promise<void> {

@@ -5,7 +5,7 @@ import { anonymousAccessorId, type Authorizer } from '../../mesh/acl/authorizer.
 import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../mesh/catalog/check.ts'
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
-import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
+import { isHostOfUp, isManaged } from '../../mesh/catalog/single-host.ts'
 import { relayedProcess } from '../../wire/internal-api.ts'
 import { ProxyStreams, serverApi, type ConcernedProxies, type ProxyStream } from '../../wire/server-link.ts'
 import { proxyKey, type RefusedProxy } from '../../wire/traffic-report.ts'
@@ -45,6 +45,9 @@ type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'down' | 'cutOff' | 
 
 /** The record of a client-only sidecar that has just exited is deleted within this time. */
 const exitMs = 1500
+
+/** `isthmus up` starts the proxies of its host, and gives them their tokens. */
+const repairedByUp: ReadonlySet<Reason> = new Set(['refused', 'absent', 'down'])
 
 const reasons: Record<Reason, (node: string, id: string) => [text: string, advice: string]> = {
   overdue: () => [
@@ -230,11 +233,12 @@ function described(
       Advice: 'To see it, run isthmus check with a token that reads services and nodes.',
       lacking,
     }
-  const isJoined = reason === 'cutOff' && isHostOfUp(tables.node(node).value?.meta)
-  const ifLost = isJoined ? `. If someone else may have that machine: isthmus evict ${shellWord(node)}` : ''
+  const isOfUp = isHostOfUp(tables.node(node).value?.meta)
+  const step = isOfUp && repairedByUp.has(reason) && (kind === 'mesh-gateway' || isManaged(registered)) ? 'Run there: isthmus up' : advice
+  const ifLost = isOfUp && reason === 'cutOff' ? `. If someone else may have that machine: isthmus evict ${shellWord(node)}` : ''
   // Show the proxy's address if it differs from the node's: the proxy may be registered with the agent of another host.
   const at = registered?.address ?? from
   const address = at && at !== tables.node(node).value?.address ? ` (at ${at})` : ''
   const subject = `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node}${address}`
-  return { Text: `${subject} ${text}.`, Advice: `${advice}${ifLost}`, lacking, subject, service }
+  return { Text: `${subject} ${text}.`, Advice: `${step}${ifLost}`, lacking, subject, service }
 }

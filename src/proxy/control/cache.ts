@@ -303,6 +303,7 @@ export interface CachedProxy {
   serviceId: string
   /** Where a sidecar listens for its callers. */
   listen: { address: string; port: number }
+  trustDomain: string
 }
 
 /** Lists the proxies with a saved snapshot in a cache directory, newest first. Used to start without the agent. */
@@ -314,11 +315,13 @@ export function cachedProxies(dir: string): CachedProxy[] {
     try {
       const { proxyId, savedAtMs, resources } = SavedSet.parse(JSON.parse(verifiedText(readFileSync(join(dir, name)))))
       const self = resources.map(decodeResource).find(each => each?.kind === 'self')
-      return self?.kind === 'self' && self.value ? [{ proxyId, serviceId: self.value.serviceId, listen: self.value.listen, savedAtMs }] : []
+      if (self?.kind !== 'self' || !self.value) return []
+      const { serviceId, listen, trustDomain } = self.value
+      return [{ savedAtMs, proxy: { proxyId, serviceId, listen, trustDomain } }]
     } catch {
       // Skip an unreadable file. The error is reported when that proxy loads it.
       return []
     }
   })
-  return kept.sort((a, b) => b.savedAtMs - a.savedAtMs).map(({ proxyId, serviceId, listen }) => ({ proxyId, serviceId, listen }))
+  return kept.sort((a, b) => b.savedAtMs - a.savedAtMs).map(each => each.proxy)
 }

@@ -1,4 +1,5 @@
 /** Brings the processes of a host into line with its settings and the installed program. A process that is up to date is not touched. */
+import { readdirSync, rmSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { doing } from '../../../api-client/errors.ts'
@@ -48,9 +49,12 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
   for (const role of roles) {
     stopped?.throwIfAborted()
     if (role === 'gateway') hasServer = await reachesServer(host)
-    if (role !== 'agent' && hasServer) await provideToken(host, role)
+    // A cluster that lacks the token may have lost its data. The proxies then keep serving with their rules, until a restore.
+    const hadToken = role !== 'agent' && hasServer && (await provideToken(host, role))
+    const isMoved = hadToken && (await dropForeignCache(host, role))
+    if (isMoved) stale.push(role)
     if (role === 'gateway' && hasServer) await advertiseGateway(host, runner.isRunning(role))
-    if (role === 'gateway' && isRebound) await hotRestart(host, runner, role)
+    if (role === 'gateway' && isRebound && !isMoved) await hotRestart(host, runner, role)
     // Proxies keep serving while their agent restarts.
     else if (stale.includes(role) || (isUpgrade && role === 'agent')) await runner.restart(role)
     else if (isUpgrade) await hotRestart(host, runner, role)
@@ -89,8 +93,8 @@ async function advertiseGateway(host: Host, isRunning: boolean): Promise<void> {
   await delay(announceMs)
 }
 
-/** Creates the proxy's ACL token unless the cluster has it, and stores its secret. */
-async function provideToken(host: Host, role: keyof typeof accessors): Promise<void> {
+/** Creates the proxy's ACL token unless the cluster has it, and stores its secret. Returns true if the cluster had it. */
+async function provideToken(host: Host, role: keyof typeof accessors): Promise<boolean> {
   const client = host.client()
   const AccessorID = host.accessors[role]
   const services = await client.json<Record<string, { Service: string; Kind?: string; Tags: string[] }>>('GET', '/v1/agent/services')
@@ -111,6 +115,24 @@ async function provideToken(host: Host, role: keyof typeof accessors): Promise<v
     await doing(`updating the token of the ${role}`, client.call('PUT', apiPath`/v1/acl/token/${AccessorID}`, update))
   }
   host.write(`${role}.token`, `${stored.SecretID}\n`, 0o600)
+  return found.status === 200
+}
+
+/**
+ * A proxy that missed the restore of another cluster's backup refuses its agent, also after a restart from its cache. Deletes that cache,
+ * and returns true if the process must be restarted.
+ */
+async function dropForeignCache(host: Host, role: Role): Promise<boolean> {
+  // The commands that import this file must start quickly, and most of them read no cache.
+  const { cachedProxies } = await import('../../../proxy/control/cache.ts')
+  const cached = cachedProxies(host.path(role))
+  if (cached.length === 0) return false
+  const { TrustDomain } = await host.client().json<{ TrustDomain: string }>('GET', '/v1/agent/connect/ca/roots')
+  if (cached.every(each => each.trustDomain === TrustDomain)) return false
+  host.settings.applied &&= { ...host.settings.applied, [role]: '' }
+  host.save()
+  for (const name of readdirSync(host.path(role))) if (name.endsWith('.json')) rmSync(host.path(role, name), { force: true })
+  return true
 }
 
 async function hotRestart(host: Host, runner: Runner, role: Role): Promise<void> {

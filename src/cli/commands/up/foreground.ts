@@ -30,6 +30,8 @@ export class Foreground implements Runner {
   readonly #host: Host
   readonly #context: CliContext
   readonly #children = new Map<Role, ChildProcess>()
+  /** The processes that were asked to exit. */
+  readonly #ended = new WeakSet<ChildProcess>()
   readonly #ready = new Set<Role>()
   readonly #node = nodePath()
   readonly #program = resolve(process.argv[1]!)
@@ -144,7 +146,7 @@ export class Foreground implements Runner {
       this.#ready.delete(role)
       rmSync(host.path(role, 'pid'), { force: true })
       if (this.#stopping) return
-      this.#context.stderr.write(`The process of the ${role} has exited.\n`)
+      if (!this.#ended.has(child)) this.#context.stderr.write(`The process of the ${role} has exited.\n`)
       setTimeout(() => this.#spawn(role), 1000).unref()
     })
   }
@@ -152,6 +154,7 @@ export class Foreground implements Runner {
   async #end(role: Role): Promise<void> {
     const child = this.#children.get(role)
     if (!child?.pid) return
+    this.#ended.add(child)
     const group = -child.pid
     signal(group, 'SIGTERM')
     const timer = setTimeout(() => signal(group, 'SIGKILL'), stopMs[role])

@@ -13,6 +13,7 @@ import { hostService, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
 import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
 import { ManagedServices } from './apps/managed-services.ts'
 import { identitiesInStore, SidecarsToken } from './apps/sidecars-token.ts'
+import { watchAccessVersion } from './backup/access-version.ts'
 import { keepDailyBackups } from './backup/daily-backups.ts'
 import { activateStagedRoots } from './ca/root-activation.ts'
 import { collectPending } from './catalog/pending-changes.ts'
@@ -340,8 +341,10 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     void managed.start()
     closing.keep(serveHostMetrics(config.telemetry.hostMetricsAddress, parts, logger))
     const clusterName = () => `${datacenter}-${ca.trustDomain.slice(0, 8)}`
-    const accessVersion = () => [tables.caRoots(), tables.trustBundles(), tables.configEntries()].map(each => each.index).join()
-    if (config.backupDir) closing.keep(keepDailyBackups({ directory: config.backupDir, backup, clusterName, accessVersion, clock, logger }))
+    if (config.backupDir) {
+      const accessVersion = closing.keep(watchAccessVersion(store)).read
+      closing.keep(keepDailyBackups({ directory: config.backupDir, backup, clusterName, accessVersion, clock, logger }))
+    }
     return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {
     await closing.close()

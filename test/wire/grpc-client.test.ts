@@ -1,3 +1,4 @@
+// The gRPC client frees its channel when it is closed.
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { connectivityState, credentials } from '@grpc/grpc-js'
 import t from 'tap'

@@ -21,7 +21,7 @@ interface DailyBackupOptions {
   backup: Pick<Backup, 'save' | 'status' | 'scheduleFailure'>
   /** Identifies the cluster. A restore may change it. */
   clusterName: () => string
-  /** Returns a text that changes with the CA, the peers and the config entries. */
+  /** Returns a text that changes with each change of access. */
   accessVersion: () => string
   clock: Clock
   logger: Logger

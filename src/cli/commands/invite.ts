@@ -44,7 +44,7 @@ export function registerInvite(program: Command, context: CliContext): void {
       )
       printNotes(context, made.Warnings)
       context.stderr.write(
-        `Send the invitation to ${name} over a private channel. It works once, until ${made.ExpiresAt}.\nNext: ${isAgain ? `isthmus status ${name}` : shareStep(name, made.Version)}${call.sameAgent}\n`,
+        `Send the invitation to ${name} over a private channel. It works once, until ${made.ExpiresAt}.\n${isAgain ? 'Its first lines have the commands for a host that runs already.\n' : ''}Next: ${isAgain ? `isthmus status ${name}` : shareStep(name, made.Version)}${call.sameAgent}\n`,
       )
       if (made.Access) printAccess(call, [made.Access])
       if (made.Access?.IsEnforced === false) throw new UserError('A proxy named above may still accept the former keys. Stop that proxy.')

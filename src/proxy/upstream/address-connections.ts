@@ -18,6 +18,8 @@ export interface Dial {
 /** Callbacks by which the connections to an address report to their pool. */
 export interface AddressOwner<Lease> {
   readonly clock: Clock
+  /** See `PoolGateways`. */
+  isSinglePath?(): boolean
   /** Called when the connection can accept another request. */
   available(connection: PooledConnection<Lease>): void
   /** Called when a connection accepts no more requests. `byServer`: it is multiplexed, and its server closed it or announced that it will. */
@@ -211,6 +213,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     if (count >= maxConnections) return
     const isEnough = count >= this.#minConnections || (count > 0 && count + leaving >= this.#minConnections)
     this.growAt = isEnough ? count * (nowMs < this.#churnsUntilMs ? churn.busyRequests : busyRequests) : 0
+    if (count === 1 && this.#owner.isSinglePath?.()) this.growAt = Math.max(this.growAt, 2)
   }
 
   // Called by connections.

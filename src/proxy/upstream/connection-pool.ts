@@ -66,6 +66,8 @@ export interface PoolDialer<Lease, Stream> {
 }
 
 export interface PoolGateways {
+  /** True if all connections share one reverse session to one instance. A second one is then opened only for concurrent requests. */
+  readonly isSinglePath?: boolean
   /** The gateways to which a connection is kept open. */
   readonly warm: readonly Endpoint[]
   /** Minimum number of multiplexed connections to each gateway that is in use. */
@@ -128,6 +130,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     this.#run = new StickyRun(timers.clock)
     this.#owner = {
       clock: timers.clock,
+      isSinglePath: () => dialer.gateways?.()?.isSinglePath === true,
       available: connection => {
         if (this.#line.size > 0) this.#offer(connection)
       },

@@ -17,16 +17,18 @@ export class UpstreamGateways implements PoolGateways {
   readonly picker: Picker
   readonly warm: readonly Endpoint[]
   readonly maxRun: number
+  readonly isSinglePath: boolean
   readonly #healthy: readonly Endpoint[]
   readonly #instances: number
   readonly #hasPolicy: boolean
 
   /** `before` is the `UpstreamGateways` of the previous plan. Its RTT measurements are kept. */
-  constructor({ endpoints, picker, instances, resource }: UpstreamPlan, before: UpstreamGateways | undefined) {
+  constructor({ endpoints, picker, instances, resource, isReverse, behind }: UpstreamPlan, before: UpstreamGateways | undefined) {
     this.distances = before?.distances ?? new Distances()
     this.distances.keep(new Set(endpoints.map(addressOf)))
     this.#healthy = pickable(endpoints)
     this.#instances = instances || 1
+    this.isSinglePath = isReverse === true && this.#instances === 1 && (behind?.length ?? 1) <= 1
     this.#hasPolicy = resource.balance !== undefined
     this.picker = this.#hasPolicy ? picker : this.distances.nearest(picker, endpoints)
     this.warm = this.#healthy.slice(0, maxWarm)

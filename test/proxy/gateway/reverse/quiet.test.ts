@@ -53,11 +53,11 @@ t.test('a quiet peer keeps one session, and calls wait for its replacement', asy
   await hasSessions(reverseLimits.sessionsPerGateway)
 })
 
-t.test('a quiet peer opens further sessions for bulk data, but not for a small call', async t => {
+t.test('a quiet peer opens further sessions for bulk data, but not for small calls', async t => {
   const { web, sessions, hasSessions } = await behindNat(t)
   await hasSessions(reverseLimits.sessionsPerGateway)
   await hasSessions(1)
-  t.equal(await talk(web), answered[1])
+  t.strictSame([await talk(web), await talk(web)], [answered[1], answered[1]])
   await delay(3 * reverseLimits.tickMs)
   t.equal(await sessions(), 1)
   const upload = () => converse(web.port('db?peer=west')!, 'x'.repeat(500_000))

@@ -453,17 +453,16 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     }
     if (gateways !== undefined) this.#leaveSilentGateways()
     const needsPath = this.#dialer.fenceSilent?.() === true
+    // On a single path, a replacement would be as silent as the idle connection, and would add to the load that has delayed its ping.
+    const isQuiet =
+      (gateways?.isSinglePath === true || nowMs - this.#usedAtMs >= linkLimits.quietMs) && warm.size > 0 && this.busyCount === 0
     for (const [address, endpoint] of warm) {
       const { rttMs } = address
       if (rttMs < Infinity) gateways!.measured(endpoint, rttMs)
       // An ejected endpoint is not dialed here, because the probes already do that.
       if (this.#dialer.needsNewConnection?.(endpoint) === true) continue
       // A standby gateway has a single connection, and needs its minimum number to reach every instance.
-      if (
-        address.takeRewarm(nowMs, nowMs - this.#usedAtMs >= linkLimits.quietMs && this.busyCount === 0) ||
-        (needsPath && rttMs < Infinity && address.growAt === 0)
-      )
-        this.#dial(endpoint, true)
+      if (address.takeRewarm(nowMs, isQuiet) || (needsPath && rttMs < Infinity && address.growAt === 0)) this.#dial(endpoint, true)
     }
     if (isUnused) this.#timers.delete(this)
   }

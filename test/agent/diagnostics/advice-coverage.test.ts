@@ -44,6 +44,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   'left-sidecars': { 'force-leave': 'a node that has left' },
   'orphaned-access': { unshare: 'access-orphaned' },
   problems: {
+    evict: 'evict fails for a joined host',
     'force-leave': 'agent-lost',
     gateway: 'a missing mesh gateway',
     'peering limit': mention,
@@ -64,6 +65,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     evict: 'evict fails for a joined host',
     'force-leave': 'a node that cannot confirm',
     'services deregister': 'a sidecar that is gone',
+    up: 'the restore names the next step',
   },
   imports: { import: 'a host name that leaves the mesh', unimport: 'an import that overlaps' },
   nodes: { evict: 'a host that joined with a leaked token' },
@@ -89,6 +91,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   snapshot: { up: 'the token of the sidecars is deleted' },
   backup: { 'snapshot restore': 'an interrupted restore' },
   'guest-notes': { 'guest convert': 'a conversion that a restore has undone', 'guest update': 'a restored certificate of a guest' },
+  'restored-apps': { import: mention },
   'restore-plan': {
     'acl mode': 'with another ACL mode',
     evict: 'a restored token',
@@ -116,7 +119,7 @@ const folders = words(`
   agent/backup agent/diagnostics agent/http/access agent/http/endpoints/operator agent/sharing agent/traffic cli/commands/check mesh/access`)
 const testFiles = words(`
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/traffic/lost-servers agent/traffic/targets
-  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join`)
+  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move`)
 const command = /(?<!of |this )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
 const changesNothing = /\b(?:catalog|status|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
 

@@ -453,12 +453,13 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     }
     if (gateways !== undefined) this.#leaveSilentGateways()
     const needsPath = this.#dialer.fenceSilent?.() === true
-    // On a single path, a replacement would be as silent as the idle connection, and would add to the load that has delayed its ping.
-    const isQuiet =
-      (gateways?.isSinglePath === true || nowMs - this.#usedAtMs >= linkLimits.quietMs) && warm.size > 0 && this.busyCount === 0
+    const isIdle = warm.size > 0 && this.busyCount === 0
+    const isQuiet = isIdle && nowMs - this.#usedAtMs >= linkLimits.quietMs
     for (const [address, endpoint] of warm) {
       const { rttMs } = address
       if (rttMs < Infinity) gateways!.measured(endpoint, rttMs)
+      // On a single path, a replacement would be as slow as the idle connection, and would add to the load that has delayed its ping.
+      if (isIdle && gateways!.isSinglePath) continue
       // An ejected endpoint is not dialed here, because the probes already do that.
       if (this.#dialer.needsNewConnection?.(endpoint) === true) continue
       // A standby gateway has a single connection, and needs its minimum number to reach every instance.

@@ -1,10 +1,10 @@
-/** When a pool of TCP sessions to a local instance opens a spare one. */
+/** When a pool of TCP sessions opens a spare one. */
 import type { Socket } from 'node:net'
 import { Duplex } from 'node:stream'
 import t, { type Test } from 'tap'
 import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
-import { ConnectionPool } from '../../../src/proxy/upstream/connection-pool.ts'
-import { tcpPoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
+import { ConnectionPool, type PoolGateways } from '../../../src/proxy/upstream/connection-pool.ts'
+import { tcpPoolLimits, gatewayPoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { TcpSession, type TcpLease } from '../../../src/proxy/upstream/tcp-session.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
 import { endpointAt } from '../../support/scenes/proxy-scene.ts'
@@ -12,16 +12,18 @@ import { endpointAt } from '../../support/scenes/proxy-scene.ts'
 const endpoint = endpointAt(1)
 const newSocket = () => new Duplex({ read() {}, write: (_bytes, _encoding, done) => done() }) as Socket
 
-function start(t: Test) {
+function start(t: Test, gateways?: PoolGateways) {
+  const dial = t.captureFn(async () => ({ ok: true as const, stream: newSocket(), endpoint }))
   const clock = new FakeClock()
   const timers = new TimerWheel(clock)
   const pool = new ConnectionPool<TcpLease, Socket>(
     {
       pick: () => endpoint,
-      dial: async () => ({ ok: true, stream: newSocket(), endpoint }),
+      dial,
+      gateways: () => gateways,
       connection: (socket, facts) => new TcpSession(socket, facts, timers, undefined),
     },
-    tcpPoolLimits,
+    { ...tcpPoolLimits, ...(gateways && gatewayPoolLimits) },
     timers,
   )
   t.teardown(() => pool.close())
@@ -35,7 +37,7 @@ function start(t: Test) {
     await settle()
     return pool.multiplexedCount
   }
-  return { clock, first, open }
+  return { clock, first, open, dial, pool }
 }
 
 t.test('each lasting connection adds a session', async t => {
@@ -55,4 +57,23 @@ t.test('spare sessions are opened again a second after the last connection ended
   await open(1)
   await clock.advance(1000)
   t.equal(await open(1), 2)
+})
+
+t.test('an idle pool replaces a session whose ping is late, unless a new one would take the same path', async t => {
+  for (const isSinglePath of [false, true]) {
+    const { clock, first, dial, pool } = start(t, {
+      isSinglePath,
+      warm: [endpoint],
+      minConnections: 1,
+      maxRun: 1,
+      isAsGood: () => true,
+      measured() {},
+    })
+    first.stream.destroy()
+    pool.takeForTunnel(endpoint, 1)!.stream.destroy()
+    await settle()
+    const forCalls = dial.calls.length
+    await clock.advance(20_000)
+    t.equal(dial.calls.length > forCalls, !isSinglePath)
+  }
 })

@@ -8,6 +8,7 @@ import type { Logger } from '../../lib/log.ts'
 import { linkLimits } from '../link/link-monitor.ts'
 import { DateWarning } from './date-warning.ts'
 import type { Socket } from 'node:net'
+import { setTimeout as delay } from 'node:timers/promises'
 import { TLSSocket } from 'node:tls'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/config/protocol.ts'
@@ -30,6 +31,8 @@ import type { Outlier } from '../../mesh/balance/outlier.ts'
 /** Most endpoints that are tried for one connection, and how many of those attempts may time out. */
 const maxAttempts = 8
 const maxTimeouts = 3
+/** A gateway and its callers learn of its new address at slightly different times. Refused dials are repeated for this long, once per outage. */
+export const gatewayMove = { graceMs: 600, retryMs: 200 }
 
 const noEndpoint: ConnectFailure = { reset: 'no healthy upstream', status: 503, body: 'no healthy upstream' }
 /** The failure when connecting to each of the endpoints has timed out repeatedly. */
@@ -78,6 +81,7 @@ export class UpstreamDialer {
   readonly #dials: { ok: { count: number }; failed: { count: number }; identity: { count: number } }
   #plan!: UpstreamPlan
   #dialedAtMs = -Infinity
+  #refusedSinceMs: number | undefined
   #plainTcpUntilMs = 0
   /** For each endpoint that is not a gateway, the time until which its TCP connections are not multiplexed. */
   readonly #plainEndpoints = new WeakMap<Endpoint, number>()
@@ -183,7 +187,16 @@ export class UpstreamDialer {
       overtaken: endpoint => distances?.overtaken(endpoint),
       surplus: late => this.#owner.surplus(late),
     })
-    return won ?? { ok: false, failure: failure ? { reset: failure.reset } : this.noEndpoint }
+    if (won) return won
+    if (this.#mayBeMoving(failure)) return delay(gatewayMove.retryMs).then(() => this.dial(undefined, hash))
+    return { ok: false, failure: failure ? { reset: failure.reset } : this.noEndpoint }
+  }
+
+  /** True if this cluster's gateway has only just begun to refuse connections. */
+  #mayBeMoving(failure: DialFailure | undefined): boolean {
+    if (this.#plan.behind === undefined || failure?.cause !== 'ECONNREFUSED') return false
+    this.#refusedSinceMs ??= performance.now()
+    return performance.now() - this.#refusedSinceMs < gatewayMove.graceMs
   }
 
   async connect(endpoint: Endpoint, target: TlsTarget): Promise<Dialed<Socket>> {
@@ -235,6 +248,7 @@ export class UpstreamDialer {
   }
 
   reached(endpoint: Endpoint, socket: Socket): void {
+    this.#refusedSinceMs = undefined
     if (alpnOf(socket) !== tcpMuxProtocol) this.#dials.ok.count += 1
     this.#owner.outlier.reached(addressOf(endpoint))
   }

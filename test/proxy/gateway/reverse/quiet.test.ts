@@ -6,6 +6,8 @@ import t, { type Test } from 'tap'
 import { dialledSession, reverseLimits } from '../../../../src/proxy/gateway/reverse/limits.ts'
 import { LinkMonitor, linkLimits } from '../../../../src/proxy/link/link-monitor.ts'
 import { poolLimits, gatewayPoolLimits } from '../../../../src/proxy/upstream/pool-limits.ts'
+import { gatewayMove } from '../../../../src/proxy/upstream/upstream-dialer.ts'
+import { freePorts } from '../../../support/free-ports.ts'
 import { startRelay } from '../../../support/network/relay.ts'
 import { call, converse, endpointAt, hasEndpoint, startScene, until } from '../../../support/scenes/proxy-scene.ts'
 import { startReverse } from './scene.ts'
@@ -88,4 +90,21 @@ t.test('a quiet connection gets no call before it has answered', async t => {
   nat.loseAnswers()
   t.strictSame(await callBoth(web), answered)
   t.equal(apiApp.seen.length, 2, 'each request arrives once')
+})
+
+t.test('calls wait for the new address of the local gateway, but not for a stopped one', async t => {
+  const { web, east, port } = await behindNat(t)
+  const [closed] = (await freePorts(1)) as [number]
+  const moveTo = async (to: number) => {
+    for (const name of ['api-endpoints', 'db-endpoints'])
+      east.tell('web-sidecar-proxy', [['endpoints', name, { endpoints: [endpointAt(to)], behind: [], isReverse: true }]])
+    await hasEndpoint(web, to)
+  }
+  await moveTo(closed)
+  t.equal(await post(web), 503)
+  t.intercept(gatewayMove, 'graceMs', { value: 3_600_000 })
+  const calls = callBoth(web)
+  await delay(3 * gatewayMove.retryMs)
+  await moveTo(port)
+  t.strictSame(await calls, answered)
 })

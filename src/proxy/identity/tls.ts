@@ -66,13 +66,16 @@ export class ClientContexts {
     this.#limits = limits
   }
 
-  get(identity: ProxyIdentity, rootPems: readonly string[]): { key: string; context: SecureContext } {
-    const key = contextKey(identity, rootPems) + (this.#limits ? JSON.stringify(this.#limits) : '')
-    let context = this.#contexts.get(key)
-    if (!context) {
-      context = createSecureContext(contextOptions(identity, rootPems, this.#limits))
-      this.#contexts.set(key, context)
+  /** Once the cache is full, contexts are built on demand. A renewed certificate would otherwise need one for each peer at once. */
+  get(identity: ProxyIdentity, rootPems: readonly string[]): { key: string; context: () => SecureContext } {
+    const limits = this.#limits
+    const key = contextKey(identity, rootPems) + (limits ? JSON.stringify(limits) : '')
+    const context = () => {
+      let cached = this.#contexts.get(key)
+      if (!cached) this.#contexts.set(key, (cached = createSecureContext(contextOptions(identity, rootPems, limits))))
+      return cached
     }
+    if (this.#contexts.size < this.#contexts.max) context()
     return { key, context }
   }
 }

@@ -19,7 +19,7 @@ export interface TlsTarget {
   trustDomain: string
   spiffeIds: Pick<ReadonlySet<string>, 'has'>
   roots: readonly X509Certificate[]
-  context: SecureContext
+  context: () => SecureContext
   isOfPeer?: boolean
   /** The endpoints are a peer's gateways, not local ones, so the egress proxy applies. */
   leavesCluster?: boolean
@@ -41,14 +41,13 @@ export async function dialTls(
     port,
     socket: tcp?.stream,
     servername: target.sni,
-    secureContext: target.context,
     ALPNProtocols: [...alpn],
     ...socketOptions,
     rejectUnauthorized: true,
     // Leaves carry no host name; `serverIdentity` checks the URI.
     checkServerIdentity: () => undefined,
   }
-  const socket = tryOpen(() => connectTls(options))
+  const socket = tryOpen(() => connectTls({ ...options, secureContext: target.context() }))
   if (!socket) {
     tcp?.stream.destroy()
     return refused

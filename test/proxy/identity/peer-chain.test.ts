@@ -24,7 +24,7 @@ t.test('the issuers of a leaf are read only when they are needed', async t => {
   t.teardown(() => server.close())
   const reads = t.capture(TLSSocket.prototype, 'getPeerX509Certificate', Reflect.get(TLSSocket.prototype, 'getPeerX509Certificate'))
   const dial = (chain: Minted[]) => {
-    const context = createSecureContext(options(chain))
+    const context = () => createSecureContext(options(chain))
     const target = { sni: 'api', trustDomain, spiffeIds: new Set([uri]), roots: readBundle([root.certPem]), leavesCluster: false, context }
     return dialTls(server.address() as AddressInfo, target, [], 60_000)
   }

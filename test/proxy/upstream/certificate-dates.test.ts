@@ -29,7 +29,7 @@ async function dialled({ ca, leaf, trusted = true }: { ca: Validity; leaf: Valid
   await new Promise<void>(resolve => server.listen(0, '127.0.0.1', resolve))
   const { port } = server.address() as AddressInfo
   const rootPem = root(trusted ? caKey : otherKey)
-  const context = createSecureContext({ ca: rootPem })
+  const context = () => createSecureContext({ ca: rootPem })
   const target = { sni: 'api', trustDomain, spiffeIds: new Set([spiffeId]), roots: [new X509Certificate(rootPem)], context }
   const outcome = await dialTls({ address: '127.0.0.1', port }, target, ['http/1.1'], 10_000)
   if (outcome.ok) outcome.stream.destroy()

@@ -30,7 +30,8 @@ const isHelp = !/^[a-z-]+$/.test(command) || args.some(arg => /^--?h(?:elp)?$/.t
 // If the command is not the first argument, the program loads all commands, and only the agent bundle has them all.
 const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'agent') : 'commands'
 const run = () => runCached(join(import.meta.dirname, 'program', `${bundle}.cjs`), isHelp ? `help-${bundle}` : command)
-if (bundles.get(command) === 'proxy') runProxy(run, { isShared: command === 'sidecar' && args.some(arg => /^--?all$/.test(arg)) })
+if (bundles.get(command) === 'proxy')
+  runProxy(run, { servesMany: command === 'gateway' || (command === 'sidecar' && args.some(arg => /^--?all$/.test(arg))) })
 else run()
 // This timer must follow that of the code cache, which is valid only for V8's initial flags.
-if (command === 'agent' && mayTuneHeap()) setTimeout(() => setGrowth(largeHeapGrowthPercent), startedMs).unref()
+if (command === 'agent' && mayTuneHeap()) setTimeout(() => setGrowth(largeHeapGrowthPercent()), startedMs).unref()

@@ -32,12 +32,15 @@ export interface ProxyHeap {
   watch(): void
 }
 
-/** Call this before the program loads. Returns undefined if the user's own flags apply, or V8 is too new. */
-export function postponeCollection({ isShared }: { isShared: boolean }): ProxyHeap | undefined {
+/**
+ * Call this before the program loads. `servesMany` is true if the heap grows with the number of services or peers. Returns undefined if the
+ * user's own flags apply, or V8 is too new.
+ */
+export function postponeCollection({ servesMany }: { servesMany: boolean }): ProxyHeap | undefined {
   if (!mayTuneHeap()) return undefined
   const hasRoom = (process.constrainedMemory() || Infinity) >= minMemoryLimitBytes
   const postponed = hasRoom ? raiseLimit() : undefined
-  const growthPercent = isShared ? largeHeapGrowthPercent : 0
+  const growthPercent = servesMany ? largeHeapGrowthPercent() : 0
   return {
     promote() {
       for (let i = 0; i < 2; i++) postponed?.collect({ type: 'minor' })
@@ -82,7 +85,7 @@ function watchHeap(postponed: Postponed, growthPercent: number): void {
     const isLarge = peakBytes() > maxResidentBytes
     if (!isIdle && !isLarge && !postponed.hasCollected()) return holdLimit()
     clearInterval(timer)
-    setGrowth(isLarge ? largeHeapGrowthPercent : growthPercent)
+    setGrowth(isLarge ? largeHeapGrowthPercent() : growthPercent)
     if (!postponed.hasCollected()) postponed.collect()
   }, 1000).unref()
   holdLimit()

@@ -7,9 +7,9 @@ import { hasUserFlag, v8, hasKnownFlags } from './v8.ts'
 /** Opening this descriptor grows the table to twice as many entries. */
 const highestDescriptor = 256
 /** `run` loads and starts the proxy. */
-export function runProxy(run: () => void, { isShared }: { isShared: boolean }): void {
+export function runProxy(run: () => void, { servesMany }: { servesMany: boolean }): void {
   if (process.platform === 'linux') growDescriptorTable()
-  const heap = postponeCollection({ isShared })
+  const heap = postponeCollection({ servesMany })
   const ready = new Promise(resolve => readyChannel.subscribe(resolve))
   run()
   heap?.watch()

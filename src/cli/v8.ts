@@ -1,5 +1,6 @@
 /** Access to V8's flags. V8 rejects code caches, including Node's own, that were made with other flags, so none may differ during loading. */
 import { createRequire } from 'node:module'
+import { totalmem } from 'node:os'
 
 let loaded: typeof import('node:v8') | undefined
 
@@ -21,4 +22,7 @@ export const mayTuneHeap = () =>
 export const setGrowth = (percent: number) => v8().setFlagsFromString(`--heap-growing-percent=${percent}`)
 
 /** V8 would let a heap grow to four times its live size, which heartbeats of many peers or scrapes of many sidecars soon fill. */
-export const largeHeapGrowthPercent = 50
+export function largeHeapGrowthPercent(): number {
+  const isSmallHost = Math.min(process.constrainedMemory() || Infinity, totalmem()) <= 2 * 2 ** 30
+  return isSmallHost ? 20 : 50
+}

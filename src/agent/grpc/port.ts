@@ -77,8 +77,10 @@ export class GrpcPort {
 
   /** Creates a TLS server that passes its connections to this port after their handshake. */
   withTls(options: TlsOptions): TlsServer {
+    // With `ALPNProtocols`, each socket would hold a copy of the list, and with it 8 kB of Node's buffer pool.
+    const ALPNCallback: TlsOptions['ALPNCallback'] = ({ protocols }) => protocols.find(each => each === 'h2')
     // Without `ca`, Node parses all public root certificates, which this server never uses.
-    return createTlsServer({ ca: [], ...options, ALPNProtocols: ['h2'], handshakeTimeout }).on('secureConnection', (socket: TLSSocket) => {
+    return createTlsServer({ ca: [], ...options, ALPNCallback, handshakeTimeout }).on('secureConnection', (socket: TLSSocket) => {
       // node:http2 accepts a TLS socket only if h2 was negotiated. Clients without ALPN use HTTP/2 by prior knowledge.
       socket.alpnProtocol = 'h2'
       this.serve(socket)

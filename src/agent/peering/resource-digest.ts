@@ -22,7 +22,7 @@ export interface ResourceHash {
 export interface ResourceDigest {
   /** Hashes by bucket, then by lower-case id. The map is sparse, because most buckets stay unused. */
   buckets: Map<number, Map<string, ResourceHash>>
-  /** The concatenated hashes of all buckets, outdated for those in `changed`; undefined until first requested. */
+  /** The concatenated hashes of all buckets, outdated for those in `changed`; undefined while it is not needed. */
   digest: Buffer | undefined
   checksum?: Buffer | undefined
   changed: Set<number>
@@ -117,17 +117,23 @@ export function* idsIn(resourceDigest: ResourceDigest, bucket: number): Generato
 
 /** The hashes of all buckets. The buffer is valid until the next call. */
 export function digestOf(resourceDigest: ResourceDigest): Buffer {
+  const outdated = resourceDigest.digest ? resourceDigest.changed : resourceDigest.buckets.keys()
   const digest = (resourceDigest.digest ??= Buffer.alloc(bucketCount * bucketBytes))
-  for (const bucket of resourceDigest.changed) writeSum(digest, bucket, resourceDigest.buckets.get(bucket))
+  for (const bucket of outdated) writeSum(digest, bucket, resourceDigest.buckets.get(bucket))
   if (resourceDigest.changed.size > 0) resourceDigest.checksum = undefined
   resourceDigest.changed.clear()
   return digest
 }
 
+/** The digest of fewer resources is not kept beside its checksum, because it takes 8 kB and is quick to compute. */
+const minKeptSize = 32
+
 /** Condenses the hashes of all buckets into one. */
 export function checksumOf(resourceDigest: ResourceDigest): Buffer {
-  const digest = digestOf(resourceDigest)
-  return (resourceDigest.checksum ??= createHash('sha256').update(digest).digest().subarray(0, checksumBytes))
+  if (!resourceDigest.checksum || resourceDigest.changed.size > 0)
+    resourceDigest.checksum = createHash('sha256').update(digestOf(resourceDigest)).digest().subarray(0, checksumBytes)
+  if (resourceDigest.size < minKeptSize) resourceDigest.digest = undefined
+  return resourceDigest.checksum
 }
 
 /** Writes the hash of one bucket; zeros if it is empty. */

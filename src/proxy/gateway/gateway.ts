@@ -396,8 +396,9 @@ export class Gateway {
     if (!route) return this.#refuse(client, 'unknown-server-name', sni)
     const evict = (other: Client) => this.#refuse(other, 'limit')
     if (!this.#quotas.admit(route, client, client instanceof MuxStream, evict)) return this.#refuse(client, 'limit', sni)
+    // A closure here would keep `hello` in memory for as long as the tunnel is open.
     if (route.upstream !== undefined && !this.#terminator.ready)
-      return this.#awaitCertificate(client, () => void this.#forward(client, lookUp, hello, sni))
+      return this.#awaitCertificate(client, this.#forward.bind(this, client, lookUp, hello, sni))
     if (route.upstream !== undefined) return this.#terminator.accept(route.peer, this.#streamForTls(client, route, hello))
     const opened = route.scope === 'imported' ? await this.#reverse.open(route.peer, route.service, hello) : undefined
     if (typeof opened === 'string') return this.#refuse(client, opened, sni)
@@ -434,7 +435,7 @@ export class Gateway {
     if (tunnel.closed) onClose()
   }
 
-  #awaitCertificate(client: Client, next: () => void): void {
+  #awaitCertificate(client: Client, next: () => unknown): void {
     const resume = () => {
       clearTimeout(timer)
       this.#waiting.delete(resume)

@@ -17,6 +17,7 @@ export function readHello(client: ByteStream & EventEmitter, timeoutMs: number, 
     clearTimeout(timer)
     client.off('data', onData)
     client.off('end', onEnd)
+    client.off('close', stop)
   }
   const onData = (chunk: Buffer) => {
     const taken = Math.min(chunk.length, maxHelloBytes + 1 - length)

@@ -131,7 +131,7 @@ function checkClock(ms: number): Result {
 async function checkBackup(client: AgentClient, nowMs: number): Promise<Result[]> {
   const { SavedAt } = await client.json<{ SavedAt?: string }>('GET', '/v1/operator/backup')
   const ageMs = Math.max(0, nowMs - Date.parse(SavedAt ?? ''))
-  const text = SavedAt ? `the latest one was requested ${shortTime(ageMs)} ago` : 'none is on record'
+  const text = SavedAt ? `the latest one was requested ${shortTime(ageMs)} ago` : 'none is on record, and none is due'
   return [ok(text)]
 }
 
@@ -144,7 +144,7 @@ async function checkPeer(
 ): Promise<Result[]> {
   const outages = summary.problems.filter(each => each.severity === 'critical' && stopsPeer(each, peer))
   const problems = causes.take('peer', each => each.peer === peer)
-  const trip = rttMs === undefined ? '' : `, with a round trip of ${shortTime(rttMs)}`
+  const trip = rttMs === undefined || outages.length > 0 ? '' : `, with a round trip of ${shortTime(rttMs)}`
   const own = state === 'ACTIVE' ? [ok(`the peering is ACTIVE${trip}`)] : []
   if (state === 'PENDING' && problems.length + outages.length === 0) return [ok('it has not accepted its invitation or token yet')]
   const lines = await checkImports(client, peer, rows, summary, causes).catch(unchecked)

@@ -35,7 +35,7 @@ interface RouteContext {
   endpoints: ReadonlyMap<string, EndpointsPlan>
 }
 
-/** What differs from the previous compilation. */
+/** The inputs of the routes that have changed since the previous compilation. */
 interface RouteChanges {
   /** The resource keys of routes. */
   keys: readonly string[]

@@ -97,8 +97,8 @@ async function runAll() {
   // Without this step, the tests of Envoy would be skipped unnoticed.
   const envoy = await runJobs(step('an Envoy for the tests', 'node dist/test/support/envoy-binary.js'))
   const rest = await runJobs([
-    // The scenario `store` repeats `services` with a whole application.
-    ...step('test:kubernetes', `${kubernetes} two-clusters customer services ports disruptions`, {
+    // The scenario `store` repeats `services` with a whole application, and `two-clusters` repeats the tutorial with a second Kubernetes.
+    ...step('test:kubernetes', `${kubernetes} customer services ports disruptions`, {
       needs: ['Kubernetes (see test/README.md)'],
       timeoutS: 2700,
       isVerbose: true,

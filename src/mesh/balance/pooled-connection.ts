@@ -47,6 +47,8 @@ export interface ConnectionGroup {
   allowed(maxRequests: number): void
   /** The server has closed a connection that was idle for this time. */
   closedIdle(idleMs: number): void
+  /** A response has arrived, so the address is not silent, whatever the last check has found. */
+  heard(): void
   busy(connection: PooledConnection): void
   /** The connection was busy, and accepts requests again. */
   ready(connection: PooledConnection): void
@@ -227,6 +229,7 @@ export abstract class PooledConnection<Lease = unknown> {
    * connection is already being avoided.
    */
   protected avoid(): boolean {
+    this.facts.group.heard()
     if (this.isAvoided) return false
     this.avoidUntilMs = this.facts.group.nowMs() + this.facts.limits.avoidMs
     return true

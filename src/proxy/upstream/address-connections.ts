@@ -283,6 +283,10 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     if (begins) this.recount()
   }
 
+  heard(): void {
+    this.#setSilent(false)
+  }
+
   stalled({ endpoint }: PooledConnection<Lease>): void {
     this.#owner.stalled?.(endpoint)
     if (!this.isHeard) this.#owner.lost(endpoint)

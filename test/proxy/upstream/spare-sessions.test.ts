@@ -1,4 +1,4 @@
-/** When a pool of TCP sessions opens a spare one. */
+/** When a pool of TCP sessions opens a spare one, and when it counts as silent. */
 import type { Socket } from 'node:net'
 import { Duplex } from 'node:stream'
 import t, { type Test } from 'tap'
@@ -14,6 +14,7 @@ const newSocket = () => new Duplex({ read() {}, write: (_bytes, _encoding, done)
 
 function start(t: Test, gateways?: PoolGateways) {
   const dial = t.captureFn(async () => ({ ok: true as const, stream: newSocket(), endpoint }))
+  const silences: boolean[] = []
   const clock = new FakeClock()
   const timers = new TimerWheel(clock)
   const pool = new ConnectionPool<TcpLease, Socket>(
@@ -21,6 +22,7 @@ function start(t: Test, gateways?: PoolGateways) {
       pick: () => endpoint,
       dial,
       gateways: () => gateways,
+      silent: (_, isSilent) => void silences.push(isSilent),
       connection: (socket, facts) => new TcpSession(socket, facts, timers, undefined),
     },
     { ...tcpPoolLimits, ...(gateways && gatewayPoolLimits) },
@@ -37,7 +39,7 @@ function start(t: Test, gateways?: PoolGateways) {
     await settle()
     return pool.multiplexedCount
   }
-  return { clock, first, open, dial, pool }
+  return { clock, first, open, dial, pool, silences }
 }
 
 t.test('each lasting connection adds a session', async t => {
@@ -76,4 +78,12 @@ t.test('an idle pool replaces a session whose ping is late, unless a new one wou
     await clock.advance(20_000)
     t.equal(dial.calls.length > forCalls, !isSinglePath)
   }
+})
+
+t.test('an address that reports an unreachable app is no longer silent, so that the request can be repeated there', async t => {
+  const { clock, first, silences } = start(t)
+  await clock.advance(3000)
+  t.strictSame(silences, [true])
+  first.connection['avoid']()
+  t.strictSame(silences, [true, false])
 })

@@ -1,6 +1,6 @@
 /** Access to V8's flags. V8 rejects code caches, including Node's own, that were made with other flags, so none may differ during loading. */
 import { createRequire } from 'node:module'
-import { totalmem } from 'node:os'
+import { usableMemoryBytes } from '../lib/usable-memory.ts'
 
 let loaded: typeof import('node:v8') | undefined
 
@@ -23,6 +23,6 @@ export const setGrowth = (percent: number) => v8().setFlagsFromString(`--heap-gr
 
 /** V8 would let a heap grow to four times its live size, which heartbeats of many peers or scrapes of many sidecars soon fill. */
 export function largeHeapGrowthPercent(): number {
-  const isSmallHost = Math.min(process.constrainedMemory() || Infinity, totalmem()) <= 2 * 2 ** 30
+  const isSmallHost = usableMemoryBytes() <= 2 * 2 ** 30
   return isSmallHost ? 20 : 50
 }

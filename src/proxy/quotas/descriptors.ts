@@ -3,7 +3,7 @@
  * descriptors run out.
  */
 import { readFileSync } from 'node:fs'
-import { totalmem } from 'node:os'
+import { usableMemoryBytes } from '../../lib/usable-memory.ts'
 
 /**
  * Each connection takes one descriptor towards the caller and one towards the server. A tenth of the descriptors is left for everything
@@ -25,6 +25,6 @@ const stalledCallBytes = 512 * 1024
  * the descriptors and of the memory.
  */
 export function connectionsOfSharedSidecar(): number {
-  const withinMemory = Math.min(process.constrainedMemory() || Infinity, totalmem()) / stalledCallBytes
+  const withinMemory = usableMemoryBytes() / stalledCallBytes
   return Math.max(1, Math.min(4096, Math.floor(Math.min(connectionsWithinDescriptors(), withinMemory) / 8)))
 }

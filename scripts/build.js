@@ -1,9 +1,9 @@
-// Builds dist/: esbuild compiles and bundles, while tsc checks the types and writes the declarations. The web UI has the types of a browser, and goes to
+// Builds dist/: esbuild compiles and bundles, while tsc checks the package's types and writes its declarations. The web UI has the types of a browser, and goes to
 // dist/bin/ui. --package builds only what the package contains; --no-types skips tsc. Stages whose inputs have not changed are skipped.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { dirname, join, sep } from 'node:path'
+import { dirname, join } from 'node:path'
 import { buildEnvoyApi } from './build-envoy-api.js'
 import { buildInProcess } from './build-in-process.js'
 import { buildLicenses } from './build-licenses.js'
@@ -26,7 +26,7 @@ const builtFolders = isPackage ? packageFolders : sourceFolders
 async function checkTypes() {
   const compiler = join(root, 'node_modules', 'typescript', 'bin', 'tsc')
   const failed = []
-  for (const project of [isPackage ? 'tsconfig.package.json' : 'tsconfig.json', join('src', 'ui')]) {
+  for (const project of ['tsconfig.package.json', join('src', 'ui')]) {
     const [code] = await once(spawn(process.execPath, [compiler, '-p', project], { cwd: root, stdio: 'inherit' }), 'exit')
     if (code !== 0) failed.push(project)
   }
@@ -34,13 +34,19 @@ async function checkTypes() {
   ignoreInternalTypes()
 }
 
-/** Keeps declarations that no entry point reaches out of the package. Deleting them would break incremental builds. */
+/**
+ * Keeps declarations that no entry point reaches out of the package. Deleting them would break incremental builds. Each folder gets its own list,
+ * because npm matches every file against all lines above it.
+ */
 function ignoreInternalTypes() {
   const { exports } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'))
   const used = reachableFrom(Object.values(exports).flatMap(({ types }) => (types ? join(root, types) : [])))
   const source = join(dist, 'src')
-  const unused = readdirSync(source, { recursive: true }).filter(name => name.endsWith('.d.ts') && !used.has(join(source, name)))
-  writeFileSync(join(source, '.npmignore'), unused.map(name => `/${name.replaceAll(sep, '/')}\n`).join(''))
+  const declarations = readdirSync(source, { recursive: true }).filter(name => name.endsWith('.d.ts'))
+  for (const folder of new Set(declarations.map(name => dirname(join(source, name))))) {
+    const unused = readdirSync(folder).filter(name => name.endsWith('.d.ts') && !used.has(join(folder, name)))
+    writeFileSync(join(folder, '.npmignore'), unused.map(name => `/${name}\n`).join(''))
+  }
 }
 
 async function bundleProgram() {
@@ -64,9 +70,9 @@ const program = {
 }
 const tests = { name: 'tests', progress: 'Compiling the tests', inputs: sourceFolders, outputs: ['dist/test/node_modules'] }
 const types = {
-  name: isPackage ? 'package-types' : 'types',
+  name: 'types',
   progress: 'Checking the types',
-  inputs: [...builtFolders, 'tsconfig.json', 'tsconfig.package.json'],
+  inputs: [...packageFolders, 'tsconfig.json', 'tsconfig.package.json'],
   outputs: ['dist/src/index.d.ts'],
 }
 

@@ -1,7 +1,8 @@
 /**
- * Runs scenarios in rounds. Each round measures every contender once, in rotating order, so that changes of the machine affect all of them. The result is the CPU time of the
+ * Runs scenarios in rounds. Each round measures every contender once, in random order, so that changes of the machine affect all of them. The result is the CPU time of the
  * pair's processes divided by the number of responses.
  */
+import { randomInt } from 'node:crypto'
 import { messageOf } from '../../src/lib/errors.ts'
 import { cpuMicros, isNode } from '../machine/process.ts'
 import type { Loaded } from './load.ts'
@@ -59,7 +60,7 @@ export async function runRounds(
   for (let round = 0; round < plan.rounds; round++) {
     plan.progress(`${scenario.name}: round ${round + 1} of ${plan.rounds}`)
     const taking = all.filter(({ name }) => results.has(name))
-    const inTurn = taking.map((_, i) => taking[(i + round) % taking.length]!)
+    const inTurn = shuffled(taking)
     let outcomes = await runRound(scenario, inTurn, plan)
     if ([...outcomes.values()].some(each => typeof each === 'string')) outcomes = await runRound(scenario, inTurn, plan)
     for (const [name, outcome] of outcomes) {
@@ -71,6 +72,12 @@ export async function runRounds(
     }
   }
   return { results, failed }
+}
+
+/** A rotation would not do: each contender would always follow the same one, and inherit its effect on the processor. */
+function shuffled<T>(items: readonly T[]): T[] {
+  const left = [...items]
+  return items.flatMap(() => left.splice(randomInt(left.length), 1))
 }
 
 async function warmedUp(scenario: Scenario, pair: Pair, plan: Plan): Promise<void> {

@@ -55,6 +55,17 @@ t.test('the postponed collection runs once the proxy is idle', async t => {
   t.strictSame(await install(wait, quickTime(20_000)).run(['sidecar']), ['forced'], 'busy')
 })
 
+t.test('growing memory ends the postponement in a busy proxy', async t => {
+  const { run } = install(wait, `${quickTime(20_000)}; let maxRSS = 0; process.resourceUsage = () => ({ maxRSS: (maxRSS += 50_000) })`)
+  t.strictSame(await run(['gateway']), ['forced', 'forced'])
+})
+
+t.test("a gateway's heap grows less on a small host", async t => {
+  const printAllFlags = printFlags.replace('/heap|gc/', '/gc/')
+  const { output } = install(wait, `${printAllFlags}; process.constrainedMemory = () => 2 ** 30`)
+  t.match((await output(['gateway'])).stdout, '--heap-growing-percent=20\n')
+})
+
 t.test("the user's heap flags and a low memory limit leave V8 alone", async t => {
   t.strictSame(await install('').run(['sidecar'], '--heap-growing-percent=30'), [], 'a flag')
   t.strictSame(await install('', 'process.constrainedMemory = () => 2 ** 27').run(['sidecar']), [], 'a limit of 128 MiB')

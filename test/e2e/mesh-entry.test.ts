@@ -115,7 +115,7 @@ const aes256 = 'TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384'
 t.test('versions and suites hold for new connections of every proxy, and no request is lost', async t => {
   await Promise.all([accepted({}, /^TLSv1.3 /), accepted({ maxVersion: 'TLSv1.2' }, /^TLSv1.2 /), dialled(/^TLSv1.3 /)])
   await becomes('api', async () => String((await call(localApi, '/')).status), /200/)
-  const traffic = [scene.apiPort, localApi].map(port => new SteadyTraffic(port, { keepAlive: 1, fresh: 0, isPaced: true }))
+  const traffic = [scene.apiPort, localApi].map(port => new SteadyTraffic(port, { keepAlive: 1, fresh: 0 }))
   t.teardown(() => Promise.all(traffic.map(each => each.end())))
 
   await write({ Kind: 'mesh', TLS: { Incoming: { TLSMinVersion: 'TLSv1_3' } } })

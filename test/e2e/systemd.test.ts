@@ -1,4 +1,4 @@
-// The unit files in examples/systemd under a real systemd: starts complete when the service is ready, and under 500 requests a second no reload, replacement or
+// The unit files in examples/systemd under a real systemd: starts complete when the service is ready, and under load no reload, replacement or
 // restart loses one. Without systemd: daemons.test.ts.
 import { readFileSync } from 'node:fs'
 import type { AddressInfo } from 'node:net'

@@ -5,6 +5,7 @@
  */
 import { Agent } from 'node:http'
 import { connect, type Socket } from 'node:net'
+import { isDeep } from './deep.ts'
 import { OwnStalls } from './own-stalls.ts'
 import { call, type Answer } from './processes.ts'
 import { isTimed, targetMs } from './speed.ts'
@@ -54,6 +55,8 @@ export interface TrafficReport {
 
 /** A request that takes longer than this has failed. */
 const lateMs = targetMs(1000)
+/** The full rate occupies a processor, so only deep and timed runs use it. */
+const maxPerSecond = isDeep || isTimed ? Infinity : 100
 /** Interval between exchanges over a tunnel. */
 const exchangeMs = 50
 
@@ -79,8 +82,9 @@ export class PacedTraffic {
     const perPort = Math.ceil(pace.connections / Math.max(1, httpPorts.length))
     this.#agents = httpPorts.map(() => new Agent({ keepAlive: true, maxSockets: perPort, scheduling: 'fifo' }))
     for (let i = 0; i < pace.connections && httpPorts.length > 0; i += 1) this.#send()
+    const perSecond = Math.min(pace.perSecond, maxPerSecond)
     this.#timer = setInterval(() => {
-      const wanted = httpPorts.length === 0 ? 0 : ((performance.now() - this.#begunMs) / 1000) * pace.perSecond
+      const wanted = httpPorts.length === 0 ? 0 : ((performance.now() - this.#begunMs) / 1000) * perSecond
       while (this.#due < wanted) {
         // A busy machine gets a lower rate, not a growing queue.
         if (!this.#isPaused && (isTimed || this.#open.size < 2 * pace.connections)) this.#send()

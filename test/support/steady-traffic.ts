@@ -5,15 +5,13 @@ import { isDeep } from './deep.ts'
 import { call } from './processes.ts'
 import { until } from './until.ts'
 
+/** Asks the app to delay each response, so that requests are always in flight without occupying a processor. */
+const headers: Record<string, string> = isDeep ? {} : { 'x-delay-ms': '40' }
+
 export interface TrafficOptions {
   /** Number of clients of each kind. */
   keepAlive: number
   fresh: number
-  /**
-   * Asks the app to delay each response, so that requests are always in flight without occupying a processor. The app must support the
-   * header `x-delay-ms`. A deep run ignores this option.
-   */
-  isPaced?: boolean
   /** Returns true for a correct response. */
   isRight?: (answer: { status: number; json: unknown }, body: string) => boolean
 }
@@ -50,7 +48,6 @@ export class SteadyTraffic {
   }
 
   async #call(agent: Agent | undefined, caller: number): Promise<void> {
-    const headers: Record<string, string> = this.#options.isPaced && !isDeep ? { 'x-delay-ms': '25' } : {}
     for (let i = 0; !this.#over; i += 1) {
       const body = i % 4 === 3 ? `caller ${caller} says ${i}` : ''
       const path = `/${caller}/${i}`

@@ -36,7 +36,7 @@ t.test('the restart of a client agent loses no request to the services of its ho
   ])
   await until('a request crosses', async () => (await call(port, '/', { timeoutMs: 1000 })).status === 200)
 
-  const traffic = new SteadyTraffic(port, { keepAlive: 2, fresh: 2, isPaced: true })
+  const traffic = new SteadyTraffic(port, { keepAlive: 2, fresh: 2 })
   await traffic.reached(200)
   await callee.restartAgent()
   await traffic.reached(traffic.done + 200)

@@ -19,7 +19,7 @@ t.setTimeout(600_000)
 const app = `
 import { createServer, get } from 'node:http'
 const [name, host, port, upstream] = process.argv.slice(2)
-const server = createServer((_, response) => setTimeout(() => response.end(name), 10))
+const server = createServer((_, response) => setTimeout(() => response.end(name), 80))
 server.listen(Number(port), host, () => console.log('app of ' + name + ' listens'))
 process.on('SIGTERM', () => {
   server.close()

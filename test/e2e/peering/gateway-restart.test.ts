@@ -13,7 +13,7 @@ const { east, west, apiPort, dbPort } = scene
 const moveMs = 120_000
 
 async function restartUnderLoad(t: Test, cluster: ClusterProcess, port: number, tunnelPort: number): Promise<void> {
-  const traffic = new SteadyTraffic(port, { keepAlive: 2, fresh: 1, isPaced: true })
+  const traffic = new SteadyTraffic(port, { keepAlive: 2, fresh: 1 })
   await traffic.reached(20)
   const slow = call(port, '/', { method: 'POST', headers: { 'x-delay-ms': '4000' }, timeoutMs: moveMs })
   const old = cluster.pid('gateway')

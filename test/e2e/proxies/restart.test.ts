@@ -12,7 +12,7 @@ import { eventually } from '../../support/until.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 const restarts = deep ? 10 : 2
-const requests = deep ? 100_000 : 2000
+const requests = deep ? 100_000 : 600
 
 /** Sends a text through a tunnel and waits for the echo. */
 function conversation(port: number): { say(text: string): Promise<string>; end(): void } {

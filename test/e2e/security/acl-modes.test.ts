@@ -1,4 +1,4 @@
-// ACLs are switched off, to report, to enforce and off again under 500 requests a second between two services, with DNS, health queries and
+// ACLs are switched off, to report, to enforce and off again under load between two services, with DNS, health queries and
 // registrations beside them. No request of a caller with the right token fails, and the report names whatever enforce denies.
 import t from 'tap'
 import { askUdp, digQuery } from '../../agent/dns/client.ts'
@@ -56,7 +56,7 @@ const asked: [method: string, path: string, body?: unknown][] = [
   ['GET', '/v1/health/service/api'],
 ]
 
-/** Traffic of 500 requests a second, or of as many as this machine carries now, so that none waits for others. */
+/** Traffic of up to 500 requests a second, but no more than this machine carries now, so that none waits for others. */
 async function carried(port: number, appPort: number): Promise<PacedTraffic> {
   const start = (perSecond: number) => new PacedTraffic({ httpPorts: [port], appPort, pace: { ...fullPace, perSecond } })
   const pause = (ms: number) => () => new Promise<void>(resolve => setTimeout(resolve, ms))

@@ -13,7 +13,7 @@ t.test(
   async t => {
     const scene = await startTwoClusters()
     t.teardown(() => scene.stop())
-    const traffic = new SteadyTraffic(scene.apiPort, { keepAlive: 1, fresh: 0, isPaced: true })
+    const traffic = new SteadyTraffic(scene.apiPort, { keepAlive: 1, fresh: 0 })
     t.teardown(() => traffic.end())
     await traffic.reached(20)
 

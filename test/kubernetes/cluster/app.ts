@@ -54,7 +54,7 @@ for (const host of LISTEN.split(',')) {
     if (request.url === '/ready' && !isReady) response.statusCode = 503
     if (request.url === '/pre-stop') void call(ON_STOP!).then(result => process.stdout.write(`pre-stop: ${result}\n`, () => response.end()))
     // Slow enough that requests are in flight at any time.
-    else setTimeout(() => response.end(hostname()), 50)
+    else setTimeout(() => response.end(hostname()), 250)
   }).listen(8080, host)
 }
 createServer((request, response) => {

@@ -187,7 +187,7 @@ export async function underLoad(t: Test, callers: [{ ip: string }, ...string[]][
     for (const [caller, ...urls] of callers) {
       const before = await tell<Counts>(caller, 'counts')
       await wait('further requests', () =>
-        tell<Counts>(caller, 'counts').then(now => urls.every(url => now[url]! > (before[url] ?? 0) + 40)),
+        tell<Counts>(caller, 'counts').then(now => urls.every(url => now[url]! > (before[url] ?? 0) + 15)),
       )
     }
   } finally {

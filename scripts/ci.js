@@ -1,4 +1,4 @@
-// The steps of .ci/run: the two commands of the README, whose builds check the types, and then everything else in one pool.
+// The steps of .ci/run: the two commands of the README, and then everything else in one pool.
 // This file starts before `npm ci`, so its static imports must need no package.
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, rmSync } from 'node:fs'
@@ -94,6 +94,7 @@ async function runAll() {
   console.log('== Kubernetes, examples, lint and the slow tests')
   const bundled = await (await import('./test-bundle/build.js')).buildTestBundle()
   const jobOf = name => testJob(name, { bundled })
+  const onlyDeep = listedFiles('test/deep.txt')
   // Without this step, the tests of Envoy would be skipped unnoticed.
   const envoy = await runJobs(step('an Envoy for the tests', 'node dist/test/support/envoy-binary.js'))
   const rest = await runJobs([
@@ -106,7 +107,7 @@ async function runAll() {
     ...example('two-companies', 'PostgreSQL', 'nftables'),
     ...step('the archive', 'scripts/release/try-archive.sh', { needs: ['Node 24'] }),
     ...step('lint', 'npm run --silent lint'),
-    ...[...slowTests(), ...smokeTests()].map(jobOf),
+    ...[...slowTests().filter(name => !onlyDeep.has(name)), ...smokeTests()].map(jobOf),
   ])
   return rerunFailures([...first, ...quick, ...envoy, ...rest], listedFiles('test/rerun.txt'), async name => {
     console.log(`== ${name} again, alone`)

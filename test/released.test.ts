@@ -14,6 +14,7 @@ import type { CliContext } from '../src/cli/context.ts'
 import { type Clock, systemClock } from '../src/lib/clock.ts'
 import { silentLogger } from '../src/lib/log.ts'
 import { against } from './cli/harness.ts'
+import { onlyDeep } from './support/deep.ts'
 import { skipWithoutEtcd, startEtcd } from './support/etcd.ts'
 import { freePorts } from './support/free-ports.ts'
 import { missingFrom } from './support/missing-from.ts'
@@ -79,7 +80,9 @@ for (const { name: release } of releases) {
     })
   }
 
-  t.test(`the data of ${release} move to etcd and back, and no index falls`, { skip: skipWithoutEtcd }, async t => {
+  // The data have the current format before they move, so one release is enough for CI.
+  const skipMove = skipWithoutEtcd || (release !== releases.at(-1)!.name && onlyDeep)
+  t.test(`the data of ${release} move to etcd and back, and no index falls`, { skip: skipMove }, async t => {
     const etcd = await startEtcd()
     t.teardown(() => etcd.close())
     for (const cluster of named(folder, '-data.tgz')) {

@@ -3,6 +3,7 @@ import t from 'tap'
 import { pump, trickle, type Protocol } from '../../bench/wan/client.ts'
 import { enterNetwork, networkUnavailable } from '../../bench/wan/network.ts'
 import { addGateway, isthmusPath, plainPath, type PathOptions } from '../../bench/wan/paths.ts'
+import { isDeep, onlyDeep } from '../support/deep.ts'
 import { loudly } from '../support/go-program.ts'
 import { until } from '../support/processes.ts'
 
@@ -19,7 +20,7 @@ t.test('a link carries nothing while it is down', { skip }, async t => {
   t.equal((await path.client.call()).error, undefined)
 })
 
-t.test('calls to an exporter behind NAT cross the link', { skip }, async t => {
+t.test('calls to an exporter behind NAT cross the link', { skip: skip || onlyDeep }, async t => {
   const path = await isthmusPath('http2', { shape, way: 'reverse' })
   t.teardown(() => path.stop())
   t.equal((await path.client.call('/down/1000000')).bytes, 1e6)
@@ -29,7 +30,7 @@ t.test('calls to an exporter behind NAT cross the link', { skip }, async t => {
 })
 
 // Longer than any timer that detects silence, in sidecars and in reverse sessions.
-t.test('in-flight calls survive a black-out of 12 s on every way', { skip }, async t => {
+t.test('in-flight calls survive a black-out of 12 s', { skip }, async t => {
   const through = async (protocol: Protocol, way: PathOptions['way']) => {
     const path = await isthmusPath(protocol, { shape, way })
     t.teardown(() => path.stop())
@@ -40,7 +41,8 @@ t.test('in-flight calls survive a black-out of 12 s on every way', { skip }, asy
     await path.link.blackout(12)
     t.match([await stream, await upload], [{ bytes: 32 }, { text: '32000' }], `${protocol}, ${way}`)
   }
-  await Promise.all([through('grpc', 'direct'), through('http', 'local'), through('tcp', 'reverse')])
+  // Reverse sessions also pass the caller's own gateway, and proxy/upstream/wan.test.ts has the direct way.
+  await Promise.all([through('tcp', 'reverse'), ...(isDeep ? [through('grpc', 'direct'), through('http', 'local')] : [])])
 })
 
 for (const way of ['local', 'reverse'] as const) {

@@ -76,6 +76,15 @@ t.test("https reaches the mesh, and other hosts through the company's proxy", ne
   t.match(await sh(both, { https_proxy: 'http://127.0.0.1:1' }), /outside.example:443 through the proxy in https_proxy: .*ECONNREFUSED/)
 })
 
+t.test('Java, which ignores the proxy variables, reaches the mesh', needs('javac'), async t => {
+  const Port = await listen(createServer((_, response) => response.end('from plain\n')))
+  await cluster.api('PUT', '/v1/agent/service/register', { Name: 'plain', Port, Connect: { SidecarService: {} } })
+  await cluster.proxy('plain', 'sidecar', '--for', 'plain')
+  const get = 'java.net.URI.create("http://plain.virtual.consul").toURL().openStream().transferTo(System.out)'
+  writeFileSync(join(cluster.directory, 'Get.java'), `class Get { public static void main(String[] a) throws Exception { ${get}; } }`)
+  await t.resolves(until('Java gets the response', async () => (await sh('$RUN java Get.java')).includes('from plain')))
+})
+
 t.test("a client negotiates with the company's proxy itself", needs('curl'), async t => {
   const challenge = 'HTTP/1.1 407 Who\r\nproxy-authenticate: Basic realm="corp"\r\nconnection: close\r\ncontent-length: 0\r\n\r\n'
   const { route } = company

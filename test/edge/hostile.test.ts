@@ -83,8 +83,8 @@ t.test('smuggling', async t => {
         })
         continue
       }
-      // CI tries each server behind the TLS listener, and node:http behind both listeners.
-      const skip = scheme === 'http' && name !== 'node' && onlyDeep
+      // In CI, e2e/security/smuggling.test.ts tries the other servers, behind the same sidecar.
+      const skip = name !== 'node' && onlyDeep
       await t.test(`${scheme}: requests of HTTP/1.1 in front of ${name}`, { skip }, t =>
         under(t, servers, { name, port, tap }, { open, send: (caller, text) => caller.say(text), except }, open()),
       )

@@ -9,6 +9,7 @@ import { createInterface } from 'node:readline'
 import { text as textOf } from 'node:stream/consumers'
 import t, { type Test } from 'tap'
 import { startConnectProxy } from '../support/network/connect-proxy.ts'
+import { onlyDeep } from '../support/deep.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { cliPath, ClusterProcess, until } from '../support/processes.ts'
@@ -138,8 +139,10 @@ async function tryClient(t: Test, program: string[], sendsServerName: boolean): 
 
 const go = join(directory, 'client')
 const python = process.env['GRPC_PYTHON_BIN']
-const withoutGo = loudly(await buildGoProgram('xds-client', go, 'no client of Go was tried'))
-t.test('Node', t => tryClient(t, [process.execPath, 'dist/test/envoy/grpc-client.js'], false))
+const node = [process.execPath, 'dist/test/envoy/grpc-client.js']
+// Compiling Go's xDS client takes minutes.
+const withoutGo = onlyDeep || loudly(await buildGoProgram('xds-client', go, 'no client of Go was tried'))
+t.test('Node', t => tryClient(t, node, false))
 t.test('Go', { skip: withoutGo }, t => tryClient(t, [go], true))
 t.test('Python', { skip: loudly(python ? undefined : 'GRPC_PYTHON_BIN is not set') }, t =>
   tryClient(t, [python!, 'test/interop/xds-client/client.py'], true),
@@ -160,7 +163,7 @@ t.test('under run --as, they reach the mesh, and other hosts as before', async t
   }
   const inMesh = ['api.virtual.consul', 'api.west.example']
   const answers = 'api for web\nfar api for web\n'
-  const programs = [...(withoutGo ? [] : [[go]]), ...(python ? [[python, 'test/interop/xds-client/client.py']] : [])]
+  const programs = [node, ...(withoutGo ? [] : [[go]]), ...(python ? [[python, 'test/interop/xds-client/client.py']] : [])]
   for (const program of programs) {
     t.equal(await ask(program, inMesh, {}), answers, `${program[0]} without a proxy`)
     const env = { https_proxy: proxy, no_proxy: '.consul,.west.example' }

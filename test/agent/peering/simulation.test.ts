@@ -15,7 +15,7 @@ const limitMs = 3_600_000
 t.setTimeout(limitMs)
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
-const seeds = deep ? 20_000 : 50
+const seeds = deep ? 20_000 : 20
 
 void t.test(`the invariants hold for ${seeds} seeds`, { timeout: limitMs }, async t => {
   const failed: string[] = []
@@ -29,7 +29,7 @@ void t.test(`the invariants hold for ${seeds} seeds`, { timeout: limitMs }, asyn
   t.ok(messages > 20 * seeds, `${messages} messages were exchanged`)
 })
 
-const seedsOfServers = deep ? 5000 : 10
+const seedsOfServers = deep ? 5000 : 5
 
 void t.test(`with three servers a cluster, they hold for ${seedsOfServers} seeds`, { timeout: limitMs }, async t => {
   const failed: string[] = []

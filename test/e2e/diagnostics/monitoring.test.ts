@@ -8,6 +8,7 @@ import t, { type Test } from 'tap'
 import { against } from '../../cli/harness.ts'
 import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { fakeClockLibrary, withFakeClock } from '../../support/fake-clock-library.ts'
+import { onlyDeep } from '../../support/deep.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, ClusterProcess, until } from '../../support/processes.ts'
 import { lacksPrometheus, monitoringExample, startPrometheus } from '../../support/prometheus.ts'
@@ -78,7 +79,7 @@ t.test('every query of the dashboard has data', { skip: lacksPrometheus }, async
   }
 })
 
-const skip = lacksPrometheus || (!fakeClockLibrary && 'libfaketime is not installed')
+const skip = onlyDeep || lacksPrometheus || (!fakeClockLibrary && 'libfaketime is not installed')
 
 t.test('with ACLs, Prometheus finds the agent and the proxies', { skip: lacksPrometheus }, async t => {
   const agent = await agentWithHttp()

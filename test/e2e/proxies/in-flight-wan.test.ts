@@ -31,8 +31,8 @@ function post(host: string, port: number, path = '/') {
 }
 
 for (const way of ways)
-  // Reverse sessions also pass the caller's own gateway.
-  t.test(way, { skip: skip || (way === 'local' && onlyDeep) }, async t => {
+  // Reverse sessions also pass the caller's own gateway, and in-flight.test.ts has the direct way.
+  t.test(way, { skip: skip || (way !== 'reverse' && onlyDeep) }, async t => {
     const path = await isthmusPath('http', { way, shape: { rtt: 80, rate: 100, loss: 1 } }, appPorts.http)
     t.teardown(() => path.stop())
     const { home, west } = path

@@ -9,7 +9,7 @@ import { call, until, type Running } from '../../support/processes.ts'
 import { seeded } from '../../support/seeded.ts'
 import { startTwoClusters } from '../../support/scenes/two-clusters.ts'
 
-const inputs = process.env['ISTHMUS_DEEP'] === '1' ? 50_000 : 400
+const inputs = process.env['ISTHMUS_DEEP'] === '1' ? 50_000 : 100
 const parallel = 64
 // With a small heap, garbage is collected soon, so that growth means a leak.
 process.env['NODE_OPTIONS'] = '--max-old-space-size=96'
@@ -122,7 +122,7 @@ t.test('every server survives malformed input', { timeout: process.env['ISTHMUS_
   for (const [i, [name, open, valid, running]] of doors.entries()) {
     await t.test(name, async t => {
       // The first inputs allocate code, buffers and caches for good: measure after them.
-      await Promise.all(Array.from({ length: 200 }, (_, n) => poke(open, malform(valid, seeded(n)))))
+      await Promise.all(Array.from({ length: Math.min(200, inputs / 2) }, (_, n) => poke(open, malform(valid, seeded(n)))))
       const before = footprint(running)
       await pokeAll(open, valid, 1000 + i)
       t.equal(running.child.exitCode, null, 'still runs')

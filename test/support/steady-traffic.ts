@@ -3,10 +3,11 @@
 import { Agent } from 'node:http'
 import { isDeep } from './deep.ts'
 import { call } from './processes.ts'
+import { isTimed } from './speed.ts'
 import { until } from './until.ts'
 
 /** Asks the app to delay each response, so that requests are always in flight without occupying a processor. */
-const headers: Record<string, string> = isDeep ? {} : { 'x-delay-ms': '40' }
+const headers: Record<string, string> = isDeep || isTimed ? {} : { 'x-delay-ms': '40' }
 
 export interface TrafficOptions {
   /** Number of clients of each kind. */

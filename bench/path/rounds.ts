@@ -74,7 +74,7 @@ export async function runRounds(
   return { results, failed }
 }
 
-/** A rotation would not do: each contender would always follow the same one, and inherit its effect on the processor. */
+/** In a rotation, each contender would always follow the same one, which could bias its results. */
 function shuffled<T>(items: readonly T[]): T[] {
   const left = [...items]
   return items.flatMap(() => left.splice(randomInt(left.length), 1))

@@ -305,6 +305,6 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   }
 
   #listen({ self }: SidecarPlan): Promise<void> {
-    return this.#publicListener.moveTo(this.#isClientOnly ? undefined : self.listen)
+    return this.#publicListener.moveTo(this.#isClientOnly ? undefined : self.listen, { mayOverlap: true })
   }
 }

@@ -213,7 +213,10 @@ export class Gateway {
     const separate = wan !== undefined && plan.lan !== plan.wan && !(isAnyAddress(listen.address) && wan.port === listen.port)
     const listensAtWan = separate && this.#remoteWanAddress !== `${wan.address}:${wan.port}`
     this.#onListening = onListening
-    const tried = [this.#listeners.lan.moveTo(listen), this.#listeners.wan.moveTo(listensAtWan ? wan : undefined)]
+    // A former LAN address at which peers arrive must close at once, or it could serve them internal names.
+    const keepsWan = listensAtWan && wan.address === before?.self.wan?.address && wan.port === before.self.wan.port
+    const mayOverlap = keepsWan && this.#listeners.wan.current?.listening === true
+    const tried = [this.#listeners.lan.moveTo(listen, { mayOverlap }), this.#listeners.wan.moveTo(listensAtWan ? wan : undefined)]
     for (const connection of this.#forwarded) {
       const action = tunnelAction(connection, connection.lookUp(connection.sni), before, plan)
       connection.isStillExported = action.kind === 'drain' && action.reason === 'route-removed'

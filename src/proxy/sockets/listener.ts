@@ -112,6 +112,13 @@ export class Listener {
     this.#attempted()
   }
 
+  /** Keeps accepting for this time, while another listener takes over its purpose. */
+  closeAfter(delayMs: number): void {
+    if (!this.#server?.listening) return this.close()
+    this.#sockets.retire(this.#server)
+    setTimeout(() => this.close(), delayMs).unref()
+  }
+
   async #listen(): Promise<void> {
     const {
       at,

@@ -108,6 +108,7 @@ export class ListeningSockets {
   readonly #source: SocketSource | undefined
   readonly #admit: Admit | undefined
   readonly #owned = new Map<Server, OwnedSocket>()
+  readonly #retired = new Set<Server>()
   readonly #failures = new Map<object, BindFailure>()
   /** Called when a failed address is bound after all, or is no longer needed. */
   onFailureCleared: () => void = () => {}
@@ -162,6 +163,7 @@ export class ListeningSockets {
   /** Closes one listening socket. Open connections stay. */
   release(server: Server): void {
     if (server.listening) server.close()
+    this.#retired.delete(server)
     const owned = this.#owned.get(server)
     if (!owned) return
     this.#owned.delete(server)
@@ -170,16 +172,24 @@ export class ListeningSockets {
     this.#changed()
   }
 
+  /** Frees the name of a TCP socket. It accepts connections until it is released, but no other process inherits it. */
+  retire(server: Server): void {
+    this.#owned.delete(server)
+    this.#retired.add(server)
+    this.#changed()
+  }
+
   /** Closes all sockets but the admin socket, which then reports that the proxy is draining. */
   stop(): void {
     this.#stopped = true
     for (const [server, { name }] of this.#owned) if (name !== adminSocket) this.release(server)
+    for (const server of this.#retired) this.release(server)
   }
 
   /** Closes all sockets after another process has taken them over. Their files stay. */
   handOver(): void {
     this.#stopped = this.#handedOver = true
-    for (const server of this.#owned.keys()) this.release(server)
+    for (const server of [...this.#owned.keys(), ...this.#retired]) this.release(server)
   }
 
   settled(): void {

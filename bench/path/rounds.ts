@@ -2,8 +2,8 @@
  * Runs scenarios in rounds. Each round measures every contender once, in random order, so that changes of the machine affect all of them. The result is the CPU time of the
  * pair's processes divided by the number of responses.
  */
-import { randomInt } from 'node:crypto'
 import { messageOf } from '../../src/lib/errors.ts'
+import { shuffled } from '../../src/lib/shuffled.ts'
 import { cpuMicros, isNode } from '../machine/process.ts'
 import type { Loaded } from './load.ts'
 import type { Pair } from './pair.ts'
@@ -60,6 +60,7 @@ export async function runRounds(
   for (let round = 0; round < plan.rounds; round++) {
     plan.progress(`${scenario.name}: round ${round + 1} of ${plan.rounds}`)
     const taking = all.filter(({ name }) => results.has(name))
+    // In a rotation, each contender would always follow the same one, which could bias its results.
     const inTurn = shuffled(taking)
     let outcomes = await runRound(scenario, inTurn, plan)
     if ([...outcomes.values()].some(each => typeof each === 'string')) outcomes = await runRound(scenario, inTurn, plan)
@@ -72,12 +73,6 @@ export async function runRounds(
     }
   }
   return { results, failed }
-}
-
-/** In a rotation, each contender would always follow the same one, which could bias its results. */
-function shuffled<T>(items: readonly T[]): T[] {
-  const left = [...items]
-  return items.flatMap(() => left.splice(randomInt(left.length), 1))
 }
 
 async function warmedUp(scenario: Scenario, pair: Pair, plan: Plan): Promise<void> {

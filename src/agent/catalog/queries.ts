@@ -2,9 +2,10 @@
  * Prepared queries: stored, found by id, name or template, and executed on the in-memory catalog. A query without local results tries its
  * failover targets in order. A service of a peer or another partition is visible only if it is exported to this partition.
  */
-import { randomInt, randomUUID } from 'node:crypto'
+import { randomUUID } from 'node:crypto'
 import { parseDuration } from '../../lib/duration.ts'
 import { MeshError } from '../../lib/errors.ts'
+import { shuffled } from '../../lib/shuffled.ts'
 import type { HealthCheck } from '../../mesh/catalog/check.ts'
 import type { PreparedQuery, QueryTarget } from '../../mesh/catalog/prepared-query.ts'
 import { checkTemplate, renderTemplate } from '../../mesh/catalog/query-template.ts'
@@ -317,13 +318,4 @@ function hasMeta(meta: Record<string, string> | null, wanted: Record<string, str
 function hasTags(tags: readonly string[], wanted: readonly string[]): boolean {
   const have = new Set(tags.map(tag => tag.toLowerCase()))
   return wanted.every(tag => (tag.startsWith('!') ? !have.has(tag.slice(1).toLowerCase()) : have.has(tag.toLowerCase())))
-}
-
-function shuffled<T>(list: T[]): T[] {
-  const out = [...list]
-  for (let i = out.length - 1; i > 0; i -= 1) {
-    const j = randomInt(i + 1)
-    ;[out[i], out[j]] = [out[j]!, out[i]!]
-  }
-  return out
 }

@@ -5,6 +5,7 @@
  */
 import { MeshError } from '../../../lib/errors.ts'
 import { Gauge, type Registry } from '../../../lib/metrics.ts'
+import { shuffled } from '../../../lib/shuffled.ts'
 import { unknownFreshness, type Freshness } from '../../../mesh/peering/freshness.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import {
@@ -109,7 +110,7 @@ class View implements Names {
     const found = this.#read<'query'>({ kind: 'query', name, peer: '' }).value
     if (!found) return undefined
     // Shuffle again, because a cached result would otherwise always have the order that the server chose.
-    return found.isShuffled ? { ...found, instances: shuffled(found.instances, this.#random) } : found
+    return found.isShuffled ? { ...found, instances: shuffled(found.instances, limit => Math.floor(this.#random() * limit)) } : found
   }
 
   reverse(address: string): string | undefined {
@@ -153,13 +154,4 @@ class View implements Names {
       return fallback
     }
   }
-}
-
-function shuffled<T>(list: readonly T[], random: () => number): T[] {
-  const out = [...list]
-  for (let left = out.length; left > 1; left--) {
-    const at = Math.floor(random() * left)
-    ;[out[at], out[left - 1]] = [out[left - 1]!, out[at]!]
-  }
-  return out
 }

@@ -27,7 +27,7 @@ t.test('hosts go on while their server is away', async t => {
   const traffic = new PacedTraffic({
     httpPorts: [webPort],
     appPort: scene.appPort,
-    pace: deep ? fullPace : halfPace,
+    pace: deep ? fullPace : { ...halfPace, perSecond: 100 },
   })
   t.teardown(() => traffic.stop())
   t.ok(await traffic.settled())

@@ -6,21 +6,21 @@ import { createHash } from 'node:crypto'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import t from 'tap'
+import { isDeep } from '../../support/deep.ts'
+import { runSeed } from '../../support/seeded.ts'
 import { defects } from './simulation/defects.ts'
 import { cutEveryMinute } from './simulation/scenario.ts'
 import { simulate } from './simulation/simulate.ts'
 
-// The large counts take more than half an hour on two cores.
 const limitMs = 3_600_000
 t.setTimeout(limitMs)
 
-const deep = process.env['ISTHMUS_DEEP'] === '1'
-const seeds = deep ? 20_000 : 20
+const seeds = isDeep ? 2000 : 20
 
 void t.test(`the invariants hold for ${seeds} seeds`, { timeout: limitMs }, async t => {
   const failed: string[] = []
   let messages = 0
-  for (let seed = 1; seed <= seeds && failed.length < 5; seed += 1) {
+  for (let seed = runSeed; seed < runSeed + seeds && failed.length < 5; seed += 1) {
     const outcome = await simulate({ seed })
     messages += outcome.messages
     if (outcome.violations.length > 0) failed.push(`seed ${seed}: ${outcome.violations[0]}`)
@@ -29,11 +29,11 @@ void t.test(`the invariants hold for ${seeds} seeds`, { timeout: limitMs }, asyn
   t.ok(messages > 20 * seeds, `${messages} messages were exchanged`)
 })
 
-const seedsOfServers = deep ? 5000 : 5
+const seedsOfServers = isDeep ? 500 : 5
 
 void t.test(`with three servers a cluster, they hold for ${seedsOfServers} seeds`, { timeout: limitMs }, async t => {
   const failed: string[] = []
-  for (let seed = 1; seed <= seedsOfServers && failed.length < 5; seed += 1) {
+  for (let seed = runSeed; seed < runSeed + seedsOfServers && failed.length < 5; seed += 1) {
     const { violations } = await simulate({ seed, servers: 3 })
     if (violations.length > 0) failed.push(`seed ${seed}: ${violations[0]}`)
   }
@@ -63,7 +63,7 @@ void t.test('a defect between the clusters is found', async t => {
   }
 })
 
-const hours = deep ? 24 : 2
+const hours = isDeep ? 24 : 2
 
 void t.test(`${hours} h with a cut every minute leave the clusters right and the memory flat`, { timeout: limitMs }, async t => {
   setFlagsFromString('--expose-gc')

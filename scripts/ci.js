@@ -98,13 +98,11 @@ async function runAll() {
   // Without this step, the tests of Envoy would be skipped unnoticed.
   const envoy = await runJobs(step('an Envoy for the tests', 'node dist/test/support/envoy-binary.js'))
   const rest = await runJobs([
-    // The scenario `store` repeats `services` with a whole application, and `two-clusters` repeats the tutorial with a second Kubernetes.
-    ...step('test:kubernetes', `${kubernetes} customer services ports disruptions`, {
+    ...step('test:kubernetes', `${kubernetes} customer ports disruptions`, {
       needs: ['Kubernetes (see test/README.md)'],
       timeoutS: 2700,
       isVerbose: true,
     }),
-    ...example('two-companies', 'PostgreSQL', 'nftables'),
     ...step('the archive', 'scripts/release/try-archive.sh', { needs: ['Node 24'] }),
     ...step('lint', 'npm run --silent lint'),
     ...[...slowTests().filter(name => !onlyDeep.has(name)), ...smokeTests()].map(jobOf),
@@ -120,6 +118,7 @@ function runReleaseSteps() {
   const variantStep = (variant, ...names) => step(`tests with ${variant}`, `node scripts/test.js ${as(variant, ...names).join(' ')}`)
   return runJobs([
     ...step('test:kubernetes', `ISTHMUS_DEEP=1 ${kubernetes}`, { needs: ['Kubernetes (see test/README.md)'], timeoutS: 3600 }),
+    ...example('two-companies', 'PostgreSQL', 'nftables'),
     ...example('three-hosts'),
     ...example('guests'),
     ...example('partitions'),

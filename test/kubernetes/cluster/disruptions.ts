@@ -54,7 +54,8 @@ t.test('a rolling update', t =>
   withoutLoss(t, () => sh('kubectl rollout restart -n shop deployment/api').then(() => rolledOut('-n shop deployment/api'))),
 )
 
-t.test('a rolling update of a single pod with the protocol tcp, whose app closes its connections', async t => {
+// In CI: kubernetes/services, kubernetes/pod-proxy and the rolling update above.
+t.test('a rolling update of a single pod with the protocol tcp, whose app closes its connections', { skip: onlyDeep }, async t => {
   const spec = { template: template('stream', { env: { GRACEFUL: '1' } }) }
   await apply('shop', account('stream'), workload('Deployment', 'stream', spec), service('stream'), allow('stream', 'client'))
   await underLoad(t, [[(await pods('client'))[0]!, 'http://stream']], async () => {
@@ -74,7 +75,8 @@ t.test('a pod deletion', { skip: onlyDeep }, t =>
   }),
 )
 
-t.test('a replacement of the server, with a sidecar restart and a pod deletion meanwhile', t =>
+// In CI: kubernetes/chart, kubernetes/pods and the upgrade below.
+t.test('a replacement of the server, with a sidecar restart and a pod deletion meanwhile', { skip: onlyDeep }, t =>
   withoutLoss(t, async () => {
     await sh('kubectl scale -n isthmus statefulset/isthmus --replicas 0; kubectl wait -n isthmus --for delete pod/isthmus-0')
     await t.rejects(dryRun('shop', pod('api')), /failed calling webhook/, 'no pod starts without its sidecar (consul-helm#962)')
@@ -145,7 +147,8 @@ t.test('an API server restart, with changes that the expired watches have missed
   }),
 )
 
-t.test('the webhook and running pods follow a new CA (linkerd2#5888)', async t => {
+// In CI: kubernetes/pods and e2e/security/enrolment.
+t.test('the webhook and running pods follow a new CA (linkerd2#5888)', { skip: onlyDeep }, async t => {
   const bundle = () => sh("kubectl get mutatingwebhookconfiguration isthmus -o jsonpath='{.webhooks[0].clientConfig.caBundle}' | base64 -d")
   const roots = (pem: string) => pem.match(/BEGIN/g)!.length
   const config = JSON.stringify({ Provider: 'consul', Config: { PrivateKeyType: 'ec', PrivateKeyBits: 384 } })
@@ -170,7 +173,8 @@ t.test('helm uninstall leaves nothing that blocks pods or namespaces (consul-k8s
   await t.resolves(sh('kubectl delete namespace shop staging isthmus --timeout 180s'))
 })
 
-t.test('three servers on etcd dial a peer, and survive the loss of their leader', async t => {
+// In CI: kubernetes/chart, kubernetes/resources and agent/peering/several-servers.
+t.test('three servers on etcd dial a peer, and survive the loss of their leader', { skip: onlyDeep }, async t => {
   const url = `https://${nodeAddress}:3379`
   const tls = '--cert-file ../lab.crt --key-file ../lab.key --trusted-ca-file ../ca.crt --client-cert-auth'
   await sh(

@@ -1,5 +1,6 @@
 // Calls, identity, probes and custom resources, with real pods in the namespace shop.
 import t from 'tap'
+import { onlyDeep } from '../../support/deep.ts'
 import {
   account,
   allow,
@@ -61,7 +62,8 @@ t.test('a pod outside the mesh is refused, and can be called', async t => {
   await sh('kubectl delete -n outside pod/client')
 })
 
-t.test('the same account name in another namespace gets a qualified name, and is refused at login', async t => {
+// In CI: kubernetes/names, kubernetes/pods and kubernetes/inject.
+t.test('the same account name in another namespace gets a qualified name, and is refused at login', { skip: onlyDeep }, async t => {
   await namespace('staging', enabled)
   await apply('staging', account('api'))
   const rules = { apiVersion: 'v1', metadata: { name: 'rules' } }
@@ -92,7 +94,8 @@ t.test('the same account name in another namespace gets a qualified name, and is
   await sh('kubectl delete -n staging pod/manual --wait=false')
 })
 
-t.test('a pod that is unready or has no port gets no calls', async t => {
+// In CI: kubernetes/pods and kubernetes/services.
+t.test('a pod that is unready or has no port gets no calls', { skip: onlyDeep }, async t => {
   const container = { ports: [], readinessProbe: undefined }
   await startPod('shop', 'worker', { annotations: { 'isthmus.mesh/connect-service': 'api' }, container })
   const [first, second] = await pods('api')
@@ -186,7 +189,8 @@ t.test('without capabilities, pods pass Pod Security restricted', async t => {
   await sh('kubectl delete namespace strict --wait=false')
 })
 
-t.test('Synced carries the error of a bad resource, and a namespace writes only for its own services', async t => {
+// In CI: kubernetes/resources.
+t.test('Synced carries the error of a bad resource, and a namespace writes only for its own services', { skip: onlyDeep }, async t => {
   const sources = [{ name: 'manual', permissions: [{ action: 'allow', http: { methods: ['GET'], pathExat: '/public' } }] }]
   const intentions = (list: object[]) => resource('ServiceIntentions', 'client', { destination: { name: 'client' }, sources: list })
   const refuses = (list: object[], reason: RegExp) => t.resolves(refused('kubectl apply -n shop -f -', reason, listOf(intentions(list))))

@@ -6,7 +6,7 @@ import t from 'tap'
 import { silentLogger, startAgent, startGateway, startSidecar } from '../src/index.ts'
 import { Counter, Gauge, Registry } from '../src/lib/metrics.ts'
 import { freePorts } from './support/free-ports.ts'
-import { eventually } from './support/until.ts'
+import { until } from './support/until.ts'
 
 const logger = silentLogger()
 
@@ -55,7 +55,11 @@ t.test(`${starts} starts and stops leave as much as one`, { timeout: 600_000 }, 
   const grown = () => Object.entries(held()).filter(([what, count]) => count > before[what]!)
   for (let i = 0; i < starts; i += 1) await startAndStop(port)
   // What was closed may be held until its last timer has run.
-  let left = grown()
-  if (left.length > 0) await eventually(() => (left = grown()).length === 0).catch(() => undefined)
-  t.same(left, [])
+  const isReleased = async () => {
+    const left = grown()
+    if (left.length > 0) throw new Error(JSON.stringify(left))
+    return true
+  }
+  // Each count runs full garbage collections.
+  await t.resolves(until('nothing more is held', isReleased, undefined, 10_000))
 })

@@ -108,7 +108,7 @@ const sharedServices = new Map<Deployment, ReturnType<typeof deploy>>()
 
 /** Returns the service that several cases share. Each case reports another status than the one before, and the last one kills it. */
 function sharedService(deployment: Deployment): ReturnType<typeof deploy> {
-  if (!sharedServices.has(deployment)) sharedServices.set(deployment, deploy(t, deployment, { output_max_size: 4 }))
+  if (!sharedServices.has(deployment)) sharedServices.set(deployment, deploy(t, deployment, { output_max_size: 4 }, pipeUtf16Token))
   return sharedServices.get(deployment)!
 }
 
@@ -121,8 +121,8 @@ function row(name: string, expected: unknown, observe: (t: Test, deployment: Dep
   })
 }
 
-row('a token file may be a pipe, in UTF-16 with a byte-order mark and CRLF', 'busy', async (t, deployment) => {
-  const service = await deploy(t, deployment, {}, pipeUtf16Token)
+row('a token file may be a pipe, in UTF-16 with a byte-order mark and CRLF', 'busy', async (_, deployment) => {
+  const service = await sharedService(deployment)
   await service.report('warning', 'busy')
   return (await service.becomes('warning')).Output
 })

@@ -11,7 +11,7 @@ import { h2specFailures, skip as withoutH2spec } from '../proxy/http2/h2spec.ts'
 import { caseLimits, FloodedApp, floodHttp2 } from '../proxy/http2/limit-cases.ts'
 import { ask } from '../proxy/http2/scene.ts'
 import { deniedPath, startServers } from '../support/backends.ts'
-import { onlyDeep } from '../support/deep.ts'
+import { isDeep, onlyDeep } from '../support/deep.ts'
 import { eventually } from '../support/until.ts'
 import { startScene } from './scene.ts'
 import { schemes, writeListeners } from './strangers.ts'
@@ -45,24 +45,26 @@ const downgrades: Record<string, Buffer[]> = {
 t.test('smuggling', async t => {
   const [scene, servers] = await Promise.all([startScene(t), startServers({ liar })])
   scene.keep(servers)
+  // In CI: e2e/security/smuggling, where the same kind of sidecar forwards to nginx and HAProxy.
+  const taps = servers.taps.filter(([name]) => isDeep || name === 'node' || name === 'liar')
   for (const name of servers.missing) await t.test(`in front of ${name}`, { skip: `${name} is not installed` }, () => {})
   const Permissions = [
     { Action: 'deny', HTTP: { PathPrefix: deniedPath } },
     { Action: 'allow', HTTP: { PathPrefix: '/' } },
     { Action: 'allow', HTTP: { Methods: ['OPTIONS'] } },
   ]
-  for (const [Name, tap] of servers.taps) {
+  for (const [Name, tap] of taps) {
     await scene.sidecar(Name, 'http', await tap.listen())
     await scene.write({ Kind: 'service-intentions', Name, Sources: [{ Name: 'edge', Permissions }] })
   }
   const entrance = await writeListeners(
     scene.write,
-    servers.taps.map(([name]) => name),
+    taps.map(([name]) => name),
   )
   await scene.gateway('api-gateway')
 
   for (const scheme of schemes)
-    for (const [name, tap] of servers.taps) {
+    for (const [name, tap] of taps) {
       const { port, dial } = entrance(name, scheme)
       const open = () => new Caller(Object.assign(dial(), { allowHalfOpen: true }))
       const other = scene.http2(`${scheme}://api`, { createConnection: () => dial('h2') })

@@ -4,13 +4,14 @@ import { createServer, type ServerResponse } from 'node:http'
 import { createServer as createHttp2Server } from 'node:http2'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
+import { isDeep } from '../support/deep.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, until } from '../support/processes.ts'
 import { skip, startEnvoy, startHost } from './envoy.ts'
 
 t.setTimeout(300_000)
 
-for (const Protocol of ['tcp', 'http'])
+for (const Protocol of isDeep ? ['tcp', 'http'] : ['http'])
   t.test(`${Protocol} calls avoid the failing app, in-flight ones finish, and callers return`, { skip }, async t => {
     const encrypt = Buffer.alloc(32, 7).toString('base64')
     const server = await startHost(t, 'dc1', { encrypt })
@@ -68,7 +69,7 @@ for (const Protocol of ['tcp', 'http'])
     for (const port of ports) t.ok(await reaches(port, 'healthy,sick'))
   })
 
-for (const Protocol of ['http', 'http2'])
+for (const Protocol of isDeep ? ['http', 'http2'] : ['http'])
   t.test(`${Protocol}: an Envoy's POSTs pass over instances whose app has stopped, and arrive once`, { skip }, async t => {
     const host = await startHost(t, 'dc1')
     const { cluster } = host

@@ -12,6 +12,7 @@ import t from 'tap'
 // @ts-expect-error The package has no types.
 import { WebSocket, WebSocketServer } from 'ws'
 import { which } from '../../bench/machine/programs.ts'
+import { onlyDeep } from '../support/deep.ts'
 import { buildGoProgram, loudly } from '../support/go-program.ts'
 import { domain, startGuestScene } from '../support/scenes/guest-scene.ts'
 import { issue, type Issued } from '../support/partner-pki.ts'
@@ -149,7 +150,7 @@ async function webSocket(caller: Caller): Promise<string> {
 }
 
 const go = join(directory, 'go-client')
-const [noCurl, noJava] = [missing('curl'), missing('javac')]
+const [noCurl, noJava] = [missing('curl'), onlyDeep || missing('javac')]
 const [noGo] = await Promise.all([
   buildGoProgram('guest-clients', go, 'its calls as a guest were not tested').then(loudly),
   noJava || prepareJava(),

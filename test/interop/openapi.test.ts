@@ -9,15 +9,15 @@ import { promisify } from 'node:util'
 import { pino } from 'pino'
 import t from 'tap'
 import { routes } from '../../src/agent/http/routes.ts'
+import { onlyDeep } from '../support/deep.ts'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { ask } from '../support/golden-http.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const run = promisify(execFile)
-const deep = process.env['ISTHMUS_DEEP'] === '1'
-const wanted = deep ? Number(process.env['ISTHMUS_CASES'] ?? 10_000) : 0
+const wanted = Number(process.env['ISTHMUS_CASES'] ?? 10_000)
 const seed = process.env['ISTHMUS_SEED'] ?? '7'
-t.setTimeout(deep ? 3_600_000 : 180_000)
+t.setTimeout(3_600_000)
 
 interface Operation {
   parameters: { name: string; in: string }[]
@@ -53,7 +53,8 @@ if (missing) process.stderr.write(`# SKIPPED: ${missing}\n`)
 /** Never ends, or takes what the other cases need away. */
 const left = /monitor|metrics\/stream|isthmus\/snapshot|v1\/isthmus\/tap|agent\/leave/
 
-t.test('schemathesis finds no status that is not named and no failure that nobody foresaw', { skip: missing }, async t => {
+// In CI: agent/http/hostile.
+t.test('schemathesis finds no status that is not named and no failure that nobody foresaw', { skip: missing || onlyDeep }, async t => {
   const unforeseen: string[] = []
   const logger = pino({ level: 'error' }, { write: (line: string) => void unforeseen.push(line) })
   const agent = await agentWithHttp({ logger })
@@ -70,7 +71,7 @@ t.test('schemathesis finds no status that is not named and no failure that nobod
   writeFileSync(file, JSON.stringify(document))
   const operations = Object.values(document.paths).reduce((count, methods) => count + Object.keys(methods).length, 0)
   // Some operations take so little that there are not as many requests to make.
-  const examples = deep ? Math.ceil((wanted * 1.3) / operations) : 1
+  const examples = Math.ceil((wanted * 1.3) / operations)
   const checks = 'status_code_conformance'
   const args = ['-m', 'schemathesis.cli', 'run', file, '--url', agent.url, '--phases', 'fuzzing', '--checks', checks]
   args.push(

@@ -8,6 +8,7 @@ import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
 import { Network } from '../servers/network.ts'
+import { isDeep } from '../support/deep.ts'
 import { call, cliPath, start, until, type Running } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
@@ -18,8 +19,10 @@ process.chdir(directory)
 const register = pathToFileURL(join(cliPath, '..', 'in-process', 'register.js')).href
 const homeOf = (host: string) => ({ HOME: join(directory, host), XDG_CACHE_HOME: '' })
 
+/** `run` starts the same proxy as `sidecar`, and the app beside it. */
+const ways = isDeep ? ['run', 'sidecar', 'inside'] : ['run', 'inside']
 const services = (['agent', 'alone'] as const)
-  .flatMap(host => ['run', 'sidecar', 'inside'].flatMap(way => [false, true].map(isCached => ({ host, way, isCached }))))
+  .flatMap(host => ways.flatMap(way => [false, true].map(isCached => ({ host, way, isCached }))))
   .map((each, i) => ({ ...each, name: `${each.host}-${each.way}${each.isCached ? '-cached' : ''}`, number: i + 1 }))
 type Service = (typeof services)[number]
 const processes = new Map<string, Running>()
@@ -136,7 +139,7 @@ await look(
 startServer()
 await look('the server is back')
 const nodes = (await cli('catalog', 'nodes')).split('\n').filter(line => /-cached--/.test(line))
-console.log(JSON.stringify(['nodes that are left over', nodes.slice(3)]))
+console.log(JSON.stringify(['nodes that are left over', nodes.slice(ways.length)]))
 
 await stop(names)
 await stop(['agent'])

@@ -7,7 +7,7 @@ import { loudly } from '../support/go-program.ts'
 t.setTimeout(700_000)
 const skip = loudly(missingForNetwork())
 
-t.test('twelve ways to run a service, on hosts that start in the wrong order', { skip }, async t => {
+t.test('services come back on hosts that start in the wrong order', { skip }, async t => {
   let printed = ''
   t.equal(await inOwnNetwork(join(import.meta.dirname, 'main.js'), [], text => (printed += text)), 0)
   const steps = printed.trim().split('\n')

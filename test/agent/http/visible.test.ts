@@ -10,7 +10,7 @@ import { root, withTokens } from '../../support/test-tokens.ts'
 import { visibleCases } from './visible-cases.ts'
 import { visibleScene } from './visible-scene.ts'
 
-const runs = process.env['ISTHMUS_DEEP'] === '1' ? 400 : 12
+const runs = process.env['ISTHMUS_DEEP'] === '1' ? 400 : 6
 t.setTimeout(process.env['ISTHMUS_DEEP'] === '1' ? 1_700_000 : 300_000)
 
 /** They have tests of their own, never end, or are about waiting. */

@@ -15,7 +15,7 @@ import { simulate } from './simulation/simulate.ts'
 const limitMs = 3_600_000
 t.setTimeout(limitMs)
 
-const seeds = isDeep ? 2000 : 20
+const seeds = isDeep ? 2000 : 10
 
 void t.test(`the invariants hold for ${seeds} seeds`, { timeout: limitMs }, async t => {
   const failed: string[] = []

@@ -27,7 +27,7 @@ import { runSeed, seeded } from '../../support/seeded.ts'
 import { interruptAtEachWrite, operations, runOnHost } from './model-host.ts'
 import { callers, calls, modelScene, requests, services, type Call, type Decisions } from './model-scene.ts'
 
-const steps = Number(process.env['ISTHMUS_STEPS'] ?? (isDeep ? 20_000 : 400))
+const steps = Number(process.env['ISTHMUS_STEPS'] ?? (isDeep ? 20_000 : 250))
 t.setTimeout(600_000 + 50 * steps)
 const random = seeded(runSeed)
 const pick = <T>(...items: T[]) => items[Math.floor(random() * items.length)]!

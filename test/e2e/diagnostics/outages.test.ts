@@ -23,6 +23,8 @@ interface Row {
   /** Gets the lines of each side. Without a repair, the next row continues from the broken state. */
   repair?: (seen: { vendor: string; acme: string }) => unknown
   isSlow?: true
+  /** Names the test that covers this row in CI. */
+  repeats?: string
 }
 
 /** Waits until `status` matches and `check` reports the same problems. Returns them. */
@@ -42,7 +44,7 @@ function reported(host: UpHost, expected: Row['vendor'] = /^$/) {
       throw new Error(`status says: ${text}\ncheck exits with ${code}, and says: ${JSON.stringify(lines)}`)
     return { text }
   }
-  return until(`status matches ${expected}`, read, 90_000, 500)
+  return until(`status matches ${expected}`, read, 90_000, 1000)
 }
 
 t.setTimeout(1_500_000)
@@ -72,18 +74,21 @@ await t.test('outages', { skip: needsLinux('further loopback addresses') }, asyn
       repair: api.start,
     },
     "the customer's database stops": {
+      repeats: 'e2e/sharing/apps',
       cause: db.stop,
       vendor: /^critical import-down: db@acme is down.*$/,
       acme: /^critical app-down: .* does not answer at tcp:.*$/,
       repair: db.start,
     },
     'a share is about to expire': {
+      repeats: 'e2e/sharing/import-terms',
       cause: () => vendor.must('share api --with acme --for 1h'),
       vendor: /^warning share-expiring: api for host@acme expires.*$/,
       acme: /^warning import-expiring: .*$/,
       repair: seen => vendor.must(advised(seen.vendor, /expires/)),
     },
     'a share has expired': {
+      repeats: 'e2e/sharing/share-renewal',
       cause: () => vendor.must('share api --with acme --for 2s'),
       vendor: /^warning share-ended: api for host@acme expired.*$/,
       acme: /^critical upstream-closed: .*the share expired.*$/,
@@ -133,8 +138,14 @@ await t.test('outages', { skip: needsLinux('further loopback addresses') }, asyn
       vendor: /^critical cache-stale: .*sidecars.*$/,
       repair: () => caches().forEach(path => rmSync(path, { recursive: true })),
     },
-    'the customer is switched off': { cause: acme.stop, acme: 'stopped', vendor: /^critical peer-silent: Peer acme is not connected.*$/ },
+    'the customer is switched off': {
+      repeats: 'e2e/diagnostics/status',
+      cause: acme.stop,
+      acme: 'stopped',
+      vendor: /^critical peer-silent: Peer acme is not connected.*$/,
+    },
     'and the vendor restarts meanwhile': {
+      repeats: 'e2e/diagnostics/status',
       cause: () => vendor.stop().then(() => vendor.up()),
       acme: 'stopped',
       vendor: /^critical peer-silent: Peer acme is not connected.*$/,
@@ -228,7 +239,7 @@ await t.test('outages', { skip: needsLinux('further loopback addresses') }, asyn
   }
 
   for (const [name, row] of Object.entries(rows)) {
-    if (row.isSlow && onlyDeep) continue
+    if ((row.isSlow || row.repeats) && onlyDeep) continue
     await row.cause()
     const [atVendor, atAcme] = await Promise.all([reported(vendor, row.vendor), reported(acme, row.acme)])
     t.pass(`${name}: status and check name the cause`)

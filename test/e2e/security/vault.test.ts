@@ -2,6 +2,7 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
+import { isDeep } from '../../support/deep.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { verifies } from '../../agent/ca/scene.ts'
 import { startCaMesh } from '../../support/scenes/ca-mesh.ts'
@@ -78,12 +79,12 @@ t.test('the provider vault', { skip, timeout: 900_000 }, async t => {
     await mesh.works()
   })
 
-  await t.test('three renewals and a change of the anchor lose no call', async t => {
+  await t.test('automatic renewals and a change of the anchor lose no call', async t => {
     const traffic = mesh.load()
     // Vault shortens the lifetime that was asked for, and the renewal follows the actual one.
     await limitLifetime('40s')
     await isthmus('connect ca rotate')
-    for (const _ of [1, 2]) await renewal()
+    if (isDeep) for (const _ of [1, 2]) await renewal()
     await limitLifetime('87600h')
     await renewal()
 

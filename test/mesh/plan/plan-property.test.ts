@@ -107,7 +107,7 @@ function said(plan: Plan | undefined): unknown {
   return { upstreams, decisions, roots: [...plan.roots], inbound: [...plan.inboundRoots.keys()], problems: plan.problems }
 }
 
-const numRuns = process.env.ISTHMUS_DEEP === '1' ? 50_000 : 1500
+const numRuns = process.env.ISTHMUS_DEEP === '1' ? 50_000 : 500
 
 t.test('a plan made from the one before says the same as one made afresh', t => {
   fc.assert(

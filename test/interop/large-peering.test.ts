@@ -98,6 +98,9 @@ const cases: Case[] = [
   { name: 'Consul accepts with 700 services', acceptor: real('omega'), dialer: ours('alpha'), count: 700, skip },
 ]
 
+/** CPU seconds per service in the first case. Quadratic work would take more than four times as much in the large one. */
+let baseline: number | undefined
+
 for (const { name, acceptor, dialer, count, skip: reason } of cases) {
   void t.test(name, { skip: reason ?? false, timeout: 600_000 }, async t => {
     const clusters = await Promise.all([acceptor(), dialer()])
@@ -109,7 +112,8 @@ for (const { name, acceptor, dialer, count, skip: reason } of cases) {
     for (const [i, { miB, cpuSeconds }] of agents.map(costOf).entries()) {
       const [grown, busy] = [miB - before[i]!.miB, cpuSeconds - before[i]!.cpuSeconds]
       t.ok(grown < 256, `memory grew by ${Math.round(grown)} MiB`)
-      t.ok(busy < 15, `${busy.toFixed(1)} s of processor time`)
+      if (baseline === undefined) baseline = busy / count
+      else t.ok(busy / count < 2.5 * baseline, `${busy.toFixed(1)} s of CPU time is proportional to the number of services`)
     }
   })
 }

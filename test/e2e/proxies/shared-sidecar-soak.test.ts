@@ -4,6 +4,7 @@ import { readdirSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
 import { messageOf } from '../../../src/lib/errors.ts'
+import { callerLimits } from '../../../src/proxy/telemetry/caller-usage.ts'
 import { isDeep } from '../../support/deep.ts'
 import { freePorts, isFree } from '../../support/free-ports.ts'
 import { needsProc } from '../../support/needs.ts'
@@ -12,7 +13,9 @@ import { startSharedHost } from '../../support/scenes/shared-host.ts'
 
 const services = isDeep ? 200 : 20
 const periodMs = isDeep ? 300_000 : 2000
-const periods = 6
+const periods = { warmUp: 2, measured: 4 }
+/** Three of four replacements bring a new caller. On a busy machine, the warm-up is extended until their counters are at the limit. */
+const warmUpReplacements = isDeep ? (callerLimits.local * 4) / 3 : 0
 /** Preloaded into the proxy. Unlike `gc()`, this collection also releases V8's spare pages, which vary by more than a leak would add. */
 const memoryProbe = `import { Session } from 'node:inspector'
 const session = new Session()
@@ -83,10 +86,12 @@ t.test(`${services} services with churn`, { skip: needsProc() }, async t => {
     return sample
   }
   const samples = []
-  while (samples.length < periods) samples.push(await measure())
+  while (samples.length < periods.warmUp || done.replacements < warmUpReplacements) samples.push(await measure())
+  const warm = samples.at(-1)!
+  for (let i = 0; i < periods.measured; i++) samples.push(await measure())
   done.isOver = true
   await running
-  const [warm, last] = [samples[1]!, samples.at(-1)!]
+  const last = samples.at(-1)!
   t.same(failures, [])
   t.notMatch(all.log(), /"level":"error"|Warning:/)
   t.equal(Object.keys((await host.admin('/certs')).json as object).length, services)

@@ -55,14 +55,18 @@ export function podCallersNote(peer: string): string {
 }
 
 /** `callers` are as the user has written them. */
-export async function printImportSteps({ client, args, context }: AgentCall, callers: readonly string[], port?: number): Promise<void> {
+export async function printImportSteps(
+  { client, args, context }: AgentCall,
+  callers: readonly string[],
+  { port, wasShared }: { port: number | undefined; wasShared: boolean | undefined },
+): Promise<void> {
   // The token may not read peerings.
   const peerings = await readPeerings(client).catch(() => [])
   const isOfPods = (caller: string) => peerings.some(each => each.IsKubernetes && isSameName(each.Name, caller.split('@').at(-1)!))
   printNotes(context, callers.filter(isBarePeer).filter(isOfPods).map(podCallersNote))
   const peers = callers.filter(each => isBarePeer(each) && !isOfPods(each))
   const pods = callers.filter(each => !isBarePeer(each) && isOfPods(each)).map(each => each.split('@'))
-  if (peers.length + pods.length === 0) return
+  if (wasShared || peers.length + pods.length === 0) return
   const [datacenter] = await client.json<string[]>('GET', '/v1/catalog/datacenters')
   const service = /[*,]/.test(args.join()) ? 'SERVICE' : args[0]
   for (const [caller, peer] of pods)

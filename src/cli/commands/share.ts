@@ -94,10 +94,10 @@ export function registerShare(program: Command, context: CliContext): void {
       ...(await known.peeringNotes(flags.with.map(each => each.split('@')[1]!))),
     ])
     if (app && !flags.dryRun) await awaitReverseSessions(call, flags.with)
-    // When an app moves, its partners keep their ports.
-    const isMove = app && result.ReplacesTerms && !result.Diff.some(line => line.startsWith('+ exported-services'))
-    if (flags.format !== 'json' && !flags.dryRun && !isMove)
-      await printImportSteps(call, named, flags.app ? suggestedPort(flags.app) : undefined)
+    // When an app moves or its terms change, its partners keep their ports.
+    const wasShared = result.ReplacesTerms && !result.Diff.some(line => line.startsWith('+ exported-services'))
+    if (flags.format !== 'json' && !flags.dryRun)
+      await printImportSteps(call, named, { port: flags.app ? suggestedPort(flags.app) : undefined, wasShared })
   })
     .argument('[service...]', 'services of this cluster')
     .option(

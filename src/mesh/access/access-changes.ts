@@ -132,7 +132,8 @@ function* compare(before: Version, after: Version, { gained, lost, gaps }: Acces
   }
   const instead = terms === former ? 'on other routes' : `instead of (${former})`
   if (allowed || isLooser(after.access, before.access)) gained.push(change(`${who} may call ${what} (${terms}) ${instead}${allowed}`))
-  if (refused || isLooser(before.access, after.access)) lost.push(change(`${who} is limited at ${what} to (${terms}) ${instead}${refused}`))
+  if (refused || isLooser(before.access, after.access))
+    lost.push(change(`${who} has lost part of its share of ${what}: it keeps (${terms}) ${instead}${refused}`))
   return undefined
 }
 

@@ -220,6 +220,12 @@ await t.test('a repeated share keeps the source address and open connections, an
   await until('the session ends', async () => session.destroyed)
 })
 
+await t.test('a new limit says what the partner keeps, and asks for no import', async t => {
+  const { stdout, stderr } = await vendor.run('share db --with globex --concurrency 50')
+  t.match(stderr, /host@globex has lost part of its share of db: it keeps \(.*50/)
+  t.notMatch(stdout, 'Next, at')
+})
+
 await t.test('a response may begin after 15 s', async t => {
   t.equal((await slowCall).status, 200)
 })

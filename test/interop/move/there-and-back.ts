@@ -17,6 +17,8 @@ export interface Move {
   steps: { name: string; beganMs: number; endedMs: number }[]
   sent: number
   failed: string[]
+  /** TCP connections that Envoys closed when the guide says that they do. These are not in `failed`. */
+  closed: number
   /** The nodes with a healthy sidecar afterwards, at the cluster that is left and at the other one. */
   nodes: { left: string[]; entered: string[] }
   /** The config entries of both clusters afterwards. */
@@ -126,7 +128,7 @@ async function main(directory: string): Promise<Findings> {
     })
     const nodes = { left: await nodesOf(datacenter, from), entered: await nodesOf(datacenter, to) }
     const after = [await entriesOf(datacenter, from), await entriesOf(datacenter, to)]
-    return { to: to.name.replace('-server', ''), steps, sent: 0, failed: [], nodes, entries: after }
+    return { to: to.name.replace('-server', ''), steps, sent: 0, failed: [], closed: 0, nodes, entries: after }
   }
 
   const moves = [await move(consul, isthmus, 'bash swap.sh consul isthmus'), await move(isthmus, consul, 'bash swap.sh isthmus consul')]
@@ -137,6 +139,15 @@ async function main(directory: string): Promise<Findings> {
   )
   await Promise.all(callers.map(host => count(host, moves)))
   return { moves, entries, ended }
+}
+
+/** Envoys close TCP connections when isthmus revokes the bridge. On a slow machine, the drain time of step 5 also ends during the test. */
+function isExpectedClose({ atMs, what }: Calls['failed'][number], toIsthmus: Move): boolean {
+  const step = (name: string) => toIsthmus.steps.find(each => each.name === name)!
+  if (!/^TCP.*: (?:closed|.*ECONNRESET)$/.test(what)) return false
+  if (what.includes('kept all the time') && atMs >= step('5. bridge').beganMs + 600_000) return true
+  const { beganMs, endedMs } = step('7. removal')
+  return beganMs <= atMs && atMs <= endedMs + 2000
 }
 
 /** Ends the calls of a host, and adds each to the move and the step in which it began. */
@@ -151,7 +162,8 @@ async function count(host: Machine, moves: Move[]): Promise<void> {
   for (const atMs of sent) moveAt(atMs).sent += 1
   for (const { atMs, what } of failed) {
     const step = moveAt(atMs).steps.findLast(({ beganMs }) => beganMs <= atMs)
-    moveAt(atMs).failed.push(`${new Date(atMs).toISOString()} in ${step?.name}, from ${host.name}: ${what}`)
+    if (isExpectedClose({ atMs, what }, moves[0]!)) moveAt(atMs).closed += 1
+    else moveAt(atMs).failed.push(`${new Date(atMs).toISOString()} in ${step?.name}, from ${host.name}: ${what}`)
   }
 }
 

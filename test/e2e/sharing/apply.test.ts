@@ -26,7 +26,7 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
   const problem = (pattern: RegExp) =>
     until(`status says ${pattern}`, async () => (await acme.problems()).find(each => pattern.test(`${each.Text} ${each.Advice}`)))
   const imports = written('vendor.yaml', `imports: [{ service: hook@acme, listen: ${port} }]`)
-  const file = list('with: vendor, path: /a, for: 1h, rate: 500/s')
+  const file = list('with: vendor, path: [/a, /a/, /e/], method: [get, post], for: 1h, rate: 30000/m, concurrency: 9')
 
   await vendor.up('--public', `127.0.0.1:${publicPort}`)
   t.match(await vendor.run(`apply ${imports}`), { code: 0, stderr: /no partner acme/ }, 'a missing partner only warns')
@@ -36,6 +36,7 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
   const [first] = await shares()
   t.match(first, { Service: 'hook', State: 'active', RequestsPerSecond: 500 }, 'an app is shared before it has started')
   await app.start()
+  t.notMatch((await acme.run(`apply ${file}`)).stderr, 'differ', 'the stored terms are the listed ones')
   t.match(await vendor.must(`apply ${imports} --dry-run`), /leads to hook@acme.*Dry run/s)
   t.equal(await statusAt(port), 0, 'a dry run opens nothing')
   await vendor.must(`apply ${imports}`)
@@ -49,8 +50,15 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
     t.match(await acme.run(`apply ${imports}`), { code: 1, stderr: /follows .*acme\.yaml/ }, 'a host has one file')
   })
 
-  await t.test('terms that a command has changed are reported', async t => {
-    t.match(await acme.run('share hook --with vendor --path /d'), { stderr: /lists this share/ })
+  await t.test('terms that a command has changed are reported, even if it ran while the file was applied', async t => {
+    const client = new Host(acme.directory).client()
+    const send = client.json.bind(client)
+    client.json = async <T>(...request: Parameters<typeof send>) => {
+      const response = await send<T>(...request)
+      if (request[0] === 'PUT') t.match(await acme.run('share hook --with vendor --path /d'), { stderr: /lists this share/ })
+      return response
+    }
+    await reconcile(client, file, await readAccessFile(file))
     await problem(/terms of hook for host@vendor differ/)
   })
 

@@ -104,7 +104,9 @@ const shareItem = parsedBy(
     const unknown = Methods.find(each => !METHODS.includes(each))
     if (unknown) throw new UserError(`${JSON.stringify(unknown)} is not an HTTP method; write one such as GET`)
     const Limits = quotaOf({ ...item, ...(rate && { rate: parseRate(rate) }) })
-    const terms = { Paths: item.path ?? [], Methods, TTL: item.for && durationText(item.for), Limits }
+    // `/v1` includes `/v1/`, and the agent cannot list the paths of a share that has both.
+    const Paths = item.path?.filter((path, _, all) => !all.some(each => `${each}/` === path)) ?? []
+    const terms = { Paths, Methods, TTL: item.for && durationText(item.for), Limits }
     return callers.map(({ name, peer }) => ({ caller: `${name}@${nameKey(peer)}`, flags: asFlags({ ...item, rate }), terms }))
   },
 )

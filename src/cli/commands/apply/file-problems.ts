@@ -2,10 +2,12 @@
 import type { AgentClient } from '../../../api-client/client.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
+import { quotaText } from '../../../mesh/config/quotas.ts'
 import type { Applied } from '../../../mesh/records/applied-files.ts'
 import type { ShareRow } from '../../../wire/shares.ts'
 import { type Status, type StatusProblem, statusPath } from '../../../wire/status.ts'
 import { localProblem } from '../../local-problem.ts'
+import type { ListedShare } from './access-file.ts'
 import { appliedRecords, partsOfShareKey, shareKey } from './applied-record.ts'
 
 export interface OpenAccess {
@@ -38,6 +40,16 @@ export function isOpenShare(open: OpenAccess, key: string): boolean {
 /** Returns a text that changes with the terms of a share, but not with a renewal. */
 export function storedTerms(row: ShareRow | undefined): string | undefined {
   return row && [row.Paths ?? row.Access, row.Methods ?? '', row.Limits, row.ExpiresAt && 'expires'].join('|')
+}
+
+/** Returns the `storedTerms` of a share that has the listed terms. Reading them back instead could return those of a concurrent command. */
+export function listedTerms({ Paths, Methods, Limits, TTL }: ListedShare['terms']): string {
+  const limits = quotaText({
+    requestsPerSecond: Limits['RequestsPerSecond'],
+    requestsMaxBurst: Limits['RequestsMaxBurst'],
+    maxConcurrentRequests: Limits['MaxConcurrentRequests'],
+  })
+  return [Paths, Methods, limits, TTL && 'expires'].join('|')
 }
 
 export function problemsOfRecord({ file, addresses, shares, ports }: Applied, open: OpenAccess): StatusProblem[] {

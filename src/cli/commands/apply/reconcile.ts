@@ -21,7 +21,7 @@ import { podCallersNote } from '../share-callers.ts'
 import { digest } from '../up/installation.ts'
 import { type AccessFile, type ListedApp, type ListedPort, type ListedShare, asFlags, targetOf } from './access-file.ts'
 import { type OpenRecord, adoptFromOtherHosts, partsOfShareKey, shareKey, withRecord } from './applied-record.ts'
-import { isOpenShare, openAccessOf, problemsOfRecord, type OpenAccess, storedTerms, readOpenAccess } from './file-problems.ts'
+import { isOpenShare, listedTerms, openAccessOf, problemsOfRecord, type OpenAccess, storedTerms, readOpenAccess } from './file-problems.ts'
 
 export interface ApplyOptions {
   isDryRun?: boolean | undefined
@@ -96,7 +96,6 @@ class Reconciliation {
     for (const port of file.ports.filter(each => !ended.ports[targetOf(each)]))
       await this.#attempt(`The port for ${targetOf(port)}`, () => this.#openPort(port))
     const open = await readOpenAccess(this.#client)
-    for (const key of this.#stored) applied.shares[key]!.stored = storedTerms(open.shares.get(key))
     Object.assign(applied, { failures: this.#failures, waiting: this.#waiting })
     for (const { Text, Advice } of problemsOfRecord({ ...applied, ...ended }, open)) this.#warnings.add(`${Text} ${Advice}`)
     return { Diff: [...this.#diff], Warnings: [...this.#warnings], Failures: this.#failures, Waiting: this.#waiting }
@@ -267,7 +266,7 @@ function withResets(address: ListedApp['address'], formerKeys: readonly string[]
 }
 
 function recordOf({ flags, terms }: ListedShare): Applied['shares'][string] {
-  return { flags, ttl: terms.TTL }
+  return { flags, ttl: terms.TTL, stored: listedTerms(terms) }
 }
 
 function portFlags({ Listen, AllowedOrigins }: ListedPort): string {

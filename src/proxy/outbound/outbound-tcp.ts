@@ -47,8 +47,8 @@ export function serveOutboundTcp(
     // Record the endpoint only at the close, because a stream may move to another endpoint.
     socket.prependOnceListener('close', () => (record.endpoint = dialled.endpoint))
     if (socket.destroyed) return void stream.destroy()
-    // A session that has gone silent is a network failure, and must not be reported as a denial.
-    const isLost = () => stream instanceof MuxStream && stream.session.link.isSilent
+    // A denial closes only its stream, so a session that is silent or closed must be reported as a network failure.
+    const isLost = () => stream instanceof MuxStream && (stream.session.link.isSilent || stream.session.isClosed)
     countIfUnanswered(socket, stream, () => isLost() || unanswered())
     if (answered) stream.once('data', answered)
     stream.once('close', () => {

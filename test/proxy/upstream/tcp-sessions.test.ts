@@ -26,6 +26,7 @@ import { startRelay } from '../../support/network/relay.ts'
 t.setTimeout(600_000)
 
 const greeting = 'hello from db\n'
+const unanswered = 'isthmus_proxy_unanswered_connections_total'
 
 async function start(t: Test, more: Partial<UpstreamResource> = {}) {
   const scene = await startScene()
@@ -84,15 +85,26 @@ for (const tcpMultiplexing of [true, false]) {
 }
 
 t.test('a new intention closes the open streams of a warm session, and denies new ones before the app is dialed', async t => {
-  const { scene, echo, hold, warmUp } = await start(t)
+  const { scene, port, hold, warmUp } = await start(t)
   await warmUp()
   const open = await hold()
   let dialed = 0
   scene.dbApp.server.on('connection', () => (dialed += 1))
   scene.west.tell('db-sidecar-proxy', [['intentions', 'db', { sources: [source('web', 'deny', 'partner-east', 'db')] }]])
   await until(() => open.destroyed)
-  t.equal(await echo(), '', 'a new connection gets no response')
+  t.equal((await converse(port, 'hi', false)).heard, '', 'a new connection gets no response')
   t.equal(dialed, 0, 'the app is not dialed')
+  t.equal(await metricOf(scene.web, unanswered), 1, 'the caller counts it as unanswered')
+})
+
+t.test('a session that breaks before the first response is a failure, and no denial', async t => {
+  const { scene, way, port, warmUp } = await start(t)
+  await warmUp()
+  way.loseAnswers()
+  scene.dbApp.server.once('connection', () => way.cut())
+  t.equal((await converse(port, 'hi', false)).heard, '', 'the connection gets no response')
+  t.equal(await metricOf(scene.web, unanswered), 0, 'it is not counted as unanswered')
+  await until(async () => (await metricOf(scene.web, 'isthmus_proxy_failures_total\\{[^}]*"upstream-reset"[^}]*\\}')) === 1)
 })
 
 /** Adds a distant gateway, and counts the connections of the app from when new ones take the near gateway. */

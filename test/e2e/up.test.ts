@@ -60,6 +60,7 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     t.match(await acme.run('invite other'), refused(/up --public/), 'a host that only dials out cannot invite')
     t.match(await vendor.run('invite acme'), refused(/is a peer already.*--renew/))
     const renewal = await vendor.run('invite acme --renew')
+    t.match(renewal.stdout, 'and run:\n  isthmus accept FILE --renew\n', 'a renewal names its own command first')
     t.match(await acme.run('accept - --renew', renewal.stdout), { code: 0, stdout: /^Connected/ })
   })
 

@@ -89,7 +89,9 @@ const effect = ({ isUp }: Link) => (isUp ? '' : '; calls use its last known inst
 
 function askOperator({ stored: { name, peerId }, isUp }: Link): string {
   if (!isUp) return `See why: isthmus peering read --name ${name}`
-  return `Ask its operator whether the host runs; "isthmus status" there names the cause.${peerId ? '' : " If all partners are affected, check this host's public port."}`
+  const ask = 'Ask its operator whether the host runs; "isthmus status" there names the cause.'
+  if (peerId) return ask
+  return `${ask} If all partners are affected, check this host's public port. If it dials a former address: isthmus invite ${name} --renew`
 }
 
 function whyAway(link: Link): Pick<Found, 'text' | 'advice'> {

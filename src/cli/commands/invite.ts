@@ -37,7 +37,8 @@ export function registerInvite(program: Command, context: CliContext): void {
       const isAgain = body.Renew || made.Access !== undefined
       const replace = '  isthmus replace-keys   # if your release lacks it: isthmus connect ca drop-roots --all\n'
       const steps = `${made.Access ? replace : ''}  isthmus accept FILE${isAgain ? ' --renew' : ''}`
-      const use = `  isthmus up --name ${name} --accept FILE\nWhere isthmus runs already:\n${steps}`
+      const up = `  isthmus up --name ${name} --accept FILE`
+      const use = isAgain ? `${steps}\nOn a new host, run instead:\n${up}` : `${up}\nWhere isthmus runs already:\n${steps}`
       say(
         context,
         `This invitation is a secret. It works once, until ${made.ExpiresAt}.\nSave it as a file, and run:\n${use}\n${firewallText(made.Invitation)}\n${made.Invitation}`,
@@ -111,6 +112,7 @@ export async function accept(
   if (!(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE'))))
     return `The invitation is accepted, but ${name} is not connected yet. To find the cause: isthmus check`
   const { own, partner } = await demandAcceptedKeys(client, name)
+  if (renew && (await hasAccess(client, name).catch(() => false))) return `Connected to ${name}.\nNext: isthmus status ${name}`
   const use = isKubernetesBuild(own) ? '--for YOUR_SERVICE' : '--listen PORT'
   return `Connected to ${name}.\nNext: isthmus import SERVICE@${name} ${use}\n  or: ${shareStep(name, own, partner)}`
 }

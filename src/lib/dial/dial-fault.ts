@@ -32,7 +32,7 @@ export function connectFault({ cause, proxyProblem }: Extract<Handshake, { end: 
   return {
     step: 'tcp',
     text: proxyProblem === undefined ? text : `${text}; the ${proxyProblem}`,
-    advice: `ask its operator whether isthmus runs, and check that firewalls let this host connect to ${at}`,
+    advice: `ask its operator whether isthmus runs at that address, and check that firewalls let this host connect to ${at}`,
   }
 }
 

@@ -9,6 +9,7 @@ import { createServer as createTlsServer } from 'node:tls'
 import t from 'tap'
 import { accessors } from '../../../src/cli/commands/up/host.ts'
 import { onlyDeep } from '../../support/deep.ts'
+import { freePorts } from '../../support/free-ports.ts'
 import { needsLinux } from '../../support/needs.ts'
 import { issue } from '../../support/partner-pki.ts'
 import { until } from '../../support/processes.ts'
@@ -234,6 +235,22 @@ await t.test('outages', { skip: needsLinux('further loopback addresses') }, asyn
       repair() {
         rmSync(backups)
         renameSync(`${backups}.away`, backups)
+      },
+    },
+    'the vendor changes its port while the customer is off': {
+      isSlow: true,
+      async cause() {
+        await acme.stop()
+        await reported(vendor, /^critical peer-silent: Peer acme is not connected.*$/)
+        const moved = await vendor.up('--public', `127.0.0.1:${(await freePorts(1))[0]}`)
+        t.match(moved.log(), 'disconnected partners (acme)', 'up names the partner that misses the change')
+        await acme.up()
+      },
+      vendor: /^critical peer-silent: .*$/,
+      acme: /^critical peer-silent: .*the connection is refused.*$/,
+      async repair(seen) {
+        const accepted = await acme.must('accept - --renew', await vendor.must(advised(seen.vendor, /former address/)))
+        t.match(accepted, 'Next: isthmus status vendor', 'a renewal asks for no new import')
       },
     },
   }

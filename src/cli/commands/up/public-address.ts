@@ -35,18 +35,22 @@ export async function partlyPublic({ name, public: wan }: Settings, client: Agen
 export async function watchMove(host: Host, former: Settings, context: CliContext): Promise<() => Promise<void>> {
   const [before, now] = [former.public, host.settings.public].map(addressText)
   if (!before || (before === now && addressText(former.listen) === addressText(host.settings.listen))) return async () => {}
-  const connected = async () => {
+  /** Returns the names of the partners that dial this host, and whose peering is in this state. */
+  const partners = async (state: string) => {
     const peerings = await host.client().json<{ Name: string; State: string; PeerID?: string; IsGuest?: boolean }[]>('GET', '/v1/peerings')
-    return new Set(peerings.flatMap(each => (each.State === 'ACTIVE' && !each.PeerID && !each.IsGuest ? each.Name : [])))
+    return peerings.flatMap(each => (each.State === state && !each.PeerID && !each.IsGuest ? each.Name : []))
   }
-  let missing = now ? [...(await connected().catch(() => []))] : []
-  if (before !== now)
+  let missing = now ? await partners('ACTIVE').catch(() => []) : []
+  if (before !== now) {
+    const away = now ? await partners('FAILING').catch(() => []) : []
+    const left = away.length > 0 ? `disconnected partners (${listedOnce(away)})` : `${missing.length > 0 ? 'disconnected ' : ''}partners`
     context.stderr.write(
-      `Warning: ${missing.length > 0 ? 'disconnected ' : ''}partners, guests and unused invitations still dial ${before}. If that no longer leads here, run for each partner: isthmus invite PARTNER --renew\n`,
+      `Warning: ${left}, guests and unused invitations still dial ${before}. If that no longer leads here, run for each partner: isthmus invite PARTNER --renew\n`,
     )
+  }
   return async () => {
     const haveReturned = async () => {
-      const present = await connected()
+      const present = new Set(await partners('ACTIVE'))
       missing = missing.filter(name => !present.has(name))
       return missing.length === 0
     }

@@ -123,7 +123,7 @@ function partnerLines({ Name, State, LastCall, Shares, Imports, Expiries, Proble
         [...row.Listen, ...row.Hosts].join(', ') || '-',
       ]),
     ),
-    ...(Shares.length + Imports.length === 0 ? ['Nothing is shared in either direction.'] : []),
+    ...(Shares.length > 0 ? [] : [Imports.length > 0 ? 'Nothing is shared with it.' : 'Nothing is shared in either direction.']),
     ...Expiries.map(({ What, At }) => `The ${What} ${Date.parse(At) > nowMs ? 'expires' : 'expired'} ${when(At)}.`),
   ]
   const called = LastCall

@@ -132,8 +132,10 @@ function* compare(before: Version, after: Version, { gained, lost, gaps }: Acces
   }
   const instead = terms === former ? 'on other routes' : `instead of (${former})`
   if (allowed || isLooser(after.access, before.access)) gained.push(change(`${who} may call ${what} (${terms}) ${instead}${allowed}`))
+  const concurrency = ({ access }: Version) => access.limits?.maxConcurrentRequests || Infinity
+  const open = concurrency(after) < concurrency(before) ? '; open calls above that limit continue' : ''
   if (refused || isLooser(before.access, after.access))
-    lost.push(change(`${who} has lost part of its share of ${what}: it keeps (${terms}) ${instead}${refused}`))
+    lost.push(change(`${who} has lost part of its share of ${what}: it keeps (${terms}) ${instead}${refused}${open}`))
   return undefined
 }
 

@@ -222,7 +222,7 @@ await t.test('a repeated share keeps the source address and open connections, an
 
 await t.test('a new limit says what the partner keeps, and asks for no import', async t => {
   const { stdout, stderr } = await vendor.run('share db --with globex --concurrency 50')
-  t.match(stderr, /host@globex has lost part of its share of db: it keeps \(.*50/)
+  t.match(stderr, /host@globex has lost part of its share of db: it keeps \(.*50.*open calls above that limit continue/)
   t.notMatch(stdout, 'Next, at')
 })
 

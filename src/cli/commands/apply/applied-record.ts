@@ -96,6 +96,7 @@ export async function listedShareNotes(client: AgentClient, services: readonly s
   const keys = services.flatMap(service => callers.map(caller => shareKey(service, caller)))
   const records = (await appliedRecords(client)).filter(({ shares }) => keys.some(key => key in shares))
   return records.map(
-    ({ file }) => `${file} lists this share, and its terms replace these whenever it is applied; make lasting changes there`,
+    ({ file }) =>
+      `${file} lists this share, and its terms replace these whenever it is applied, with "up --apply" also at each start; make lasting changes there`,
   )
 }

@@ -3,7 +3,7 @@ import type { Command } from 'commander'
 import { resolve } from 'node:path'
 import { messageOf } from '../../../lib/errors.ts'
 import { findOwnAgent } from '../../../lib/host/own-agents.ts'
-import { visible } from '../../../lib/text/escaped-text.ts'
+import { visibleLines } from '../../../lib/text/escaped-text.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { agentCommand, say } from '../../command.ts'
@@ -43,6 +43,6 @@ export async function readAccessFile(path: string): Promise<AccessFile> {
 export function printApplied({ Diff, Warnings, Failures, Waiting }: ApplyResult, context: CliContext): void {
   for (const line of Diff) say(context, line)
   const delayed = Waiting.map(text => `${text} "up --apply" retries it; otherwise, repeat this command later.`)
-  for (const text of [...Warnings, ...delayed]) context.stderr.write(`Warning: ${visible(text)}\n`)
+  for (const text of [...Warnings, ...delayed]) context.stderr.write(`Warning: ${visibleLines(text)}\n`)
   if (Failures.length > 0) throw new UserError(Failures.join('\n'))
 }

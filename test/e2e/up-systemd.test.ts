@@ -47,8 +47,8 @@ await t.test('isthmus up under systemd', { skip: needsSystemd() }, async t => {
   t.match(await run('isthmus down; isthmus status 2>&1 || true'), 'isthmus-agent is stopped')
   await run('isthmus down --purge --yes')
   t.notMatch(
-    await run('cat /etc/passwd /etc/group; ls -R /etc/systemd/system /var/cache /var/new'),
-    /isthmus-|new\/data/,
+    await run('cat /etc/passwd /etc/group; ls -R /etc/systemd/system /var/cache /var/new; ls -A ~'),
+    /isthmus-|\.isthmus|new\/data/,
     'nothing is left',
   )
 })

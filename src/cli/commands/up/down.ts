@@ -1,6 +1,9 @@
 /** `isthmus down`: stops what `isthmus up` has started. With --purge, it also ends the partnerships and deletes the host's data. */
 import type { Command } from 'commander'
 import { statSync } from 'node:fs'
+import { rmdir } from 'node:fs/promises'
+import { homedir } from 'node:os'
+import { join } from 'node:path'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
@@ -55,6 +58,8 @@ export function registerDown(program: Command, context: CliContext): void {
       const failure = await leaveCluster(host)
       runner.uninstall()
       host.remove()
+      // Other agents of this user may have files there, so the folder is removed only if it is empty.
+      await rmdir(join(context.env['HOME'] || homedir(), '.isthmus')).catch(() => {})
       say(context, `${name} is removed from this host.`)
       if (failure) throw new UserError(failure)
       if (host.settings.backupDir) say(context, `Its backups in ${host.settings.backupDir} stay, and hold its keys.`)

@@ -233,8 +233,8 @@ async function deletionsArrive(t: Test, scene: Scene): Promise<void> {
     await state(other, 'TERMINATED')
     await arrives(other, 'service', 'plain', undefined)
     await eventually('the peering is gone', async () => (await peeringOf(deleting)).State === undefined)
-    // A terminated acceptor of Consul takes a new token only once it is deleted (9.3); ours begins anew.
-    if (other === scene.consul && other === scene.acceptor) {
+    // Consul's terminated peering must be deleted first (docs/consul.md). isthmus reuses its own.
+    if (other === scene.consul) {
       await other.cluster.api('DELETE', `/v1/peering/${other.peer}`)
       await eventually('the terminated one is gone', async () => (await peeringOf(other)).State === undefined)
     }

@@ -20,6 +20,7 @@ export const caseLimits = { maxConcurrentStreams: 50, heldBytes }
 export class FloodedApp {
   requests = 0
   written = 0
+  openEndlessResponses = 0
   /** A request has arrived that the proxy must refuse. */
   sawRefused = false
 
@@ -30,6 +31,8 @@ export class FloodedApp {
     response.once('close', () => (isClosed = true))
     if (incoming.url === '/head-only') response.writeHead(204, { 'set-cookie': 'x'.repeat(16_000) }).end()
     else if (incoming.url === '/endless') {
+      this.openEndlessResponses += 1
+      response.once('close', () => (this.openEndlessResponses -= 1))
       const write = () => {
         for (let hasRoom = !isClosed; hasRoom;) {
           this.written += 16 * 1024
@@ -223,6 +226,7 @@ export async function floodHttp2(t: Test, { app, dial, honest, mayBeUnderWay }: 
   })
 
   await t.test('frames that must be answered, from a client that reads nothing: its connection ends', async t => {
+    await until(() => app.openEndlessResponses === 0)
     const client = new RawClient(dial())
     client.send(
       frame(frames.settings, 0, 0, Buffer.concat([Buffer.from([0, 4]), u32(2 ** 31 - 1)])),
@@ -230,6 +234,7 @@ export async function floodHttp2(t: Test, { app, dial, honest, mayBeUnderWay }: 
       frame(frames.headers, endHeaders, 1, request('/endless', [], 'POST')),
     )
     client.socket.pause()
+    await until(() => app.openEndlessResponses === 1)
     // All that lies between is full.
     let before = -1
     await until(async () => {
@@ -244,6 +249,8 @@ export async function floodHttp2(t: Test, { app, dial, honest, mayBeUnderWay }: 
       client.send(Buffer.alloc(1024 * pair.length, pair))
       await new Promise(resolve => setImmediate(resolve))
     }
+    // A slow proxy is still reading the frames. If the client read now, too few answers would pile up.
+    await until(() => app.openEndlessResponses === 0)
     client.socket.resume()
     await until(() => client.closed)
     t.equal(client.goaway, calm)

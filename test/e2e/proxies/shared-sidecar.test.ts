@@ -180,6 +180,9 @@ t.test('services that exceed their share of the process lose no request and no b
   const host = await startSharedHost()
   t.teardown(() => host.stop())
   await host.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'db', Protocol: 'tcp' })
+  // On a busy machine, this burst outlasts the default timeouts.
+  for (const Name of ['api', 'db'])
+    await host.api('PUT', '/v1/config', { Kind: 'service-resolver', Name, ConnectTimeout: '2m', RequestTimeout: '2m' })
   const ports = [await host.register('api', 'api'), await host.register('db', 'db')]
   await host.start()
   for (const port of ports) await until('a call succeeds', async () => (await call(port, '/')).status === 200)

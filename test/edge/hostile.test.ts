@@ -115,9 +115,9 @@ t.test('floods of HTTP/2', async t => {
   for (const scheme of schemes) {
     const dial = () => entrance('api', scheme).dial('h2')
     const honest = scene.http2(`${scheme}://api`, { createConnection: dial })
-    // Towards an app of HTTP/1.1, the buffers of the kernel fill, too.
     // Floods without TLS are in proxy/http2/limits.test.ts.
     const skip = scheme === 'http' && onlyDeep
+    // Towards an app of HTTP/1.1, the buffers of the kernel fill, too.
     await t.test(scheme, { skip }, t => floodHttp2(t, { app, dial, honest, mayBeUnderWay: 24 * 1024 * 1024 }))
   }
 })

@@ -31,6 +31,8 @@ export interface MuxOptions {
   onQuiet?: (isQuiet: boolean) => void
   /** The longest network outage that open streams survive, if it is configured. */
   outageToleranceMs?: (() => number | undefined) | undefined
+  /** Set by a server that has dialed the connection and can replace it. Like a client, it then closes a stalled session without streams. */
+  isReplaceable?: boolean
   limits?: Partial<MuxLimits>
   timers?: TimerWheel
 }
@@ -255,7 +257,9 @@ export class MuxSession implements Watched {
     const unusedFor = this.streams.size > 0 ? 0 : nowMs - this.unusedSince
     if (this.leaving && unusedFor >= (hasInFlight ? limits.deliveryMs : limits.farewellMs)) return this.destroy()
     link.check(nowMs, this.pingAfterMs, link.rttMs > 0 && !this.isQuiet)
-    if (hasInFlight ? link.isDead(this.options.outageToleranceMs?.()) : link.isStalled) return this.fail('silent')
+    // A server cannot know whether the client has sent a request into the outage.
+    const outlastsOutage = hasInFlight || (this.options.role === 'server' && this.options.isReplaceable !== true)
+    if (outlastsOutage ? link.isDead(this.options.outageToleranceMs?.()) : link.isStalled) return this.fail('silent')
     if (this.options.role === 'server' && unusedFor >= limits.unusedMs) this.goAway()
     if (nowMs - this.sweptAt < limits.idleWindowMs) return
     this.sweptAt = nowMs

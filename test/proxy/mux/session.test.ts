@@ -45,6 +45,19 @@ t.test('a silent peer is asked, and given up only after TCP would have recovered
   t.strictSame(await client.said(), [], 'nothing is said to the dead')
 })
 
+t.test('a server without streams outlasts an outage too, unless it can replace the session', async t => {
+  const [waiting, abandoned, replaceable] = [hand('server'), hand('server'), hand('server', { isReplaceable: true })]
+  for (const { session, clock } of [waiting, abandoned, replaceable]) {
+    session.link.ping()
+    await clock.advance(60_000)
+  }
+  await waiting.hear(data(syn, 1, 'sent during the outage'))
+  t.equal(waiting.streams.length, 1, 'a delayed request arrives')
+  t.equal(replaceable.session.fault, 'silent', 'a replaceable session is closed')
+  await abandoned.clock.advance(5000)
+  t.equal(abandoned.session.fault, 'silent', 'the session of a vanished client is closed after twice the outage tolerance')
+})
+
 t.test('any byte is a sign of life; a session without streams is not asked, but as soon as it is used again', async t => {
   const client = hand('client')
   await client.clock.advance(60_000)

@@ -195,6 +195,7 @@ export class DialledSessions implements Watched {
     const { timers, onStream, outageToleranceMs } = this.#options
     const session = new MuxSession(socket, {
       role: 'server',
+      isReplaceable: true,
       limits: dialledSession,
       timers,
       onStream: stream => {

@@ -57,6 +57,8 @@ export interface TrafficReport {
 const lateMs = targetMs(1000)
 /** The full rate occupies a processor, so only deep and timed runs use it. */
 const maxPerSecond = isDeep || isTimed ? Infinity : 100
+/** In a timed run, the requests of this many seconds may wait for a connection. */
+const timedBacklogS = 5
 /** Interval between exchanges over a tunnel. */
 const exchangeMs = 50
 
@@ -83,11 +85,12 @@ export class PacedTraffic {
     this.#agents = httpPorts.map(() => new Agent({ keepAlive: true, maxSockets: perPort, scheduling: 'fifo' }))
     for (let i = 0; i < pace.connections && httpPorts.length > 0; i += 1) this.#send()
     const perSecond = Math.min(pace.perSecond, maxPerSecond)
+    // A busy machine gets a lower rate, not a growing queue. A timed run keeps its rate through a pause of the mesh, to count the delays.
+    const maxOpen = isTimed ? perSecond * timedBacklogS : 2 * pace.connections
     this.#timer = setInterval(() => {
       const wanted = httpPorts.length === 0 ? 0 : ((performance.now() - this.#begunMs) / 1000) * perSecond
       while (this.#due < wanted) {
-        // A busy machine gets a lower rate, not a growing queue.
-        if (!this.#isPaused && (isTimed || this.#open.size < 2 * pace.connections)) this.#send()
+        if (!this.#isPaused && this.#open.size < maxOpen) this.#send()
         else this.#due += 1
       }
     }, 5)

@@ -62,17 +62,18 @@ const as = (variant, ...names) => names.map(name => `dist/test/${name}.test.js@$
 
 /** Raw sockets use Node's internals, and a mismatch can abort the process. See `newestTestedNode` in src/lib/node-internals/stream-binding.ts. */
 function smokeTests() {
-  const rawSockets = ['lib/raw-socket', 'lib/direct-writer', 'proxy/calls', 'proxy/tcp-endings']
+  const rawSockets = ['lib/raw-socket', 'lib/direct-writer']
+  const calls = ['proxy/calls', 'proxy/tcp-endings']
   const onNode = (variant, ...more) => {
     if (existsSync(nodeOf(variant))) return [...as(variant, ...rawSockets, 'lib/read-gate', 'cli/proxy-runtime'), ...more]
     skippedSteps.push(`the smoke tests on ${variant}: needs ${variant.toUpperCase()}_BIN or micromamba`)
     return []
   }
   return [
-    ...as('no-raw-sockets', ...rawSockets, 'e2e/main-job'),
+    ...as('no-raw-sockets', ...rawSockets, ...calls),
     ...onNode('node22'),
-    ...onNode('node24', ...as('node24', 'e2e/main-job', 'host-program'), ...as('node24@in-process', 'proxy/calls')),
-    ...onNode('node26'),
+    ...onNode('node24', ...as('node24', ...calls, 'e2e/main-job', 'host-program'), ...as('node24@in-process', 'proxy/calls')),
+    ...onNode('node26', ...as('node26', ...calls)),
   ]
 }
 
@@ -124,9 +125,10 @@ function runReleaseSteps() {
     ...example('partitions'),
     ...example('behind-nat', 'NAT'),
     ...example('three-servers', 'etcd'),
-    ...['node22', 'node26'].flatMap(variant => variantStep(variant, 'e2e/main-job')),
+    ...variantStep('node22', 'proxy/calls', 'proxy/tcp-endings', 'e2e/main-job'),
+    ...variantStep('node26', 'e2e/main-job'),
     ...variantStep('node24', 'released', 'e2e/demo'),
-    ...variantStep('no-raw-sockets', 'e2e/by-name'),
+    ...variantStep('no-raw-sockets', 'e2e/main-job', 'e2e/by-name'),
   ])
 }
 

@@ -49,7 +49,7 @@ export function quickTests() {
 export function slowTests({ deep = false } = {}) {
   const alsoInProcess = deep
     ? /dist\/test\/proxy\/(?!http2\/h2spec\.)/
-    : /dist\/test\/proxy\/(?:calls|control\/control|gateway\/terminator|http2\/(?:inbound|routing)|identity\/attacks|inbound\/authorization|outbound\/\w+)\.test/
+    : /dist\/test\/proxy\/(?:calls|control\/control|http2\/inbound|identity\/attacks|inbound\/authorization|outbound\/chain)\.test/
   const startsSidecars = /support\/(?:sidecars|backends|scenes\/(?:proxy|chain|protocol)-scene)\.js|\.\/scene\.js/
   const again = testFiles().filter(file => alsoInProcess.test(file) && startsSidecars.test(read(file)))
   return [...listedFiles('test/slow.txt'), ...again.map(file => `${file}@in-process`)]

@@ -6,12 +6,14 @@
 // - The blocks of all pages on `vendor` and `customer` share one run of the first tutorial, before its last section.
 // - `<!-- not run: REASON -->` above a block leaves it out.
 // README.md and the tutorials run in an interactive zsh, the default shell of macOS, if it is installed. Other pages run in bash.
+// A guide's `sh` blocks without a host run only in a deep run, or if the page is named.
 // Ports are replaced by free ones, the same number by the same one all over the page.
 import { spawn, spawnSync } from 'node:child_process'
 import { chmodSync, closeSync, mkdirSync, openSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { transformSync } from 'esbuild'
 import t, { type Test } from 'tap'
+import { onlyDeep } from './support/deep.ts'
 import { freePorts } from './support/free-ports.ts'
 import { needsProgram } from './support/needs.ts'
 import { cliPath, start, until, type Running } from './support/processes.ts'
@@ -56,7 +58,8 @@ process.once('SIGTERM', () => {
 
 const tutorials = /^## Tutorials\n[^#]+/m.exec(readFileSync('docs/README.md', 'utf8'))![0].match(/[\w-]+\.md/g)!
 const withoutZsh = needsProgram('zsh')
-const zshPages = new Set(withoutZsh ? [] : ['README.md', ...tutorials.map(name => join('docs', name))])
+const firstPages = new Set(['README.md', ...tutorials.map(name => join('docs', name))])
+const zshPages = new Set(withoutZsh ? [] : firstPages)
 if (withoutZsh) t.pass('README.md and the tutorials run in zsh', { skip: withoutZsh })
 
 /** Returns the command that runs a file written by `asScript`. zsh applies the syntax of its prompt only to standard input. */
@@ -380,7 +383,9 @@ for (const page of new Set(continuing.length > 0 ? [firstTutorial, ...pages] : p
     for (const { reason, line } of blocks) if (reason !== undefined) t.comment(`${page}:${line} is not run: ${reason}`)
     const run = blocks.filter(block => block.reason === undefined)
     const here = run.filter(block => block.host === undefined)
-    if (here.some(each => each.language !== 'text')) await tryHere(t, page, here)
+    // Each guide starts clusters of its own, to show features that have their own tests.
+    const skip = named.length === 0 && !firstPages.has(page) && here.some(each => each.language === 'sh') && onlyDeep
+    if (here.some(each => each.language !== 'text')) await t.test('on this host', { skip }, t => tryHere(t, page, here))
     for (const network of networks) {
       const there = run.filter(({ host }) => host !== undefined && hostsOf(network).includes(host))
       if (there.length === 0) continue

@@ -155,7 +155,8 @@ t.test('slow clients', async t => {
   }
 })
 
-t.test('h2spec finds nothing', { skip: withoutH2spec }, async t => {
+// In CI: proxy/http2/h2spec, because sidecars have the same HTTP/2 server.
+t.test('h2spec finds nothing', { skip: withoutH2spec || onlyDeep }, async t => {
   const scene = await startScene(t)
   // Late enough for what h2spec sends after the end of a request.
   await scene.app('api', 'http', (incoming, response) => incoming.resume().on('end', () => setTimeout(() => response.end('hello'), 100)))

@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import t from 'tap'
+import { onlyDeep } from '../support/deep.ts'
 import { lastWords, startSink } from '../support/network/byte-sink.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
@@ -60,8 +61,10 @@ const endings = [
   { id: 'earlier-handler', more: '', ended: 8, env: preload('exits.cjs', `process.once('SIGTERM', () => process.exit(8))`) },
   { id: 'signal-exit', more: '', ended: 'SIGTERM', env: preload('last.cjs', `require(${JSON.stringify(signalExit)}).onExit(() => {})`) },
 ]
+const basicEndings = new Set(['no-handler', 'exits-at-once', 'closes-its-server'])
 for (const { id, more, ended, signal = 'SIGTERM', ...options } of endings) {
-  t.test(`an app that gets SIGTERM loses no request: ${id}`, async t => {
+  const skip = !basicEndings.has(id) && onlyDeep
+  t.test(`an app that gets SIGTERM loses no request: ${id}`, { skip }, async t => {
     const app = await startApi(id, more, options)
     await passing(cluster, 'api', 2)
     // A POST is never repeated, so each one that the end cuts would show.

@@ -78,7 +78,8 @@ t.test('a pool that opens its connections at once is spread over sessions if the
 
 for (const tcpMultiplexing of [true, false]) {
   t.test(`a half-close before the first byte reaches the app, multiplexing ${tcpMultiplexing}`, async t => {
-    const { port } = await start(t, { tcpMultiplexing })
+    // Both ends of 40 handshakes share this process, which takes seconds on a busy machine.
+    const { port } = await start(t, { tcpMultiplexing, connectTimeoutMs: 60_000 })
     const all = await Promise.all(Array.from({ length: 40 }, () => converse(port, '')))
     t.strictSame(new Set(all.map(({ heard, error }) => heard + error)), new Set([greeting]))
   })

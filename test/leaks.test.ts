@@ -4,7 +4,7 @@ import { monitorEventLoopDelay } from 'node:perf_hooks'
 import { queryObjects } from 'node:v8'
 import t from 'tap'
 import { silentLogger, startAgent, startGateway, startSidecar } from '../src/index.ts'
-import { Counter, Gauge } from '../src/lib/metrics.ts'
+import { Counter, Gauge, Registry } from '../src/lib/metrics.ts'
 import { freePorts } from './support/free-ports.ts'
 import { until } from './support/until.ts'
 
@@ -31,7 +31,7 @@ async function startAndStop(appPort: number): Promise<void> {
 function held(): Record<string, number> {
   const { constructor: histogram } = Object.getPrototypeOf(monitorEventLoopDelay()) as { constructor: new () => object }
   return {
-    // A leaked registry shows in the counts of its metrics.
+    registries: queryObjects(Registry) as unknown as number,
     gauges: queryObjects(Gauge) as unknown as number,
     counters: queryObjects(Counter) as unknown as number,
     histograms: queryObjects(histogram) as unknown as number,

@@ -59,11 +59,11 @@ async function npmTest() {
 }
 
 const as = (variant, ...names) => names.map(name => `dist/test/${name}.test.js@${variant}`)
+const calls = ['proxy/calls', 'proxy/tcp-endings']
 
 /** Raw sockets use Node's internals, and a mismatch can abort the process. See `newestTestedNode` in src/lib/node-internals/stream-binding.ts. */
 function smokeTests() {
   const rawSockets = ['lib/raw-socket', 'lib/direct-writer']
-  const calls = ['proxy/calls', 'proxy/tcp-endings']
   const onNode = (variant, ...more) => {
     if (existsSync(nodeOf(variant))) return [...as(variant, ...rawSockets, 'lib/read-gate', 'cli/proxy-runtime'), ...more]
     skippedSteps.push(`the smoke tests on ${variant}: needs ${variant.toUpperCase()}_BIN or micromamba`)
@@ -86,7 +86,6 @@ async function runAll() {
   console.log('== install, and npm ci && npm run demo')
   const first = await runJobs([...step('install', '.ci/install', { timeoutS: 1800, isVerbose: true }), ...step('demo', '.ci/demo')])
   if (sumOf(first, 'fail') > 0) return stopAfter('the demo', first)
-  if (existsSync('.build/bin/h2spec')) process.env.H2SPEC_BIN ||= resolve('.build/bin/h2spec')
 
   console.log('== npm test')
   const quick = await npmTest()
@@ -125,7 +124,7 @@ function runReleaseSteps() {
     ...example('partitions'),
     ...example('behind-nat', 'NAT'),
     ...example('three-servers', 'etcd'),
-    ...variantStep('node22', 'proxy/calls', 'proxy/tcp-endings', 'e2e/main-job'),
+    ...variantStep('node22', ...calls, 'e2e/main-job'),
     ...variantStep('node26', 'e2e/main-job'),
     ...variantStep('node24', 'released', 'e2e/demo'),
     ...variantStep('no-raw-sockets', 'e2e/main-job', 'e2e/by-name'),

@@ -1,10 +1,12 @@
-/** Runs h2spec (github.com/summerwind/h2spec). H2SPEC_BIN names the program; else it is looked for on the PATH. */
+/** Runs h2spec (github.com/summerwind/h2spec). The program is H2SPEC_BIN, the one that .ci/install provides, or the one in the PATH. */
 import { spawn, spawnSync } from 'node:child_process'
-import { readFileSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Test } from 'tap'
+import { dist } from '../../../bench/machine/programs.ts'
 
-const program = process.env['H2SPEC_BIN'] || 'h2spec'
+const installed = join(dist, '..', '.build', 'bin', 'h2spec')
+const program = process.env['H2SPEC_BIN'] || (existsSync(installed) ? installed : 'h2spec')
 export const skip =
   spawnSync(program, ['--version']).status !== 0 && 'neither H2SPEC_BIN nor h2spec on the PATH: HTTP/2 was not tested against h2spec'
 // In a run of many files a skipped test is easily missed.

@@ -6,7 +6,7 @@
 // - The blocks of all pages on `vendor` and `customer` share one run of the first tutorial, before its last section.
 // - `<!-- not run: REASON -->` above a block leaves it out.
 // README.md and the tutorials run in an interactive zsh, the default shell of macOS, if it is installed. Other pages run in bash.
-// A guide's `sh` blocks without a host run only in a deep run, or if the page is named.
+// If a guide has an `sh` block without a host, all its blocks without a host run only in a deep run, or if the page is named.
 // Ports are replaced by free ones, the same number by the same one all over the page.
 import { spawn, spawnSync } from 'node:child_process'
 import { chmodSync, closeSync, mkdirSync, openSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -59,12 +59,11 @@ process.once('SIGTERM', () => {
 const tutorials = /^## Tutorials\n[^#]+/m.exec(readFileSync('docs/README.md', 'utf8'))![0].match(/[\w-]+\.md/g)!
 const withoutZsh = needsProgram('zsh')
 const firstPages = new Set(['README.md', ...tutorials.map(name => join('docs', name))])
-const zshPages = new Set(withoutZsh ? [] : firstPages)
 if (withoutZsh) t.pass('README.md and the tutorials run in zsh', { skip: withoutZsh })
 
 /** Returns the command that runs a file written by `asScript`. zsh applies the syntax of its prompt only to standard input. */
 function shellCommand(page: string, file: string): string {
-  if (!zshPages.has(page)) return `bash ${file}`
+  if (withoutZsh || !firstPages.has(page)) return `bash ${file}`
   // These options keep prompts out of the log, and background jobs in the page's process group at normal priority.
   return `env PS1= PS2= zsh -fis +o promptsp +o promptcr +o monitor +o bgnice < ${file}`
 }

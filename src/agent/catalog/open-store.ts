@@ -20,6 +20,8 @@ export const importsFormat = 6
 export const revocationsFormat = 7
 /** The first data format that supports pending changes of apps and ports, `https://` apps, and ports that refuse web pages. */
 export const appsFormat = 8
+/** The first data format that supports imports from all peers, and allowed origins in an import. */
+export const namesFormat = 9
 
 /** Keys of records that control access. They may not be rewritten for years, so the migration adds their checksums at once. */
 const decidesAccess = /^(?:acl|ca|config|member|peering|trust-bundle)\//
@@ -48,6 +50,8 @@ export const migrations: readonly Migration[] = [
   { format: revocationsFormat, about: 'revocations and the source address host', entry: entry => entry },
   // Earlier builds would apply a moved app's terms to its former address, and would let web pages use an imported port.
   { format: appsFormat, about: 'apps and imported ports', entry: entry => entry },
+  // Earlier builds would ignore an import from all peers, and would drop it when they rewrite its entry.
+  { format: namesFormat, about: 'imports from all peers, and origins of imports', entry: entry => entry },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

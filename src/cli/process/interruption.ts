@@ -21,3 +21,9 @@ export function interruption(): Interruption {
     },
   }
 }
+
+/** Runs `work` with the signal of an interruption. */
+export function interruptible<T>(work: (interrupted: AbortSignal) => Promise<T>): Promise<T> {
+  const { signal, close } = interruption()
+  return work(signal).finally(close)
+}

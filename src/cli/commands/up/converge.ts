@@ -1,4 +1,4 @@
-/** Brings the processes of a host into line with its settings and the installed program. A process that is up to date is not touched. */
+/** Brings the processes of a host into line with its settings and the installed program. */
 import { readdirSync, rmSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import { apiPath } from '../../../api-client/api-path.ts'
@@ -9,9 +9,11 @@ import { hostService, hostTokenDescription, managedTag, wanBindPortKey } from '.
 import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
 import { validateConfig } from '../agent/validate.ts'
-import { type accessors, roles, type Role, type Runner, Host } from './host.ts'
+import { type accessors, roles, type Role, Host } from './host.ts'
 import { digest, programDigest, programPath } from './installation.ts'
 import { reachesServer } from './join.ts'
+import { planRestarts } from './restart-plan.ts'
+import type { Runner } from './runner.ts'
 
 /** Connected partners get this long to store a new public address before the former one closes. */
 const announceMs = 2000
@@ -20,7 +22,6 @@ function configurationDigest(host: Host, runner: Runner, role: Role, configurati
   return digest(host.agentUrl + configuration + runner.definition(role) + (role === 'agent' ? host.ownConfiguration() : ''))
 }
 
-/** True if the running gateway differs from the wanted one only by `--bind`. A hot restart applies that, and keeps the public port open. */
 function isOnlyRebound(host: Host, runner: Runner): boolean {
   const former = new Host(host.directory)
   const isUpToDate = former.settings.applied?.gateway === configurationDigest(host, runner, 'gateway', former.configuration('gateway'))
@@ -35,11 +36,9 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
   const of = (role: Role) => configurationDigest(host, runner, role)
   const program = `${process.version} ${programDigest(programPath())}`
   const wanted = { agent: of('agent'), gateway: of('gateway'), sidecars: of('sidecars'), program }
-  const stale = roles.filter(role => !runner.isRunning(role) || applied?.[role] !== wanted[role])
-  const isUpgrade = applied?.program !== program
-  const isRebound = isOnlyRebound(host, runner)
-  // The digests of stale processes are dropped first, so that the next run restarts them if this one fails.
-  host.settings.applied = applied && { ...applied, ...Object.fromEntries(stale.map(role => [role, ''])) }
+  const running = roles.filter(role => runner.isRunning(role))
+  const { actions, interim } = planRestarts({ applied, wanted, running, isOnlyRebound: isOnlyRebound(host, runner) })
+  host.settings.applied = interim
   host.save()
   // A mistake in the operator's own files must not stop an agent that works.
   if (runner.isRunning('agent') && host.ownConfiguration() !== '')
@@ -51,13 +50,10 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
     if (role === 'gateway') hasServer = await reachesServer(host)
     // A cluster that lacks the token may have lost its data. The proxies then keep serving with their rules, until a restore.
     const hadToken = role !== 'agent' && hasServer && (await provideToken(host, role))
-    const isMoved = hadToken && (await dropForeignCache(host, role))
-    if (isMoved) stale.push(role)
+    if (hadToken && (await dropForeignCache(host, role))) actions[role] = 'restart'
     if (role === 'gateway' && hasServer) await advertiseGateway(host, runner.isRunning(role))
-    if (role === 'gateway' && isRebound && !isMoved) await hotRestart(host, runner, role)
-    // Proxies keep serving while their agent restarts.
-    else if (stale.includes(role) || (isUpgrade && role === 'agent')) await runner.restart(role)
-    else if (isUpgrade) await hotRestart(host, runner, role)
+    if (actions[role] === 'restart') await runner.restart(role)
+    if (actions[role] === 'hot-restart') await hotRestart(host, runner, role)
   }
   const path = '/v1/agent/health/service/id/mesh-gateway'
   if (hasServer && !(await poll(async () => (await host.client().call('GET', path, {}, [404, 429, 503])).status === 200)))
@@ -65,8 +61,8 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
   host.settings.applied = wanted
   host.save()
   // The proxies of a joined host wait for a slow server, so the steps that were skipped may be possible now.
-  if (!hasServer && stale.includes('gateway') && (await reachesServer(host))) ({ hasServer } = await converge(host, runner, stopped))
-  return { hasChanged: isUpgrade || stale.length > 0, hasServer }
+  if (!hasServer && actions.gateway !== 'keep' && (await reachesServer(host))) ({ hasServer } = await converge(host, runner, stopped))
+  return { hasChanged: roles.some(role => actions[role] !== 'keep'), hasServer }
 }
 
 /** Makes invitations name the public address. A new address is sent to the partners while the gateway still listens at the former one. */

@@ -16,7 +16,8 @@ import { isMissing } from '../../known-names.ts'
 import { poll } from '../../poll.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
 import { Foreground } from './foreground.ts'
-import type { Host, Runner } from './host.ts'
+import type { Host } from './host.ts'
+import type { Runner } from './runner.ts'
 import { demandStopped } from './supervised.ts'
 import { installedDirectory, Systemd } from './systemd.ts'
 import { leaveCluster } from './join.ts'
@@ -38,7 +39,7 @@ export function registerDown(program: Command, context: CliContext): void {
       else if (!host.exists) throw new UserError(`"isthmus up" has set up nothing in ${host.directory}. If it had a --data-dir, add that.`)
       else if (![0, statSync(host.path('host.json')).uid].includes(process.getuid!()))
         throw new UserError(`${host.directory} belongs to another user. Repeat this command as that user.`)
-      const runner = isInstalled ? new Systemd(host, context) : (supervisor ?? new Foreground(host, context))
+      const runner: Runner = isInstalled ? new Systemd(host, context) : (supervisor ?? new Foreground(host, context))
       const { name, joined } = host.settings
       if (!flags.purge) {
         await runner.stop()
@@ -47,7 +48,7 @@ export function registerDown(program: Command, context: CliContext): void {
         return say(context, `${name} is down, and keeps its data. To start it: isthmus up${isInstalled ? '' : ` --foreground${where}`}`)
       }
       if (!flags.yes) await confirm(host, context)
-      if (runner instanceof Foreground) await demandStopped(host)
+      await runner.demandSoleControl()
       if (!joined)
         await offboardAll(host, runner, context).catch((error: unknown) =>
           context.stderr.write(`Warning: not all partners were told, so ask them to offboard ${name}: ${messageOf(error)}\n`),
@@ -77,7 +78,7 @@ async function confirm({ settings, directory }: Host, { stdin, stderr }: CliCont
 
 /** A host that is down is started without its sidecars, so that the peers can be told while no call passes. */
 async function offboardAll(host: Host, runner: Runner, context: CliContext): Promise<void> {
-  if (runner instanceof Foreground) await runner.claim()
+  await runner.claim()
   const stopped = (['agent', 'gateway'] as const).filter(role => !runner.isRunning(role))
   for (const role of stopped) await runner.restart(role)
   const client = host.client()

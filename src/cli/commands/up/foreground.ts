@@ -8,25 +8,30 @@ import { rmSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { lockDataDir, type DataDirLock } from '../../../agent/store/data-dir-lock.ts'
 import { createInterface } from 'node:readline'
+import { isatty } from 'node:tty'
 import { MeshError } from '../../../lib/errors.ts'
 import { pidRealm, processIdentity } from '../../../lib/host/process-identity.ts'
 import { silentLogger } from '../../../lib/log.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { CliContext } from '../../context.ts'
 import { poll } from '../../poll.ts'
+import { untilSignal } from '../../process/running.ts'
 import { type ControlReply, type ControlRequest, serveControl } from './control-socket.ts'
-import { Host, roles, type Role, type Runner } from './host.ts'
+import { Host, roles, type Role } from './host.ts'
 import { nodePath } from './installation.ts'
+import type { Runner } from './runner.ts'
 import { demandStopped, inUseElsewhere, signal } from './supervised.ts'
+import { UserRunner } from './user-runner.ts'
 
 /** The proxies stop first, then the agent. Together they stay within the 10 s that container engines allow. */
 const stopMs = { drain: 4000, gateway: 6000, sidecars: 6000, agent: 3000 }
 /** Variables that would lead a child to another agent, or let it speak to the supervisor's service manager. */
 const foreignVariable = /^(?:(?:ISTHMUS|CONSUL)_(?:HTTP_|CAPATH|CLIENT_|TLS_|PARTITION)|NOTIFY_SOCKET|LISTEN_)/
 
-export class Foreground implements Runner {
+export class Foreground extends UserRunner implements Runner {
+  readonly isSupervisor = true
   /** Resolves once the children have ended. */
-  readonly left: Promise<void>
+  readonly #left: Promise<void>
   readonly #host: Host
   readonly #context: CliContext
   readonly #children = new Map<Role, ChildProcess>()
@@ -41,15 +46,20 @@ export class Foreground implements Runner {
   #stopping: Promise<void> | undefined
   #purges = false
   /** Other commands wait while this is true. */
-  isStarting = true
+  #isStarting = true
 
   constructor(host: Host, context: CliContext) {
+    super()
     this.#host = host
     this.#context = context
-    this.left = new Promise(onLeft => (this.#onLeft = onLeft))
+    this.#left = new Promise(onLeft => (this.#onLeft = onLeft))
   }
 
-  /** Locks the data directory, and opens the control socket. Call it before anything is written there. `stop` releases both. */
+  demandSoleControl(): Promise<void> {
+    return demandStopped(this.#host)
+  }
+
+  /** Locks the data directory, and opens the control socket. `stop` releases both. */
   async claim(): Promise<void> {
     const host = this.#host
     host.makeDirectory('control', 0o700)
@@ -62,15 +72,20 @@ export class Foreground implements Runner {
     this.#socket = await serveControl(host, request => this.#answer(request))
   }
 
-  definition(): string {
-    return ''
+  async run(start: (stopped: AbortSignal) => Promise<void>): Promise<void> {
+    const supervise = async (stopped: AbortSignal) => {
+      stopped.addEventListener('abort', () => void this.stop())
+      await start(stopped)
+      this.#isStarting = false
+      return { stop: () => this.stop(), left: this.#left }
+    }
+    // Node does not inherit the ignored SIGHUP of nohup, but nohup also takes the output off the terminal.
+    await untilSignal(supervise, { isService: !isatty(1) && !isatty(2) }).finally(() => this.stop())
   }
 
   install(): void {
     this.#host.write('supervisor', processIdentity(process.pid), 0o644)
   }
-
-  uninstall(): void {}
 
   isRunning(role: Role): boolean {
     return this.#ready.has(role)
@@ -104,7 +119,7 @@ export class Foreground implements Runner {
   }
 
   async #answer(request: ControlRequest): Promise<ControlReply> {
-    await poll(() => !this.isStarting || this.#stopping !== undefined, Infinity)
+    await poll(() => !this.#isStarting || this.#stopping !== undefined, Infinity)
     if (request.action === 'stop') {
       this.#purges ||= request.purges
       await this.stop()

@@ -34,9 +34,12 @@ export interface Settings {
   apply?: string | undefined
   /** Digests of the invitations that `up` has accepted. */
   accepted: string[]
-  /** Digests of the configuration that each process was started with, and of the installed program. Absent until `up` has succeeded. */
-  applied?: Record<Role | 'program', string> | undefined
+  /** Absent until `up` has succeeded. */
+  applied?: Digests | undefined
 }
+
+/** Digests of the configuration that each process was started with, and of the installed program. */
+export type Digests = Record<Role | 'program', string>
 
 interface Joined {
   cluster: string
@@ -46,19 +49,6 @@ interface Joined {
   /** The id of the join file that was used. */
   fileId: string
   accessors: Record<keyof typeof accessors, string>
-}
-
-/** Runs the processes of a host. Each promise resolves once its effect is complete. */
-export interface Runner {
-  /** Returns a text that changes whenever the way of starting the process does. */
-  definition(role: Role): string
-  install(): void
-  isRunning(role: Role): boolean
-  /** Starts the process, after stopping it if it runs. */
-  restart(role: Role): Promise<void>
-  beginHotRestart(role: Role): Promise<void>
-  stop(): Promise<void>
-  uninstall(): void
 }
 
 /** The accessors are the same on every first host, so that a restored backup has the tokens that the host looks for. */

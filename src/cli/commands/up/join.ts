@@ -11,17 +11,41 @@ import { evictPath } from '../../../wire/access-report.ts'
 import { decodeJoinToken, enrolPath, type JoinToken, loopbackAdvice } from '../../../wire/join-token.ts'
 import { readTextValue } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-import { accessors as firstAccessors, type Host, type Runner, roles } from './host.ts'
+import { accessors as firstAccessors, type Host, roles } from './host.ts'
 import { partlyPublic } from './public-address.ts'
+import type { Runner } from './runner.ts'
+import type { Phases, Up } from './step.ts'
 
 export const rejoinSteps = (name: string) =>
   `run "isthmus join-token create --host ${name} > FILE" on the first host, and then "isthmus down" and "isthmus up --join FILE" on ${name}`
 
+export interface JoinFlags {
+  join?: string
+  name?: string
+  bind?: string
+}
+
+export async function joinStep({ host, runner, flags, context, former, fail }: Up<JoinFlags>): Promise<Phases> {
+  const token = await readJoinFile(host, runner, flags, context).catch((error: unknown) => {
+    if (!former.joined) throw error
+    return fail(error, '--join has no effect')
+  })
+  if (!token) return {}
+  const next = 'Next: repeat your "share --app" and "import --listen" commands on this host'
+  return { install: () => enrolHost(host, token), verify: async () => (former.joined || host.settings.apply ? {} : { next }) }
+}
+
+/** Undoes the enrolment of a new host whose first run has failed. Returns the lines to print. */
+export async function undoJoin(host: Host): Promise<string[]> {
+  if (!host.settings.joined || host.read('agent/management-token') === '') return []
+  return [(await leaveCluster(host)) ?? [], 'The join file is used up, so create another.'].flat()
+}
+
 /** Applies the join file to the settings in memory. Returns its token, unless the host has used that already. */
-export async function readJoinFile(
+async function readJoinFile(
   host: Host,
   runner: Runner,
-  { join: file, name, bind = host.settings.bind }: { join?: string; name?: string; bind?: string },
+  { join: file, name, bind = host.settings.bind }: JoinFlags,
   context: CliContext,
 ): Promise<JoinToken | undefined> {
   if (file === undefined) return undefined
@@ -47,7 +71,7 @@ export async function readJoinFile(
 }
 
 /** Exchanges the join file for this host's management token, and with that creates the join token of its agent. */
-export async function enrolHost(host: Host, token: JoinToken): Promise<void> {
+async function enrolHost(host: Host, token: JoinToken): Promise<void> {
   const [httpAddr, SecretID] = [host.settings.joined!.serverUrl, randomUUID()]
   host.makeDirectory('agent', 0o700)
   host.write('agent/ca.pem', token.roots.join('\n'), 0o644)

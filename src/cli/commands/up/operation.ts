@@ -11,9 +11,9 @@ import { parsePort } from '../../command.ts'
 import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
 import { converge } from './converge.ts'
-import type { Host, Runner } from './host.ts'
-import { Systemd } from './systemd.ts'
-import { unitName } from './unit-file.ts'
+import type { Host } from './host.ts'
+import type { Runner } from './runner.ts'
+import type { Phases, Up } from './step.ts'
 
 /** A flag is false for its --no- form. */
 export interface OperationFlags {
@@ -63,8 +63,21 @@ function checkedDirectory(host: Host, given: string): string {
   throw new UserError(`${path} has other files. Give the backups their own directory: --backup-dir ${shellWord(join(path, 'isthmus'))}`)
 }
 
-/** Completes and verifies what the flags ask of a running host. Returns the lines to print. */
-export async function operationLines(host: Host, flags: OperationFlags, logPlace: string): Promise<string[]> {
+/** Completes and verifies what the flags ask of a running host. `applyOperationFlags` has changed the settings. */
+export function operationStep({ host, runner, flags, former, warn, fail }: Up<OperationFlags>): Phases {
+  const verify = async () => {
+    const failure = await verifyBackups(host, runner, former.backupDir)
+    if (failure && flags.backupDir) fail(new UserError(failure))
+    else if (failure) warn(failure)
+    if (former.backupDir && former.backupDir !== host.settings.backupDir)
+      warn(`the backups in ${former.backupDir} stay, and hold the keys of this host.`)
+    return { lines: await operationLines(host, flags, runner.logPlace('sidecars')) }
+  }
+  return { needsServer: flags.accessLog !== undefined, verify }
+}
+
+/** Returns the lines to print. */
+async function operationLines(host: Host, flags: OperationFlags, logPlace: string): Promise<string[]> {
   const { metrics, backupDir } = host.settings
   const { accessLog: Enabled } = flags
   const lines: string[] = []
@@ -84,18 +97,13 @@ export async function operationLines(host: Host, flags: OperationFlags, logPlace
 }
 
 /** Returns a message if the daily backup fails. A new directory that fails does not replace the `former` one. */
-export async function verifyBackups(host: Host, runner: Runner, former: string | undefined): Promise<string | undefined> {
+async function verifyBackups(host: Host, runner: Runner, former: string | undefined): Promise<string | undefined> {
   const directory = host.settings.backupDir
   if (!directory) return undefined
   let failure = await backupFailure(host, directory)
-  if (failure && directory === former && runner instanceof Systemd) {
-    // A unit can only write to a directory that existed at its start.
-    await runner.restart('agent')
-    failure = await backupFailure(host, directory)
-  }
+  if (failure && directory === former && (await runner.remountDirectories())) failure = await backupFailure(host, directory)
   if (!failure) return undefined
-  const user = runner instanceof Systemd ? `the user ${unitName('agent')}` : 'this user'
-  const text = `The daily backup fails: ${failure}. Let ${user} write there and enter the parent directories, or choose another --backup-dir.`
+  const text = `The daily backup fails: ${failure}. Let ${runner.userText('agent')} write there and enter the parent directories, or choose another --backup-dir.`
   if (!former || directory === former) return text
   host.settings.backupDir = former
   await converge(host, runner)

@@ -6,6 +6,7 @@ import type { CliContext } from '../../context.ts'
 import { poll } from '../../poll.ts'
 import { listedOnce } from '../check/result.ts'
 import type { Host, Settings } from './host.ts'
+import type { Phases, Up } from './step.ts'
 
 const reconnectMs = 30_000
 
@@ -31,8 +32,18 @@ export async function partlyPublic({ name, public: wan }: Settings, client: Agen
   return `partners can dial ${open}, but not ${closed}. Give "isthmus up" on ${closed} its own --public HOST:PORT.`
 }
 
+export async function publicAddressStep({ host, context, former, warn }: Up<unknown>): Promise<Phases> {
+  const verifyMove = await watchMove(host, former, context)
+  const verify = async () => {
+    const mistake = await partlyPublic(host.settings, host.client())
+    if (mistake) warn(mistake)
+    await verifyMove()
+  }
+  return { needsServer: reachText(former) !== reachText(host.settings), verify }
+}
+
 /** Call this before the processes change. The returned function throws if a partner that was connected does not return. */
-export async function watchMove(host: Host, former: Settings, context: CliContext): Promise<() => Promise<void>> {
+async function watchMove(host: Host, former: Settings, context: CliContext): Promise<() => Promise<void>> {
   const [before, now] = [former.public, host.settings.public].map(addressText)
   if (!before || (before === now && addressText(former.listen) === addressText(host.settings.listen))) return async () => {}
   /** Returns the names of the partners that dial this host, and whose peering is in this state. */

@@ -9,11 +9,12 @@ import { isAnyAddress } from '../../../mesh/catalog/registration.ts'
 import { peerNamePattern } from '../../../mesh/names/service-name.ts'
 import { checkListenable } from '../../address.ts'
 import type { CliContext } from '../../context.ts'
-import { roles, type Host, type Runner, type Settings } from './host.ts'
+import { roles, type Host, type Settings } from './host.ts'
 import { fromEnvironment } from '../../../api-client/settings.ts'
 import { listeningAddresses } from '../../../lib/dial/listeners.ts'
 import { type OperationFlags, applyOperationFlags } from './operation.ts'
 import { joinedHosts } from './join.ts'
+import type { Phases, Up } from './step.ts'
 
 export interface SettingFlags extends OperationFlags {
   name?: string
@@ -24,7 +25,7 @@ export interface SettingFlags extends OperationFlags {
 }
 
 /** A flag that is left out keeps its stored value. Nothing is saved. */
-export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags, context: CliContext): Promise<void> {
+export async function settingsStep({ host, runner, flags, context }: Up<SettingFlags>): Promise<Phases> {
   const { settings } = host
   const { name = settings.name, bind = settings.bind } = flags
   if (!peerNamePattern.test(name))
@@ -65,6 +66,7 @@ export async function applyFlags(host: Host, runner: Runner, flags: SettingFlags
       throw flag === '--public' ? new UserError(messageOf(error) + advice, 1, { cause: error }) : error
     })
   await warnOfOtherAgent(host, context)
+  return {}
 }
 
 function listenSetting({ public: wan, listen: stored }: Settings, { listen }: SettingFlags): HostPort | undefined {

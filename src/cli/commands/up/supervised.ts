@@ -5,25 +5,31 @@ import { holderOfDataDir } from '../../../agent/store/data-dir-lock.ts'
 import { pidRealm, processIdentity } from '../../../lib/host/process-identity.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { connectError, poll } from '../../poll.ts'
+import { interruptible } from '../../process/interruption.ts'
 import { type ControlReply, type ControlRequest, askControl } from './control-socket.ts'
-import { type Host, type Role, type Runner, roles } from './host.ts'
+import { type Host, type Role, roles } from './host.ts'
 import { programDigest, programPath } from './installation.ts'
+import type { Runner } from './runner.ts'
+import { UserRunner } from './user-runner.ts'
 
 /** The processes of a killed supervisor end within this time. */
 const orphansMs = 8000
 
-export abstract class Supervised implements Runner {
+export abstract class Supervised extends UserRunner implements Runner {
+  readonly isSupervisor = false
+  readonly run = interruptible
   protected readonly host: Host
   /** True if the supervisor runs in another container, where this process may not reach the agent. */
   isElsewhere = false
 
   constructor(host: Host) {
+    super()
     this.host = host
   }
 
-  definition(): string {
-    return ''
-  }
+  async demandSoleControl(): Promise<void> {}
+
+  async claim(): Promise<void> {}
 
   /** A supervisor starts the program at its own path, so it cannot apply a release that is installed elsewhere. */
   demandSameRelease(): void {
@@ -36,12 +42,9 @@ export abstract class Supervised implements Runner {
 
   install(): void {}
 
-  uninstall(): void {}
-
   abstract isRunning(role: Role): boolean
   abstract restart(role: Role): Promise<void>
   abstract beginHotRestart(role: Role): Promise<void>
-  /** With `purges`, the supervisor deletes the data, because this command ends with it if it is a container's main process. */
   abstract stop(purges?: boolean): Promise<void>
 }
 

@@ -4,8 +4,11 @@ import { chmodSync, existsSync, readFileSync, rmSync, readdirSync, lstatSync, st
 import { replaceFile } from '../../../lib/host/replace-file.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { CliContext } from '../../context.ts'
-import { roles, type Host, type Role, type Runner } from './host.ts'
+import { interruptible } from '../../process/interruption.ts'
+import { roles, type Host, type Role } from './host.ts'
 import { nodePath, programPath } from './installation.ts'
+import type { Runner } from './runner.ts'
+import { demandReadableByUnits } from './unit-access.ts'
 import { environmentFiles } from './unit-environment.ts'
 import { unitFile, unitMark, unitName } from './unit-file.ts'
 
@@ -47,6 +50,9 @@ export function installedDirectory(): string | undefined {
 }
 
 export class Systemd implements Runner {
+  readonly isSupervisor = false
+  readonly run = interruptible
+  readonly demandReadable = demandReadableByUnits
   readonly #host: Host
   readonly #files: ReturnType<typeof environmentFiles>
   readonly #node = nodePath(startCommand('agent')[0])
@@ -57,6 +63,18 @@ export class Systemd implements Runner {
     this.#formerBackupDir = host.settings.backupDir
     this.#files = environmentFiles(host, env)
   }
+
+  logPlace(role: Role): string {
+    return `the journal: journalctl -u ${unitName(role)}`
+  }
+
+  userText(role: Role): string {
+    return `the user ${unitName(role)}`
+  }
+
+  async demandSoleControl(): Promise<void> {}
+
+  async claim(): Promise<void> {}
 
   refuseForeignUnits(): void {
     const directory = installedDirectory() ?? this.#host.directory
@@ -119,6 +137,12 @@ export class Systemd implements Runner {
   beginHotRestart(role: Role): Promise<void> {
     run('systemctl', 'reload', unitName(role))
     return Promise.resolve()
+  }
+
+  /** A unit can only write to a directory that existed at its start. */
+  async remountDirectories(): Promise<boolean> {
+    await this.restart('agent')
+    return true
   }
 
   stop(): Promise<void> {

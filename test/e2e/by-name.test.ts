@@ -167,7 +167,7 @@ const calls = `(async () => {
   const { text } = require('node:stream/consumers')
   console.log((await fetch('http://api.virtual.west.consul/', { method: 'POST', body: 'a' })).status)
   console.log(await text(require('node:net').connect(5432, 'db.virtual.west.consul').end('x')).catch(() => ''))
-  console.log(await fetch('http://none.virtual.west.consul/').catch(({ cause }) => cause.code + ' ' + cause.message.split(',')[0]))
+  console.log(await fetch('http://none.virtual.west.consul/').catch(({ cause }) => cause.code + ' ' + cause.message.split(';')[0]))
 })()`
 const called = '200\nXbye\nENOTFOUND none.virtual.west.consul: the peer west does not export none to this cluster\n'
 

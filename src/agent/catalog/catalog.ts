@@ -187,6 +187,11 @@ export class Catalog {
     return this.#imports.sweep(peer, keep)
   }
 
+  /** Records the names that a peer exports. Each has a virtual address until a later list omits it. */
+  listImported(peer: string, names: readonly string[]): Promise<void> {
+    return this.#imports.list(peer, names)
+  }
+
   /** Deletes everything that was imported from the peer, and nothing else. */
   purgeImported(peer: string): Promise<void> {
     return this.#imports.purge(peer)

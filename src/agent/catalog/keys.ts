@@ -59,7 +59,7 @@ export const keys = {
     `imported-data/${peer}/${part(nameKey(service))}/${generation}/`,
   /** Prefixes of everything imported from one peer. */
   importedPrefixes: (peer: string) => [`imported/${peer}/`, `imported-data/${peer}/`, `virtual-ip/${peer}/`],
-  /** -> { address }. `peer` is empty for local services. */
+  /** -> VirtualIp. `peer` is empty for local services. */
   virtualIp: (peer: string, service: string) => `virtual-ip/${peer}/${part(nameKey(service))}`,
   /** -> { peer, service }: reserves an address for one service. */
   virtualAddress: (address: string) => `virtual-address/${address}`,

@@ -27,6 +27,15 @@ export interface ImportedService {
   receivedAtMs: number
 }
 
+/** The virtual address of a name. A peer's service has one for as long as the peer exports it, also while it has no instance. */
+export interface VirtualIp {
+  address: string
+  /** True if the peer's list of exported services has the name. */
+  isListed?: true
+  /** The protocol of the peer's service when its last virtual proxy was removed. Absent if that has never happened. */
+  lastProtocol?: string
+}
+
 /** A CA root without its key. */
 export interface CaRoot {
   /** Colon-separated hex SHA-1 of the certificate. */

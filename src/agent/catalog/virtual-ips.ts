@@ -1,7 +1,7 @@
 /**
- * Virtual addresses from 240.0.0.1 upward, one for each (peer, service) with mesh endpoints. Each address has its own key, so that two
- * processes cannot assign it twice. That key, the reservation, stays when the service goes, so a name that returns gets its address again,
- * and no other name ever does.
+ * Virtual addresses from 240.0.0.1 upward, one for each local service with mesh endpoints, and for each name that a peer exports. Each
+ * address has its own key, so that two processes cannot assign it twice. That key, the reservation, stays when the service goes, so a name
+ * that returns gets its address again, and no other name ever does.
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
@@ -9,6 +9,7 @@ import type { UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import type { Compare, Op } from '../store/store.ts'
 import { putRecord, type Proposal } from './commit.ts'
 import { keys } from './keys.ts'
+import type { VirtualIp } from './records.ts'
 import { addressOf, maxOffset, offsetOf } from './tables/reservation-table.ts'
 import type { Tables } from './tables/tables.ts'
 
@@ -31,15 +32,23 @@ export class VirtualIps {
     this.#tables = tables
   }
 
-  /** The address of a service, and the operations that reserve it if it is new. */
-  claim(peer: string, service: string): { address: string; compare: Compare[]; ops: Op[] } {
+  /** The address of a service, and the operations that reserve it if it is new. A new record also gets the fields of `more`. */
+  claim(peer: string, service: string, more: Omit<VirtualIp, 'address'> = {}): { address: string; compare: Compare[]; ops: Op[] } {
     const known = this.#tables.virtualIp(service, peer).value
     if (known !== undefined) return { address: known, compare: [], ops: [] }
     const reserved = this.#tables.reservations.of({ peer, service }).value
     const address = reserved?.address ?? this.#next()
-    const records: [string, object][] = [[keys.virtualIp(peer, service), { address }]]
+    const records: [string, object][] = [[keys.virtualIp(peer, service), { address, ...more }]]
     if (!reserved) records.push([keys.virtualAddress(address), { peer, service }])
     return { address, compare: records.map(([key]) => ({ key, modRevision: 0 })), ops: records.map(each => putRecord(...each)) }
+  }
+
+  /** The write that records that a peer lists a name, and gives the name an address if it has none. */
+  list(peer: string, service: string): { compare: Compare[]; ops: Op[] } {
+    const known = this.#tables.importedName(service, peer).value
+    if (!known) return this.claim(peer, service, { isListed: true })
+    const listed: VirtualIp = { address: known.address, isListed: true }
+    return { compare: [], ops: known.isListed ? [] : [putRecord(keys.virtualIp(peer, service), listed)] }
   }
 
   /** Reserves `derived` for a name that has no address yet, or the next address of the sequence if `derived` is taken. */

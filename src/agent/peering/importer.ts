@@ -143,6 +143,7 @@ export class Importer {
     await catalog.sweepImported(peer, keep)
     for (const name of this.#digests.keys()) if (!keep(name)) this.#digests.delete(name)
     for (const service of this.#held.keys()) if (!keep(service)) this.#hold(service, 0, 0)
+    await catalog.listImported(peer, names)
     return undefined
   }
 

@@ -483,7 +483,8 @@ export class Peerings {
   async #forgetRest(name: string): Promise<void> {
     const { tables } = this.#options
     if (tables.peering(name).value?.state !== 'TERMINATED') return
-    if (tables.importedServices(name).value.length > 0 || tables.trustBundle(name).value) await this.#forgetImports(name)
+    const hasImports = tables.importedServices(name).value.length > 0 || tables.importedNames(name).value.length > 0
+    if (hasImports || tables.trustBundle(name).value) await this.#forgetImports(name)
   }
 
   async #cleanNow(peering: Peering): Promise<void> {

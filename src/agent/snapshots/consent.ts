@@ -10,7 +10,7 @@ import type { NodeService } from '../../mesh/catalog/service.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 /** The name in the proxy's certificate. */
-function callerOf({ kind, service, proxy }: NodeService): string {
+export function callerOf({ kind, service, proxy }: NodeService): string {
   return kind === 'connect-proxy' ? (proxy.destinationServiceName ?? '') : service
 }
 

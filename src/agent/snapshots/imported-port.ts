@@ -1,14 +1,12 @@
 /** The parts of a snapshot that only the ports of `import --listen` have. */
 import { importedHosts } from '../../mesh/authorization/imports.ts'
 import { allowedOrigins } from '../../mesh/catalog/managed-service.ts'
-import type { Upstream, NodeService } from '../../mesh/catalog/service.ts'
+import type { Upstream } from '../../mesh/catalog/service.ts'
 import { holdPortKey } from '../../mesh/catalog/single-host.ts'
 import { coversService, servicePlaceholder } from '../../mesh/names/imported-hosts.ts'
-import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
-import { hasEnded } from '../../mesh/peering/peering.ts'
-import { shareOf } from '../../mesh/sharing/terms.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
+import { protocolIn } from '../../mesh/sharing/terms.ts'
 import type { UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
-import { refusedCaller } from './consent.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 export function webAccessOf(
@@ -27,23 +25,13 @@ export function webAccessOf(
 }
 
 /**
- * Keeps a port open while its peer does not offer the service, so that no other program takes the port and its calls. Returns a target
- * that fails every call, or undefined unless the upstream asks to hold its port.
+ * Keeps a port open while its peer does not export the service, so that no other program takes the port and its calls. Returns a target
+ * that refuses every call, or undefined unless the upstream asks to hold its port.
  */
-export function heldTarget(
-  { upstream, proxy }: { upstream: Upstream; proxy: NodeService },
-  builder: SnapshotBuilder,
-  context: SnapshotContext,
-) {
+export function heldTarget(upstream: Upstream, builder: SnapshotBuilder, context: SnapshotContext) {
   const { destinationName: service, destinationPeer: peer = '', config } = upstream
   if (config?.[holdPortKey] !== true) return undefined
-  const peering = builder.read(context.tables.peering(peer))
-  const { terms } = peering ?? {}
-  const share = shareOf(terms, service, proxy.proxy.destinationServiceName ?? '')
-  const protocol = (share ?? terms?.grants.find(each => isSameName(each.service, service)))?.protocol ?? 'tcp'
-  const target = { service, peer, protocol, sni: '', spiffeIds: [], endpoints: '' }
-  if (!peering || hasEnded(peering) || !share || 'how' in share)
-    return { ...target, shareEnd: `${peer} does not share it with this cluster; ask the operator of ${peer}` }
-  const refused = refusedCaller(proxy, service, peer, builder, context)
-  return refused === undefined ? { ...target, outage: { expiresAt: share.expiresAt } } : { ...target, refusedCaller: refused }
+  const protocol = protocolIn(builder.read(context.tables.peering(peer))?.terms, service)
+  const shareEnd = `${peer} does not share it with this cluster; ask the operator of ${peer}`
+  return { service, peer, protocol, sni: '', spiffeIds: [], endpoints: '', shareEnd }
 }

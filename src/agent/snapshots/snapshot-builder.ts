@@ -39,6 +39,7 @@ export type SnapshotTables = Pick<
   | 'pendingChanges'
   | 'trustBundle'
   | 'importedServices'
+  | 'importedName'
   | 'preparedQueries'
   | 'virtualIp'
   | 'virtualIpOwner'

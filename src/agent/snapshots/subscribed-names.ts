@@ -64,9 +64,7 @@ export function addSubscribedNames(
     const added = resourceName(upstream)
     if (part.get('upstream', added) ?? part.get('chain', added))
       return { upstream: added, address: address ?? derivedAddress(name, part, context) }
-    const cause = name.peer
-      ? 'the peer has no mesh gateway, or the service has no sidecar'
-      : 'it redirects to a service that is not imported'
+    const cause = name.peer ? 'the trust bundle of the peer is missing or was refused' : 'it redirects to a service that is not imported'
     return refused('unavailable', `${shown(name)} cannot be reached: ${cause}`)
   }
   builder.namedParts(
@@ -103,10 +101,7 @@ function refusalOf(
   }
   if (hasAddress || builder.read(tables.connectInstances(service, peer)).length > 0) return undefined
   const hasInstances = builder.read(tables.instances(service, peer)).length > 0
-  if (peer !== '')
-    return hasInstances
-      ? undefined
-      : refused('unexported', `the peer ${peer} does not export ${service} to this cluster, or has no instance of it`)
+  if (peer !== '') return hasInstances ? undefined : refused('unexported', `the peer ${peer} does not export ${service} to this cluster`)
   if (hasInstances) return refused('unavailable', `${service} is registered without a sidecar`)
   const exporter = builder.read(tables.peerings()).find(each => builder.read(tables.virtualIp(service, each.name)))
   const hint = exporter ? ` (that of the peer ${exporter.name} is ${hostOf({ service, peer: exporter.name })})` : ''

@@ -58,6 +58,7 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     pendingChanges: tables.pendingChanges,
     trustBundle: peer => tables.trustBundle(peer),
     importedServices: peer => tables.importedServices(peer),
+    importedName: (service, peer) => tables.importedName(service, peer),
     preparedQueries: () => tables.preparedQueries(),
     virtualIp: (service, peer?: string) => ifVisible(tables.virtualIp(service, peer), { service, peer: peer ?? '' }),
     // Not filtered: derived-addresses.ts reveals only the names that the proxy can call.

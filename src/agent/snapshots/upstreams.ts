@@ -1,6 +1,6 @@
 /**
  * Adds the upstreams of a sidecar: in its own partition, in other partitions and in peers. For a service of a peer, SNI and identities are
- * taken from the peer's data, never computed, and there is no listener until it is imported.
+ * taken from the peer's data, never computed, and there is no listener until the peer exports it.
  */
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { twinAddress } from '../../mesh/catalog/managed-service.ts'
@@ -13,6 +13,7 @@ import { addLocalUpstream } from './chains.ts'
 import { endedShare, refusedCaller } from './consent.ts'
 import { allDown, isDown, ownGatewayEndpoints, localityOf, servingStatus, wanEndpoints } from './endpoints.ts'
 import { webAccessOf, heldTarget } from './imported-port.ts'
+import { downTarget } from './down-target.ts'
 import { addQueried } from './queried-upstream.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { needsOwnGateway } from './reverse.ts'
@@ -56,7 +57,7 @@ export interface Dialled {
 function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream, client, locality } = dialled
   const { destinationName: service, destinationPeer: peer = '' } = upstream
-  const found = peerTarget(service, peer, dialled, builder, context) ?? heldTarget(dialled, builder, context)
+  const found = peerTarget(service, peer, dialled, builder, context) ?? heldTarget(upstream, builder, context)
   if (found === undefined) return
   // A peered upstream has no discovery chain, but the load balancing and timeouts of a resolver of its name apply.
   const resolver = builder.read(context.tables.configEntry('service-resolver', service))
@@ -66,8 +67,13 @@ function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: Snapshot
   builder.add('upstream', name, { ...found, ...(!dialled.isOnDemand && { listen: listenOf(upstream) }), ...traffic, ...ofPort })
 }
 
+export type PeerTarget = Pick<
+  UpstreamResource,
+  'service' | 'peer' | 'protocol' | 'sni' | 'spiffeIds' | 'endpoints' | 'refusedCaller' | 'shareEnd' | 'outage'
+>
+
 /**
- * Adds the endpoints of a peer's service and returns how to dial it; undefined until the peer has sent the service. Every upstream to a
+ * Adds the endpoints of a peer's service and returns how to dial it; undefined unless the peer exports the service. Every upstream to a
  * peer is built here, so this function enforces the `imported-services` entries.
  */
 export function peerTarget(
@@ -76,7 +82,7 @@ export function peerTarget(
   dialled: Dialled,
   builder: SnapshotBuilder,
   context: SnapshotContext,
-): Pick<UpstreamResource, 'service' | 'peer' | 'protocol' | 'sni' | 'spiffeIds' | 'endpoints' | 'refusedCaller' | 'shareEnd'> | undefined {
+): PeerTarget | undefined {
   const instances = builder.read(context.tables.connectInstances(service, peer))
   const meta = peerMetaOf(instances)
   // Add the roots even while the peer sends no gateway, so that the proxy lets in-flight calls finish.
@@ -84,7 +90,8 @@ export function peerTarget(
   const ended = endedShare(dialled.proxy, service, peer, builder, context)
   const shareEnd = ended && { shareEnd: ended.text }
   // If the peer has stopped sharing the service, the listener stays open, so that a call gets the reason for its failure.
-  if (meta === undefined) return ended && { service, peer, protocol: ended.protocol, sni: '', spiffeIds: [], endpoints: '', ...shareEnd }
+  if (meta === undefined && ended) return { service, peer, protocol: ended.protocol, sni: '', spiffeIds: [], endpoints: '', ...shareEnd }
+  if (meta === undefined) return downTarget(service, peer, dialled.proxy, builder, context)
   const refused = refusedCaller(dialled.proxy, service, peer, builder, context)
   if (refused !== undefined)
     return { service, peer, protocol: meta.protocol, sni: meta.sni[0]!, spiffeIds: [], endpoints: '', refusedCaller: refused }

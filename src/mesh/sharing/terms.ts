@@ -95,6 +95,11 @@ export function shareOf(terms: KnownTerms | undefined, service: string, caller: 
   return all.find(each => each.caller === caller) ?? all.find(each => each.caller === '*')
 }
 
+/** Returns the protocol that the terms state for a service, or `tcp` if they do not name the service. */
+export function protocolIn(terms: KnownTerms | undefined, service: string): string {
+  return [...(terms?.grants ?? []), ...(terms?.ended ?? [])].find(each => isSameName(each.service, service))?.protocol ?? 'tcp'
+}
+
 export function endedShareOf(terms: KnownTerms | undefined, service: string, caller: string): EndedShare | undefined {
   const found = terms?.ended.length ? shareOf(terms, service, caller) : undefined
   return found && 'how' in found ? found : undefined

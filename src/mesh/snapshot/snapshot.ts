@@ -254,7 +254,7 @@ export const UpstreamResource = z.object({
    * stale. If `spiffeIds` is empty, the export has ended too.
    */
   shareEnd: z.string().optional(),
-  /** Set on a held port while the peer shares the service, but offers no address for it. `expiresAt` is the expiry of that share. */
+  /** Set while the peer exports the service, but offers no address for it. `expiresAt` is the expiry of the caller's share. */
   outage: z.object({ expiresAt: z.string().optional() }).optional(),
   /** True for a shared app and for an imported port: by default, a response may take `longWaitMs` to begin. */
   waitsLong: z.boolean().optional(),

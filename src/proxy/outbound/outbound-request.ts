@@ -44,7 +44,7 @@ const retryAfterMs = 10
 
 /**
  * Returns 403 for a call that no import allows, or to a service that the peer no longer shares. Returns 503, which clients retry, while the
- * peer of a held port is down. Undefined for other problems.
+ * peer offers no address for a service that it exports. Undefined for other problems.
  */
 export function refusalOf(problem: UpstreamProblem | undefined): Refused | undefined {
   if (isRefusal(problem)) return { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: problem.code }

@@ -8,6 +8,7 @@ import { resetOnCrash } from '../../lib/node-internals/abortive-close.ts'
 import { resetSocket } from '../../lib/node-internals/socket-reset.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import type { ConnectFailure, Refused } from '../http1/request-handler.ts'
+import { localReply } from '../http1/writer.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { MuxStream } from '../mux/stream.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
@@ -20,6 +21,7 @@ import { retireLimits } from '../io/retire.ts'
 
 /** How long to wait for the app's first bytes before resetting a connection that cannot be served. */
 const firstBytesMs = 500
+const requestLine = /^[A-Z]{3,20} \S+ HTTP\/1\.[01]\r\n/
 const upstreamReset: Cause = { reason: 'upstream-reset', detail: '' }
 
 /** Placeholder request for routing a TCP connection, which has none. Only the client's address can be hashed. */
@@ -40,7 +42,8 @@ export function serveOutboundTcp(
     if (found === undefined) {
       record.cause ??= { reason: 'unreachable-target', detail: '' }
       unreachable(record)
-      return resetWhenHeard(toNodeSocket(socket))
+      const refused = refusalOf(record.upstream?.problem)
+      return resetWhenHeard(toNodeSocket(socket), refused?.reason === 'peer-unavailable' ? refused : undefined)
     }
     const { upstream, dialled } = found
     const { stream } = dialled
@@ -109,14 +112,20 @@ export function shareEndOf(router: Router): string | undefined {
 /**
  * Resets the connection once the app has sent something, or after `firstBytesMs`. The first `fetch` of a Node 20 process never settles if
  * its connection is reset before it has sent the request.
+ * If the app sends an HTTP/1 request, it first gets the response `forHttp`. A peer's service that never had an instance may have an unknown
+ * protocol, and is then served as tcp.
  */
-export function resetWhenHeard(socket: Socket): void {
-  const reset = () => {
-    clearTimeout(timer)
-    resetSocket(socket)
-  }
-  const timer = setTimeout(reset, firstBytesMs).unref()
-  socket.once('readable', reset)
+export function resetWhenHeard(socket: Socket, forHttp?: Refused): void {
+  const timer = setTimeout(() => resetSocket(socket), firstBytesMs).unref()
+  socket.once('close', () => clearTimeout(timer))
+  socket.once('readable', () => {
+    const first = forHttp && (socket.read() as Buffer | null)?.toString('latin1')
+    if (!first || !requestLine.test(first)) return resetSocket(socket)
+    socket.end(localReply(forHttp.status, forHttp.body, 'connection: close\r\n', first.startsWith('HEAD ')), 'latin1')
+    // Discard the rest of the request, and give the app time to read the response before the reset.
+    socket.resume()
+    timer.refresh()
+  })
 }
 
 /**

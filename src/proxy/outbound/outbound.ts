@@ -13,7 +13,7 @@ import { prepareResets } from '../../lib/node-internals/abortive-close.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isHttp2, isHttpLike } from '../../mesh/config/protocol.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
-import { isRefusal, type SidecarPlan } from '../../mesh/plan/plan.ts'
+import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import { names, type ChainResource, type NameResource } from '../../mesh/snapshot/snapshot.ts'
 import { nameKey, shown } from '../../mesh/names/service-name.ts'
 import type { SidecarBinding } from '../control/binding.ts'
@@ -29,7 +29,7 @@ import { AddressClients } from './address-clients.ts'
 import { OutboundHttp1 } from './outbound-http1.ts'
 import { OutboundHttp2 } from './outbound-http2.ts'
 import type { Refused } from '../http1/request-handler.ts'
-import type { Client } from './outbound-request.ts'
+import { refusalOf, type Client } from './outbound-request.ts'
 import { dialForRequests, reachesTarget, refusedTunnel, serveOutboundTcp, shareEndOf } from './outbound-tcp.ts'
 import { PlainHttp1 } from './plain-http1.ts'
 import type { Upstream } from '../upstream/upstream.ts'
@@ -228,8 +228,7 @@ export class Outbound {
       // An imported port that moves to loopback must lose its clients on other hosts.
       if (plan.self.isManaged && next && isLoopbackHost(next.listen.address) && !isLoopbackHost(open.listen.address)) open.connections.cut()
       if (next || open.isOnDemand) continue
-      const text =
-        'closed the port of an upstream: it was removed from the registration, or its peer no longer exports it, or has no instance of it or no mesh gateway'
+      const text = 'closed the port of an upstream: it was removed from the registration, or its peer no longer exports it'
       this.#options.logger.warn({ upstream: name }, text)
     }
     if (this.#listeners.size < size) this.#byNameKey = new Map([...this.#listeners].map(([name, open]) => [nameKey(name), open]))
@@ -389,7 +388,7 @@ export class Outbound {
       const isOverflow = record.cause?.reason === 'overflow'
       const why = isOverflow
         ? 'its connection limit is reached; raise MaxConnections'
-        : isRefusal(record.upstream?.problem)
+        : record.upstream?.problem && refusalOf(record.upstream.problem)
           ? record.upstream.problem.text
           : 'no endpoint was reached; "isthmus why" shows the cause'
       failures.report('warn', name, `a connection to ${name} failed: ${why}`, record)

@@ -296,6 +296,41 @@ t.test("only a peer's oldest unused reservations are surplus", async t => {
   t.strictSame(new VirtualIps(tables).surplus('east', 1), [{ op: 'delete', key }])
 })
 
+t.test('a listed name has its virtual address without instances, and remembers its protocol', async t => {
+  const made = await scene(t)
+  const recordOf = (name: string) => made.tables.importedName(name, 'east').value
+  const proxy = synthetic('web')
+  proxy.service.connect = { peerMeta: { sni: ['web'], spiffeId: ['web'], protocol: 'grpc' } }
+  await made.catalog.replaceImported('east', 'web-sidecar-proxy', [proxy], 1)
+  const { address } = recordOf('web')!
+  await made.catalog.listImported('east', ['Web', 'new', 'NEW', '', '€'.repeat(256)])
+  t.strictSame(made.tables.importedNames('east').value.toSorted(), ['new', 'web'], 'names that no key can hold are skipped')
+  await made.catalog.replaceImported('east', 'web-sidecar-proxy', [], 2)
+  await made.reopen()
+  const { revision } = made.store
+  await made.catalog.listImported('east', ['web', 'new'])
+  await made.catalog.replaceImported('east', 'web-sidecar-proxy', [], 3)
+  t.equal(made.store.revision, revision, 'a new stream that repeats both writes nothing')
+  t.has(recordOf('web'), { address, lastProtocol: 'grpc' })
+  await made.catalog.listImported('east', ['new'])
+  t.strictSame(made.tables.importedNames('east').value, ['new'], 'a name that leaves the list loses its address')
+})
+
+t.test('a peer that sends ever new names leaves a limited number of records, with or without a list', async t => {
+  const made = await scene(t)
+  const { catalog } = made
+  const namesOf = (prefix: string, length: number) => Array.from({ length }, (_, i) => `${prefix}-${i}`)
+  await catalog.listImported('east', namesOf('first', 10_000))
+  await catalog.listImported('east', ['last'])
+  const comeAndGo = async (name: string) => {
+    await catalog.replaceImported('east', `${name}-sidecar-proxy`, [synthetic(name)], 1)
+    await catalog.replaceImported('east', `${name}-sidecar-proxy`, [], 2)
+  }
+  await Promise.all(namesOf('unlisted', 1000).map(comeAndGo))
+  t.strictSame(await all(made, 'virtual-ip/'), ['virtual-ip/east/last'], 'only the listed name has an address')
+  t.equal((await all(made, 'virtual-address/')).length, 10_001, '10,000 unused addresses stay reserved')
+})
+
 t.test('a sweep deletes what is not kept', async t => {
   const { catalog, tables } = await scene(t)
   for (const name of ['web', 'db', 'api']) await catalog.replaceImported('east', name, [instance('a', name)], 1)

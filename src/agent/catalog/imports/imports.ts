@@ -2,19 +2,22 @@
  * Writes imported services. All keys start with the peer's own prefixes, so these writes cannot change local data or that of another peer.
  * The instances of a service (a set) are stored as one row each, under a generation id. They become visible with the set's record, which is
  * written last or together with all changes. So changing one instance of a large set writes one row.
+ * A name on the peer's list of exported services has a virtual address even without instances, which tells a service that is down from one
+ * that is gone.
  */
 import { randomBytes } from 'node:crypto'
 import { MeshError } from '../../../lib/errors.ts'
 import { KeyedMutex } from '../../../lib/keyed-mutex.ts'
 import { peerNamePattern } from '../../../mesh/names/service-name.ts'
 import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
+import { Grant } from '../../../mesh/sharing/terms.ts'
 import { storeLimits, type Op, type Store } from '../../store/store.ts'
 import { putRecord } from '../commit.ts'
 import { differences, digestOf, ImportRows, type ImportRow, type WrittenSet } from './import-rows.ts'
 import { ImportWriter } from './import-writer.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { keys } from '../keys.ts'
-import type { ImportedService } from '../records.ts'
+import type { ImportedService, VirtualIp } from '../records.ts'
 import type { Tables } from '../tables/tables.ts'
 import type { VirtualIps } from '../virtual-ips.ts'
 
@@ -27,6 +30,10 @@ const maxBatchBytes = 768 * 1024
 const maxOld = 32
 /** Concurrent transactions for one large set. More would block the process for too long. */
 const batchesAtOnce = 8
+/** Every ASCII name fits into a key of this length. A longer key might exceed the store's limit, and fail the whole list. */
+const maxListedKeyLength = 1024
+/** A peer's surplus reservations are deleted after this many removals, because a peer may never send a list. */
+const removalsPerCleanup = 1000
 
 const syntheticSuffix = '-sidecar-proxy'
 const encoder = new TextEncoder()
@@ -41,6 +48,8 @@ export class Imports {
   readonly #rows = new ImportRows()
   /** The row hashes that this process last stored, by peer and service. They are valid while the set's record is unchanged. */
   readonly #written = new Map<string, WrittenSet>()
+  /** The number of sets that each peer has removed since its surplus reservations were last deleted. */
+  readonly #removals = new Map<string, number>()
 
   constructor(options: { store: Store; tables: Tables; virtualIps: VirtualIps }) {
     this.#store = options.store
@@ -64,13 +73,25 @@ export class Imports {
     const gone = this.#tables.importedServices(peer).value.filter(record => !keep(record.service))
     await Promise.all(gone.map(({ service }) => this.#locks.run(lockKey(peer, service), () => this.#remove(peer, service))))
     await this.#collect(peer)
-    await this.#write(this.#virtualIps.surplus(peer))
+  }
+
+  /** Gives each name a virtual address, and releases the addresses of the peer's other names. Call it while no set is being written. */
+  async list(peer: string, names: readonly string[]): Promise<void> {
+    checkPeer(peer)
+    const listed = new Set(names.map(nameKey).filter(name => name !== '' && keys.virtualIp(peer, name).length <= maxListedKeyLength))
+    const isUsed = (name: string) => listed.has(name) || this.#tables.connectInstances(name, peer).value.length > 0
+    const gone = this.#tables.importedNames(peer).value.filter(name => !isUsed(name))
+    await this.#write(gone.flatMap(name => this.#virtualIps.release(peer, name)))
+    const added = [...listed].filter(name => !this.#tables.importedName(name, peer).value?.isListed)
+    await Promise.all(added.map(name => this.#locks.run(lockKey(peer, name + syntheticSuffix), () => this.#list(peer, name))))
+    await this.#deleteSurplus(peer)
   }
 
   async purge(peer: string): Promise<void> {
     checkPeer(peer)
     await this.#locks.idle(`${peer}/`)
     for (const turn of this.#written.keys()) if (turn.startsWith(`${peer}/`)) this.#written.delete(turn)
+    this.#removals.delete(peer)
     await this.#write(keys.importedPrefixes(peer).map(prefix => ({ op: 'delete-prefix', prefix })))
   }
 
@@ -127,6 +148,12 @@ export class Imports {
     return [...last, ...old.map((each): Op => ({ op: 'delete-prefix', prefix: keys.importedGeneration(peer, service, each) }))]
   }
 
+  async #list(peer: string, name: string): Promise<void> {
+    const { ops, compare } = this.#virtualIps.list(peer, name)
+    // If another write has taken the virtual address, try again with the next one.
+    if (ops.length > 0 && !(await this.#writer.write(ops, compare))) await this.#list(peer, name)
+  }
+
   #claimVirtualIp(peer: string, service: string, instances: CheckServiceNode[]): ReturnType<VirtualIps['claim']> | undefined {
     const of = meshServiceOf(service)
     if (of === undefined || !instances.some(each => each.service.kind === 'connect-proxy')) return undefined
@@ -141,8 +168,29 @@ export class Imports {
     await this.#writer.write([
       { op: 'delete', key: keys.imported(peer, service) },
       { op: 'delete-prefix', prefix: keys.importedChunks(peer, service) },
-      ...(of === undefined ? [] : this.#virtualIps.release(peer, of)),
+      ...(of === undefined ? [] : this.#withoutProxies(peer, of)),
     ])
+    const removals = (this.#removals.get(peer) ?? 0) + 1
+    this.#removals.set(peer, removals)
+    if (removals >= removalsPerCleanup) await this.#deleteSurplus(peer)
+  }
+
+  /**
+   * Returns the operations for a name that loses its virtual proxies. A listed name keeps its address, and their protocol is stored with
+   * it. Any other name loses its address, so the limit of the list also limits the names without instances.
+   */
+  #withoutProxies(peer: string, name: string): Op[] {
+    const known = this.#tables.importedName(name, peer).value
+    if (!known?.isListed) return this.#virtualIps.release(peer, name)
+    const meta = this.#tables.connectInstances(name, peer).value[0]?.service.connect.peerMeta
+    if (!meta) return []
+    const down: VirtualIp = { address: known.address, isListed: true, lastProtocol: Grant.shape.protocol.parse(meta.protocol) }
+    return [putRecord(keys.virtualIp(peer, name), down)]
+  }
+
+  async #deleteSurplus(peer: string): Promise<void> {
+    this.#removals.delete(peer)
+    await this.#write(this.#virtualIps.surplus(peer))
   }
 
   /** Deletes the rows of unused generations, except for services that are being written. */

@@ -33,7 +33,7 @@ import { parseRecord, wasRemembered } from '../../store/large-records.ts'
 import { delegatePeerTopics, peerTopic, touchPeerTopics } from './peer-topics.ts'
 import { RecordTable } from './record-table.ts'
 import { ReservationTable } from './reservation-table.ts'
-import type { CaRoot, Change, Holder, ImportedService, KvRecord, SessionLocks } from '../records.ts'
+import type { CaRoot, Change, Holder, ImportedService, KvRecord, SessionLocks, VirtualIp } from '../records.ts'
 import { SessionTable } from './session-table.ts'
 import { TableFeed, type Fed, type Source } from './table-feed.ts'
 import { partitionsTopic, Topics, type Changed, type Reading, type Subscription } from './topics.ts'
@@ -76,7 +76,7 @@ export class Tables {
   readonly holders: RecordTable<Holder>
   /** By node and service. */
   readonly pendingChanges: RecordTable<PendingChange & { node: string; modifyIndex: number }>
-  readonly #virtualIps: RecordTable<{ address: string }>
+  readonly #virtualIps: RecordTable<VirtualIp>
   readonly #clusterIps: RecordTable<ClusterIp>
   readonly #serviceRoutes: RecordTable<ServiceRoute>
   readonly #pods: RecordTable<PodRecord & { address: string }>
@@ -87,6 +87,8 @@ export class Tables {
   readonly #partitions: RecordTable<Partition>
   /** The service that owns each virtual address. */
   readonly #addresses = new Map<string, { peer: string; service: string; address: string }>()
+  /** The lower-case names that have a virtual address, by peer. */
+  readonly #importedNames = new Map<string, Set<string>>()
   readonly #caRoots: RecordTable<CaRoot>
   #generation = 0
   readonly #revoked = new Map<string, CertificateRevocation>()
@@ -423,6 +425,16 @@ export class Tables {
     return this.#imported.staleGenerations(peer, service)
   }
 
+  /** Returns the record of a name that a peer exports, with or without instances; undefined if the peer does not export it. */
+  importedName(service: string, peer: string): Reading<VirtualIp | undefined> {
+    return this.#virtualIps.get(peer, service)
+  }
+
+  /** Returns the names that a peer exports, with or without instances: in lower case, and unsorted. */
+  importedNames(peer: string): Reading<string[]> {
+    return this.#topics.read([...(this.#importedNames.get(peer) ?? [])], 'virtual-ip')
+  }
+
   virtualIp(service: string, peer = ''): Reading<string | undefined> {
     const reading = this.#virtualIps.get(peer, service)
     return { ...reading, value: reading.value?.address }
@@ -605,6 +617,7 @@ export class Tables {
     this.#generation = 0
     this.#revoked.clear()
     this.#addresses.clear()
+    this.#importedNames.clear()
     this.#lockDelays.clear()
     this.#sessionLocks.clear()
     this.#kv.clear()
@@ -672,5 +685,11 @@ export class Tables {
     this.#virtualIps.apply(change)
     const after = this.#virtualIps.get(peer, service).value
     if (after) this.#addresses.set(after.address, { peer, service, address: after.address })
+    if (peer === '') return
+    const names = this.#importedNames.get(peer) ?? new Set()
+    if (after) names.add(service)
+    else names.delete(service)
+    if (names.size > 0) this.#importedNames.set(peer, names)
+    else this.#importedNames.delete(peer)
   }
 }

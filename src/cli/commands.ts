@@ -59,6 +59,11 @@ export const commands: readonly CommandGroup[] = [
   { names: ['share', 'unshare', 'remove-app'], load: async () => (await import('./commands/share.ts')).registerShare },
   { names: ['import', 'unimport'], load: async () => (await import('./commands/import.ts')).registerImport },
   {
+    names: ['resolve'],
+    listed: ['resolve [options] <target>', "Print this host's address for a peer's service, or the service behind an address"],
+    load: async () => (await import('./commands/resolve/resolve.ts')).registerResolve,
+  },
+  {
     names: ['config'],
     listed: ['config', 'Read and write config entries'],
     load: async () => (await import('./commands/config/config.ts')).registerConfig,

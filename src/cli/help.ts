@@ -3,7 +3,7 @@ import { Help, type Command } from 'commander'
 import { connectionHeading } from './http-flags.ts'
 
 const tasks = {
-  'Share services with a partner:': 'up invite accept share import apply status ui unshare unimport remove-app down',
+  'Share services with a partner:': 'up invite accept share import resolve apply status ui unshare unimport remove-app down',
   'Run a cluster and its services:': 'dev agent run sidecar gateway join-token services inject preflight',
   'Manage partners:': 'peering guest audit replace-keys',
   'Control traffic and access:': 'intention config connect acl login logout evict partition',
@@ -19,6 +19,7 @@ export const examples: Readonly<Record<string, readonly string[]>> = {
   invite: ['acme > acme.invite'],
   accept: ['acme.invite'],
   import: ['api@vendor --listen 8080', 'api@west --for web'],
+  resolve: ['db@acme', 'db@acme --format json', '12003'],
   dev: ['--secure'],
   agent: ['--secure --datacenter west --data-dir data --client 0.0.0.0', '--join @host.token --data-dir data'],
   run: ['--as web -- curl http://api.virtual.west.consul/', '--join api.enrol --as api --port 8080 --protocol http -- node app.js'],

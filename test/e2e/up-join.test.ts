@@ -100,6 +100,7 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     supervisor = await second.up('--join', file)
     t.match(supervisor.log(), 'No server is reachable', 'the second host starts, also with its used file')
     await t.resolves(callsPassThrough(second, 'second'), 'and serves again')
+    t.match(await second.run('resolve db@acme'), { code: 0, stdout: `127.0.0.1:${port}` }, 'a port is resolved')
     t.match(await second.run('unshare api --with acme'), { code: 1, stderr: /isthmus down/ }, 'a revocation fails, and names the remedy')
     await first.up()
   })

@@ -38,6 +38,7 @@ export const parameters = {
   format: { what: 'the format of the response', schema: text },
   hash: { what: 'ContentHash of the last response: wait until it changes', schema: text },
   header: { what: 'NAME:VALUE, a header of the request to explain', schema: texts },
+  host: { what: 'a mesh name, an imported host name or a virtual address', schema: text },
   id: { what: "a server's id", schema: text },
   index: { what: 'X-Consul-Index of the last response: wait until it increases', schema: index },
   'k8s-namespace': { what: 'only services of this Kubernetes namespace', schema: text },

@@ -31,6 +31,7 @@ import { queryRoutes } from './endpoints/catalog/query.ts'
 import type { Route } from './route.ts'
 import { sessionRoutes } from './endpoints/kv/session.ts'
 import { evictRoute } from './endpoints/operator/evict.ts'
+import { resolveRoute } from './endpoints/catalog/resolve.ts'
 import { importsRoute } from './endpoints/peering/imports.ts'
 import { offboardRoute } from './endpoints/peering/offboard.ts'
 import { shareRoutes } from './endpoints/peering/shares.ts'
@@ -66,6 +67,7 @@ export const routes: readonly Route[] = [
   ...guestRoutes,
   offboardRoute,
   importsRoute,
+  resolveRoute,
   partnerStatusRoute,
   evictRoute,
   ...discoveryChainRoutes,

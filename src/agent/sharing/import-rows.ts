@@ -2,7 +2,7 @@
 import { compareText } from '../../lib/collections/order.ts'
 import { importEntryOf, importedHosts, mayImport } from '../../mesh/authorization/imports.ts'
 import { quotaText } from '../../mesh/config/quotas.ts'
-import { coversService } from '../../mesh/names/imported-hosts.ts'
+import { coversService, hostsOfService } from '../../mesh/names/imported-hosts.ts'
 import { nameKey, sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { hasEnded } from '../../mesh/peering/peering.ts'
 import { type KnownTerms, requestsText, shareOf } from '../../mesh/sharing/terms.ts'
@@ -20,7 +20,7 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
   const peering = tables.peering(peer).value
   const terms = peering && !hasEnded(peering) ? peering.terms : undefined
   const entry = importEntryOf(entries, peer)
-  const hosts = importedHosts(entries).filter(each => each.peer === peer)
+  const hosts = importedHosts(entries)
   const exported = new Set(tables.importedServices(peer).value.map(({ service }) => nameKey(withoutSuffix(service))))
   const shares = groupedByService(terms)
   const known = [...new Set([...exported, ...shares.keys()])]
@@ -43,9 +43,7 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
       Peer: peer,
       Caller: caller,
       Consent: consentOf(caller),
-      Hosts: hosts
-        .filter(each => coversService(each.service, service))
-        .map(({ host }) => (service.endsWith('*') ? host : host.replace('{service}', () => service))),
+      Hosts: hostsOfService(hosts, { service, peer }),
       ...termsOfRow(own, service, caller, isKnown),
       PeerLimits: quotaText(terms?.peerLimits),
     }))

@@ -9,6 +9,8 @@ import { names, type UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
+type WithTables = Pick<SnapshotContext, 'tables'>
+
 function addressOf(name: UpstreamName): string {
   const hash = hashText(nameKey(names.of(name)))
   return `${name.partition === undefined ? 252 : 253}.${(hash >>> 16) & 255}.${(hash >>> 8) & 255}.${hash & 255}`
@@ -26,19 +28,24 @@ export function derivedAddress(name: UpstreamName, builder: SnapshotBuilder, con
   return candidates.length === 1 && !builder.read(reservations.at(address)) ? address : undefined
 }
 
-export function derivedOwner(address: string, builder: SnapshotBuilder, context: SnapshotContext): UpstreamName | undefined {
+/** Returns the service that has a virtual address, whether that is derived or from the catalog. */
+export function ownerOfAddress(address: string, builder: SnapshotBuilder, context: WithTables): UpstreamName | undefined {
+  return derivedOwner(address, builder, context) ?? builder.read(context.tables.virtualIpOwner(address))
+}
+
+function derivedOwner(address: string, builder: SnapshotBuilder, context: WithTables): UpstreamName | undefined {
   const reserved = builder.read(context.tables.reservations.at(address))
   if (reserved) return reserved.isDerived && isCallable(reserved, builder, context) ? reserved : undefined
   const candidates = namesWithHash(address, builder, context)
   return candidates.length === 1 ? candidates[0] : undefined
 }
 
-function isCallable({ service, partition }: UpstreamName, builder: SnapshotBuilder, { tables }: SnapshotContext): boolean {
+function isCallable({ service, partition }: UpstreamName, builder: SnapshotBuilder, { tables }: WithTables): boolean {
   if (partition !== undefined) return builder.read(tables.foreign(partition).exports(service))
   return builder.read(tables.connectInstances(service)).length > 0
 }
 
-function namesWithHash(address: string, builder: SnapshotBuilder, context: SnapshotContext): UpstreamName[] {
+function namesWithHash(address: string, builder: SnapshotBuilder, context: WithTables): UpstreamName[] {
   if (!/^25[23]\./.test(address)) return []
   const { tables } = context
   const scan = new SnapshotBuilder()

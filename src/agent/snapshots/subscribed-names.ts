@@ -10,7 +10,7 @@ import { nameOwner } from '../catalog/name-owner.ts'
 import { callableNames } from './callable-names.ts'
 import { addCaptured, capturedAddresses } from './captured-addresses.ts'
 import { endedShare } from './consent.ts'
-import { derivedAddress, derivedOwner } from './derived-addresses.ts'
+import { derivedAddress, ownerOfAddress } from './derived-addresses.ts'
 import { addPodAddress, addServicePort, clusterAddresses } from './pod-calls.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
@@ -50,8 +50,7 @@ export function addSubscribedNames(
     const ofPod = podRanges.length > 0 ? addPodAddress(key, podCaller) : undefined
     if (real && !ofPod?.upstream) return { upstream: addCaptured(key, real, caller, part, context) }
     if (ofPod) return ofPod
-    const name: UpstreamName | undefined =
-      isIP(key) === 0 ? names.parse(key) : (derivedOwner(key, part, context) ?? part.read(tables.virtualIpOwner(key)))
+    const name: UpstreamName | undefined = isIP(key) === 0 ? names.parse(key) : ownerOfAddress(key, part, context)
     if (name === undefined) return refused('unknown', `${key} is not the virtual address of a service`)
     const given = listedByName.get(nameKey(names.of(name)))
     const address = name.partition === undefined ? part.read(tables.virtualIp(name.service, name.peer)) : undefined
@@ -83,11 +82,12 @@ export function addSubscribedNames(
   builder.add('name', names.allCallable, { byAddress: Object.fromEntries(byAddress) })
 }
 
-function refusalOf(
+/** Says why a name leads to no service; undefined if it leads to one. */
+export function refusalOf(
   name: UpstreamName,
   hasAddress: boolean,
   builder: SnapshotBuilder,
-  { tables }: SnapshotContext,
+  { tables }: Pick<SnapshotContext, 'tables'>,
 ): NameResource | undefined {
   const { service, peer, partition } = name
   if (partition !== undefined) {

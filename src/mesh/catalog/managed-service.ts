@@ -88,7 +88,7 @@ export function portLine(port: Upstream): string {
 }
 
 /** Returns the other address of `localhost`, if the port listens there too. */
-export function twinAddress({ localBindAddress, config }: Upstream): string | undefined {
+export function twinAddress({ localBindAddress, config }: Pick<Upstream, 'localBindAddress' | 'config'>): string | undefined {
   if (config?.[bothLoopbacksKey] !== true) return undefined
   if (localBindAddress === '::1') return ipv4Loopback
   return [ipv4Loopback, '0.0.0.0'].includes(localBindAddress || ipv4Loopback) ? '::1' : undefined

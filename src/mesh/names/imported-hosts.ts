@@ -40,6 +40,13 @@ export function serviceOfHost(
   return found && { service, peer: found.peer, isPattern: true }
 }
 
+/** The hosts that lead to a service. A pattern is filled in, unless `service` itself ends in `*`. */
+export function hostsOfService(hosts: readonly ImportedHost[], { service, peer }: { service: string; peer: string }): string[] {
+  return hosts
+    .filter(each => each.peer === peer && coversService(each.service, service))
+    .map(({ host }) => (service.endsWith('*') ? host : host.replace('{service}', () => service)))
+}
+
 /** The domain that a resolver must route to the sidecar for this host. */
 export function domainOf({ host }: ImportedHost): string {
   return host.startsWith(servicePlaceholder) ? host.slice(servicePlaceholder.length) : host

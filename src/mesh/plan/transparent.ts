@@ -12,11 +12,7 @@ import { lanAddress, type CheckServiceNode, type NodeService } from '../catalog/
  * forwards.
  */
 export const capturePorts = { outbound: 15_001, dns: 8653, stubZone: 8654, dnsRelay: 8655 } as const
-export const virtualNetwork = '240.0.0.0/4'
-
-export function isVirtualAddress(address: string): boolean {
-  return /^2[45]\d\./.test(address)
-}
+export { isVirtualAddress, virtualNetwork } from './virtual-address.ts'
 
 /**
  * The loopback address at which the sidecar of a service receives redirected traffic on a shared host. Each service has its own, so that

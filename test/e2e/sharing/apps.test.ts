@@ -144,6 +144,32 @@ await t.test('a port refuses foreign web pages', async t => {
   t.match((await call(apiPort, '/', { headers })).json, { host: 'api.vendor.example', 'x-isthmus-partner': 'globex' }, 'and so does --host')
 })
 
+await t.test("resolve gives this host's port, and the service behind each of its addresses", async t => {
+  t.strictSame(await acme.run('resolve API@vendor'), { code: 0, stdout: `127.0.0.1:${apiPort}\n`, stderr: '' })
+  const [sidecar] = (await acme.server.api('GET', '/v1/catalog/connect/api?peer=vendor')).json as any[]
+  const { Address: VirtualAddress } = sidecar.ServiceTaggedAddresses['consul-virtual']
+  const service = { Service: 'api', Peer: 'vendor', Protocol: 'http', VirtualAddress, Hosts: ['api.vendor.example'] }
+  const expected = { ...service, Name: 'api.virtual.vendor.consul', Address: '127.0.0.1', Port: apiPort, Caller: 'host' }
+  t.strictSame(JSON.parse((await acme.run('resolve api@vendor --format json')).stdout), expected)
+  const ofPort = [`${apiPort}`, `localhost:${apiPort}`, `[::1]:${apiPort}`, `http://127.0.0.1:${apiPort}/orders`]
+  for (const target of [...ofPort, VirtualAddress, `${VirtualAddress}:80`, 'api.virtual.vendor.consul.', 'api.vendor.example'])
+    t.strictSame(await acme.run(`resolve ${target}`), { code: 0, stdout: 'api@vendor\n', stderr: '' }, target)
+
+  const noPort = /no port on this host.*: isthmus import api@vendor --listen auto/
+  t.match(await acme.run('resolve api@vendor', acme.server), refused(noPort), "another host's port is not printed")
+  t.match(await acme.run(`resolve ${apiPort}`, acme.server), refused(/leads to no service on this host/))
+  const mistakes = {
+    'apy@vendor': /vendor does not export apy.*: isthmus import/,
+    'api@vender': /no peer named vender/,
+    'apy.virtual.vendor.consul': /vendor does not export apy/,
+    [`127.0.0.9:${apiPort}`]: /leads to no service on this host.*: isthmus status/,
+    '240.9.9.9': /neither a name nor a virtual address/,
+    api: /neither a name.*Write SERVICE@PEER/,
+    '70000': /cannot be resolved/,
+  }
+  for (const [target, error] of Object.entries(mistakes)) t.match(await acme.run(`resolve ${target}`), refused(error), target)
+})
+
 await t.test('localhost leads to no other program', { skip: await needsLoopback('::1') }, async t => {
   t.equal((await call(apiPort, '/', { host: '::1' })).status, 200, 'the port is open on ::1')
   await listen(createServer(), sparePort, '::1')

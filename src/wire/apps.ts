@@ -36,8 +36,10 @@ export const PortRequest = z.object({
   /** Further local services that may call. Naming any also accepts that a first import cuts off the others. */
   callers: names,
   hosts: names,
-  /** Origins of web pages that may use the port, besides the present ones. An empty list removes all. */
+  /** Origins of web pages that may use the port, besides the present ones. An empty list removes all, also those of the import. */
   allowedOrigins: z.array(z.string().max(300)).max(50).optional(),
+  /** Limits an empty `allowedOrigins` to the port's own list. */
+  keepsImportedOrigins: z.boolean().optional(),
   dryRun,
 })
 export type PortRequest = z.infer<typeof PortRequest>

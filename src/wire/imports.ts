@@ -19,6 +19,8 @@ export interface ImportRow {
    */
   Consent: 'listed' | 'wildcard' | 'open' | 'refused'
   Hosts: string[]
+  /** The origins of the web pages that the imports admit. Absent if there are none. */
+  AllowedOrigins?: string[]
   /**
    * The state of the peer's share. `none` means that it does not share the service with this caller. `unknown` means that it exports the
    * service but sends no terms, or is not connected yet.

@@ -165,15 +165,16 @@ t.test('an Import needs consent, adds only its own callers, and never opens the 
   t.equal(await status('shop', 'imports/api'), 'True')
   t.match(await apply('shop', 'imports/all', { ...spec, for: ['*'] }), /^False .*whole mesh/)
   t.match(await apply('shop', 'imports/host', { ...spec, hosts: ['bank.example'] }), /^False spec.hosts .*ExternalName/)
-  t.match(await cli('import api@west --for job'), /^0 /)
+  t.match(await cli('import api@west --for job --allow-origin https://app.example'), /^0 /)
   await apply('isthmus', 'imports/host', { services: ['api@west'], hosts: ['api.west.example'] })
   await apply('isthmus', 'importedservices/west', { services: [{ name: 'db', callers: ['job'] }] })
   t.same(stored(), [
-    { name: 'api', callers: ['web', 'job'], hosts: ['api.west.example'] },
+    { name: 'api', callers: ['web', 'job'], hosts: ['api.west.example'], allowedOrigins: ['https://app.example'] },
     { name: 'db', callers: ['job'] },
   ])
   t.match(await cli('unimport api@west --for web'), /^1 .*kubectl edit import api -n shop/)
   t.match(await cli('unimport api@west --for job'), /^0 /)
+  t.match(await cli('import api@west --allow-origin='), /^0 - .*app.example/)
   await remove('isthmus', 'peerpolicies/west')
   t.match(await status('shop', 'imports/api'), /^False/)
   for (const rest of ['imports/host', 'importedservices/west']) await remove('isthmus', rest)

@@ -9,7 +9,7 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import { allowedOrigins, appPortOf, portLine, portTarget, twinAddress } from '../../mesh/catalog/managed-service.ts'
 import { Upstream } from '../../mesh/catalog/service.ts'
 import { allowedOriginsKey, autoPorts, bothLoopbacksKey, holdPortKey, hostService } from '../../mesh/catalog/single-host.ts'
-import { webOrigin } from '../../mesh/match/web-access.ts'
+import { validOrigin } from '../../mesh/match/allowed-origin.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import type { PortRequest } from '../../wire/apps.ts'
 import type { ManagedServices } from './managed-services.ts'
@@ -45,12 +45,6 @@ export function requestedPort({ service, peer, listen, allowedOrigins: given }: 
     localBindPort: at.port,
     config,
   })
-}
-
-function validOrigin(text: string): string {
-  const origin = text === '*' ? text : /^[^/@]+\/\/[^/@?#]+\/?$/.test(text) && webOrigin(text)
-  if (!origin) throw refusal("An origin is a scheme and a host, such as https://app.example, or '*' for all web pages.")
-  return origin
 }
 
 /** Throws if the port, or `localhost` at its number, belongs to something else. Returns warnings for a port that is open already. */

@@ -1,6 +1,6 @@
 /** Joins the imported-services entries with the services that peers export, and with the terms of access that peers have sent for them. */
 import { compareText } from '../../lib/collections/order.ts'
-import { importEntryOf, importedHosts, mayImport } from '../../mesh/authorization/imports.ts'
+import { importEntryOf, importedHosts, importedOrigins, mayImport } from '../../mesh/authorization/imports.ts'
 import { quotaText } from '../../mesh/config/quotas.ts'
 import { coversService, hostsOfService } from '../../mesh/names/imported-hosts.ts'
 import { nameKey, sidecarSuffix } from '../../mesh/names/service-name.ts'
@@ -33,6 +33,7 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
     // If the peer names the allowed callers, an import for the caller `*` adds no row of its own.
     const callers = new Set([...named, ...listed.filter(each => each !== '*' || named.length === 0)])
     const isKnown = peer !== '*' && (terms ? !terms.isPartial : tables.trustBundle(peer).value !== undefined && !exported.has(service))
+    const origins = importedOrigins(entries, service, peer)
     const consentOf = (caller: string): ImportRow['Consent'] => {
       if (!entry) return 'open'
       if (item?.callers.includes(caller)) return 'listed'
@@ -44,6 +45,7 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
       Caller: caller,
       Consent: consentOf(caller),
       Hosts: hostsOfService(hosts, { service, peer }),
+      ...(origins.length > 0 && { AllowedOrigins: origins }),
       ...termsOfRow(own, service, caller, isKnown),
       PeerLimits: quotaText(terms?.peerLimits),
     }))

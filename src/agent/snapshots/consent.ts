@@ -3,6 +3,7 @@
  * ingress or API gateway under its own name.
  */
 import { importsOfCaller, mayImport } from '../../mesh/authorization/imports.ts'
+import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import { hasEnded } from '../../mesh/peering/peering.ts'
 import { endAdvice, endedShareOf, endText } from '../../mesh/sharing/terms.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
@@ -14,6 +15,11 @@ export function callerOf({ kind, service, proxy }: NodeService): string {
   return kind === 'connect-proxy' ? (proxy.destinationServiceName ?? '') : service
 }
 
+/** The entries that decide about the calls to one peer: its own, and that of `*`. */
+export function importEntriesOf(peer: string, builder: SnapshotBuilder, tables: SnapshotContext['tables']): ImportedServices[] {
+  return [peer, '*'].flatMap(name => builder.read(tables.configEntry('imported-services', name)) ?? [])
+}
+
 /** The caller's name if it may not call the service; otherwise undefined. */
 export function refusedCaller(
   proxy: NodeService,
@@ -22,8 +28,7 @@ export function refusedCaller(
   builder: SnapshotBuilder,
   { tables }: SnapshotContext,
 ): string | undefined {
-  const entries = [peer, '*'].flatMap(name => builder.read(tables.configEntry('imported-services', name)) ?? [])
-  return mayImport(entries, callerOf(proxy), service, peer) ? undefined : callerOf(proxy)
+  return mayImport(importEntriesOf(peer, builder, tables), callerOf(proxy), service, peer) ? undefined : callerOf(proxy)
 }
 
 /** Returns the protocol and an error text if the peer has reported that it no longer shares the service with this caller. */

@@ -1,5 +1,5 @@
 /** The parts of a snapshot that only the ports of `import --listen` have. */
-import { importedHosts } from '../../mesh/authorization/imports.ts'
+import { importedHosts, importedOrigins } from '../../mesh/authorization/imports.ts'
 import { allowedOrigins } from '../../mesh/catalog/managed-service.ts'
 import type { Upstream } from '../../mesh/catalog/service.ts'
 import { holdPortKey } from '../../mesh/catalog/single-host.ts'
@@ -7,6 +7,7 @@ import { coversService, servicePlaceholder } from '../../mesh/names/imported-hos
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { protocolIn } from '../../mesh/sharing/terms.ts'
 import type { UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
+import { importEntriesOf } from './consent.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 export function webAccessOf(
@@ -14,11 +15,13 @@ export function webAccessOf(
   builder: SnapshotBuilder,
   { tables }: SnapshotContext,
 ): Pick<UpstreamResource, 'webAccess'> {
-  const origins = allowedOrigins(upstream)
-  if (origins === undefined) return {}
-  const service = nameKey(upstream.destinationName)
-  const entry = builder.read(tables.configEntry('imported-services', upstream.destinationPeer ?? ''))
-  const hosts = importedHosts(entry ? [entry] : [])
+  const own = allowedOrigins(upstream)
+  if (own === undefined) return {}
+  const { destinationName, destinationPeer: peer = '' } = upstream
+  const service = nameKey(destinationName)
+  const entries = importEntriesOf(peer, builder, tables)
+  const origins = [...new Set([...own, ...importedOrigins(entries, service, peer)])]
+  const hosts = importedHosts(entries)
     .filter(each => coversService(each.service, service))
     .map(({ host }) => host.replace(servicePlaceholder, () => `${service}.`))
   return { webAccess: { origins, hosts } }

@@ -6,6 +6,7 @@ import type { AgentClient } from '../../api-client/client.ts'
 import { doing } from '../../api-client/errors.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
 import { nearName } from '../../lib/text/near-name.ts'
+import { pagesText } from '../../mesh/match/allowed-origin.ts'
 import { coversService } from '../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { importsPath, type ImportRow } from '../../wire/imports.ts'
@@ -35,6 +36,7 @@ export async function listImports({ client, flags, args, context }: AgentCall<{ 
     row.EndsAt || (row.Share === 'active' ? 'never' : '-'),
   ])
   say(context, table([['Service', 'Caller', 'Hosts', 'Access', 'Limits per instance', 'Ends'], ...cells.map(row => row.map(visible))]))
+  for (const line of originLines(rows)) say(context, line)
   const peersWith = (test: (row: ImportRow) => boolean) => [...new Set(rows.filter(test).map(row => row.Peer))]
   const peerings = await client.json<{ Name: string; State: string }[]>('GET', '/v1/peerings')
   const isDisconnected = (peer: string) => peerings.some(({ Name, State }) => Name === peer && State !== 'ACTIVE')
@@ -50,6 +52,14 @@ export async function listImports({ client, flags, args, context }: AgentCall<{ 
       peer => `${peer} has sent no terms: it is not connected, runs Consul or an earlier release, or hides them`,
     ),
   ])
+}
+
+/** Returns one sentence for each service whose imports admit web pages. */
+export function originLines(rows: readonly ImportRow[]): string[] {
+  const lines = rows.flatMap(({ Service, Peer, AllowedOrigins }) =>
+    AllowedOrigins ? visible(`The import of ${Service}@${Peer} admits ${pagesText(AllowedOrigins)}.`) : [],
+  )
+  return [...new Set(lines)]
 }
 
 /** Returns a note for each newly imported service that the peer does not share. This is not an error, because the peer may share it later. */

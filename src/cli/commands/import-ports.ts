@@ -15,7 +15,8 @@ export interface PortFlags {
   format: string
 }
 
-export async function openPort(call: AgentCall<PortFlags>, targets: ReadonlyMap<string, string[]>): Promise<void> {
+/** Returns false if a proxy has not confirmed the change. */
+export async function openPort(call: AgentCall<PortFlags>, targets: ReadonlyMap<string, string[]>): Promise<boolean> {
   const { flags, context } = call
   const format = checkFormat(flags.format)
   const result = await hostOperation<PortResult>(call, '--listen', 'PUT', portsPath, {
@@ -32,6 +33,7 @@ export async function openPort(call: AgentCall<PortFlags>, targets: ReadonlyMap<
   say(context, format === 'json' ? JSON.stringify(result) : lines.join('\n'))
   printNotes(context, Warnings)
   if (Access) printAccess(call, [Access])
+  return Access?.IsEnforced !== false
 }
 
 /** Returns the services of a peer that have a port. A server of an earlier release, or a token that may only read, finds none. */

@@ -1,12 +1,14 @@
 /** `isthmus import` and `isthmus unimport`: decide which local services may call a peer's services, and under which host names. */
 import type { Command } from 'commander'
+import type { AgentClient } from '../../api-client/client.ts'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { checkImportedServices, type ImportedServices, type ImportedService } from '../../mesh/config/imported-services.ts'
+import { validOrigin } from '../../mesh/match/allowed-origin.ts'
 import { hostKey } from '../../mesh/names/imported-hosts.ts'
 import { hostConflict, mayImport, importCommand } from '../../mesh/authorization/imports.ts'
 import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
-import { type ImportParts, importDiff, withImport, withoutParts } from '../../mesh/sharing/import-items.ts'
+import { type ImportParts, importDiff, withImport, withOrigins, withoutParts } from '../../mesh/sharing/import-items.ts'
 import { readAccessHeader, type AccessReport } from '../../wire/access-report.ts'
 import { printAccess } from '../access-report.ts'
 import { agentCommand, commaSeparated, say, withFormat, type AgentCall } from '../command.ts'
@@ -15,6 +17,7 @@ import { editEntry } from '../edit-entry.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
 import { listImports, unsharedNotes } from './import-list.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
+import { demandImported, demandNoOrigins } from './import-origins.ts'
 import { type PortFlags, closePortsOf, openPort, servicesWithPorts } from './import-ports.ts'
 
 interface Flags extends PortFlags {
@@ -26,37 +29,21 @@ interface Item {
   Name?: string
   Callers?: string[] | null
   Hosts?: string[] | null | undefined
+  AllowedOrigins?: string[] | null | undefined
 }
 
 /**
  * Computes the new items of one peer's imported-services entry. `items` is undefined if the entry does not exist, and `services` are the
- * services that the command names.
+ * services that the command names. Returns undefined to leave a missing entry missing.
  */
-type Edit = (items: ImportedService[] | undefined, services: string[], peer: string) => ImportedService[]
+type Edit = (items: ImportedService[] | undefined, services: string[], peer: string) => ImportedService[] | undefined
 
+const unconfirmed = 'The change is stored, but a proxy named above has not confirmed it, so its calls may still pass. Stop that proxy.'
 const dryRun = ['--dry-run', 'show the changes without making them'] as const
 
 export function registerImport(program: Command, context: CliContext): void {
   const summary = "Let your services call a peer's, or list who can and on which terms"
-  const add = agentCommand<Flags>(program, 'import', summary, context, async call => {
-    const { flags, args, client } = call
-    if (flags.allowOrigin && flags.listen === undefined) throw new UserError('--allow-origin needs --listen PORT')
-    if ((flags.for ?? flags.host ?? flags.listen ?? flags.dryRun) === undefined) return listImports(call)
-    if (args.length === 0 || !(flags.for ?? flags.host ?? flags.listen) || flags.for?.length === 0 || flags.host?.length === 0)
-      throw new UserError(
-        'Write it as: isthmus import SERVICE@PEER... --for SERVICE [--host HOST], or: isthmus import SERVICE@PEER --listen PORT',
-      )
-    const targets = byPeer(args)
-    if (flags.listen !== undefined) await openPort(call, targets)
-    else {
-      const edit: Edit = (items = [], services) => services.reduce((all, name) => withImport(all, name, partsOf(flags)), items)
-      printEnd(call, await change(call, targets, edit), 'Already imported. To see the imports: isthmus import')
-    }
-    const known = new KnownNames(client)
-    const peers = [...targets.keys()].filter(each => each !== '*')
-    printNotes(context, [...(await known.serviceNotes(flags.for ?? [], { onlyTypos: true })), ...(await known.peeringNotes(peers))])
-    for (const peer of peers) printNotes(context, await unsharedNotes(client, peer, targets.get(peer)!))
-  })
+  const add = agentCommand<Flags>(program, 'import', summary, context, addImports)
   withFormat(add)
     .argument('[service...]', "SERVICE@PEER; SERVICE may end in *, and the peer '*' stands for all peers without imports of their own")
     .option(
@@ -65,7 +52,7 @@ export function registerImport(program: Command, context: CliContext): void {
     )
     .option(
       '--allow-origin <origin>',
-      "with --listen: admit the web pages of a site, such as https://app.example, or '*'; repeatable; '' removes all",
+      "admit the web pages of a site, such as https://app.example, or '*'; repeatable; '' removes all",
       commaSeparated,
     )
     .option('--for <caller>', "a local service or edge gateway that may call, or '*' for all; comma-separated or repeated", commaSeparated)
@@ -89,6 +76,44 @@ export function registerImport(program: Command, context: CliContext): void {
     .option('--host <host>', 'remove only these host names; repeatable', commaSeparated)
     .option('--peer <name>', "refuse all calls to this peer; '*' for all peers without imports of their own", commaSeparated)
     .option(...dryRun)
+}
+
+async function addImports(call: AgentCall<Flags>): Promise<void> {
+  const { flags, args, client, context } = call
+  const given = flags.for ?? flags.host ?? flags.listen ?? flags.allowOrigin
+  if ((given ?? flags.dryRun) === undefined) return listImports(call)
+  if (args.length === 0 || !given || flags.for?.length === 0 || flags.host?.length === 0)
+    throw new UserError(
+      'Write it as: isthmus import SERVICE@PEER... --for SERVICE [--host HOST], or: isthmus import SERVICE@PEER --listen PORT',
+    )
+  const targets = byPeer(args)
+  const isEnforced = flags.listen === undefined ? await storeImports(call, targets) : await openPort(call, targets)
+  const known = new KnownNames(client)
+  const peers = [...targets.keys()].filter(each => each !== '*')
+  printNotes(context, [...(await known.serviceNotes(flags.for ?? [], { onlyTypos: true })), ...(await known.peeringNotes(peers))])
+  for (const peer of peers) printNotes(context, await unsharedNotes(client, peer, targets.get(peer)!))
+  if (flags.allowOrigin?.length !== 0 || flags.dryRun) return
+  await demandNoOrigins(client, await readEntries(client), targets)
+  if (!isEnforced) throw new UserError(unconfirmed)
+}
+
+/** Returns false if a proxy has not confirmed the change. */
+async function storeImports(call: AgentCall<Flags>, targets: Map<string, string[]>): Promise<boolean> {
+  const { flags, client } = call
+  const origins = flags.allowOrigin?.map(validOrigin)
+  const isOnlyOrigins = !flags.for && !flags.host
+  if (isOnlyOrigins && origins?.length) {
+    const entries = await readEntries(client)
+    for (const [peer, services] of targets) for (const service of services) demandImported(entries, service, peer)
+  }
+  const diff = await change(call, targets, (items, services) => {
+    // Removing origins must not create an entry, which would refuse the calls that it does not list.
+    if (items === undefined && isOnlyOrigins && origins?.length === 0) return undefined
+    const imported = services.reduce((all, name) => withImport(all, name, partsOf(flags)), items ?? [])
+    return origins ? services.reduce((all, name) => withOrigins(all, name, origins), imported) : imported
+  })
+  printEnd(call, diff, `${isOnlyOrigins ? 'Nothing was changed' : 'Already imported'}. To see the imports: isthmus import`)
+  return client.accessHeaders.every(each => readAccessHeader(each)?.IsEnforced !== false)
 }
 
 function partsOf(flags: Flags): ImportParts {
@@ -152,7 +177,7 @@ async function unimport(call: AgentCall<Flags>): Promise<void> {
   if (isEnforced && open.length === 0) return
   if (isEnforced)
     throw new UserError(`A wider import still lets ${open.join(', and ')}. Replace it with narrower ones; "isthmus import" lists them.`)
-  throw new UserError('The change is stored, but a proxy named above has not confirmed it, so its calls may still pass. Stop that proxy.')
+  throw new UserError(unconfirmed)
 }
 
 /** Lists the calls that the command removed from the imports, but that a remaining item, such as a wildcard, still allows. */
@@ -170,7 +195,17 @@ function entryOf(name: string, services: ImportedService[]): ImportedServices {
 }
 
 function decodeItems(items: readonly Item[] | null | undefined): ImportedService[] {
-  return (items ?? []).map(({ Name = '', Callers, Hosts }) => ({ name: Name, callers: Callers ?? [], hosts: Hosts ?? [] }))
+  return (items ?? []).map(({ Name = '', Callers, Hosts, AllowedOrigins }) => ({
+    name: Name,
+    callers: Callers ?? [],
+    hosts: Hosts ?? [],
+    allowedOrigins: AllowedOrigins ?? [],
+  }))
+}
+
+async function readEntries(client: AgentClient): Promise<ImportedServices[]> {
+  const listing = client.json<{ Name: string; Services: Item[] | null }[]>('GET', '/v1/config/imported-services')
+  return (await doing('reading the imports', listing)).map(each => entryOf(each.Name, decodeItems(each.Services)))
 }
 
 /** Throws if the command names a service, caller or host that the imports do not list, so that a typo does not look like a revocation. */
@@ -199,18 +234,25 @@ function byPeer(args: readonly string[]): Map<string, string[]> {
 /** Edits the entry of each peer, prints the differences, and returns them. */
 async function change({ client, flags, context }: AgentCall<Flags>, targets: Map<string, string[]>, edit: Edit): Promise<string[]> {
   const Diff: string[] = []
-  const listing = client.json<{ Name: string; Services: Item[] | null }[]>('GET', '/v1/config/imported-services')
-  const entries = (await doing('reading the imports', listing)).map(each => entryOf(each.Name, decodeItems(each.Services)))
+  const entries = await readEntries(client)
   for (const [peer, services] of targets) {
     let lines: string[] = []
     const write = editEntry<{ Services: Item[] | null }>(client, 'imported-services', peer, entry => {
       const before = 'ModifyIndex' in entry ? decodeItems(entry.Services) : undefined
+      const items = edit(before, services, peer)
+      if (items === undefined) return undefined
       // The agent validates the entry too, but a dry run never sends it to the agent.
-      const next = entryOf(peer, edit(before, services, peer))
+      const next = entryOf(peer, items)
       const problem = checkImportedServices(next) ?? hostConflict([...entries.filter(each => each.name !== peer), next], [])
       if (problem !== undefined) throw new UserError(`Nothing was changed: ${problem.replace(/^Services\[\d+\]\./, '')}`)
       lines = importDiff(peer, before, next.services)
-      const Services = next.services.map(({ name, callers, hosts }) => ({ Name: name, Callers: callers, Hosts: hosts }))
+      const Services = next.services.map(({ name, callers, hosts, allowedOrigins }) => ({
+        Name: name,
+        Callers: callers,
+        Hosts: hosts,
+        // An earlier server refuses this field.
+        ...(allowedOrigins?.length && { AllowedOrigins: allowedOrigins }),
+      }))
       return lines.length === 0 || flags.dryRun ? undefined : { Services }
     })
     await doing(`changing the imports of ${peer}`, write)

@@ -24,7 +24,7 @@ import { agentCommand, checkFormat, say, table, withFormat, type AgentCall } fro
 import type { CliContext } from '../context.ts'
 import { printNotes } from '../known-names.ts'
 import { withFlags } from '../with-flags.ts'
-import { shareTexts } from './import-list.ts'
+import { originLines, shareTexts } from './import-list.ts'
 import { completeSummary } from './top/top.ts'
 import { hostProblems } from './up/host-problems.ts'
 
@@ -123,6 +123,7 @@ function partnerLines({ Name, State, LastCall, Shares, Imports, Expiries, Proble
         [...row.Listen, ...row.Hosts].join(', ') || '-',
       ]),
     ),
+    ...originLines(Imports),
     ...(Shares.length > 0 ? [] : [Imports.length > 0 ? 'Nothing is shared with it.' : 'Nothing is shared in either direction.']),
     ...Expiries.map(({ What, At }) => `The ${What} ${Date.parse(At) > nowMs ? 'expires' : 'expired'} ${when(At)}.`),
   ]

@@ -27,6 +27,15 @@ export function mayImport(entries: readonly Consent[], caller: string, service: 
   )
 }
 
+/**
+ * The origins of the web pages that the imports admit to a service, besides those of its port. `entries` must include that of the peer and
+ * that of `*`, where they exist.
+ */
+export function importedOrigins(entries: readonly Consent[], service: string, peer: string): string[] {
+  const items = importEntryOf(entries, peer)?.services.filter(each => coversService(each.name, service)) ?? []
+  return [...new Set(items.flatMap(each => each.allowedOrigins ?? []))]
+}
+
 /** Reduces the entries to the services that one caller may call, so that its proxy learns nothing about other callers. */
 export function importsOfCaller(entries: readonly Consent[], caller: string): Consent[] {
   return entries.map(({ name, services }) => ({

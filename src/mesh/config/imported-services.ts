@@ -15,6 +15,8 @@ export const ImportedService = z.object({
   /** Local services or edge gateways that may call the service; `*` means all of them. */
   callers: z.array(z.string()).default([]),
   hosts: z.array(z.string()).optional(),
+  /** Origins of the web pages that may call the service through a host's ports and names; `*` admits all. */
+  allowedOrigins: z.array(z.string()).optional(),
 })
 export type ImportedService = z.infer<typeof ImportedService>
 
@@ -34,10 +36,11 @@ const addressPattern = /:.*:|(?:^|\.)(?:\d+|0x[\da-f]*)$/
 const registryPattern = /^(?:[^.]+|(?:ac|co|com|edu|go|gov|ne|net|or|org)\.[a-z]{2})$/
 
 export function normaliseImports(entry: ImportedServices): ImportedServices {
-  const services = entry.services.map(({ name, callers, hosts }) => ({
+  const services = entry.services.map(({ name, callers, hosts, allowedOrigins }) => ({
     name,
     callers: [...new Set(callers)],
     ...(hosts?.length && { hosts: hosts.map(hostKey) }),
+    ...(allowedOrigins?.length && { allowedOrigins: [...new Set(allowedOrigins)] }),
   }))
   return { ...entry, services }
 }

@@ -25,6 +25,11 @@ export function coversService(name: string, service: string): boolean {
   return name.endsWith('*') ? nameKey(service).startsWith(nameKey(name.slice(0, -1))) : nameKey(name) === nameKey(service)
 }
 
+/** True if some service matches both names. Each may end in `*`. */
+export function servicesOverlap(a: string, b: string): boolean {
+  return coversService(a, b) || coversService(b, a)
+}
+
 /** The service that a host leads to, whether or not the peer shares it. An exact host wins over a pattern, which `isPattern` reports. */
 export function serviceOfHost(
   hosts: readonly ImportedHost[],

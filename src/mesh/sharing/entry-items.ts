@@ -19,6 +19,7 @@ export type Item =
   | { type: 'export'; service: string; peer?: string | undefined; partition?: string | undefined }
   | { type: 'member'; name: string; subset: NonNullable<ServiceResolver['subsets']>[string] }
   | { type: 'import'; service: string; caller?: string; host?: string }
+  | { type: 'origin'; service: string; origin: string }
 
 export function isItemKind(kind: string): kind is ItemKind {
   return (itemKinds as readonly string[]).includes(kind)
@@ -34,6 +35,7 @@ export function itemKey(item: Item): string {
   if (item.type === 'source') return parts(item.source.name, item.source.peer, item.source.partition)
   if (item.type === 'export') return parts(nameKey(item.service), item.peer, item.partition)
   if (item.type === 'import') return parts(nameKey(item.service), item.caller, item.host)
+  if (item.type === 'origin') return parts(nameKey(item.service), item.origin)
   return item.type === 'settings' ? parts() : parts(item.name)
 }
 
@@ -41,6 +43,7 @@ export function itemText(item: Item): string {
   if (item.type === 'source') return `the intention for ${item.source.name}${item.source.peer ? `@${item.source.peer}` : ''}`
   if (item.type === 'export') return `the export of ${item.service} to ${item.peer || item.partition}`
   if (item.type === 'import') return item.host ? `the host ${item.host}` : `the import of ${item.service} for ${item.caller ?? 'no caller'}`
+  if (item.type === 'origin') return `the origin ${item.origin} of ${item.service}`
   if (item.type === 'settings') return 'the settings'
   return item.type === 'member' ? `the member ${item.name}` : `Meta.${item.name}`
 }
@@ -76,9 +79,11 @@ function split(entry: ItemEntry): { items: Item[]; fields: object } {
     return { fields, items }
   }
   if (entry.kind === 'imported-services') {
-    const items = entry.services.flatMap(({ name: service, callers, hosts = [] }): Item[] => {
+    const items = entry.services.flatMap(({ name: service, callers, hosts = [], allowedOrigins = [] }): Item[] => {
       const parts = [...callers.map(caller => ({ caller })), ...hosts.map(host => ({ host }))]
-      return (parts.length > 0 ? parts : [{}]).map(part => Object.assign({ type: 'import', service } as const, part))
+      const origins = allowedOrigins.map((origin): Item => ({ type: 'origin', service, origin }))
+      const imports = parts.length + origins.length > 0 ? parts : [{}]
+      return [...imports.map(part => Object.assign({ type: 'import', service } as const, part)), ...origins]
     })
     return { fields, items }
   }
@@ -106,10 +111,14 @@ export function entryOfItems(kind: ItemKind, name: string, items: readonly Item[
     return { ...entry, services }
   }
   if (entry.kind === 'imported-services') {
-    const services = byService(of('import')).map(rows => ({
+    const services = byService<{ service: string; caller?: string; host?: string; origin?: string }>([
+      ...of('import'),
+      ...of('origin'),
+    ]).map(rows => ({
       name: rows[0]!.service,
       callers: rows.flatMap(each => each.caller ?? []),
       hosts: rows.flatMap(each => each.host ?? []),
+      allowedOrigins: rows.flatMap(each => each.origin ?? []),
     }))
     return { ...entry, services }
   }

@@ -7,7 +7,8 @@ import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefault
 import type { IntentionSource, Permission, ServiceIntentions } from '../config/intention-entry.ts'
 import { headerProblem, metaLimits, metaProblems, methodsProblem, pathProblem, several } from '../config/entry-problems.ts'
 import { checkGatewayEntry } from './gateway-entry-check.ts'
-import { checkImportedServices, normaliseImports } from '../config/imported-services.ts'
+import { checkImportedServices, normaliseImports, type ImportedServices } from '../config/imported-services.ts'
+import { storedOrigin } from '../match/allowed-origin.ts'
 import { precedenceOf } from '../config/intention.ts'
 import { checkJwtProvider, defaultClockSkewSeconds } from '../config/jwt-provider.ts'
 import { peerLimitProblems, quotaProblem, rateLimitProblems } from '../config/quotas.ts'
@@ -30,7 +31,7 @@ export function checkConfigEntry(entry: ConfigEntry, partition = defaultPartitio
     case 'exported-services':
       return checkExportedServices(entry, partition)
     case 'imported-services':
-      return several(metaProblems(entry.meta)) ?? checkImportedServices(entry)
+      return several(metaProblems(entry.meta)) ?? checkImportedServices(entry) ?? allowedOriginProblem(entry)
     case 'service-intentions':
       return checkIntentions(entry)
     case 'service-resolver':
@@ -336,4 +337,11 @@ function checkPermission({ action, http }: Permission): string | undefined {
   const problem = methodsProblem(methods)
   if (problem !== undefined) return `.HTTP.${problem}`
   return pathExact || pathPrefix || pathRegex || header.length > 0 || methods.length > 0 ? undefined : '.HTTP should not be empty'
+}
+
+function allowedOriginProblem({ services }: ImportedServices): string | undefined {
+  const invalid = services.flatMap(each => each.allowedOrigins ?? []).find(each => each === '' || storedOrigin(each) !== each)
+  if (invalid === undefined) return undefined
+  const example = storedOrigin(invalid) || 'https://app.example'
+  return `AllowedOrigins: ${JSON.stringify(invalid)} is not an origin as browsers send it; write a scheme and a host, such as ${example}, or "*"`
 }

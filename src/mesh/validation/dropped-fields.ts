@@ -48,7 +48,10 @@ export const consequences: { readonly [K in ConfigEntryKind]?: Readonly<Record<s
     peerLimits: limitEnds,
     'guests.certificate': 'gateways present their own certificate, which guests may not trust',
   },
-  'imported-services': { 'services.hosts': 'apps resolve those names outside the mesh' },
+  'imported-services': {
+    'services.hosts': 'apps resolve those names outside the mesh',
+    'services.allowedOrigins': 'the import no longer admits those web pages',
+  },
   'service-intentions': { jwt: anyToken, 'sources.permissions.jwt': anyToken, 'sources.limits': limitEnds },
   'service-resolver': {
     defaultSubset: 'callers reach all instances',

@@ -10,7 +10,7 @@ import { ChangeForm, preview, Review, type Change } from './change.tsx'
 import { portCaller, removePort } from './port.tsx'
 
 type Pair = Pick<ImportRow, 'Service' | 'Peer' | 'Caller'>
-type Imports = Entry & { Services?: { Name: string; Callers?: string[]; Hosts?: string[] }[] }
+type Imports = Entry & { Services?: { Name: string; Callers?: string[]; Hosts?: string[]; AllowedOrigins?: string[] }[] }
 
 export const importsKind = 'imported-services'
 
@@ -25,7 +25,7 @@ function ImportForm({ Service, Peer, Caller }: Pair) {
     const items = before?.Services ?? []
     const item = items.find(each => isSame(each.Name, service))
     const added = (list: string[] = [], value: string) => [...new Set([...list, value].filter(Boolean))]
-    const next = { Name: item?.Name ?? service, Callers: added(item?.Callers, caller), Hosts: added(item?.Hosts, host) }
+    const next = { ...item, Name: item?.Name ?? service, Callers: added(item?.Callers, caller), Hosts: added(item?.Hosts, host) }
     const Services = item ? items.with(items.indexOf(item), next) : [...items, next]
     return [{ before, after: { Kind: importsKind, Name: Peer, ...before, Services } }]
   }
@@ -49,7 +49,8 @@ export function removeImport({ Service, Peer, Caller }: Pair): void {
     const Services = (before.Services ?? []).flatMap(item => {
       if (!isSame(item.Name, Service)) return item
       const Callers = (item.Callers ?? []).filter(each => each !== Caller)
-      return Callers.length === 0 && !item.Hosts?.length ? [] : { ...item, Callers }
+      const AllowedOrigins = Caller === '*' && !Callers.includes(portCaller) ? [] : (item.AllowedOrigins ?? [])
+      return Callers.length + AllowedOrigins.length === 0 && !item.Hosts?.length ? [] : { ...item, Callers, AllowedOrigins }
     })
     const change: Change<Imports> = { before, after: { ...before, Services } }
     return <Review {...await preview([change])} />

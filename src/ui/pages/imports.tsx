@@ -27,6 +27,15 @@ function Caller({ Caller: name, Consent }: ImportRow) {
   )
 }
 
+function Addresses({ Listen, Hosts, AllowedOrigins }: ImportStatus) {
+  return (
+    <>
+      {[...Listen, ...Hosts].join(', ') || '–'}
+      {AllowedOrigins && <div class="muted">Admits web pages of {AllowedOrigins.join(', ')}</div>}
+    </>
+  )
+}
+
 function Action(row: ImportStatus) {
   const { Service, Peer, Caller: name, Consent, Listen } = row
   const isRemovable = Consent === 'listed' || (name === portCaller && Listen.length > 0)
@@ -64,7 +73,7 @@ export function CallersCard({ name }: Pick<Peering, 'name'>) {
             columns={[
               { title: 'Service', cell: row => <ServiceLink service={row.Service} peer={name} /> },
               { title: 'Caller', cell: row => <Caller {...row} /> },
-              { title: 'At', class: 'wide-only', cell: row => [...row.Listen, ...row.Hosts].join(', ') || '–' },
+              { title: 'At', class: 'wide-only', cell: row => <Addresses {...row} /> },
               { title: 'Terms', class: 'wide-only', cell: row => <Terms {...row} /> },
               { title: 'Ends', class: 'wide-only', cell: row => (row.EndsAt || row.Share === 'active' ? date(row.EndsAt) : '–') },
               { title: 'Last success', class: 'wide-only', cell: row => <LastCall at={row.LastCall} /> },

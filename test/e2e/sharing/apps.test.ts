@@ -170,6 +170,38 @@ await t.test("resolve gives this host's port, and the service behind each of its
   for (const [target, error] of Object.entries(mistakes)) t.match(await acme.run(`resolve ${target}`), refused(error), target)
 })
 
+await t.test('an import admits web pages without --listen, until an empty value removes them', async t => {
+  const post = async (origin: string) => (await call(apiPort, '/', { method: 'POST', headers: { origin } })).status
+  const [news, shop] = ['https://news.example', 'https://shop.example']
+  const allow = (target: string, origin: string) => acme.run(`import ${target} --allow-origin=${origin}`)
+  t.match(await allow('api@nobody', shop), refused(/api@nobody is not imported.*--for host/), 'it creates no first import')
+  t.match(await allow('api@vendor', 'shop.example'), refused(/^An origin is a scheme and a host/))
+  t.match(await allow('api@vendor', `${shop}/`), { code: 0, stderr: /Confirmed by 1 proxy/ })
+  await acme.run('import api@vendor --for job')
+  await acme.run('unimport api@vendor --for job')
+  await acme.client.api('PUT', '/v1/isthmus/ports', {
+    Service: 'api',
+    Peer: 'vendor',
+    Listen: `${apiPort}`,
+    AllowedOrigins: [],
+    KeepsImportedOrigins: true,
+  })
+  await acme.run(`import api@vendor --listen ${apiPort} --allow-origin ${news}`)
+  t.same([await post(shop), await post(news)], [200, 200], 'the port admits both lists, also after other edits of the entry')
+  for (const command of ['import', 'status vendor'])
+    t.match((await acme.run(command)).stdout, `api@vendor admits web pages of ${shop}`, command)
+
+  t.match(await allow('api@vendor', ''), refused(/the port .* admits web pages of https:..news.example; to end it: .*--listen/))
+  t.equal(await post(shop), 403, "the import's origin is removed")
+  await allow('api@vendor', shop)
+  await acme.run(`import a*@vendor --for host --allow-origin ${shop}`)
+  const clear = () => acme.run(`import api@vendor --listen ${apiPort} --allow-origin=`)
+  t.match(await clear(), refused(/still admitted:\n {2}the import of a\*@vendor admits[^\n]*\n$/), 'only a wider import stays')
+  await acme.run('unimport a*@vendor')
+  t.same([await post(shop), await post(news)], [403, 403], 'unimport removes its origins')
+  t.match(await clear(), { code: 0 }, 'the command succeeds once nothing stays')
+})
+
 await t.test('localhost leads to no other program', { skip: await needsLoopback('::1') }, async t => {
   t.equal((await call(apiPort, '/', { host: '::1' })).status, 200, 'the port is open on ::1')
   await listen(createServer(), sparePort, '::1')

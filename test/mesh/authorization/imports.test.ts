@@ -4,9 +4,12 @@ import { checkConfigEntry, normaliseConfigEntry } from '../../../src/mesh/valida
 import { parseConfigEntry } from '../../../src/mesh/config/config-entry.ts'
 import type { ImportedServices } from '../../../src/mesh/config/imported-services.ts'
 import { serviceOfHost } from '../../../src/mesh/names/imported-hosts.ts'
-import { hostConflict, importedHosts, mayImport } from '../../../src/mesh/authorization/imports.ts'
+import { hostConflict, importedHosts, importedOrigins, mayImport } from '../../../src/mesh/authorization/imports.ts'
 
-function entry(Name: string, ...Services: { Name: string; Callers?: string[]; Hosts?: string[] }[]): ImportedServices {
+function entry(
+  Name: string,
+  ...Services: { Name: string; Callers?: string[]; Hosts?: string[]; AllowedOrigins?: string[] }[]
+): ImportedServices {
   const parsed = parseConfigEntry({ Kind: 'imported-services', Name, Services })
   if (!parsed.ok) throw new Error(parsed.text)
   return normaliseConfigEntry(parsed.value) as ImportedServices
@@ -25,6 +28,18 @@ void t.test('only listed pairs may call a peer that has an entry', async t => {
   t.notOk(mayImport(mandatory, 'web', 'api', 'north'), 'an empty * refuses peers without an entry')
   t.ok(mayImport(mandatory, 'billing', 'api', 'west'), 'the entry of a peer replaces *')
   t.ok(mayImport(mandatory, 'web', 'api', ''), 'local services need no import')
+})
+
+void t.test('the origins of a service are those of all imports that cover it', async t => {
+  const admitting = (Name: string, origin: string) => ({ Name, AllowedOrigins: [origin] })
+  const entries = [
+    entry('west', admitting('api', 'https://a.example'), admitting('a*', 'https://b.example'), admitting('db', '*')),
+    entry('*', admitting('api', 'https://c.example')),
+  ]
+  t.same(importedOrigins(entries, 'api', 'west'), ['https://a.example', 'https://b.example'], 'the entry of a peer replaces *')
+  t.same(importedOrigins(entries, 'api', 'north'), ['https://c.example'], 'another peer has those of *')
+  for (const origin of ['', 'a.example', 'https://a.example/path', 'https://A.example:443'])
+    t.match(checkConfigEntry(entry('west', admitting('api', origin))), /not an origin as browsers send it/, `"${origin}" is refused`)
 })
 
 void t.test('a host leads to one service', async t => {

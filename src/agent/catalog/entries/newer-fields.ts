@@ -6,7 +6,7 @@ import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import type { PermissionHeader } from '../../../mesh/config/entry-members.ts'
 import type { IntentionSource } from '../../../mesh/config/intention-entry.ts'
 import { timeoutsOf } from '../../../mesh/validation/timeout-notes.ts'
-import { importsFormat, newerMembersFormat, revocationsFormat } from '../open-store.ts'
+import { importsFormat, namesFormat, newerMembersFormat, revocationsFormat } from '../open-store.ts'
 import { hostSource, registersHostSource, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import type { NodeService } from '../../../mesh/catalog/service.ts'
 import { MeshError } from '../../../lib/errors.ts'
@@ -24,6 +24,11 @@ interface NewerField {
 }
 
 const newerFields: readonly NewerField[] = [
+  {
+    field: 'AllowedOrigins',
+    sinceFormat: namesFormat,
+    isUsedBy: entry => entry.kind === 'imported-services' && entry.services.some(each => each.allowedOrigins?.length),
+  },
   {
     field: 'the source address "host"',
     sinceFormat: revocationsFormat,

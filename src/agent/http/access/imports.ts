@@ -1,8 +1,10 @@
 /** The part of an access report about `imported-services`: which callers must confirm a change, who loses access, and what stays or becomes open. */
+import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { hostService } from '../../../mesh/catalog/single-host.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
-import { coversService, serviceOfHost } from '../../../mesh/names/imported-hosts.ts'
+import { serviceOfHost, servicesOverlap } from '../../../mesh/names/imported-hosts.ts'
 import { importCommand, importedHosts, importEntryOf, mayImport } from '../../../mesh/authorization/imports.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
 import type { ProxyStream } from '../../../wire/server-link.ts'
@@ -30,7 +32,10 @@ export class ImportChange {
   get callers(): string[] {
     return this.#changes.flatMap(({ before, after }) =>
       before && after && JSON.stringify(importedHosts([before])) === JSON.stringify(importedHosts([after]))
-        ? [...lostGrants(before, after), ...lostGrants(after, before)].map(each => each.caller)
+        ? [
+            ...[...lostGrants(before, after), ...lostGrants(after, before)].map(each => each.caller),
+            ...(isSameJson(originsOf(before), originsOf(after)) ? [] : [hostService]),
+          ]
         : ['*'],
     )
   }
@@ -83,10 +88,9 @@ export class ImportChange {
 
   /** Lists the remaining grants that overlap a removed grant, and so still allow some of its calls. */
   #stillAllowed(before: ImportedServices, after: ImportedServices): OpenAccess[] {
-    const overlaps = (a: string, b: string) => coversService(a, b) || coversService(b, a)
     const lost = lostGrants(before, after)
     return grantsOf(after)
-      .filter(kept => lost.some(({ name, caller }) => overlaps(kept.name, name) && overlaps(kept.caller, caller)))
+      .filter(kept => lost.some(({ name, caller }) => servicesOverlap(kept.name, name) && servicesOverlap(kept.caller, caller)))
       .map(({ name, caller }) => ({
         Text: `${caller === '*' ? 'every local service' : caller} may call ${name}@${after.name}.`,
         Advice: `To end it: isthmus unimport ${shellWord(`${name}@${after.name}`)} --for ${shellWord(caller)}`,
@@ -113,6 +117,10 @@ function peersText(peer: string): string {
 
 function grantsOf({ services }: ImportedServices): { name: string; caller: string }[] {
   return services.flatMap(({ name, callers }) => callers.map(caller => ({ name, caller })))
+}
+
+function originsOf({ services }: ImportedServices): string[] {
+  return services.flatMap(({ name, allowedOrigins = [] }) => allowedOrigins.map(origin => `${name} ${origin}`))
 }
 
 function lostGrants(before: ImportedServices, after: ImportedServices): { name: string; caller: string }[] {

@@ -217,9 +217,10 @@ class Reconciliation {
     if ((former === flags && this.#options.isRetry) || !this.#hasPeer(port.Peer, `The port for ${target}`)) return
     ports[target] ??= flags
     try {
-      // The operation adds origins, so the former ones are removed first.
-      if (former !== flags && port.AllowedOrigins.length > 0) await this.#call('PUT', portsPath, { ...port, AllowedOrigins: [] }, true)
-      await this.#call('PUT', portsPath, port, former === undefined)
+      // The file lists only the port's own origins. The operation adds origins, so the former ones are removed first.
+      const body = { ...port, KeepsImportedOrigins: true }
+      if (former !== flags && port.AllowedOrigins.length > 0) await this.#call('PUT', portsPath, { ...body, AllowedOrigins: [] }, true)
+      await this.#call('PUT', portsPath, body, former === undefined)
       ports[target] = flags
     } catch (error) {
       if (former === undefined && !(await readOpenAccess(this.#client)).ports.has(target)) delete ports[target]

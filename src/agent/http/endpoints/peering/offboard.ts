@@ -2,6 +2,7 @@
 import { MeshError } from '../../../../lib/errors.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
+import { withoutParts } from '../../../../mesh/sharing/import-items.ts'
 import type { ShareEntries } from '../../../../mesh/sharing/shares.ts'
 import { hasEnded } from '../../../../mesh/peering/peering.ts'
 import { offboardPath, OffboardRequest, type Removal } from '../../../../wire/access-report.ts'
@@ -31,8 +32,8 @@ async function offboard(call: Call): Promise<Reply> {
   // Remove the callers from the imported-services entry, but keep the entry and its hosts. Without the entry, every service could call the
   // next peering of that name, and the hosts would be resolved by DNS.
   const imports = tables.configEntry('imported-services', peer).value
-  const hasCallers = imports?.services.some(each => each.callers.length > 0)
-  const services = imports?.services.flatMap(({ name, hosts }) => (hosts ? { name, callers: [], hosts } : [])) ?? []
+  const hasCallers = imports?.services.some(each => each.callers.length > 0 || each.allowedOrigins)
+  const services = imports?.services.flatMap(item => withoutParts(item, {})) ?? []
   if (imports && hasCallers) agent.configEntries.beforeChange?.(imports, { ...imports, services }, [])
   const close = (isDryRun: boolean) => closePorts({ peer, services: [], isDryRun }, tables, agent)
   // The dry run also finds missing permissions, and entries that Kubernetes manages, before anything is removed.

@@ -6,12 +6,13 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { hostPort, isLoopbackHost } from '../../../../lib/net/address.ts'
 import { visible } from '../../../../lib/text/escaped-text.ts'
 import { lineDiff } from '../../../../lib/text/line-diff.ts'
-import { importCommand } from '../../../../mesh/authorization/imports.ts'
+import { importCommand, importedOrigins } from '../../../../mesh/authorization/imports.ts'
 import { allowedOrigins, portLine, portTarget } from '../../../../mesh/catalog/managed-service.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import type { ImportedService } from '../../../../mesh/config/imported-services.ts'
+import { pagesText } from '../../../../mesh/match/allowed-origin.ts'
 import { nameKey, isSameName, sidecarId } from '../../../../mesh/names/service-name.ts'
-import { importDiff, withImport } from '../../../../mesh/sharing/import-items.ts'
+import { importDiff, withImport, withOrigins } from '../../../../mesh/sharing/import-items.ts'
 import { PortRemoval, PortRequest, type PortResult, portsPath } from '../../../../wire/apps.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { demandFreePort, findFreePort, isAutoPort, isPortOpen, requestedPort } from '../../../apps/local-port.ts'
@@ -34,7 +35,9 @@ const texts = { prefix: 'Request decode failed' }
 const importStep = clusterStep(
   { name: 'port', needs: permission('mesh', 'read'), what: 'a client agent stores the import of its port' },
   z.object({ request: PortRequest, port: Upstream, before: Upstream.optional(), isHeld: z.boolean() }),
-  async (call, { request: { service, callers, hosts, dryRun }, port, before, isHeld }): Promise<PortResult> => {
+  async (call, { request, port, before, isHeld }): Promise<PortResult> => {
+    const { service, callers, hosts, dryRun } = request
+    const removesOrigins = request.allowedOrigins?.length === 0 && !request.keepsImportedOrigins
     const { unfiltered: tables, agent, caller } = call
     const peer = port.destinationPeer ?? ''
     caller.demand('service', 'write', hostService)
@@ -44,7 +47,8 @@ const importStep = clusterStep(
     if (isHeld && !dryRun) await demandBound(call, port)
     let Diff: string[] = []
     const edit = (items: ImportedService[] | undefined) => {
-      const next = withImport(items ?? [], service, { callers: [hostService, ...callers], hosts })
+      const imported = withImport(items ?? [], service, { callers: [hostService, ...callers], hosts })
+      const next = removesOrigins ? withOrigins(imported, service, []) : imported
       Diff = importDiff(peer, items, next)
       if (Diff.length > 0) caller.demand('mesh', 'write')
       if ([undefined, 'DELETING'].includes(tables.peering(peer).value?.state))
@@ -60,6 +64,10 @@ const importStep = clusterStep(
     const Warnings = isUnguarded
       ? [`${portTarget(port)} is a tcp service, so its port refuses no web page, and --allow-origin has no effect`]
       : []
+    if (removesOrigins && !dryRun) {
+      const staying = importedOrigins(tables.configEntries('imported-services').value, service, peer)
+      if (staying.length > 0) Warnings.push(`a wider import still lets ${pagesText(staying)} call ${portTarget(port)}`)
+    }
     return { Diff, Warnings, Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }) }
   },
 )
@@ -154,7 +162,7 @@ async function put(call: Call): Promise<Reply> {
 
 function linesOf(port: Upstream): string[] {
   const origins = isLoopbackHost(port.localBindAddress ?? '') ? (allowedOrigins(port) ?? ['*']) : []
-  return [portLine(port), ...origins.map(origin => `web pages of ${origin === '*' ? 'all sites' : origin} may call ${portTarget(port)}`)]
+  return [portLine(port), ...origins.map(origin => `${pagesText([origin])} may call ${portTarget(port)}`)]
 }
 
 async function remove(call: Call): Promise<Reply> {

@@ -9,6 +9,7 @@ import type * as Undici from 'undici'
 import { splitHostPort } from '../lib/net/address.ts'
 import { MeshError } from '../lib/errors.ts'
 import { hostOf, parseImportedHost, parseMeshName } from '../mesh/plan/mesh-names.ts'
+import { dialledVirtualAddress } from '../proxy/by-name/dialled-address.ts'
 import { current, type Caller, type RunningMesh } from './running-mesh.ts'
 import type { MeshOptions } from './settings.ts'
 
@@ -101,7 +102,7 @@ function createDispatcher(): Undici.Dispatcher {
       if (protocol !== 'http:' && parseMeshName(host) !== undefined)
         return done(new MeshError('invalid', `the mesh adds TLS by itself: call http://${host}`), null)
       const isTls = protocol !== 'http:'
-      const isOffered = !isTls || parseImportedHost(host, current.mesh?.place) !== undefined
+      const isOffered = !isTls || (dialledVirtualAddress(host) ?? parseImportedHost(host, current.mesh?.place)) !== undefined
       const socket = isOffered ? connect({ host, port: port || (isTls ? 443 : 80) }) : undefined
       if (socket === undefined) return usual(options, done)
       const failed = (error: Error) => done(error, null)

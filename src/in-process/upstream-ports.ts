@@ -9,6 +9,7 @@ import { isLoopbackHost } from '../lib/net/address.ts'
 import { hostOf, parseForeignServiceName, parseMeshName, type Place } from '../mesh/plan/mesh-names.ts'
 import { shown } from '../mesh/names/service-name.ts'
 import type { UpstreamName } from '../mesh/snapshot/snapshot.ts'
+import { dialledVirtualAddress } from '../proxy/by-name/dialled-address.ts'
 import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
 import type { ListenAddress } from '../proxy/sockets/listener.ts'
 import { deferConnect } from './deferred-connect.ts'
@@ -54,11 +55,21 @@ export function meshNameIn(host: string, ports: UpstreamPorts): UpstreamName | u
   return listed && !listed.isOnDemand ? foreign : parseMeshName(host, ports.place)
 }
 
+/** A virtual address takes the place of a local service's name, because the sidecar resolves both in the same way. */
+function nameOfAddress(host: string): UpstreamName | undefined {
+  const address = dialledVirtualAddress(host)
+  return address === undefined ? undefined : { service: address, peer: '' }
+}
+
+function shownHost(name: UpstreamName): string {
+  return isIP(name.service) === 0 ? hostOf(name) : name.service
+}
+
 export function takeConnection(socket: Socket, destination: Destination, ports: UpstreamPorts): Taken {
   const { path } = destination
   const host = destination.host || 'localhost'
   const port = Number(destination.port)
-  const name = path ? undefined : (nameOfStandIn(host) ?? meshNameIn(host, ports))
+  const name = path ? undefined : (nameOfStandIn(host) ?? nameOfAddress(host) ?? meshNameIn(host, ports))
   const upstream = name ? ports.named(name) : path ? ports.atPath(path) : ports.at(host, port)
   const lacksPort = (found: NamedPort) => found.isOnDemand === true && !found.isBound() && needsHandle(socket)
   if (upstream !== undefined && !lacksPort(upstream)) return connectTo(upstream, name, socket, destination)
@@ -89,11 +100,11 @@ function connectTo(upstream: NamedPort, name: UpstreamName | undefined, socket: 
   const spare = upstream.isBound() ? undefined : upstream.spare()
   if (name === undefined) return spare && destinationOf(spare)
   if (!upstream.isBound() && spare === undefined) {
-    const text = `${hostOf(name)}: the mesh of this app cannot listen for this upstream; its log says why`
+    const text = `${shownHost(name)}: the mesh of this app cannot listen for this upstream; its log says why`
     return fail(socket, Object.assign(new Error(text), { code: 'ECONNREFUSED' }))
   }
   if (socket instanceof TLSSocket && !isAnyProtocol) {
-    const text = `${shown(name)} is called with TLS, which the mesh adds by itself: call http://${hostOf(name)}`
+    const text = `${shown(name)} is called with TLS, which the mesh adds by itself: call http://${shownHost(name)}`
     return fail(socket, Object.assign(new Error(text), { code: 'EPROTO' }))
   }
   return destinationOf(spare ?? { ...upstream.listen, port: upstream.port() ?? 0 })
@@ -105,8 +116,12 @@ function destinationOf({ address, port, socketPath }: ListenAddress): Destinatio
 
 /** Creates the error of a failed DNS lookup, so that clients handle it like any unknown name. */
 export function unknownName(name: UpstreamName, reason: string): NodeJS.ErrnoException {
-  const hostname = hostOf(name)
-  return Object.assign(new Error(`${hostname}: ${reason}`), { code: 'ENOTFOUND', syscall: 'getaddrinfo', hostname })
+  const hostname = shownHost(name)
+  return Object.assign(new Error(reason.startsWith(`${hostname} `) ? reason : `${hostname}: ${reason}`), {
+    code: 'ENOTFOUND',
+    syscall: 'getaddrinfo',
+    hostname,
+  })
 }
 
 /** Whether a connection to `host` reaches a listener at `address`. */

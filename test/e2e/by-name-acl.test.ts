@@ -33,7 +33,7 @@ t.test('a service resolves, by name or address, only once the token may read it'
   await sidecar.serving()
   const lookUp = (key: string) => sidecar.resolver.lookUp(key)
   t.equal(JSON.stringify(await lookUp('vault')).replaceAll('vault', 'absent'), JSON.stringify(await lookUp('absent')))
-  t.strictSame(await lookUp('240.0.0.1'), { refusal: { reason: 'unknown', text: '240.0.0.1 is not the virtual address of a service' } })
+  t.equal(JSON.stringify(await lookUp('240.0.0.1')).replace('240.0.0.1', '240.9.9.9'), JSON.stringify(await lookUp('240.9.9.9')))
   const resolve = () => cluster.cli('resolve', '240.0.0.1', '--token', token)
   t.match(await resolve(), { code: 1, stderr: /neither a name nor a virtual address/ }, 'the command learns no more than the sidecar')
   await put(`/v1/acl/policy/${ID}`, { Name: 'web', Rules: `${Rules} service "vault" { policy = "read" }` })

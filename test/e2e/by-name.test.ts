@@ -116,6 +116,17 @@ t.test('CONNECT and local ports carry every protocol', async t => {
   t.equal(await text(session.request({ ':path': '/two' })), 'http2 /two')
 })
 
+const addressOf = async (service: string): Promise<string> =>
+  JSON.parse((await east.cli('resolve', `${service}.virtual.west.consul`, '--format', 'json')).stdout).VirtualAddress
+
+t.test('a virtual address leads to its service, in every notation', async t => {
+  const [api, db] = [await addressOf('api'), await addressOf('db')]
+  for (const host of [`${api}:8080`, api.replace('.0.0.', '.'), `[::ffff:${api}]`])
+    t.match((await get(`http://${host}/a`)).json, { url: '/a', headers: { 'x-forwarded-client-cert': /svc\/job/ } }, host)
+  t.equal(await raw(`CONNECT ${db}:5432 HTTP/1.0\r\n\r\nx`), 'HTTP/1.1 200 Connection established\r\n\r\nXbye')
+  t.equal((await get('/', { headers: { host: api } })).status, 400, 'a request in origin-form, as from a web page, is refused')
+})
+
 t.test('the proxy port refuses what it must not pass on', async t => {
   t.match(await get('/', { headers: { host: `127.0.0.1:${outside}` } }), { status: 400, text: /this is an HTTP proxy/ })
   t.equal((await get(`https://127.0.0.1:${outside}/`)).status, 502, 'an https URL does not leave in plain text')
@@ -189,12 +200,31 @@ t.test('run --as sends other hosts to the former proxy', async t => {
   t.equal(output, '.service.consul,.node.consul,.query.consul,corp,localhost,127.0.0.1,::1\nhttp://other.invalid/a Basic dTpw')
 })
 
+// The former proxy is on loopback, and answers every request. So a wrong sidecar would get 200 there, and send nothing to the network.
+t.test('run --as refuses an unassigned virtual address, and does not ask the former proxy', async t => {
+  const script = `require('node:http').get(process.env.http_proxy, { path: 'http://240.9.9.9/' }, r => r.pipe(process.stdout).write(r.statusCode + ' '))`
+  const { output } = await runAs(['job'], script, { http_proxy: `http://127.0.0.1:${outside}`, no_proxy: '', NO_PROXY: '' })
+  t.match(output, /^502 isthmus: 240.9.9.9 is not the virtual address of a service/)
+})
+
 t.test('an app with the mesh inside calls by name, and so does its child', async t => {
   await east.api('PUT', '/v1/agent/service/register', { Name: 'job', ID: 'inside', Port: 9, Connect: { SidecarService: {} } })
   const file = join(east.directory, 'app.cjs')
   writeFileSync(file, `${calls}.then(() => process.send || require('node:child_process').fork(__filename))`)
   const env = { ISTHMUS_SERVICE: 'inside', ISTHMUS_LOG_LEVEL: 'error' }
   t.strictSame(await node(['--import', join(cliPath, '../in-process/register.js'), file], env), { code: 0, output: called + called })
+})
+
+t.test('Node programs call virtual addresses, under run --as and with the mesh inside', async t => {
+  const script = `(async () => {
+    console.log((await fetch('http://${await addressOf('api')}/')).status)
+    console.log(await require('node:stream/consumers').text(require('node:net').connect(5432, '${await addressOf('db')}').end('x')))
+    require('node:net').connect(80, '240.9.9.9').on('error', ({ message }) => console.log(message.split(';')[0]))
+  })()`
+  const expected = { code: 0, output: '200\nXbye\n240.9.9.9 is not the virtual address of a service\n' }
+  t.strictSame(await runAs(['job'], script), expected)
+  const env = { ISTHMUS_SERVICE: 'inside', ISTHMUS_LOG_LEVEL: 'error' }
+  t.strictSame(await node(['--import', join(cliPath, '../in-process/register.js'), '-e', script], env), expected)
 })
 
 t.test('why explains a URL, also for a caller that is not registered', async t => {
@@ -204,6 +234,8 @@ t.test('why explains a URL, also for a caller that is not registered', async t =
   t.strictSame(await failed('job', 'POST', 'http://api.virtual.west.consul/orders'), [])
   t.strictSame(await failed('unregistered', 'postgres://me@db.virtual.west.consul:5432/shop'), [])
   t.match(await failed('job', 'http://none.virtual.west.consul'), [{ Step: 'import' }])
+  t.match(await east.cli('why', 'job', `http://${await addressOf('api')}/`), { code: 0, stdout: /^job -> api@west/ })
+  t.match(await east.cli('why', 'job', 'http://240.9.9.9/'), { code: 1, stderr: /not the virtual address of a service/ })
 })
 
 t.test('used names survive a restart of the sidecar without its agent', async t => {

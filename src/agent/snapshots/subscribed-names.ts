@@ -10,7 +10,7 @@ import { nameOwner } from '../catalog/name-owner.ts'
 import { callableNames } from './callable-names.ts'
 import { addCaptured, capturedAddresses } from './captured-addresses.ts'
 import { endedShare } from './consent.ts'
-import { derivedAddress, ownerOfAddress } from './derived-addresses.ts'
+import { derivedAddress, ownerOfAddress, unknownAddressText } from './derived-addresses.ts'
 import { addPodAddress, addServicePort, clusterAddresses } from './pod-calls.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
@@ -51,7 +51,7 @@ export function addSubscribedNames(
     if (real && !ofPod?.upstream) return { upstream: addCaptured(key, real, caller, part, context) }
     if (ofPod) return ofPod
     const name: UpstreamName | undefined = isIP(key) === 0 ? names.parse(key) : ownerOfAddress(key, part, context)
-    if (name === undefined) return refused('unknown', `${key} is not the virtual address of a service`)
+    if (name === undefined) return refused('unknown', unknownAddressText(key))
     const given = listedByName.get(nameKey(names.of(name)))
     const address = name.partition === undefined ? part.read(tables.virtualIp(name.service, name.peer)) : undefined
     const refusal = refusalOf(name, address !== undefined, part, context)

@@ -26,14 +26,17 @@ export function isSameAddress(one: string, other: string): boolean {
   return list.check(other, familyOf(other))
 }
 
-function listAddresses(): BlockList {
-  const list = new BlockList()
-  const add = (address: string) => list.addAddress(address, familyOf(address))
-  for (const address of ['0.0.0.0', '::']) add(address)
+export function interfaceAddresses(): string[] {
   try {
-    for (const { address } of Object.values(networkInterfaces()).flatMap(each => each ?? [])) add(address)
+    return Object.values(networkInterfaces()).flatMap(each => each?.map(({ address }) => address) ?? [])
   } catch {
     // A sandbox may forbid listing the interfaces. Requests from this host's network addresses then count as remote.
+    return []
   }
+}
+
+function listAddresses(): BlockList {
+  const list = new BlockList()
+  for (const address of ['0.0.0.0', '::', ...interfaceAddresses()]) list.addAddress(address, familyOf(address))
   return list
 }

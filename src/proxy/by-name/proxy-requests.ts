@@ -9,6 +9,7 @@ import { localReply } from '../http1/writer.ts'
 import type { Opened, Outcome, Refused, RequestHandler } from '../http1/request-handler.ts'
 import type { ClientHandler, UpstreamPort } from '../outbound/outbound.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
+import { dialledVirtualAddress } from './dialled-address.ts'
 import type { NameResolver } from './name-resolver.ts'
 import { established, passConnection, passRequests, passTlsRequests, type FormerProxy } from './pass-through.ts'
 import type { RevocableSockets } from './revocable-sockets.ts'
@@ -30,6 +31,11 @@ function refusedName({ reason, text }: NameRefusal): Refused {
 export function keyOfHost(host: string, resolver: NameResolver): string | undefined {
   const name = parseMeshName(host, resolver.self)
   return name && names.of(name)
+}
+
+/** Like `keyOfHost`, and also for a virtual address. Every such address has a key, so one without a service is refused and not forwarded. */
+function keyOfDestination({ host }: HostPort, resolver: NameResolver): string | undefined {
+  return dialledVirtualAddress(host) ?? keyOfHost(host, resolver)
 }
 
 function refusedOutside({ host }: HostPort, { self }: NameResolver): Refused | undefined {
@@ -84,7 +90,7 @@ export class ProxyRequests implements RequestHandler {
       this.#authority = host
       this.#scheme = scheme
       this.#address = splitHostPort(host) ?? splitHostPort(`${host}:${scheme === 'https' ? 443 : 80}`)
-      this.#key = this.#address && keyOfHost(this.#address.host, this.#resolver)
+      this.#key = this.#address && keyOfDestination(this.#address, this.#resolver)
     }
     const key = this.#key ?? (this.#address && this.#resolver.capturedKey(this.#address))
     if (key === undefined || (this.#resolved ??= this.#resolver.find(key))) return undefined
@@ -136,7 +142,7 @@ export class ProxyRequests implements RequestHandler {
 
   async #connect(to: HostPort, head: string): Promise<void> {
     const [socket, resolver] = [this.#socket, this.#resolver]
-    const key = keyOfHost(to.host, resolver) ?? resolver.capturedKey(to)
+    const key = keyOfDestination(to, resolver) ?? resolver.capturedKey(to)
     if (key === undefined) {
       const passed = refusedOutside(to, resolver) ?? (await passConnection(to, head, this.#formerProxy))
       if (!('socket' in passed)) {

@@ -88,10 +88,16 @@ t.test('Node programs call imported hosts, with TLS of their own', async t => {
   const inProcess = join(cliPath, '../in-process')
   const inside = { ISTHMUS_SERVICE: 'inside' }
   t.equal(await node(['--import', join(inProcess, 'register.js'), file], inside), called + called, 'with the mesh inside, and its child')
+  const { VirtualAddress } = JSON.parse((await east.cli('resolve', 'vault.west.example', '--format', 'json')).stdout)
   const script = `const { mesh } = await import(${JSON.stringify(join(inProcess, 'mesh.js'))}); await mesh.start()
-    console.log(await (await mesh.fetch('https://vault.west.example/')).text()); await mesh.close()`
+    console.log(await (await mesh.fetch('https://vault.west.example/')).text())
+    console.log(await mesh.fetch('https://${VirtualAddress}/').catch(({ cause }) => cause.cert.subjectaltname)); await mesh.close()`
   writeFileSync(`${file}.mjs`, script)
-  t.equal(await node([`${file}.mjs`], inside), 'secret\n', 'with mesh.fetch')
+  t.equal(
+    await node([`${file}.mjs`], inside),
+    'secret\nDNS:vault.west.example\n',
+    'with mesh.fetch, which also reaches the app at its virtual address',
+  )
 })
 
 t.test('a running Node program learns of a new host', async t => {

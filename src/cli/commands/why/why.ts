@@ -67,7 +67,7 @@ export function registerWhy(program: Command, context: CliContext): void {
   withFormat(command.allowUnknownOption())
     .argument(
       '[call...]',
-      'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer; PARTITION/default/NAME is in another partition; or SRC [METHOD] URL, with a mesh name, with a Kubernetes Service or pod, or for a gateway',
+      'SRC DST[@PEER] [METHOD PATH]; SRC@PEER is a caller from a peer; PARTITION/default/NAME is in another partition; or SRC [METHOD] URL, with a mesh name or virtual address, with a Kubernetes Service or pod, or for a gateway',
     )
     .option('--header <name:value>', 'a header of the request; repeatable', collectTexts)
     .option('--peer <peer>', 'peer of the destination; same as DST@PEER')

@@ -4,6 +4,7 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { importedHosts } from '../../../../mesh/authorization/imports.ts'
 import { hostsOfService } from '../../../../mesh/names/imported-hosts.ts'
 import { hostOf, parseMeshName } from '../../../../mesh/plan/mesh-names.ts'
+import { protocolIn } from '../../../../mesh/sharing/terms.ts'
 import type { UpstreamName } from '../../../../mesh/snapshot/snapshot.ts'
 import { resolvePath, type ResolvedName } from '../../../../wire/resolved-name.ts'
 import { mayReadImported } from '../../../catalog/tables/visible-tables.ts'
@@ -41,8 +42,9 @@ function resolve({ agent, caller, query, unfiltered }: Call): ResolvedName {
 }
 
 function protocolOf({ service, peer, partition }: UpstreamName, tables: SnapshotTables): string {
-  if (peer !== '') return peerMetaOf(tables.connectInstances(service, peer).value)?.protocol ?? ''
-  return (partition === undefined ? tables : tables.foreign(partition)).protocol(service).value
+  if (peer === '') return (partition === undefined ? tables : tables.foreign(partition)).protocol(service).value
+  const current = peerMetaOf(tables.connectInstances(service, peer).value)?.protocol
+  return current ?? tables.importedName(service, peer).value?.lastProtocol ?? protocolIn(tables.peering(peer).value?.terms, service)
 }
 
 export const resolveRoute: Route = {

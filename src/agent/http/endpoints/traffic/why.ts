@@ -23,6 +23,9 @@ import { relativeTo } from '../../../../mesh/config/entry-partition.ts'
 import { isEdgeKind } from '../../../../mesh/snapshot/edge-listener.ts'
 import { importedHosts } from '../../../../mesh/authorization/imports.ts'
 import { parseImportedHost, parseMeshName, type HostNames } from '../../../../mesh/plan/mesh-names.ts'
+import { isVirtualAddress } from '../../../../mesh/plan/virtual-address.ts'
+import { ownerOfAddress, unknownAddressText } from '../../../snapshots/derived-addresses.ts'
+import { SnapshotBuilder } from '../../../snapshots/snapshot-builder.ts'
 import { otherPartition } from '../../../../mesh/names/partition-name.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
@@ -87,10 +90,13 @@ function urlQuestion(call: UrlCall, source: ServiceName): Question {
   const named = parseUrl(call.query.get('url').replace(/^[a-z+]+:\/\/(?:[^/]*@)?/i, 'http://'))
   const hosts = importedHosts(call.unfiltered.configEntries('imported-services').value)
   const imported = named && parseImportedHost(named.origin.host, { importedHosts: hosts })
-  const destination = named && (imported ?? parseMeshName(named.origin.host))
+  const address = named && isVirtualAddress(named.origin.host) ? named.origin.host : undefined
+  const owner = address === undefined ? undefined : ownerOfAddress(address, new SnapshotBuilder(), { tables: call.unfiltered })
+  const destination = named && (owner ?? imported ?? parseMeshName(named.origin.host))
   const isGateway = call.unfiltered.instances(source.service).value.some(each => isEdgeKind(each.service.kind))
   const located = named && !destination && !isGateway ? locate(call, source, named.origin) : undefined
   if (located) return podQuestion(call, source, located, named!, hosts)
+  if (address && !destination && !isGateway) throw badRequest(unknownAddressText(address))
   if (destination && !isGateway) {
     if (source.peer !== '' || source.partition)
       throw badRequest("A mesh name is resolved in the caller's cluster: ask there, or name the service instead of a URL")

@@ -95,7 +95,15 @@ export async function buildProgram(dist, commit) {
     format: 'cjs',
     define: { 'import.meta.dirname': '__dirname', 'import.meta.filename': '__filename' },
   })
-  await Promise.all([...bundles, launcher])
+  // The worker thread of `isthmus load` needs a file of its own.
+  const thread = build({
+    ...bundling,
+    entryPoints: [join(source, 'cli', 'commands', 'load', 'arrivals-thread.js')],
+    outdir: join(bin, 'program'),
+    format: 'cjs',
+    logOverride: { 'empty-import-meta': 'silent' },
+  })
+  await Promise.all([...bundles, launcher, thread])
   // Starting Node's loader of ES modules takes longer than most commands.
   writeFileSync(join(bin, 'package.json'), '{ "type": "commonjs" }\n')
   chmodSync(join(bin, 'isthmus.js'), 0o755)

@@ -2,7 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { parseArgs } from 'node:util'
 import { setFlagsFromString } from 'node:v8'
-import { openLoop } from '../load/run.ts'
+import { openLoop } from '../../src/cli/commands/load/loops.ts'
 import { moveTo } from '../machine/programs.ts'
 import { scratchDirectory } from '../machine/scratch.ts'
 import { startBackend } from '../path/backend.ts'

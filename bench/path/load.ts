@@ -1,10 +1,10 @@
 /**
- * Load generators, each a process on the core of the load: wrk for closed loops, h2load for gRPC, and bench/load for open loops, where wrk is missing, and for
+ * Load generators, each a process on the core of the load: wrk for closed loops, h2load for gRPC, and `isthmus load` for open loops, where wrk is missing, and for
  * durations that wrk does not support.
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import type { LoadReport } from '../load/recorder.ts'
+import type { LoadReport } from '../../src/cli/commands/load/recorder.ts'
 import { dist, runOn, which } from '../machine/programs.ts'
 
 export interface Loaded {
@@ -41,7 +41,8 @@ export async function loadHttp(wish: Wish, directory: string): Promise<Loaded> {
 
 async function ownLoad(wish: Wish): Promise<Loaded> {
   const args = [
-    join(dist, 'bench', 'load', 'main.js'),
+    join(dist, 'bin', 'isthmus.js'),
+    'load',
     '--url',
     `http://127.0.0.1:${wish.port}${wish.path}`,
     '--connections',
@@ -54,9 +55,10 @@ async function ownLoad(wish: Wish): Promise<Loaded> {
     ...(wish.bodyBytes === undefined ? [] : ['--body-bytes', String(wish.bodyBytes)]),
     ...(wish.closing ? ['--header', 'connection: close'] : []),
   ]
-  const { code, stdout, stderr } = await runOn('load', process.execPath, args)
-  if (code !== 0) throw new Error(`load generator: ${stderr || stdout}`)
-  const report = JSON.parse(stdout) as LoadReport
+  // The exit code is ignored, because a scenario reports its failed requests itself.
+  const { stdout, stderr } = await runOn('load', process.execPath, args)
+  const report = stdout === '' ? undefined : (JSON.parse(stdout) as LoadReport)
+  if (!report?.answered) throw new Error(`load generator: ${stderr}`)
   const { mean, p50, p99 } = report.latencyMs
   return {
     requests: report.answered,

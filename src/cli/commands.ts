@@ -122,6 +122,11 @@ export const commands: readonly CommandGroup[] = [
     load: async () => (await import('./commands/top/top.ts')).registerTop,
   },
   {
+    names: ['load'],
+    listed: ['load [options] [target]', 'Send HTTP requests to a service, and report throughput and latency'],
+    load: async () => (await import('./commands/load/load.ts')).registerLoad,
+  },
+  {
     names: ['audit'],
     listed: ['audit [options] [kind] [name]', 'Show who changed peerings, intentions, tokens and the CA'],
     load: async () => (await import('./commands/audit.ts')).registerAudit,

@@ -7,7 +7,7 @@ const tasks = {
   'Run a cluster and its services:': 'dev agent run sidecar gateway join-token services inject preflight',
   'Manage partners:': 'peering guest audit replace-keys',
   'Control traffic and access:': 'intention config connect acl login logout evict partition',
-  'Observe and diagnose:': 'check debug top why tap whatif catalog members monitor info',
+  'Observe and diagnose:': 'check debug top why tap load whatif catalog members monitor info',
   'Operate:': 'snapshot operator validate reload maint leave force-leave tls keygen',
   'Store and coordinate:': 'kv lock watch event',
 }
@@ -54,6 +54,7 @@ export const examples: Readonly<Record<string, readonly string[]>> = {
   top: ['api --once'],
   why: ['web@east api GET /v1/orders', 'web http://api.virtual.west.consul/'],
   tap: ['web api'],
+  load: ['api@vendor', 'api@west/v1/orders --as web --rate 500 --duration 30s', 'http://127.0.0.1:9191/ --connections 8'],
   whatif: ['intentions.hcl'],
   'catalog services': ['--tags'],
   'snapshot save': ['backup.snap'],

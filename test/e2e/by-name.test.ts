@@ -227,6 +227,17 @@ t.test('Node programs call virtual addresses, under run --as and with the mesh i
   t.strictSame(await node(['--import', join(cliPath, '../in-process/register.js'), '-e', script], env), expected)
 })
 
+t.test('load calls a service as a caller that has no port', async t => {
+  const load = (...args: string[]) => node([cliPath, 'load', '--duration', '200ms', '--connections', '2', ...args])
+  const elsewhere = { ISTHMUS_HTTP_ADDR: `127.0.0.1:${closedPort}` }
+  const args = ['load', 'api@west/orders', '--as', 'job', '--duration', '200ms', '--http-addr', `127.0.0.1:${east.ports.http}`]
+  t.match(await node([cliPath, ...args], elsewhere), { code: 0, output: /^statuses +200: \d+$/m }, "its sidecar gets the command's agent")
+  t.match(await load('api@west', '--as', 'stranger'), { code: 1, output: /requests failed \(403: \d+\).*RBAC: access denied/ })
+  t.match(await load('api@west', '--as', '*'), { code: 1, output: /not the name of a local service.*No request was sent/s })
+  t.match(await east.cli('load', 'db@west', '--as', 'job'), { code: 1, stderr: /db@west is a tcp service/ })
+  t.match(await east.cli('load', 'h2@west'), { code: 1, stderr: /no port on this host.*add --as CALLER/s })
+})
+
 t.test('why explains a URL, also for a caller that is not registered', async t => {
   const steps = async (...args: string[]) =>
     JSON.parse((await east.cli('why', ...args, '--format', 'json')).stdout).Steps as { State: string }[]

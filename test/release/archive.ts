@@ -1,6 +1,9 @@
 // The archive runs through a link, with no other Node on the PATH. If root runs the test, the user is one who cannot write to the directory.
 import { execFile } from 'node:child_process'
+import { once } from 'node:events'
 import { chmodSync, cpSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
 import { basename, join } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
@@ -23,6 +26,13 @@ t.test('the demo runs, and advises commands that this user has', async t => {
   t.equal(output.match(/web asked api and got 200/g)?.length, 2, 'both calls pass')
   t.match(output, /\$ isthmus /)
   t.notMatch(output, /isthmus\.js|\bnp[mx]\b/)
+})
+
+t.test('load finds its worker thread', async t => {
+  const server = createServer((_, response) => response.end())
+  await once(server.listen(0, '127.0.0.1').unref(), 'listening')
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/`
+  t.match(await run('isthmus', 'load', url, '--rate', '500', '--duration', '200ms'), /^statuses +200: \d+$/m)
 })
 
 t.test('the packages that the program loads only at first use are complete', async t => {

@@ -202,6 +202,11 @@ await t.test('an import admits web pages without --listen, until an empty value 
   t.match(await clear(), { code: 0 }, 'the command succeeds once nothing stays')
 })
 
+await t.test('load calls through the imported port', async t => {
+  t.match(await acme.run('load api@vendor/loaded?a=1 --duration 100ms --connections 1'), { code: 0, stdout: /^statuses +200: \d+$/m })
+  t.ok(reached.has('old /loaded?a=1'))
+})
+
 await t.test('localhost leads to no other program', { skip: await needsLoopback('::1') }, async t => {
   t.equal((await call(apiPort, '/', { host: '::1' })).status, 200, 'the port is open on ::1')
   await listen(createServer(), sparePort, '::1')

@@ -1,16 +1,17 @@
-// The load generator: arrivals at the rate that was asked for, times from when a request was due, and the end of every kind of response.
-import { spawn } from 'node:child_process'
+// `isthmus load`: arrivals at the rate that was asked for, times from when a request was due, and the end of every kind of response.
+import { once } from 'node:events'
 import { createServer, type RequestListener, type Server } from 'node:http'
 import { createServer as createTcpServer } from 'node:net'
-import { dirname, join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import t from 'tap'
-import { arrivals, exponentialGapMs, nowMs } from '../../bench/load/arrivals.ts'
-import type { Target } from '../../bench/load/connection.ts'
-import { ResponseReader } from '../../bench/load/message.ts'
-import { closedLoop, openLoop } from '../../bench/load/run.ts'
+import { arrivals, exponentialGapMs, nowMs } from '../../src/cli/commands/load/arrivals.ts'
+import type { Target } from '../../src/cli/commands/load/connection.ts'
+import { ResponseReader } from '../../src/cli/commands/load/response-reader.ts'
+import { closedLoop, openLoop } from '../../src/cli/commands/load/loops.ts'
+import { Samples } from '../../src/cli/commands/load/recorder.ts'
 import { freePorts } from '../support/free-ports.ts'
+import { cliPath, start, until } from '../support/processes.ts'
 import { seeded } from '../support/seeded.ts'
+import { isthmus } from './harness.ts'
 
 async function serve(t: { teardown(fn: () => void): unknown }, listener: RequestListener): Promise<number> {
   const server: Server = createServer(listener)
@@ -136,43 +137,73 @@ t.test('what is no response is refused', t => {
   t.end()
 })
 
-t.test('npm run load says what is wrong', async t => {
-  const program = join(dirname(dirname(dirname(fileURLToPath(import.meta.url)))), 'bench', 'load', 'main.js')
-  const run = async (...args: string[]) => {
-    const child = spawn(process.execPath, [program, ...args], { stdio: ['ignore', 'pipe', 'pipe'] })
-    const texts = { stdout: '', stderr: '' }
-    child.stdout.on('data', (chunk: Buffer) => (texts.stdout += chunk.toString()))
-    child.stderr.on('data', (chunk: Buffer) => (texts.stderr += chunk.toString()))
-    const code = await new Promise(resolve => child.once('close', resolve))
-    return { code, ...texts }
-  }
-  const [closed] = (await freePorts(1)) as [number]
-  const cases: [string[], RegExp][] = [
-    [[], /say what to load with --url/],
-    [['--url', 'nonsense'], /is not a URL/],
-    [['--url', 'https://127.0.0.1/'], /write http:\/\//],
-    [['--url', `http://127.0.0.1:${closed}/`], /nothing answers on 127\.0\.0\.1 port \d+ \(ECONNREFUSED\): is the sidecar/],
-    [['--url', 'http://127.0.0.1:1/', '--rate', 'fast'], /--rate fast: give a number/],
-    [['--url', 'http://127.0.0.1:1/', '--duration', '10'], /--duration 10 is not a valid time/],
+t.test('the body of an error response is available, however it is framed and cut', t => {
+  const framings = [
+    'content-length: 9\r\n\r\nno access',
+    'transfer-encoding: chunked\r\n\r\n3\r\nno \r\n6\r\naccess\r\n0\r\n\r\n',
+    '\r\nno access',
   ]
-  await Promise.all(
-    cases.map(async ([args, expected]) => {
-      const { code, stderr } = await run(...args)
-      t.equal(code, 1)
-      t.match(stderr, expected)
-    }),
-  )
-  let longest = 0
-  const port = await serve(t, (incoming, outgoing) => {
-    longest = Math.max(longest, Number(incoming.headers['content-length']))
-    incoming.resume()
-    incoming.on('end', () => outgoing.end('ok'))
+  for (const text of framings.map(rest => `HTTP/1.1 403 Forbidden\r\n${rest}`)) {
+    const bodies = new Set<string>()
+    for (let cut = 1; cut <= text.length; cut++) {
+      const reader = new ResponseReader('GET')
+      reader.push(Buffer.from('HTTP/1.1 500 Earlier\r\ncontent-length: 1\r\n\r\nx'))
+      for (let at = 0; at < text.length; at += cut) reader.push(Buffer.from(text.slice(at, at + cut)))
+      bodies.add(reader.errorBody)
+    }
+    t.strictSame([...bodies], ['no access'], JSON.stringify(text))
+  }
+  t.end()
+})
+
+t.test('percentiles stay right beyond the number of stored samples', async t => {
+  const samples = new Samples()
+  for (let i = 1; i <= 10_000_000; i++) samples.add(i)
+  const { mean, p50, max } = samples.latency()
+  t.strictSame([mean, Math.round(p50 / 100_000), max], [5_000_000.5, 50, 10_000_000])
+})
+
+t.test('the command names a mistake', async t => {
+  const [closed] = (await freePorts(1)) as [number]
+  const url = `http://127.0.0.1:${closed}/`
+  const cases: [string[], RegExp][] = [
+    [[], /Name one target/],
+    [['api@west', '--url', url], /Name one target/],
+    [['--url', 'nonsense'], /is not a URL/],
+    [['localhost:9191'], /is not a URL/],
+    [['https://127.0.0.1/'], /write http:\/\//],
+    [[url], /Nothing answers at 127\.0\.0\.1:\d+ \(ECONNREFUSED\)/],
+    [[url, '--as', 'web'], /--as needs SERVICE@PEER/],
+    [[url, '--rate', 'fast'], /--rate.*write a number/],
+    [[url, '--duration', '0s'], /--duration.*above 0/],
+    [[url, '--header', 'a: b\r\nc: d'], /write 'name: value'/],
+  ]
+  for (const [args, stderr] of cases) t.match(await isthmus(['load', ...args]), { code: 1, stderr }, args.join(' '))
+})
+
+t.test('one failed request fails the command, with its reason', async t => {
+  let served = 0
+  const port = await serve(t, (_incoming, outgoing) => outgoing.writeHead(++served === 1 ? 403 : 200).end('not\n\x1b[2Jallowed'))
+  const { code, stdout, stderr } = await isthmus(['load', `http://127.0.0.1:${port}/`, '--duration', '200ms', '--connections', '2'])
+  t.equal(code, 1)
+  t.match(stdout, /^statuses .*403: 1\nlatency .*p50 .*p99\.9 /m)
+  t.match(stderr, /^1 of \d+ requests failed \(403: 1\)\. The first reason, for 403: not \S+\[2Jallowed$/m)
+  t.notMatch(stderr, '\x1b', 'the app cannot control the terminal')
+})
+
+t.test('the bundled program sends at a rate, shows progress, and reports after Ctrl-C', async t => {
+  const seen = new Set<string>()
+  const port = await serve(t, ({ method, headers, rawHeaders }, outgoing) => {
+    seen.add(`${method} ${headers['content-length']} ${rawHeaders.filter(each => /^host$/i.test(each)).length} ${headers.host}`)
+    outgoing.end('ok')
   })
-  const url = `http://127.0.0.1:${port}/`
-  const { code, stdout } = await run('--url', url, '--rate', '100', '--duration', '500ms', '--body-bytes', '100', '--json')
-  t.equal(code, 0)
-  const report = JSON.parse(stdout) as { mode: string; answered: number; errors: number }
-  t.match(report, { mode: 'open', errors: 0 })
-  t.ok(report.answered > 20, `${report.answered} answers`)
-  t.equal(longest, 100)
+  const flags = ['--rate', '100', '--duration', '1h', '--body-bytes', '100', '--header', 'Host: shop', '--json']
+  const running = start(process.execPath, [cliPath, 'load', '--url', `http://127.0.0.1:${port}/`, ...flags])
+  t.teardown(() => running.stop('SIGKILL'))
+  await until('progress is shown', async () => /^\d+ s: [1-9]\d* requests .*, 0 failed$/m.test(running.log()))
+  running.child.kill('SIGINT')
+  const [code] = await once(running.child, 'close')
+  t.equal(code, 130)
+  t.match(JSON.parse(/^{.*/m.exec(running.log())![0]), { mode: 'open', rate: 100, errors: 0 })
+  t.strictSame([...seen], ['POST 100 1 shop'])
 })

@@ -10,15 +10,22 @@ import { Recorder, Samples, type LoadReport } from './recorder.ts'
 export interface Wish {
   connections: number
   durationMs: number
+  /** Pass a recorder to read the counts during the run. */
+  recorder?: Recorder
+  /** Ends the run early. Open requests are still awaited. */
+  signal?: AbortSignal
 }
 
-/** Time to wait for responses after the last request was due. */
-const settleMs = 5000
+/** Limits the memory of an overloaded open loop. Further due requests count as unanswered. */
+const maxWaiting = 1_000_000
+const overloaded = 'the request was due, but its response had not arrived; lower --rate, or raise --connections'
 /** Delay after a refused connection, to avoid a busy loop. */
 const pauseMs = 100
 
-export async function closedLoop(target: Target, { connections, durationMs }: Wish): Promise<LoadReport> {
-  const recorder = new Recorder()
+export async function closedLoop(
+  target: Target,
+  { connections, durationMs, recorder = new Recorder(), signal }: Wish,
+): Promise<LoadReport> {
   const startMs = nowMs()
   const endMs = startMs + durationMs
   const all = Array.from({ length: connections }, () => new Connection(target))
@@ -28,9 +35,9 @@ export async function closedLoop(target: Target, { connections, durationMs }: Wi
         new Promise<void>(resolve => {
           const next = (): void => {
             const sentMs = nowMs()
-            if (sentMs >= endMs) return resolve()
-            connection.send(outcome => {
-              recorder.record(outcome, nowMs() - sentMs)
+            if (sentMs >= endMs || signal?.aborted) return resolve()
+            connection.send((outcome, reason) => {
+              recorder.record(outcome, nowMs() - sentMs, reason)
               if (outcome === 'connect') setTimeout(next, pauseMs)
               else next()
             })
@@ -47,10 +54,10 @@ export async function closedLoop(target: Target, { connections, durationMs }: Wi
 /** With `usesAll`, the connections take turns; otherwise as few as possible are used. `source` provides the due times; tests pass their own. */
 export async function openLoop(
   target: Target,
-  { connections, durationMs, rate, usesAll }: Wish & { rate: number; usesAll?: boolean },
+  { connections, durationMs, rate, usesAll, recorder = new Recorder(), signal }: Wish & { rate: number; usesAll?: boolean },
   source: typeof arrivals = arrivals,
 ): Promise<LoadReport> {
-  const recorder = new Recorder()
+  const startMs = nowMs()
   const late = new Samples()
   const idle = Array.from({ length: connections }, () => new Connection(target))
   const all = [...idle]
@@ -61,8 +68,8 @@ export async function openLoop(
 
   const send = (connection: Connection, intendedMs: number): void => {
     open += 1
-    connection.send(outcome => {
-      recorder.record(outcome, nowMs() - intendedMs)
+    connection.send((outcome, reason) => {
+      recorder.record(outcome, nowMs() - intendedMs, reason)
       open -= 1
       if (outcome === 'connect') setTimeout(() => take(connection), pauseMs)
       else take(connection)
@@ -79,15 +86,17 @@ export async function openLoop(
     if (open === 0) settled()
   }
 
-  await source({ rate, durationMs }, intendedMs => {
+  await source({ rate, durationMs, signal }, intendedMs => {
     late.add(nowMs() - intendedMs)
     const connection = usesAll ? idle.shift() : idle.pop()
     if (connection) send(connection, intendedMs)
-    else waiting.push(intendedMs)
+    else if (waiting.length < maxWaiting) waiting.push(intendedMs)
+    else recorder.record('unanswered', 0, overloaded)
   })
+  const seconds = (signal?.aborted ? nowMs() - startMs : durationMs) / 1000
   if (open > 0 || first < waiting.length) {
     await new Promise<void>(resolve => {
-      const timer = setTimeout(resolve, settleMs)
+      const timer = setTimeout(resolve, target.timeoutMs)
       settled = () => {
         clearTimeout(timer)
         resolve()
@@ -95,7 +104,9 @@ export async function openLoop(
     })
   }
   const unanswered = open + (waiting.length - first)
-  for (let i = 0; i < unanswered; i++) recorder.record('unanswered', 0)
+  for (let i = 0; i < unanswered; i++) recorder.record('unanswered', 0, overloaded)
+  // A connection that pauses after a refusal must find nothing more to send.
+  waiting.length = 0
   all.forEach(each => each.close())
-  return recorder.report({ mode: 'open', connections, rate, seconds: durationMs / 1000, lateMs: late.latency() })
+  return recorder.report({ mode: 'open', connections, rate, seconds, lateMs: late.latency() })
 }

@@ -11,11 +11,12 @@ export interface Head {
 }
 
 /** Maximum length of a head. */
-export const maxHeadBytes = 65_536
+const maxHeadBytes = 65_536
 /** Maximum length of a chunk's size line. */
 const maxChunkLineBytes = 1024
+const maxErrorBodyBytes = 1024
 
-export function readHead(text: string, method: string): Head | string {
+function readHead(text: string, method: string): Head | string {
   const match = /^HTTP\/1\.([01]) (\d{3})[ \r]/.exec(text)
   if (!match) return `no HTTP/1.1 response: ${JSON.stringify(text.slice(0, 40))}`
   const status = Number(match[2])
@@ -44,11 +45,17 @@ export class ResponseReader {
   #head: Head | undefined
   #left = 0
   #chunks: 'size' | 'data' | 'trailers' = 'size'
+  #errorBody = noBytes
   #lastText = ''
   #lastHead: Head | undefined
 
   constructor(method: string) {
     this.#method = method
+  }
+
+  /** The beginning of the last response's body, if its status is 400 or above. Otherwise empty. */
+  get errorBody(): string {
+    return this.#errorBody === noBytes ? '' : this.#errorBody.toString()
   }
 
   /** The response that these bytes complete; undefined if it is incomplete; a text if it is invalid. */
@@ -69,6 +76,7 @@ export class ResponseReader {
       this.#head = head
       this.#left = typeof head.length === 'number' ? head.length : 0
       this.#chunks = 'size'
+      this.#errorBody = noBytes
     }
     return this.#body(this.#head, data)
   }
@@ -88,8 +96,9 @@ export class ResponseReader {
   }
 
   #body(head: Head, data: Buffer): Head | string | undefined {
-    if (head.length === 'close') return undefined
     if (head.length === 'chunked') return this.#chunked(head, data)
+    this.#noteBody(head, data, data.length)
+    if (head.length === 'close') return undefined
     if (data.length > this.#left) return 'bytes after the response'
     this.#left -= data.length
     return this.#left === 0 ? this.#done(head) : undefined
@@ -99,6 +108,7 @@ export class ResponseReader {
     let data = bytes
     for (;;) {
       if (this.#chunks === 'data') {
+        this.#noteBody(head, data, this.#left - 2)
         if (data.length < this.#left) {
           this.#left -= data.length
           return undefined
@@ -124,6 +134,11 @@ export class ResponseReader {
       this.#left = Number.parseInt(size[1]!, 16) + 2
       this.#chunks = this.#left === 2 ? 'trailers' : 'data'
     }
+  }
+
+  #noteBody({ status }: Head, data: Buffer, length: number): void {
+    const wanted = Math.min(length, maxErrorBodyBytes - this.#errorBody.length)
+    if (status >= 400 && wanted > 0) this.#errorBody = Buffer.concat([this.#errorBody, data.subarray(0, wanted)])
   }
 
   #done(head: Head): Head {

@@ -17,12 +17,15 @@ export function exponentialGapMs(rate: number, uniform: number): number {
 export interface ArrivalsWish {
   rate: number
   durationMs: number
+  signal?: AbortSignal | undefined
 }
 
-/** Calls `due` at each arrival with its time. Ends after the last one. */
-export function arrivals(wish: ArrivalsWish, due: (intendedMs: number) => void): Promise<void> {
+/** Calls `due` at each arrival with its time. Ends after the last one, or when `signal` is aborted. */
+export function arrivals({ signal, ...wish }: ArrivalsWish, due: (intendedMs: number) => void): Promise<void> {
   return new Promise((resolve, reject) => {
+    // For the bundled program, scripts/build-program.js puts this file beside the bundles.
     const thread = new Worker(new URL('./arrivals-thread.js', import.meta.url), { workerData: wish })
+    signal?.addEventListener('abort', () => void thread.terminate())
     thread.on('message', due)
     thread.once('error', reject)
     thread.once('exit', () => resolve())

@@ -37,7 +37,7 @@ export function unknownAddressText(address: string): string {
   return `${address} is not the virtual address of a service; look up the service's .virtual name again, or call that name`
 }
 
-function derivedOwner(address: string, builder: SnapshotBuilder, context: WithTables): UpstreamName | undefined {
+export function derivedOwner(address: string, builder: SnapshotBuilder, context: WithTables): UpstreamName | undefined {
   const reserved = builder.read(context.tables.reservations.at(address))
   if (reserved) return reserved.isDerived && isCallable(reserved, builder, context) ? reserved : undefined
   const candidates = namesWithHash(address, builder, context)

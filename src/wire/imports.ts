@@ -6,7 +6,7 @@ export const importsPath = '/v1/isthmus/imports'
 export interface ImportRow {
   /** The peer's service. It ends in `*` for an import that matches no service yet. */
   Service: string
-  /** The peer, or `*` for an import that applies to all peers without their own entry. */
+  /** The peer, or `*` for an import that applies to all peers without their own entry, or to all. */
   Peer: string
   /** The local caller, or `*` for all callers without their own row. Empty for an import without callers. */
   Caller: string
@@ -15,9 +15,13 @@ export interface ImportRow {
    * - `listed`: an import names this service and caller.
    * - `wildcard`: a wider import allows the call.
    * - `open`: no entry applies to the peer.
-   * - `refused`: an entry applies, and does not list the caller.
+   * - `refused`: an entry applies, and does not list the caller, or has an exception for it.
    */
   Consent: 'listed' | 'wildcard' | 'open' | 'refused'
+  /** Whether an import from all peers allows the call. */
+  IsFromAllPeers?: boolean
+  /** Only for the peer `*`: the peers at which an exception refuses the call. */
+  ExceptedPeers?: string[]
   Hosts: string[]
   /** The origins of the web pages that the imports admit. Absent if there are none. */
   AllowedOrigins?: string[]

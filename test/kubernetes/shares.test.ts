@@ -181,6 +181,27 @@ t.test('an Import needs consent, adds only its own callers, and never opens the 
   t.same(stored(), [], 'the empty entry still refuses all callers')
 })
 
+t.test('resources and commands share the imports from all peers and their exceptions', async t => {
+  const { parts, apply, remove, cli } = await startSharingScene(t)
+  const stored = () => {
+    const { allPeers, exceptions } = parts.tables.configEntry('imported-services', '*').value!
+    return { allPeers, exceptions }
+  }
+  const [db, api] = [
+    { name: 'db', callers: ['job'] },
+    { name: 'api', callers: ['web'] },
+  ]
+  await cli('import wiki@west --for job')
+  await cli('import db@* --for job --all-peers')
+  await cli('unimport db@west')
+  t.match(await apply('isthmus', 'importedservices/all', { peer: '*', allPeers: [api] }), /^True/)
+  t.match(await cli('unimport api@west'), /^0 /, "a command may add an exception to a resource's import")
+  const exceptions = ['db', 'api'].map(name => ({ peer: 'west', name, callers: ['*'] }))
+  t.same(stored(), { allPeers: [db, api], exceptions })
+  await remove('isthmus', 'importedservices/all')
+  t.same(stored(), { allPeers: [db], exceptions }, 'what commands wrote outlives the resource')
+})
+
 t.test('a resource gets the warnings of config write, at apply and in its status', async t => {
   const { apply, review, cli, addPod } = await startSharingScene(t)
   await addPod('shop', 'orders').register()

@@ -30,6 +30,14 @@ t.test('an import is added and withdrawn beside the terms of the peer', { skip }
   await seen(page, 'Not imported')
   await answers(403)
   faults.push(...(await inspect(page, 'imports-2-withdrawn')))
+  const AllPeers = [{ Name: 'api', Callers: ['web'], AllowedOrigins: ['https://app.example'] }]
+  await east.api('PUT', '/v1/config', { Kind: 'imported-services', Name: '*', AllPeers })
+  await seen(page, 'from all peers')
+  await seen(page, 'Admits web pages of https://app.example')
+  await answers(200)
+  await press(page, 'Unimport api@west for web')
+  await save(page)
+  await answers(403)
   t.same(faults, [])
 })
 

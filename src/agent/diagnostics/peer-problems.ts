@@ -1,7 +1,6 @@
 /** Reports why a peering does not work, as far as this side can know it. A partner that has not accepted its invitation is no outage. */
 import { X509Certificate } from 'node:crypto'
 import { sentence } from '../../lib/text/sentence.ts'
-import { importEntryOf } from '../../mesh/authorization/imports.ts'
 import { type PeeringHealth, refusedKeysText } from '../../mesh/peering/peering-health.ts'
 import { type StoredPeering, type TrustBundle, dialledServers, hasEnded, isAway } from '../../mesh/peering/peering.ts'
 import { type PeerCondition, shortTime } from '../../mesh/records/traffic-summary.ts'
@@ -79,9 +78,9 @@ function ofStream(link: Link): Found | undefined {
 }
 
 function isInUse(peer: string, tables: Tables): boolean {
-  const imports = importEntryOf(tables.configEntries('imported-services').value, peer)
+  const imports = tables.configEntry('imported-services', peer).value
   const exports = tables.configEntry('exported-services', tables.partitionName).value
-  return (imports?.name === peer && imports.services.some(each => each.callers.length > 0)) || namesExportedTo(exports, peer).size > 0
+  return imports?.services.some(each => each.callers.length > 0) || namesExportedTo(exports, peer).size > 0
 }
 
 /** On a single host, the stream and the calls fail together. */

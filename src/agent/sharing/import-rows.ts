@@ -1,12 +1,23 @@
 /** Joins the imported-services entries with the services that peers export, and with the terms of access that peers have sent for them. */
 import { compareText } from '../../lib/collections/order.ts'
-import { importEntryOf, importedHosts, importedOrigins, mayImport } from '../../mesh/authorization/imports.ts'
+import {
+  coversCall,
+  exceptionsOf,
+  importEntryOf,
+  importedHosts,
+  importedOrigins,
+  importListsOf,
+  importsOfCall,
+  mayImport,
+} from '../../mesh/authorization/imports.ts'
+import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import { quotaText } from '../../mesh/config/quotas.ts'
 import { coversService, hostsOfService } from '../../mesh/names/imported-hosts.ts'
 import { nameKey, sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { hasEnded } from '../../mesh/peering/peering.ts'
 import { type KnownTerms, requestsText, shareOf } from '../../mesh/sharing/terms.ts'
 import type { ImportRow } from '../../wire/imports.ts'
+import { storedImportsOf } from '../catalog/tables/stored-imports.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 
 export function importRows(tables: Tables): ImportRow[] {
@@ -16,19 +27,26 @@ export function importRows(tables: Tables): ImportRow[] {
 }
 
 export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
-  const entries = [...new Set([peer, '*'])].flatMap(name => tables.configEntry('imported-services', name).value ?? [])
+  const entries = storedImportsOf(peer, tables)
   const peering = tables.peering(peer).value
   const terms = peering && !hasEnded(peering) ? peering.terms : undefined
   const entry = importEntryOf(entries, peer)
+  const lists = importListsOf(entries, peer)
+  const ownItems = lists.flatMap(list => (list.entry === peer ? list.items : []))
+  const items = [
+    ...lists.flatMap(list => list.items),
+    // A caller with an exception of its own needs a row, because the row for `*` would cover it.
+    ...exceptionsOf(entries, peer).filter(each => !each.callers.includes('*')),
+  ]
   const hosts = importedHosts(entries)
   const exported = new Set(tables.importedServices(peer).value.map(({ service }) => nameKey(withoutSuffix(service))))
   const shares = groupedByService(terms)
   const known = [...new Set([...exported, ...shares.keys()])]
-  const unmatched = (entry?.name === peer ? entry.services : []).filter(({ name }) => !known.some(each => coversService(name, each)))
-  return [...known, ...unmatched.map(each => nameKey(each.name))].sort(compareText).flatMap(service => {
+  const unmatched = ownItems.filter(({ name }) => !known.some(each => coversService(name, each)))
+  return [...known, ...new Set(unmatched.map(each => nameKey(each.name)))].sort(compareText).flatMap(service => {
     const own = shares.get(service)
-    const listed = entry?.services.flatMap(({ name, callers }) => (coversService(name, service) ? callers : [])) ?? []
-    const item = entry?.name === peer ? entry.services.find(each => nameKey(each.name) === service) : undefined
+    const listed = items.flatMap(({ name, callers }) => (coversService(name, service) ? callers : []))
+    const ownCallers = new Set(ownItems.flatMap(each => (nameKey(each.name) === service ? each.callers : [])))
     const named = [...(own?.grants ?? []), ...(own?.ended ?? [])].map(each => each.caller)
     // If the peer names the allowed callers, an import for the caller `*` adds no row of its own.
     const callers = new Set([...named, ...listed.filter(each => each !== '*' || named.length === 0)])
@@ -36,7 +54,7 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
     const origins = importedOrigins(entries, service, peer)
     const consentOf = (caller: string): ImportRow['Consent'] => {
       if (!entry) return 'open'
-      if (item?.callers.includes(caller)) return 'listed'
+      if (ownCallers.has(caller)) return 'listed'
       return mayImport(entries, caller, service, peer) ? 'wildcard' : 'refused'
     }
     return (callers.size > 0 ? [...callers].sort(compareText) : [entry ? '' : '*']).map((caller): ImportRow => ({
@@ -44,12 +62,26 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
       Peer: peer,
       Caller: caller,
       Consent: consentOf(caller),
+      ...allPeersOfRow(entries, caller, service, peer),
       Hosts: hostsOfService(hosts, { service, peer }),
       ...(origins.length > 0 && { AllowedOrigins: origins }),
       ...termsOfRow(own, service, caller, isKnown),
       PeerLimits: quotaText(terms?.peerLimits),
     }))
   })
+}
+
+function allPeersOfRow(
+  entries: readonly ImportedServices[],
+  caller: string,
+  service: string,
+  peer: string,
+): Pick<ImportRow, 'IsFromAllPeers' | 'ExceptedPeers'> {
+  const exceptions = (peer === '*' && entries[0]?.exceptions?.filter(each => coversCall(each, caller, service))) || []
+  return {
+    ...(importsOfCall(entries, caller, service, peer).allowing.some(list => list.isForAllPeers) && { IsFromAllPeers: true }),
+    ...(exceptions.length > 0 && { ExceptedPeers: [...new Set(exceptions.map(each => each.peer))] }),
+  }
 }
 
 /**

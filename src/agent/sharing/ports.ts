@@ -4,10 +4,10 @@ import { portLine, portTarget } from '../../mesh/catalog/managed-service.ts'
 import type { Upstream } from '../../mesh/catalog/service.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
-import { importDiff, withoutParts } from '../../mesh/sharing/import-items.ts'
+import { importDiff, withExceptions, withoutParts } from '../../mesh/sharing/import-items.ts'
 import type { ConfigEntries } from '../catalog/entries/config-entries.ts'
 import { managedSidecars, putPending } from '../catalog/pending-changes.ts'
-import type { ImportedService } from '../../mesh/config/imported-services.ts'
+import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { PortOwners } from '../catalog/port-owners.ts'
 
@@ -18,7 +18,7 @@ export interface ClosedPort {
 
 /**
  * Closes the ports of all hosts that lead to these services of a peer, or to any if `services` is empty. The same transaction withdraws
- * their imports. `diff` describes the change of the imports.
+ * their imports for `host`, including those from all peers. `diff` describes the change of the imports.
  */
 export async function closePorts(
   { peer, services, isDryRun }: { peer: string; services: readonly string[]; isDryRun?: boolean | undefined },
@@ -26,11 +26,19 @@ export async function closePorts(
   writers: { configEntries: ConfigEntries; portOwners: PortOwners },
 ): Promise<{ closed: ClosedPort[]; diff: string[] }> {
   const isNamed = (service: string) => services.length === 0 || services.some(each => isSameName(each, service))
+  const peering = tables.peering(peer).value
+  const isPeer = peering !== undefined && !peering.guest
   let [closed, diff]: [ClosedPort[], string[]] = [[], []]
-  const edit = (items: ImportedService[] | undefined) => {
-    const kept = items?.flatMap(item => (isNamed(item.name) ? withoutParts(item, { callers: [hostService] }) : item))
-    diff = importDiff(peer, items, kept)
-    return diff.length > 0 ? kept : undefined
+  const edit = (stored: (name: string) => ImportedServices | undefined) => {
+    const [own, common] = [stored(peer), isPeer ? stored('*') : undefined]
+    const kept = own?.services.flatMap(item => (isNamed(item.name) ? withoutParts(item, { callers: [hostService] }) : item)) ?? []
+    const edited = [
+      ...(own ? [{ ...own, services: kept }] : []),
+      ...(common ? [withExceptions(common, { peer, services, callers: [hostService] })] : []),
+    ]
+    const diffOf = (entry: ImportedServices) => importDiff(entry.name, stored(entry.name), entry)
+    diff = edited.flatMap(diffOf)
+    return edited.filter(each => diffOf(each).length > 0)
   }
   const alongside = () => {
     closed = managedSidecars(hostService, tables).flatMap(({ node: { node }, service }) =>
@@ -43,7 +51,7 @@ export async function closePorts(
       .map(([node, ports]) => putPending(node, { service: hostService, closedPorts: ports.map(each => portTarget(each.port)) }, tables))
     return { ops: writes.flatMap(each => each.ops), compare: writes.flatMap(each => each.compare) }
   }
-  await writers.configEntries.changeImports(peer, edit, { isDryRun, alongside })
+  await writers.configEntries.changeImports(edit, { isDryRun, alongside })
   if (!isDryRun) for (const { port } of closed) await writers.portOwners.record(port)
   if (!isDryRun && new Set(closed.map(each => each.node)).size > maxNodes) await closePorts({ peer, services }, tables, writers)
   return { closed, diff }

@@ -10,7 +10,7 @@ import { isSuspended, resumeAdvice, suspensionText } from '../../mesh/sharing/su
 import { expiryText, renewalAdvice, type PeerCaller } from '../../mesh/sharing/shares.ts'
 import type { IntentionsEntry } from '../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../mesh/peering/freshness.ts'
-import { importEntryOf } from '../../mesh/authorization/imports.ts'
+import { importDecision } from '../../mesh/authorization/imports.ts'
 import { termsText } from '../../mesh/sharing/terms.ts'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../mesh/plan/plan.ts'
@@ -92,7 +92,7 @@ function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Enter
     caller: undefined,
     peer: name => peerFacts(name, context, peerings),
     imported: (service, peer) => importedFacts(service, peer, context, peerings),
-    importEntry: peer => importEntryOf(tables.configEntries('imported-services').value, peer)?.name,
+    importDecision: (caller, { service, peer }) => importDecision(tables.configEntries('imported-services').value, caller, service, peer),
     terms: (service, peer, caller) => termsText(tables.peering(peer).value?.terms, service, caller),
     consumers: service => consumersOf(service, new SnapshotBuilder(), context),
     unknownConsumers: service =>

@@ -11,6 +11,7 @@ import { isSameName } from '../../mesh/names/service-name.ts'
 import { leadsToService, type CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { holdPortKey, hostService } from '../../mesh/catalog/single-host.ts'
 import { withPending } from '../catalog/pending-changes.ts'
+import { storedImportsOf } from '../catalog/tables/stored-imports.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import { gatewaysOf, isProxyDown } from './registered-proxies.ts'
 
@@ -45,7 +46,7 @@ export function closedUpstreams(instance: CheckServiceNode, tables: Tables, peer
 }
 
 function missingImport(caller: string, service: string, peer: string, tables: Tables): ClosedUpstream['refusal'] {
-  if (mayImport(tables.configEntries('imported-services').value, caller, service, peer)) return undefined
+  if (mayImport(storedImportsOf(peer, tables), caller, service, peer)) return undefined
   return {
     cause: 'no import allows it',
     advice: `${removal(caller, service, peer)}, or allow it: ${importCommand(caller, { service, peer })}`,

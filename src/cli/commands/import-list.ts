@@ -5,6 +5,7 @@
 import type { AgentClient } from '../../api-client/client.ts'
 import { doing } from '../../api-client/errors.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
+import { listed } from '../../lib/text/listed.ts'
 import { nearName } from '../../lib/text/near-name.ts'
 import { pagesText } from '../../mesh/match/allowed-origin.ts'
 import { coversService } from '../../mesh/names/imported-hosts.ts'
@@ -29,7 +30,7 @@ export async function listImports({ client, flags, args, context }: AgentCall<{ 
     )
   const cells = rows.map(row => [
     `${row.Service}@${row.Peer}`,
-    `${row.Caller}${row.Consent === 'refused' ? ' (not imported)' : ''}`.trim() || '-',
+    `${row.Caller}${row.Consent === 'refused' ? ' (not imported)' : row.IsFromAllPeers ? ' (from all peers)' : ''}`.trim() || '-',
     row.Hosts.join(', ') || '-',
     row.Share === 'active' ? row.Access : shareTexts[row.Share],
     [row.Limits, row.PeerLimits && `cluster: ${row.PeerLimits}`].filter(Boolean).join('; ') || '-',
@@ -46,6 +47,9 @@ export async function listImports({ client, flags, args, context }: AgentCall<{ 
     ),
     ...peersWith(row => row.IsForAll === true).map(
       peer => `where ${peer} shares with all your services, it may still deny single ones, which its terms never show`,
+    ),
+    ...rows.flatMap(({ Service, Caller, ExceptedPeers }) =>
+      ExceptedPeers ? `the import of ${Service}@* for ${Caller} does not apply to ${listed(ExceptedPeers)}` : [],
     ),
     ...peersWith(row => row.Consent === 'open').map(peer => `${peer} has no imports, so every local service may call what it shares`),
     ...peersWith(row => row.Share === 'unknown' && row.Peer !== '*').map(

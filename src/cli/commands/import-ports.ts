@@ -5,18 +5,10 @@ import { printAccess } from '../access-report.ts'
 import { type AgentCall, checkFormat, say } from '../command.ts'
 import { hostOperation } from '../host-operation.ts'
 import { printNotes } from '../known-names.ts'
-
-export interface PortFlags {
-  for?: string[]
-  host?: string[]
-  listen?: string
-  allowOrigin?: string[]
-  dryRun?: boolean
-  format: string
-}
+import type { ImportFlags, Targets } from './import-entries.ts'
 
 /** Returns false if a proxy has not confirmed the change. */
-export async function openPort(call: AgentCall<PortFlags>, targets: ReadonlyMap<string, string[]>): Promise<boolean> {
+export async function openPort(call: AgentCall<ImportFlags>, targets: Targets): Promise<boolean> {
   const { flags, context } = call
   const format = checkFormat(flags.format)
   const result = await hostOperation<PortResult>(call, '--listen', 'PUT', portsPath, {
@@ -46,7 +38,7 @@ export async function servicesWithPorts({ client }: AgentCall, Peer: string): Pr
   }
 }
 
-export function closePortsOf({ client, flags }: AgentCall<PortFlags>, Peer: string, Services: string[]): Promise<PortResult> {
+export function closePortsOf({ client, flags }: AgentCall<ImportFlags>, Peer: string, Services: string[]): Promise<PortResult> {
   return doing(
     `closing the ports to ${Peer}`,
     client.json<PortResult>('DELETE', portsPath, { body: { Peer, Services, DryRun: flags.dryRun } }),

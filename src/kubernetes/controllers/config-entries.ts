@@ -154,9 +154,9 @@ async function define(scope: Scope, kind: ConfigEntryKind, resource: CustomResou
   const entry = { ...defined, meta: resourceMeta(source) }
   if (isTenants && entry.kind === 'service-defaults' && entry.destination) throw operatorsOnly(scope, 'a resource with spec.destination')
   if (entry.kind === 'mesh' && hasGateway(scope)) entry.peering ??= throughGateways
-  // A resource that replaces an entry written outside Kubernetes must not silently drop that entry's restrictions. Intentions are exempt,
-  // because a resource does not replace the sources that commands wrote.
-  const isReplaced = stored?.meta?.[sourceMeta] === undefined && kind !== 'service-intentions'
+  // A resource that replaces an entry written outside Kubernetes must not silently drop that entry's restrictions. Intentions and imports
+  // are exempt, because a resource does not replace the sources and exceptions that commands wrote.
+  const isReplaced = stored?.meta?.[sourceMeta] === undefined && kind !== 'service-intentions' && kind !== 'imported-services'
   // Nor does it replace the Meta that commands wrote.
   const [omitted] = isReplaced
     ? omittedRestrictions(stored, normaliseConfigEntry({ ...entry, meta: stored?.meta }, tables.partitionName))

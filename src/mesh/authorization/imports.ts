@@ -1,49 +1,121 @@
 /**
  * Applies the `imported-services` entries: who may call a peer's service, and which host names lead to it. Without an entry for the peer or for `*`,
- * every local service may call. With one, only the listed pairs may.
+ * every local service may call. With one, only the listed pairs may. The functions for one peer need only its entry and that of `*`.
  */
+import { groupBy } from '../../lib/collections/group-by.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
-import type { ImportedServices } from '../config/imported-services.ts'
+import { hostService } from '../catalog/single-host.ts'
+import type { ImportedService, ImportedServices, ImportException } from '../config/imported-services.ts'
 import { coversService, serviceOfHost, servicePlaceholder, type ImportedHost } from '../names/imported-hosts.ts'
 import { nameKey } from '../names/service-name.ts'
 
 /** The fields of an `imported-services` entry that decide who may call. */
-export type Consent = Pick<ImportedServices, 'name' | 'services'>
+export type Consent = Pick<ImportedServices, 'name' | 'services' | 'allPeers' | 'exceptions'>
 
-/** Returns the entry that applies to `peer`: the one with its name, or else `*`. */
+/** The `Services` or the `AllPeers` of the entry that `entry` names. */
+export interface ImportList {
+  entry: string
+  isForAllPeers: boolean
+  items: readonly ImportedService[]
+}
+
+/** Returns the entry whose `Services` apply to `peer`: the one with its name, or else `*`. */
 export function importEntryOf<T extends Consent>(entries: readonly T[], peer: string): T | undefined {
-  return entries.find(each => each.name === nameKey(peer)) ?? entries.find(each => each.name === '*')
+  return entryNamed(entries, peer) ?? entryNamed(entries, '*')
 }
 
-/**
- * True if the caller is listed in any item that covers the service. The caller's name is compared exactly, like the source of an allow
- * intention. For a local service, which is always allowed, pass an empty string as the peer.
- */
+/** Returns the lists that apply to a peer, regardless of its exceptions. There are none if every call is allowed. */
+export function importListsOf(entries: readonly Consent[], peer: string): ImportList[] {
+  const entry = importEntryOf(entries, peer)
+  const allPeers = entryNamed(entries, '*')?.allPeers
+  return [
+    ...(entry ? [{ entry: entry.name, isForAllPeers: false, items: entry.services }] : []),
+    ...(allPeers ? [{ entry: '*', isForAllPeers: true, items: allPeers }] : []),
+  ]
+}
+
+export function exceptionsOf(entries: readonly Consent[], peer: string): readonly ImportException[] {
+  const exceptions = entryNamed(entries, '*')?.exceptions
+  return exceptions ? lookUp(exceptions, each => each.peer, nameKey(peer)) : []
+}
+
+/** The caller's name is compared exactly, like the source of an allow intention. */
+export function coversCall({ name, callers }: ImportedService, caller: string, service: string): boolean {
+  return coversService(name, service) && (callers.includes(caller) || callers.includes('*'))
+}
+
+/** Returns the lists that allow a call, and the exception if that is all which keeps the entry `*` from allowing it. */
+export function importsOfCall(
+  entries: readonly Consent[],
+  caller: string,
+  service: string,
+  peer: string,
+): { allowing: ImportList[]; exception: ImportException | undefined } {
+  const covers = (item: ImportedService) => coversCall(item, caller, service)
+  const listing = importListsOf(entries, peer).filter(list => list.items.some(covers))
+  const exception = listing.some(list => list.entry === '*') ? exceptionsOf(entries, peer).find(covers) : undefined
+  return { allowing: listing.filter(list => !exception || list.entry !== '*'), exception }
+}
+
+/** Decides whether the imports allow a call. For a local service, which is always allowed, pass an empty string as the peer. */
 export function mayImport(entries: readonly Consent[], caller: string, service: string, peer: string): boolean {
-  const entry = peer === '' ? undefined : importEntryOf(entries, peer)
-  return (
-    !entry ||
-    entry.services.some(({ name, callers }) => coversService(name, service) && callers.some(each => each === caller || each === '*'))
-  )
+  return peer === '' || !importEntryOf(entries, peer) || importsOfCall(entries, caller, service, peer).allowing.length > 0
 }
 
-/**
- * The origins of the web pages that the imports admit to a service, besides those of its port. `entries` must include that of the peer and
- * that of `*`, where they exist.
- */
+/** The entry that decides about a call, and the exception in it that refuses the call, if any. */
+export interface ImportDecision {
+  entry: string
+  exception?: ImportException | undefined
+}
+
+/** Explains `mayImport`. Returns undefined if no entry applies. */
+export function importDecision(entries: readonly Consent[], caller: string, service: string, peer: string): ImportDecision | undefined {
+  const { allowing, exception } = importsOfCall(entries, caller, service, peer)
+  if (allowing[0]) return { entry: allowing[0].entry }
+  const entry = exception ? '*' : importEntryOf(entries, peer)?.name
+  return entry === undefined ? undefined : { entry, exception }
+}
+
+/** Returns the lists whose origins apply to a service. An exception for the caller `host` also ends the origins of the entry `*`. */
+export function originListsOf(entries: readonly Consent[], service: string, peer: string): ImportList[] {
+  const isExcepted = exceptionsOf(entries, peer).some(each => coversCall(each, hostService, service))
+  return importListsOf(entries, peer).filter(list => !isExcepted || list.entry !== '*')
+}
+
+/** The origins of the web pages that the imports admit to a service, besides those of its port. */
 export function importedOrigins(entries: readonly Consent[], service: string, peer: string): string[] {
-  const items = importEntryOf(entries, peer)?.services.filter(each => coversService(each.name, service)) ?? []
+  const items = originListsOf(entries, service, peer).flatMap(list => list.items.filter(each => coversService(each.name, service)))
   return [...new Set(items.flatMap(each => each.allowedOrigins ?? []))]
 }
 
 /** Reduces the entries to the services that one caller may call, so that its proxy learns nothing about other callers. */
 export function importsOfCaller(entries: readonly Consent[], caller: string): Consent[] {
-  return entries.map(({ name, services }) => ({
+  const isOwn = ({ callers }: ImportedService) => callers.includes(caller) || callers.includes('*')
+  const reduced = ({ name }: ImportedService) => ({ name, callers: [caller] })
+  return entries.map(({ name, services, allPeers, exceptions }) => ({
     name,
-    services: services
-      .filter(({ callers }) => callers.includes(caller) || callers.includes('*'))
-      .map(each => ({ name: each.name, callers: [caller] })),
+    services: services.filter(isOwn).map(reduced),
+    ...(allPeers && { allPeers: allPeers.filter(isOwn).map(reduced) }),
+    ...(exceptions && { exceptions: exceptions.filter(isOwn).map(each => Object.assign(reduced(each), { peer: each.peer })) }),
   }))
+}
+
+function entryNamed<T extends Consent>(entries: readonly T[], name: string): T | undefined {
+  return lookUp(entries, each => each.name, nameKey(name))[0]
+}
+
+const indexes = new WeakMap<object, Map<string, unknown[]>>()
+
+/** Indexes a long list at its first use, because callers ask about each of a thousand peers. The list must not change afterwards. */
+function lookUp<T>(list: readonly T[], keyOf: (item: T) => string, key: string): T[] {
+  if (list.length < 16) return list.filter(each => keyOf(each) === key)
+  if (!indexes.has(list)) indexes.set(list, groupBy(list, keyOf))
+  return (indexes.get(list)!.get(key) ?? []) as T[]
+}
+
+/** The command that ends an exception. */
+export function reopenCommand({ name, peer }: ImportException): string {
+  return `isthmus import ${shellWord(`${name}@${peer}`)} --all-peers`
 }
 
 /** The command that allows a call. */

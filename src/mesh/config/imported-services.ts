@@ -20,14 +20,26 @@ export const ImportedService = z.object({
 })
 export type ImportedService = z.infer<typeof ImportedService>
 
+/** Calls to one peer that the entry `*` does not allow, whatever else it lists. The peer's own entry may still allow them. */
+export const ImportException = z.object({ peer: z.string().default(''), ...ImportedService.pick({ name: true, callers: true }).shape })
+export type ImportException = z.infer<typeof ImportException>
+
 export const ImportedServices = z.object({
   kind: z.literal('imported-services'),
   /** Name of the peer, or `*` for all peers without an entry of their own. */
   name: z.string().default(''),
   services: z.array(ImportedService).default([]),
+  /** Only in the entry `*`: imports that also apply to the peers with an entry of their own. */
+  allPeers: z.array(ImportedService.omit({ hosts: true })).optional(),
+  /** Only in the entry `*`. A write that omits them keeps them (mesh/validation/restrictions.ts). */
+  exceptions: z.array(ImportException).optional(),
   ...indexes,
 })
 export type ImportedServices = z.infer<typeof ImportedServices>
+
+export function emptyImports(peer: string): ImportedServices {
+  return ImportedServices.parse({ kind: 'imported-services', name: peer })
+}
 
 const hostPattern = /^(?=.{1,253}$)[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?(?:\.[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?)*$/
 /** URL parsers read a host whose last label is a number as an IPv4 address. */
@@ -35,26 +47,51 @@ const addressPattern = /:.*:|(?:^|\.)(?:\d+|0x[\da-f]*)$/
 /** Matches a top-level domain, or a common public suffix under a country code, such as co.uk. */
 const registryPattern = /^(?:[^.]+|(?:ac|co|com|edu|go|gov|ne|net|or|org)\.[a-z]{2})$/
 
-export function normaliseImports(entry: ImportedServices): ImportedServices {
-  const services = entry.services.map(({ name, callers, hosts, allowedOrigins }) => ({
+export function normaliseImports({ allPeers, exceptions, ...entry }: ImportedServices): ImportedServices {
+  return {
+    ...entry,
+    services: entry.services.map(normaliseItem),
+    ...(allPeers?.length && { allPeers: allPeers.map(normaliseItem) }),
+    ...(exceptions && {
+      exceptions: exceptions.map(each => ({ peer: nameKey(each.peer), name: each.name, callers: [...new Set(each.callers)] })),
+    }),
+  }
+}
+
+function normaliseItem({ name, callers, hosts, allowedOrigins }: ImportedService): ImportedService {
+  return {
     name,
     callers: [...new Set(callers)],
     ...(hosts?.length && { hosts: hosts.map(hostKey) }),
     ...(allowedOrigins?.length && { allowedOrigins: [...new Set(allowedOrigins)] }),
-  }))
-  return { ...entry, services }
+  }
 }
 
 /** Validates a normalized entry in isolation. `hostConflict` in mesh/authorization/imports.ts looks for conflicts between hosts. */
-export function checkImportedServices({ name: peer, services }: ImportedServices): string | undefined {
+export function checkImportedServices({ name: peer, services, allPeers = [], exceptions = [] }: ImportedServices): string | undefined {
   if (peer !== '*' && !peerNamePattern.test(peer)) return 'Name must be the name of a peer, or "*" for all peers without an entry'
+  if (peer !== '*' && allPeers.length + exceptions.length > 0) return 'AllPeers and Exceptions belong in the entry whose Name is "*"'
+  return itemsProblem('Services', services, peer) ?? itemsProblem('AllPeers', allPeers, peer) ?? exceptionsProblem(exceptions)
+}
+
+function itemsProblem(field: string, items: readonly ImportedService[], peer: string): string | undefined {
   const seen = new Set<string>()
-  for (const [i, service] of services.entries()) {
+  for (const [i, service] of items.entries()) {
     const problem = seen.has(nameKey(service.name))
       ? `Name: ${service.name} is listed twice; merge the two items`
       : serviceProblem(service, peer)
-    if (problem !== undefined) return `Services[${i}].${problem}`
+    if (problem !== undefined) return `${field}[${i}].${problem}`
     seen.add(nameKey(service.name))
+  }
+  return undefined
+}
+
+function exceptionsProblem(exceptions: readonly ImportException[]): string | undefined {
+  for (const [i, exception] of exceptions.entries()) {
+    if (!peerNamePattern.test(exception.peer)) return `Exceptions[${i}].Peer must be the name of one peer`
+    if (exception.callers.length === 0) return `Exceptions[${i}].Callers is required; write "*" for all`
+    const problem = serviceProblem(exception, exception.peer)
+    if (problem !== undefined) return `Exceptions[${i}].${problem}`
   }
   return undefined
 }

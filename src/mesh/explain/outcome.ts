@@ -10,7 +10,7 @@ import type { ChainTarget, DiscoveryChain } from '../routing/discovery-chain.ts'
 import type { EntrySet } from '../validation/entry-set.ts'
 import { consumersIn, isExportedToPartition, withinCluster, withinPartition } from '../routing/exported.ts'
 import { afterNormalization, forwarded } from '../routing/forwarded.ts'
-import { importEntryOf, mayImport } from '../authorization/imports.ts'
+import { importDecision, mayImport } from '../authorization/imports.ts'
 import type { TokenReader } from '../authorization/jwt.ts'
 import { compileRouting, route, type SplitPlan, type ResolverPlan, type RoutingPlan } from '../routing/routing.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
@@ -172,7 +172,8 @@ export class Outcomes {
   /** A peer or another partition decides by its own entries. */
   #decidedElsewhere(name: ServiceName, call: CallEnds): TargetOutcome {
     if (!this.#isImported(name, call)) {
-      const text = `imported-services/${importEntryOf(this.#entries.all('imported-services'), name.peer)!.name} does not list the caller`
+      const { entry, exception } = importDecision(this.#entries.all('imported-services'), call.source.service, name.service, name.peer)!
+      const text = `imported-services/${entry} ${exception ? 'excepts' : 'does not list'} the caller`
       return { target: shown(name), verdict: 'deny', rule: '', text }
     }
     const obstacle = this.#context.obstacle?.(this.#entries, call, name)

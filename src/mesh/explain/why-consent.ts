@@ -1,5 +1,5 @@
 /** The step of `why` that checks whether this cluster's imports allow the caller to call a peer's service. */
-import { importCommand } from '../authorization/imports.ts'
+import { importCommand, reopenCommand } from '../authorization/imports.ts'
 import type { UpstreamPlan } from '../plan/plan.ts'
 import { shown } from '../names/service-name.ts'
 import type { WhyStep } from './why-report.ts'
@@ -15,12 +15,14 @@ export function endedStep({ resource: { service, peer, shareEnd = '' } }: Upstre
 export function consentStep(caller: string, plan: UpstreamPlan, scene: WhyScene): WhyStep | undefined {
   const { resource, problem } = plan
   if (problem?.code === 'share-ended') return endedStep(plan)
-  const name = resource.peer === '' ? undefined : scene.importEntry(resource.peer)
-  if (name === undefined) return undefined
-  const entry = `imported-services/${name}`
+  const decision = resource.peer === '' ? undefined : scene.importDecision(caller, resource)
+  if (decision === undefined) return undefined
+  const { exception } = decision
+  const entry = `imported-services/${decision.entry}`
   const from = provenanceOf(entry, scene)
   if (problem?.code !== 'not-imported')
     return { step: 'import', state: 'ok', text: `${entry} lets ${caller} call ${shown(resource)}`, from }
-  const text = `${entry} does not list ${caller} for ${shown(resource)}, so its proxy refuses the call`
-  return { step: 'import', state: 'failed', code: 'not-imported', text, from, next: `to allow it: ${importCommand(caller, resource)}` }
+  const text = `${entry} ${exception ? 'excepts' : 'does not list'} ${caller} for ${shown(resource)}, so its proxy refuses the call`
+  const command = exception ? reopenCommand(exception) : importCommand(caller, resource)
+  return { step: 'import', state: 'failed', code: 'not-imported', text, from, next: `to allow it: ${command}` }
 }

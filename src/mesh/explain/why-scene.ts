@@ -1,4 +1,5 @@
 /** The data about one call that the agent passes to `why`. */
+import type { ImportDecision } from '../authorization/imports.ts'
 import type { ConfigEntryKind } from '../config/config-entry.ts'
 import type { Freshness } from '../peering/freshness.ts'
 import type { Peering, PeeringState } from '../peering/peering.ts'
@@ -87,8 +88,8 @@ export interface WhyScene {
   caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined
   peer(name: string): PeerFacts | undefined
   imported(service: string, peer: string): ImportedFacts | undefined
-  /** The name of the `imported-services` entry that applies to a peer; undefined if none does. */
-  importEntry(peer: string): string | undefined
+  /** Returns undefined if no `imported-services` entry applies to the peer. */
+  importDecision(caller: string, target: { service: string; peer: string }): ImportDecision | undefined
   /** The terms that a peer has sent for a local caller, as a sentence. */
   terms(service: string, peer: string, caller: string): string | undefined
   /** Peers to which a name is exported. */

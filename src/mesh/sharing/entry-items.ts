@@ -1,9 +1,12 @@
 /** Splits a config entry into the items that commands and Kubernetes resources write independently, and joins them again. */
+import { groupBy } from '../../lib/collections/group-by.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { nameKey } from '../names/service-name.ts'
 import { configEntryKinds, type ConfigEntry, type EntryOf } from '../config/config-entry.ts'
+import type { ImportedService, ImportedServices } from '../config/imported-services.ts'
 import type { IntentionSource } from '../config/intention-entry.ts'
 import type { ServiceResolver } from '../config/routing-entry.ts'
+import { exceptionText } from './import-items.ts'
 import { isMemberSubset } from './share-members.ts'
 
 /** The kinds that the `share` and `import` commands write. An entry of any other kind has a single writer. */
@@ -18,8 +21,9 @@ export type Item =
   | { type: 'source'; source: IntentionSource }
   | { type: 'export'; service: string; peer?: string | undefined; partition?: string | undefined }
   | { type: 'member'; name: string; subset: NonNullable<ServiceResolver['subsets']>[string] }
-  | { type: 'import'; service: string; caller?: string; host?: string }
-  | { type: 'origin'; service: string; origin: string }
+  | { type: 'import'; service: string; caller?: string; host?: string; origin?: string; isForAllPeers?: true }
+  | { type: 'exception'; service: string; caller: string; peer: string }
+type ImportItem = Extract<Item, { type: 'import' }>
 
 export function isItemKind(kind: string): kind is ItemKind {
   return (itemKinds as readonly string[]).includes(kind)
@@ -34,16 +38,21 @@ export function itemKey(item: Item): string {
   const parts = (...all: (string | undefined)[]) => [item.type, ...all.map(each => encodeURIComponent(each ?? ''))].join('/')
   if (item.type === 'source') return parts(item.source.name, item.source.peer, item.source.partition)
   if (item.type === 'export') return parts(nameKey(item.service), item.peer, item.partition)
-  if (item.type === 'import') return parts(nameKey(item.service), item.caller, item.host)
-  if (item.type === 'origin') return parts(nameKey(item.service), item.origin)
+  if (item.type === 'exception') return parts(nameKey(item.service), item.caller, item.peer)
+  if (item.type === 'import') {
+    // The keys that format 8 has stored end after the host.
+    const further = item.origin || item.isForAllPeers ? [item.origin, item.isForAllPeers && 'all-peers'] : []
+    return parts(nameKey(item.service), item.caller, item.host, ...further)
+  }
   return item.type === 'settings' ? parts() : parts(item.name)
 }
 
 export function itemText(item: Item): string {
   if (item.type === 'source') return `the intention for ${item.source.name}${item.source.peer ? `@${item.source.peer}` : ''}`
   if (item.type === 'export') return `the export of ${item.service} to ${item.peer || item.partition}`
+  if (item.type === 'exception') return exceptionText({ name: item.service, peer: item.peer }, item.caller)
+  if (item.type === 'import' && item.origin) return `the origin ${item.origin} of ${item.service}`
   if (item.type === 'import') return item.host ? `the host ${item.host}` : `the import of ${item.service} for ${item.caller ?? 'no caller'}`
-  if (item.type === 'origin') return `the origin ${item.origin} of ${item.service}`
   if (item.type === 'settings') return 'the settings'
   return item.type === 'member' ? `the member ${item.name}` : `Meta.${item.name}`
 }
@@ -68,7 +77,7 @@ function empty({ kind, name }: Pick<ItemEntry, 'kind' | 'name'>): ItemEntry {
 }
 
 function split(entry: ItemEntry): { items: Item[]; fields: object } {
-  const common = new Set(['kind', 'name', 'meta', 'claims', 'createIndex', 'modifyIndex', 'sources', 'services'])
+  const common = new Set(['kind', 'name', 'meta', 'claims', 'createIndex', 'modifyIndex', 'sources', 'services', 'allPeers', 'exceptions'])
   const fields = Object.fromEntries(Object.entries(entry).filter(([name]) => !common.has(name)))
   if (entry.kind === 'service-defaults') return { fields, items: [] }
   if (entry.kind === 'service-intentions') return { fields, items: entry.sources.map(source => ({ type: 'source', source })) }
@@ -78,21 +87,36 @@ function split(entry: ItemEntry): { items: Item[]; fields: object } {
     )
     return { fields, items }
   }
-  if (entry.kind === 'imported-services') {
-    const items = entry.services.flatMap(({ name: service, callers, hosts = [], allowedOrigins = [] }): Item[] => {
-      const parts = [...callers.map(caller => ({ caller })), ...hosts.map(host => ({ host }))]
-      const origins = allowedOrigins.map((origin): Item => ({ type: 'origin', service, origin }))
-      const imports = parts.length + origins.length > 0 ? parts : [{}]
-      return [...imports.map(part => Object.assign({ type: 'import', service } as const, part)), ...origins]
-    })
-    return { fields, items }
-  }
+  if (entry.kind === 'imported-services') return { fields, items: importItems(entry) }
   const subsets = Object.entries(entry.subsets ?? {})
   const others = subsets.filter(each => !isMemberSubset(...each))
   return {
     fields: { ...fields, subsets: others.length > 0 ? Object.fromEntries(others) : undefined },
     items: subsets.filter(each => isMemberSubset(...each)).map(([name, subset]) => ({ type: 'member', name, subset })),
   }
+}
+
+function importItems({ services, allPeers = [], exceptions = [] }: ImportedServices): Item[] {
+  const itemsOfService = ({ name: service, callers, hosts = [], allowedOrigins = [] }: ImportedService): ImportItem[] => {
+    const parts = [...callers.map(caller => ({ caller })), ...hosts.map(host => ({ host })), ...allowedOrigins.map(origin => ({ origin }))]
+    return (parts.length > 0 ? parts : [{}]).map(part => Object.assign({ type: 'import', service } as const, part))
+  }
+  return [
+    ...services.flatMap(itemsOfService),
+    ...allPeers.flatMap(itemsOfService).map(item => Object.assign(item, { isForAllPeers: true } as const)),
+    ...exceptions.flatMap(({ name: service, peer, callers }) =>
+      callers.map((caller): Item => ({ type: 'exception', service, caller, peer })),
+    ),
+  ]
+}
+
+function importsOfItems(items: readonly ImportItem[]): ImportedService[] {
+  return byService(items).map(rows => ({
+    name: rows[0]!.service,
+    callers: rows.flatMap(each => each.caller ?? []),
+    hosts: rows.flatMap(each => each.host ?? []),
+    allowedOrigins: rows.flatMap(each => each.origin ?? []),
+  }))
 }
 
 /** Joins items into an entry. Returns undefined if there are no items, or no sources for a service-intentions entry. */
@@ -111,16 +135,15 @@ export function entryOfItems(kind: ItemKind, name: string, items: readonly Item[
     return { ...entry, services }
   }
   if (entry.kind === 'imported-services') {
-    const services = byService<{ service: string; caller?: string; host?: string; origin?: string }>([
-      ...of('import'),
-      ...of('origin'),
-    ]).map(rows => ({
-      name: rows[0]!.service,
-      callers: rows.flatMap(each => each.caller ?? []),
-      hosts: rows.flatMap(each => each.host ?? []),
-      allowedOrigins: rows.flatMap(each => each.origin ?? []),
-    }))
-    return { ...entry, services }
+    const exceptions = [...groupBy(of('exception'), each => each.peer)].flatMap(([peer, items]) =>
+      byService(items).map(rows => ({ peer, name: rows[0]!.service, callers: rows.map(each => each.caller) })),
+    )
+    return {
+      ...entry,
+      services: importsOfItems(of('import').filter(each => !each.isForAllPeers)),
+      allPeers: importsOfItems(of('import').filter(each => each.isForAllPeers)),
+      ...(exceptions.length > 0 && { exceptions }),
+    }
   }
   if (entry.kind === 'service-defaults' || of('member').length === 0) return entry
   return { ...entry, subsets: { ...entry.subsets, ...Object.fromEntries(of('member').map(each => [each.name, each.subset])) } }

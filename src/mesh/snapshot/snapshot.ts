@@ -5,7 +5,7 @@
 import * as z from 'zod'
 import { Balance, CircuitLimits, OutlierLimits, RetryLimits } from '../routing/balance-settings.ts'
 import { EnvoySettings } from '../catalog/envoy-keys.ts'
-import { ImportedService } from '../config/imported-services.ts'
+import { ImportedServices } from '../config/imported-services.ts'
 import { JwtProviderResource } from '../config/jwt-provider.ts'
 import { EdgeCertificate, EdgeListener } from './edge-listener.ts'
 import { TlsLimits } from '../config/mesh-tls.ts'
@@ -142,7 +142,7 @@ export const Self = z.object({
    * The `imported-services` entries, reduced to what this service may call (mesh/authorization/imports.ts). The proxy needs them to close
    * connections that are still draining to a target which is no longer in its plan.
    */
-  imports: z.array(z.object({ name: z.string(), services: z.array(ImportedService) })).optional(),
+  imports: z.array(ImportedServices.pick({ name: true, services: true, allPeers: true, exceptions: true })).optional(),
   maxInboundConnections: z.number().int().default(0),
   rateLimits: RateLimits.optional(),
   /** Limits for each peer. A sidecar gets only the limits of its `inboundPeers`. */

@@ -339,8 +339,10 @@ function checkPermission({ action, http }: Permission): string | undefined {
   return pathExact || pathPrefix || pathRegex || header.length > 0 || methods.length > 0 ? undefined : '.HTTP should not be empty'
 }
 
-function allowedOriginProblem({ services }: ImportedServices): string | undefined {
-  const invalid = services.flatMap(each => each.allowedOrigins ?? []).find(each => each === '' || storedOrigin(each) !== each)
+function allowedOriginProblem({ services, allPeers = [] }: ImportedServices): string | undefined {
+  const invalid = [...services, ...allPeers]
+    .flatMap(each => each.allowedOrigins ?? [])
+    .find(each => each === '' || storedOrigin(each) !== each)
   if (invalid === undefined) return undefined
   const example = storedOrigin(invalid) || 'https://app.example'
   return `AllowedOrigins: ${JSON.stringify(invalid)} is not an origin as browsers send it; write a scheme and a host, such as ${example}, or "*"`

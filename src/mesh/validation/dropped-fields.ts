@@ -13,6 +13,7 @@ const otherGateways = 'calls to peers may use other mesh gateways, which a firew
 const uncaptured = 'sidecars may stop or start capturing the connections of their apps'
 const unedited = 'that header passes unchanged'
 const defaultTimeout = 'the default timeout applies, which may end slow calls'
+const pagesRefused = 'the import no longer admits those web pages'
 const plainText = 'clients may get plain text, another certificate or weaker TLS'
 
 /** The consequence of dropping each field. A path includes all fields below it, and `*` stands for each key of a map. */
@@ -50,7 +51,8 @@ export const consequences: { readonly [K in ConfigEntryKind]?: Readonly<Record<s
   },
   'imported-services': {
     'services.hosts': 'apps resolve those names outside the mesh',
-    'services.allowedOrigins': 'the import no longer admits those web pages',
+    'services.allowedOrigins': pagesRefused,
+    'allPeers.allowedOrigins': pagesRefused,
   },
   'service-intentions': { jwt: anyToken, 'sources.permissions.jwt': anyToken, 'sources.limits': limitEnds },
   'service-resolver': {

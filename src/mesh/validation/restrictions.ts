@@ -15,6 +15,7 @@ import type { IntentionSource } from '../config/intention-entry.ts'
 import { keptKeys } from './kept-keys.ts'
 import { droppedFieldNotes } from './dropped-fields.ts'
 import { quotaText } from '../config/quotas.ts'
+import { exceptionText } from '../sharing/import-items.ts'
 import { grantsAccess, pathText } from '../sharing/shares.ts'
 import { hasExpired, withDenial, withStoredTerms } from '../sharing/share-state.ts'
 
@@ -34,6 +35,10 @@ export function keepRestrictions(stored: ConfigEntry | undefined, given: ConfigE
       hideTermsFromPeers: isHidden || undefined,
       guests: guests?.domain ? guests : undefined,
     }
+  }
+  if (entry.kind === 'imported-services') {
+    const { exceptions = stored?.kind === entry.kind ? stored.exceptions : undefined, ...rest } = entry
+    return exceptions?.length ? { ...rest, exceptions } : rest
   }
   if (entry.kind === 'service-defaults' && stored?.kind === entry.kind && stored.rateLimits && !entry.rateLimits && entry.modifyIndex > 0)
     return { ...entry, rateLimits: stored.rateLimits }
@@ -161,6 +166,9 @@ function* restrictionsOf(entry: ConfigEntry | undefined): Iterable<{ what: strin
   if (entry?.kind === 'mesh' && entry.hideTermsFromPeers)
     yield { what: 'HideTermsFromPeers', value: 'true', removal: 'HideTermsFromPeers = false' }
   if (entry?.kind === 'mesh' && entry.guests?.domain) yield { what: 'Guests', value: entry.guests.domain, removal: 'Guests = {}' }
+  if (entry?.kind === 'imported-services')
+    for (const each of entry.exceptions ?? [])
+      for (const caller of each.callers) yield { what: exceptionText(each, caller), value: 'not imported', removal: 'Exceptions = []' }
   const rates = entry?.kind === 'service-defaults' ? entry.rateLimits?.instanceLevel : undefined
   if (quotaText(rates) || rates?.routes?.length) yield { what: 'RateLimits', value: '', removal: 'RateLimits = {}' }
   for (const source of sourcesOf(entry)) {

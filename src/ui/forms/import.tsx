@@ -10,7 +10,10 @@ import { ChangeForm, preview, Review, type Change } from './change.tsx'
 import { portCaller, removePort } from './port.tsx'
 
 type Pair = Pick<ImportRow, 'Service' | 'Peer' | 'Caller'>
-type Imports = Entry & { Services?: { Name: string; Callers?: string[]; Hosts?: string[]; AllowedOrigins?: string[] }[] }
+type Imports = Entry & {
+  Services?: { Name: string; Callers?: string[]; Hosts?: string[]; AllowedOrigins?: string[] }[]
+  Exceptions?: { Peer: string; Name: string; Callers: string[] }[]
+}
 
 export const importsKind = 'imported-services'
 
@@ -41,18 +44,32 @@ function ImportForm({ Service, Peer, Caller }: Pair) {
   )
 }
 
-export function removeImport({ Service, Peer, Caller }: Pair): void {
-  if (Caller === portCaller) return removePort(Service, Peer)
+export function removeImport(row: ImportRow): void {
+  if (row.Caller === portCaller) return removePort(row.Service, row.Peer)
   openLoaded(async () => {
-    const before = await readEntry<Imports>(importsKind, Peer)
-    if (!before) throw new Error(`${Peer} has no imports any more.`)
-    const Services = (before.Services ?? []).flatMap(item => {
-      if (!isSame(item.Name, Service)) return item
-      const Callers = (item.Callers ?? []).filter(each => each !== Caller)
-      const AllowedOrigins = Caller === '*' && !Callers.includes(portCaller) ? [] : (item.AllowedOrigins ?? [])
-      return Callers.length + AllowedOrigins.length === 0 && !item.Hosts?.length ? [] : { ...item, Callers, AllowedOrigins }
-    })
-    const change: Change<Imports> = { before, after: { ...before, Services } }
-    return <Review {...await preview([change])} />
+    const changes = [...(row.IsFromAllPeers ? [await exception(row)] : []), ...(row.Consent === 'listed' ? [await removal(row)] : [])]
+    return <Review {...await preview(changes)} />
   })
+}
+
+async function storedImports(peer: string): Promise<Imports> {
+  const stored = await readEntry<Imports>(importsKind, peer)
+  if (!stored) throw new Error(`${peer} has no imports any more.`)
+  return stored
+}
+
+async function exception({ Service, Peer, Caller }: Pair): Promise<Change<Imports>> {
+  const before = await storedImports('*')
+  return { before, after: { ...before, Exceptions: [...(before.Exceptions ?? []), { Peer, Name: Service, Callers: [Caller] }] } }
+}
+
+async function removal({ Service, Peer, Caller }: Pair): Promise<Change<Imports>> {
+  const before = await storedImports(Peer)
+  const Services = (before.Services ?? []).flatMap(item => {
+    if (!isSame(item.Name, Service)) return item
+    const Callers = (item.Callers ?? []).filter(each => each !== Caller)
+    const AllowedOrigins = Caller === '*' && !Callers.includes(portCaller) ? [] : (item.AllowedOrigins ?? [])
+    return Callers.length + AllowedOrigins.length === 0 && !item.Hosts?.length ? [] : { ...item, Callers, AllowedOrigins }
+  })
+  return { before, after: { ...before, Services } }
 }

@@ -9,7 +9,7 @@ const blocks: { [Kept in (typeof keptKeys)[number] as Kept['key']]: Kept['block'
   isthmus_reverse_sessions: 'Config',
 }
 
-const emptyFields = { PeerLimits: [], HideTermsFromPeers: false, Guests: {}, RateLimits: {} }
+const emptyFields = { PeerLimits: [], HideTermsFromPeers: false, Guests: {}, RateLimits: {}, Exceptions: [] }
 
 type Fields = Record<string, unknown>
 

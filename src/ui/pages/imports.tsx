@@ -19,10 +19,11 @@ function Terms({ Share, Access, Limits, PeerLimits }: ImportRow) {
   return <>{visible([Access, Limits, PeerLimits && `cluster: ${PeerLimits}`].filter(Boolean).join('; '))}</>
 }
 
-function Caller({ Caller: name, Consent }: ImportRow) {
+function Caller({ Caller: name, Consent, IsFromAllPeers }: ImportRow) {
   return (
     <>
       {name && <Name service={name} peer="" />} {Consent === 'refused' && <Status of="deny">Not imported</Status>}
+      {IsFromAllPeers && <span class="muted">from all peers</span>}
     </>
   )
 }
@@ -37,8 +38,8 @@ function Addresses({ Listen, Hosts, AllowedOrigins }: ImportStatus) {
 }
 
 function Action(row: ImportStatus) {
-  const { Service, Peer, Caller: name, Consent, Listen } = row
-  const isRemovable = Consent === 'listed' || (name === portCaller && Listen.length > 0)
+  const { Service, Peer, Caller: name, Consent, Listen, IsFromAllPeers } = row
+  const isRemovable = Consent === 'listed' || IsFromAllPeers || (name === portCaller && Listen.length > 0)
   if (Consent === 'wildcard' && !isRemovable) return null
   const [text, run] = isRemovable ? ['Unimport', () => removeImport(row)] : ['Import', () => addImport(row)]
   return (

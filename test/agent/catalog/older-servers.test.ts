@@ -43,6 +43,15 @@ t.test('imported-services is refused until all servers enforce it, and a host ha
   await t.rejects(write('west', 'pay.example'), /service-defaults\/pay/, 'an import cannot have the host of a Destination')
 })
 
+t.test('the fields of imports that format 8 would drop wait for its servers', async t => {
+  const problem = (fields: object) =>
+    newerFieldProblem(ImportedServices.parse({ kind: 'imported-services', name: '*', ...fields }), format => (format > 8 ? ['b'] : []))
+  t.match(problem({ services: [{ name: 'db', allowedOrigins: ['*'] }] }), /AllowedOrigins/)
+  t.match(problem({ allPeers: [{ name: 'db' }] }), /AllPeers/)
+  t.match(problem({ exceptions: [{ peer: 'acme', name: 'db' }] }), /Exceptions/)
+  t.equal(problem({ services: [{ name: 'db', allowedOrigins: [] }], exceptions: [] }), undefined, 'empty lists do not')
+})
+
 t.test('each newer field is named in the refusal', async t => {
   const source = (fields: object) => ({ Kind: 'service-intentions', Sources: [{ Name: 'web', ...fields }] })
   const header = (fields: object) => source({ Permissions: [{ HTTP: { Header: [{ Name: 'a', ...fields }] } }] })

@@ -14,6 +14,7 @@ import { MeshError } from '../../../src/lib/errors.ts'
 import { parseAppUrl } from '../../../src/mesh/catalog/app-url.ts'
 import { Node } from '../../../src/mesh/catalog/node.ts'
 import { Upstream } from '../../../src/mesh/catalog/service.ts'
+import { emptyImports } from '../../../src/mesh/config/imported-services.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { compile, resourceKey, type SidecarPlan } from '../../../src/mesh/plan/plan.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
@@ -59,7 +60,10 @@ export const operations = {
     ({ managed, configEntries }) => {
       const port = Upstream.parse({ destinationName, destinationPeer: 'east', localBindPort })
       const commit = () =>
-        configEntries.changeImports('east', (items = []) => withImport(items, destinationName, { callers: ['host'] }), {})
+        configEntries.changeImports(stored => {
+          const entry = stored('east') ?? emptyImports('east')
+          return [{ ...entry, services: withImport(entry.services, destinationName, { callers: ['host'] }) }]
+        })
       return managed.operate('host', '', () => managed.commitPort(port, '', signal, { isOpen: async () => true, commit }))
     },
   closePorts:

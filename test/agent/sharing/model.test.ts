@@ -114,8 +114,11 @@ const actions: Record<string, (step: Step) => Promise<{ opensNothing?: boolean; 
     await (note(random() < 0.4) ? configEntries.delete(entry.kind, name) : write(entry))
   },
   async import() {
-    const listed = [...services, '*'].filter(() => random() < 0.6).map(name => ({ name, callers: pick(['web'], ['*'], ['web', 'other']) }))
-    await write({ kind: 'imported-services', name: 'west', services: listed })
+    const listed = (chance: number) =>
+      [...services, '*'].filter(() => random() < chance).map(name => ({ name, callers: pick(['web'], ['*'], ['web', 'other']) }))
+    if (random() < 0.5) return void (await write({ kind: 'imported-services', name: 'west', services: listed(0.6) }))
+    const exceptions = listed(0.2).map(each => Object.assign(each, { peer: 'west' }))
+    await write({ kind: 'imported-services', name: '*', services: listed(0.2), allPeers: listed(0.4), exceptions })
   },
   async app({ caller, note }) {
     const url = note(pick('http://10.1.0.1:80', 'http://10.1.0.2:8080', 'http://wiki.corp.test', 'https://shop.corp.test'))

@@ -351,6 +351,13 @@ await t.test('a repeated import fails if another program has taken the port', as
   t.match(await acme.run(`import db@vendor --listen ${dbPort}`), { code: 0, stderr: /Confirmed/ })
 })
 
+await t.test('the ports API excepts a peer from an import from all peers', async t => {
+  await acme.run('import wiki@* --for host --all-peers')
+  const body = JSON.stringify({ Peer: 'vendor', Services: ['wiki'], DryRun: true })
+  const reply = await fetch(`http://127.0.0.1:${acme.server.ports.http}/v1/isthmus/ports`, { method: 'DELETE', body })
+  t.match(((await reply.json()) as { Diff: string[] }).Diff.join(), '+ imported-services/*: the exception of wiki@vendor for host')
+})
+
 await t.test("unimport and offboard close a client's ports from any agent", async t => {
   const state = (port: number) => connectError({ host: '127.0.0.1', port })
   t.match(await acme.run('unimport wiki@vendor', acme.server), { code: 0, stdout: /leads to wiki@vendor, on client/ })

@@ -165,6 +165,7 @@ await t.test('nothing opens silently', async t => {
   const covered = await east.cli('unimport', 'api@west', '--for', 'shop')
   t.match(covered.stdout + covered.stderr, /Still open: every local service may call a\*@west/, 'a wider import is named')
   t.match(covered, { code: 1, stderr: /A wider import still lets shop call api@west/ }, 'and the command fails')
+  t.match(await east.cli('unimport', 'api@west'), { code: 1, stderr: /A wider import/ }, 'also if only a host is left of the import')
   t.match(await east.cli('unimport', '--peer', 'wset'), { code: 1, stderr: /no peering wset/ }, 'a mistyped peer is an error')
   t.match(await run('import', 'apj@west', '--for', 'web'), /does not share apj .*did you mean api/, 'a mistyped service gets a note')
   t.match(
@@ -203,6 +204,49 @@ await t.test('a connection that stays allowed survives a new entry, the withdraw
   socket.destroy()
 })
 
+await t.test('an import from all peers outlives the first import from one, until that peer is excepted', async t => {
+  const forAll = ['import', 'db@*', '--for', 'web', '--all-peers']
+  const why = async () => JSON.parse((await east.cli('why', 'web', 'db@west', '--format', 'json')).stdout) as Record<string, string>
+  const isOpen = async () => (await exchange(dbPort, 'x').catch(() => '')) === 'Xbye'
+  await run('import', 'db@*', '--for', 'web')
+  t.match(
+    await run('import', 'api@west', '--for', 'web'),
+    "isthmus import 'db@*' --for web --all-peers",
+    'a plain db@* ends, and names the flag',
+  )
+  t.notOk(await isOpen(), 'it has ended')
+  await run(...forAll)
+  const tunnel = await openTunnel(dbPort)
+  t.match(await run('import'), /db@west +web \(from all peers\)/, 'the list shows it')
+  t.match((await east.cli('why', 'web', 'db@west')).stdout, 'imported-services/* lets web call db@west', 'why names its entry')
+  const bare = { Kind: 'imported-services', Name: '*' }
+  const file = join(east.directory, 'all-peers.json')
+  await writeFile(file, JSON.stringify(bare))
+  t.match(await run('whatif', file), /web -> db@west.*\n {2}- unknown.*\n {2}\+ deny/, 'whatif shows its removal at a peer with an entry')
+
+  t.match(await run('unimport', 'db@west'), 'Confirmed by 1 proxy', 'only its caller has to confirm')
+  await within('unimport closes the connection', tunnel.closed)
+  t.equal(await status(apiPort), 200, "the peer's own import stays")
+  await write(bare)
+  t.match(await run(...forAll), 'these exceptions stay: db@west', 'neither a write that omits the exception nor a repeated import ends it')
+  t.notOk(await isOpen(), 'the peer stays closed')
+  t.match(await run('import'), 'db@* for web does not apply to west', 'the list names it')
+  await run(...(await why())['Next']!.split('isthmus ')[1]!.split(' '))
+  t.ok(await isOpen(), 'the command of why reopens it')
+
+  await run('config', 'delete', '--kind', 'imported-services', '--name', 'west')
+  await run('import', 'api@*', '--for', 'web')
+  await run('unimport', 'db@west', '--for', 'web')
+  t.same([await isOpen(), await status(apiPort)], [false, 200], 'an exception does not end the plain imports from *')
+  await run('import', 'db@west', '--all-peers')
+  await run('unimport', '--peer', 'west')
+  t.notOk(await isOpen(), 'unimport --peer closes it')
+  await run('import', 'db@west', '--all-peers')
+  await run('unimport', '--peer', '*')
+  t.notOk(await isOpen(), "so does unimport --peer '*'")
+  for (const name of ['west', '*']) await run('config', 'delete', '--kind', 'imported-services', '--name', name)
+})
+
 await t.test('whatif, check, the audit log and offboard know the imports', async t => {
   await run('import', 'api@west', '--for', 'web')
   const checked = (await east.cli('check')).stdout
@@ -217,5 +261,8 @@ await t.test('whatif, check, the audit log and offboard know the imports', async
   t.match(preview, /shop -> alias GET \/\n {2}- deny.*\n {2}\+ unknown/, 'and who gains it, through a redirect')
   t.match((await east.api('POST', '/v1/isthmus/whatif', { Write: [entry] })).json, { Breaks: true }, 'so does the preview of the UI')
   t.match(await run('audit', 'imported-services', 'west', '--limit', '1'), /create imported-services west[^]*web/, 'the change is audited')
+  await run('import', 'db@*', '--for', 'web', '--all-peers')
   t.match(await run('peering', 'offboard', '--name', 'west'), 'imported-services/west: its callers', 'offboard removes the callers')
+  t.match(await run('import'), 'db@* for web does not apply to west', 'and excepts the name from the imports from all peers')
+  t.match(await run('audit', 'imported-services', '*', '--limit', '1'), /offboard[^]*Exceptions[^]*west/, 'which is audited')
 })

@@ -4,15 +4,18 @@ import { checkConfigEntry, normaliseConfigEntry } from '../../../src/mesh/valida
 import { parseConfigEntry } from '../../../src/mesh/config/config-entry.ts'
 import type { ImportedServices } from '../../../src/mesh/config/imported-services.ts'
 import { serviceOfHost } from '../../../src/mesh/names/imported-hosts.ts'
-import { hostConflict, importedHosts, importedOrigins, mayImport } from '../../../src/mesh/authorization/imports.ts'
+import { hostConflict, importedHosts, importedOrigins, importsOfCaller, mayImport } from '../../../src/mesh/authorization/imports.ts'
+import { withExceptions } from '../../../src/mesh/sharing/import-items.ts'
+import { keepRestrictions, restrictionNotes } from '../../../src/mesh/validation/restrictions.ts'
 
-function entry(
-  Name: string,
-  ...Services: { Name: string; Callers?: string[]; Hosts?: string[]; AllowedOrigins?: string[] }[]
-): ImportedServices {
-  const parsed = parseConfigEntry({ Kind: 'imported-services', Name, Services })
+function parse(fields: object): ImportedServices {
+  const parsed = parseConfigEntry({ Kind: 'imported-services', ...fields })
   if (!parsed.ok) throw new Error(parsed.text)
   return normaliseConfigEntry(parsed.value) as ImportedServices
+}
+
+function entry(Name: string, ...Services: { Name: string; Callers?: string[]; Hosts?: string[]; AllowedOrigins?: string[] }[]) {
+  return parse({ Name, Services })
 }
 
 void t.test('only listed pairs may call a peer that has an entry', async t => {
@@ -40,6 +43,69 @@ void t.test('the origins of a service are those of all imports that cover it', a
   t.same(importedOrigins(entries, 'api', 'north'), ['https://c.example'], 'another peer has those of *')
   for (const origin of ['', 'a.example', 'https://a.example/path', 'https://A.example:443'])
     t.match(checkConfigEntry(entry('west', admitting('api', origin))), /not an origin as browsers send it/, `"${origin}" is refused`)
+})
+
+void t.test('an import from all peers applies beside the entry of a peer, unless an exception covers the call', async t => {
+  const entries = [
+    entry('acme', { Name: 'wiki', Callers: ['host'] }, { Name: 'db-own', Callers: ['host'] }),
+    parse({
+      Name: '*',
+      Services: [{ Name: 'api', Callers: ['host'] }],
+      AllPeers: [{ Name: 'db*', Callers: ['*'], AllowedOrigins: ['https://a.example'] }],
+      Exceptions: [
+        { Peer: 'ACME', Name: 'db-*', Callers: ['host'] },
+        { Peer: 'globex', Name: '*', Callers: ['*'] },
+      ],
+    }),
+  ]
+  const cases: [caller: string, service: string, peer: string, isAllowed: boolean, what: string][] = [
+    ['host', 'db', 'acme', true, 'a peer with an entry'],
+    ['host', 'db', 'initech', true, 'a peer without one'],
+    ['host', 'api', 'acme', false, 'the entry of a peer still replaces the Services of *'],
+    ['host', 'db-2', 'acme', false, 'an exception that is narrower than the import'],
+    ['web', 'db-2', 'acme', true, 'a caller that the exception does not name'],
+    ['host', 'db-own', 'acme', true, "an exception does not limit the peer's own entry"],
+    ['host', 'api', 'globex', false, 'an exception also applies to the Services of *'],
+  ]
+  for (const [caller, service, peer, isAllowed, what] of cases) {
+    t.equal(mayImport(entries, caller, service, peer), isAllowed, what)
+    t.equal(mayImport(importsOfCaller(entries, caller), caller, service, peer), isAllowed, `${what}, at the proxy`)
+  }
+  t.same(importedOrigins(entries, 'db', 'acme'), ['https://a.example'], 'its origins apply')
+  t.same(importedOrigins(entries, 'db-own', 'acme'), [], 'except where it is closed for host')
+  t.match(checkConfigEntry(parse({ Name: 'acme', AllPeers: [{ Name: 'db' }] })), /belong in the entry whose Name is "\*"/)
+  t.match(checkConfigEntry(parse({ Name: '*', Exceptions: [{ Peer: 'acme', Name: 'db' }] })), /Callers is required/)
+  t.match(checkConfigEntry(parse({ Name: '*', Exceptions: [{ Peer: '*', Name: 'db', Callers: ['*'] }] })), /the name of one peer/)
+})
+
+void t.test('an exception is added only where an import from all peers covers the call, and a write keeps it', async t => {
+  const AllPeers = [
+    { Name: 'db*', Callers: ['host'] },
+    { Name: 'api', Callers: ['web'] },
+  ]
+  const common = parse({ Name: '*', AllPeers })
+  const excepted = (services: string[], callers?: string[]) => withExceptions(common, { peer: 'acme', services, callers }).exceptions
+  t.same(excepted(['db1']), [{ peer: 'acme', name: 'db1', callers: ['*'] }], 'one service')
+  t.same(excepted([], ['web']), [{ peer: 'acme', name: 'api', callers: ['web'] }], 'all services of one caller')
+  t.equal(excepted(['*']), undefined, "withdrawing a peer's own wildcard leaves narrower imports alone")
+  const stored = withExceptions(common, { peer: 'acme', services: [] })
+  t.equal(withExceptions(stored, { peer: 'acme', services: ['db1'], callers: ['host'] }), stored, 'a covered exception is not added')
+
+  const dropping = entry('*')
+  t.strictSame(keepRestrictions(stored, dropping), { ...dropping, exceptions: stored.exceptions }, 'only the exceptions are kept')
+  t.match(restrictionNotes(stored, dropping), ['keeps the exception of db*@acme; to remove that, write Exceptions = []'])
+  t.strictSame(keepRestrictions(stored, parse({ Name: '*', Exceptions: [] })), dropping, 'an empty list removes them')
+})
+
+void t.test('a decision does not read the entries and exceptions of all peers', async t => {
+  const peers = Array.from({ length: 1000 }, (_, i) => `p${i}`)
+  let reads = 0
+  const counted = <T extends object>(item: T) => new Proxy(item, { get: (target, key) => ((reads += 1), Reflect.get(target, key)) })
+  const exceptions = peers.filter((_, i) => i % 2 === 0).map(peer => counted({ peer, name: 'db', callers: ['*'] }))
+  const common = { name: '*', services: [], allPeers: [{ name: 'db', callers: ['host'] }], exceptions }
+  const entries = [...peers.map(name => counted({ name, services: [] })), common]
+  t.equal(peers.filter(peer => mayImport(entries, 'host', 'db', peer)).length, 500)
+  t.ok(reads < 20 * peers.length, `${reads} reads`)
 })
 
 void t.test('a host leads to one service', async t => {

@@ -28,7 +28,8 @@ const served: Record<ConfigEntryKind, string> = {
     guests.domain guests.certificate ${under('peerLimits', `peer ${rate} maxConcurrentRequests maxConnections bytesPerSecond`)}
     ${under('http.incoming.requestNormalization', 'insecureDisablePathNormalization mergeSlashes pathWithEscapedSlashesAction headersWithUnderscoresAction')}`,
   'exported-services': 'services.name services.consumers.peer services.consumers.partition',
-  'imported-services': 'services.name services.callers services.hosts services.allowedOrigins',
+  'imported-services': `${under('services', 'name callers hosts allowedOrigins')} ${under('allPeers', 'name callers allowedOrigins')}
+    ${under('exceptions', 'peer name callers')}`,
   'service-intentions': `${jwt} ${under('sources', `name peer partition action expiresAt ${under('limits', `${rate} maxConcurrentRequests`)} ${under('permissions', `action ${jwt} ${under('http', `${httpMatch} header.contains header.ignoreCase`)}`)}`)}`,
   'service-resolver': `defaultSubset subsets.filter subsets.onlyPassing connectTimeoutMs requestTimeoutMs failover.service failover.serviceSubset failover.partition
     ${under('redirect failover.targets', 'service serviceSubset peer partition')}

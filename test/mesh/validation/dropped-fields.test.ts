@@ -24,7 +24,7 @@ const upstream = `name peer partition protocol connectTimeoutMs envoyListenerJso
 const decideCalls: Paths = {
   'service-defaults': 'protocol',
   'exported-services': under('services', `name namespace ${under('consumers', 'peer partition samenessGroup')}`),
-  'imported-services': 'services.name services.callers',
+  'imported-services': `${under('services', 'name callers')} ${under('allPeers', 'name callers')} ${under('exceptions', 'peer name callers')}`,
   'service-intentions': under(
     'sources',
     `name peer partition action permissions.action ${under('permissions.http', `${httpMatch} header.contains header.ignoreCase`)}`,

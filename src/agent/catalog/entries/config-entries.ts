@@ -5,7 +5,7 @@
 import { MeshError, multiError } from '../../../lib/errors.ts'
 import { KeyedMutex } from '../../../lib/keyed-mutex.ts'
 import { ownPortMark } from '../../../mesh/acl/defaults-permissions.ts'
-import { ImportedServices, type ImportedService } from '../../../mesh/config/imported-services.ts'
+import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
 import { keepClaims, withStandIns } from '../../../mesh/sharing/claims.ts'
 import { itemKey, itemsOf, type ItemEntry, type ItemKind } from '../../../mesh/sharing/entry-items.ts'
 import type { Suspension } from '../../../mesh/sharing/suspension.ts'
@@ -122,18 +122,16 @@ export class ConfigEntries {
     return this.#changeShares(compute, { isDryRun, alongside })
   }
 
-  /** Replaces the items of a peer's imported-services entry by the result of `edit`, unless that is undefined. */
+  /** Stores the imported-services entries that `edit` returns, in one transaction. `edit` reads the stored entries by their names. */
   async changeImports(
-    peer: string,
-    edit: (items: ImportedService[] | undefined) => ImportedService[] | undefined,
-    options: Omit<ChangeOptions, 'maySplit'>,
+    edit: (stored: (name: string) => ImportedServices | undefined) => ImportedServices[],
+    options: Omit<ChangeOptions, 'maySplit'> = {},
   ): Promise<void> {
     const kind = 'imported-services' as const
     await this.#change(options, view => {
-      const stored = view.entry(kind, peer)
-      const services = edit(stored?.services)
-      const entry = services && keepClaims(stored, this.#checked({ ...(stored ?? ImportedServices.parse({ kind, name: peer })), services }))
-      return { entries: entry ? [{ kind, name: peer, entry }] : [], suspensions: [] }
+      const stored = (name: string) => view.entry(kind, name)
+      const entries = edit(stored).map(each => ({ kind, name: each.name, entry: keepClaims(stored(each.name), this.#checked(each)) }))
+      return { entries, suspensions: [] }
     })
   }
 

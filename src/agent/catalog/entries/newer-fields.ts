@@ -25,6 +25,11 @@ interface NewerField {
 
 const newerFields: readonly NewerField[] = [
   {
+    field: 'AllPeers and Exceptions',
+    sinceFormat: namesFormat,
+    isUsedBy: entry => entry.kind === 'imported-services' && [entry.allPeers, entry.exceptions].some(each => each?.length),
+  },
+  {
     field: 'AllowedOrigins',
     sinceFormat: namesFormat,
     isUsedBy: entry => entry.kind === 'imported-services' && entry.services.some(each => each.allowedOrigins?.length),

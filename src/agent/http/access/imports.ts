@@ -3,9 +3,9 @@ import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
-import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
-import { serviceOfHost, servicesOverlap } from '../../../mesh/names/imported-hosts.ts'
-import { importCommand, importedHosts, importEntryOf, mayImport } from '../../../mesh/authorization/imports.ts'
+import type { ImportedService, ImportedServices } from '../../../mesh/config/imported-services.ts'
+import { coversService, serviceOfHost, servicesOverlap } from '../../../mesh/names/imported-hosts.ts'
+import { importCommand, importedHosts, importEntryOf, importListsOf, mayImport } from '../../../mesh/authorization/imports.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
 import type { ProxyStream } from '../../../wire/server-link.ts'
 import type { OpenAccess } from '../../../mesh/access/open-access.ts'
@@ -34,6 +34,7 @@ export class ImportChange {
       before && after && JSON.stringify(importedHosts([before])) === JSON.stringify(importedHosts([after]))
         ? [
             ...[...lostGrants(before, after), ...lostGrants(after, before)].map(each => each.caller),
+            ...callersOfExceptions(before, after),
             ...(isSameJson(originsOf(before), originsOf(after)) ? [] : [hostService]),
           ]
         : ['*'],
@@ -46,11 +47,15 @@ export class ImportChange {
    */
   refused(streams: readonly ProxyStream[], by: Authorizer): OpenAccess[] {
     const created = this.#changes.flatMap(({ before, after }) => (after && !before ? after.name : []))
+    const forAll = importEntryOf(this.#after, '*')?.allPeers ? ', unless it is imported from all peers' : ''
     return [
-      ...created.map(peer => ({
-        Text: `every call to ${peersText(peer)} that imported-services/${peer} does not list.`,
-        Advice: 'To see the list: isthmus import',
-      })),
+      ...created.flatMap(peer => [
+        {
+          Text: `every call to ${peersText(peer)} that imported-services/${peer} does not list${peer === '*' ? '' : forAll}.`,
+          Advice: 'To see the list: isthmus import',
+        },
+        ...this.#replaced(peer),
+      ]),
       ...this.#losses(streams)
         .filter(({ stream }) => by.allows('service', 'read', stream.service))
         .map(({ stream: { service: caller }, target }) => ({
@@ -62,11 +67,12 @@ export class ImportChange {
 
   open(streams: readonly ProxyStream[]): OpenAccess[] {
     const hosts = importedHosts(this.#after)
+    const keptHosts = new Set(hosts.map(each => each.host))
     const envoys = new Set(this.#losses(streams).flatMap(({ stream }) => (stream.isEnvoy ? stream.service : [])))
     return [
       ...this.#changes.flatMap(({ before, after }) => (!before ? [] : after ? this.#stillAllowed(before, after) : this.#unlisted(before))),
       ...importedHosts(this.#before)
-        .filter(({ host }) => !hosts.some(each => each.host === host) && !serviceOfHost(hosts, host))
+        .filter(({ host }) => !keptHosts.has(host) && !serviceOfHost(hosts, host))
         .map(({ host, service, peer }) => ({
           Text: `${host} no longer leads to ${peer}, so apps resolve it by DNS, outside the mesh.`,
           Advice: `To refuse calls to it instead${this.#after.some(each => each.name === peer) ? '' : `, and all other calls to ${peer}`}: isthmus import ${shellWord(shown({ service, peer }))} --host ${shellWord(host)}`,
@@ -86,13 +92,28 @@ export class ImportChange {
     )
   }
 
+  /** Lists the imports of `*` that have ended for a peer, because it got an entry of its own. */
+  #replaced(peer: string): OpenAccess[] {
+    return grantsOf(importEntryOf(this.#before, '*')?.services)
+      .filter(({ name, caller }) => mayImport(this.#before, caller, name, peer) && !mayImport(this.#after, caller, name, peer))
+      .map(({ name, caller }) => ({
+        Text: `${callerText(caller)} calling ${name}@${peer}, because ${name}@* applies only to peers without imports of their own.`,
+        Advice: `To allow it at every peer: ${importCommand(caller, { service: name, peer: '*' })} --all-peers`,
+      }))
+  }
+
   /** Lists the remaining grants that overlap a removed grant, and so still allow some of its calls. */
   #stillAllowed(before: ImportedServices, after: ImportedServices): OpenAccess[] {
     const lost = lostGrants(before, after)
-    return grantsOf(after)
-      .filter(kept => lost.some(({ name, caller }) => servicesOverlap(kept.name, name) && servicesOverlap(kept.caller, caller)))
-      .map(({ name, caller }) => ({
-        Text: `${caller === '*' ? 'every local service' : caller} may call ${name}@${after.name}.`,
+    const isStillAllowed = (kept: Grant) => (each: Grant) =>
+      servicesOverlap(kept.name, each.name) &&
+      servicesOverlap(kept.caller, each.caller) &&
+      mayImport(this.#after, narrower(kept.caller, each.caller), narrower(kept.name, each.name), after.name)
+    return importListsOf(this.#after, after.name)
+      .flatMap(list => grantsOf(list.items).map(grant => Object.assign(grant, { isForAllPeers: list.isForAllPeers })))
+      .filter(kept => lost.some(isStillAllowed(kept)))
+      .map(({ name, caller, isForAllPeers }) => ({
+        Text: `${callerText(caller)} may call ${name}@${after.name}${isForAllPeers ? ', by an import from all peers' : ''}.`,
         Advice: `To end it: isthmus unimport ${shellWord(`${name}@${after.name}`)} --for ${shellWord(caller)}`,
       }))
   }
@@ -115,15 +136,44 @@ function peersText(peer: string): string {
   return peer === '*' ? 'a peer without an entry of its own' : peer
 }
 
-function grantsOf({ services }: ImportedServices): { name: string; caller: string }[] {
-  return services.flatMap(({ name, callers }) => callers.map(caller => ({ name, caller })))
+function callerText(caller: string): string {
+  return caller === '*' ? 'every local service' : caller
 }
 
-function originsOf({ services }: ImportedServices): string[] {
-  return services.flatMap(({ name, allowedOrigins = [] }) => allowedOrigins.map(origin => `${name} ${origin}`))
+/** Both names must overlap. */
+function narrower(a: string, b: string): string {
+  return coversService(a, b) ? b : a
 }
 
-function lostGrants(before: ImportedServices, after: ImportedServices): { name: string; caller: string }[] {
-  const kept = new Set(grantsOf(after).map(each => JSON.stringify(each)))
-  return grantsOf(before).filter(each => !kept.has(JSON.stringify(each)))
+interface Grant {
+  name: string
+  caller: string
+}
+
+function grantsOf(items: readonly ImportedService[] = []): Grant[] {
+  return items.flatMap(({ name, callers }) => callers.map(caller => ({ name, caller })))
+}
+
+function originsOf({ services, allPeers = [] }: ImportedServices): string[][] {
+  return [services, allPeers].map(items => items.flatMap(({ name, allowedOrigins = [] }) => allowedOrigins.map(each => `${name} ${each}`)))
+}
+
+function lostGrants(before: ImportedServices, after: ImportedServices): Grant[] {
+  return (['services', 'allPeers'] as const).flatMap(list => without(grantsOf(before[list]), grantsOf(after[list])))
+}
+
+/** Most exceptions are for all callers, but a changed one affects only those whose imports it overlaps. */
+function callersOfExceptions({ exceptions: former = [] }: ImportedServices, after: ImportedServices): string[] {
+  const { services, allPeers = [], exceptions = [] } = after
+  const changed = grantsOf([...without(former, exceptions), ...without(exceptions, former)])
+  return grantsOf([...services, ...allPeers]).flatMap(grant =>
+    changed.flatMap(({ name, caller }) =>
+      servicesOverlap(name, grant.name) && servicesOverlap(caller, grant.caller) ? narrower(caller, grant.caller) : [],
+    ),
+  )
+}
+
+function without<T>(items: readonly T[], others: readonly T[]): T[] {
+  const excluded = new Set(others.map(each => JSON.stringify(each)))
+  return items.filter(each => !excluded.has(JSON.stringify(each)))
 }

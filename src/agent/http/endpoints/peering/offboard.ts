@@ -2,7 +2,8 @@
 import { MeshError } from '../../../../lib/errors.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
-import { withoutParts } from '../../../../mesh/sharing/import-items.ts'
+import type { ImportedServices } from '../../../../mesh/config/imported-services.ts'
+import { withExceptions, withoutParts } from '../../../../mesh/sharing/import-items.ts'
 import type { ShareEntries } from '../../../../mesh/sharing/shares.ts'
 import { hasEnded } from '../../../../mesh/peering/peering.ts'
 import { offboardPath, OffboardRequest, type Removal } from '../../../../wire/access-report.ts'
@@ -52,10 +53,16 @@ async function offboard(call: Call): Promise<Reply> {
   ]
   if (Removed.length === 0)
     throw new MeshError('not-found', `there is no peering, export or intention for ${peer}; "isthmus peering list" shows the names`)
+  // The imports from all peers would otherwise apply to the next peering of that name.
+  const except = (common: ImportedServices | undefined) =>
+    common && peer !== '*' && !peering?.guest ? [withExceptions(common, { peer, services: [] })].filter(each => each !== common) : []
+  if (except(tables.configEntry('imported-services', '*').value).length > 0)
+    Removed.push(`imported-services/*: the imports from all peers, for ${peer}`)
   if (request.dryRun) return json({ Removed } satisfies Removal)
   // Delete the peering first, because that alone revokes all access.
   if (peering) await agent.peerings.delete(peer)
   await agent.configEntries.revokeShares(compute)
+  await agent.configEntries.changeImports(stored => except(stored('*')))
   if (mesh && hasLimits && !(await agent.configEntries.write({ ...mesh, peerLimits }, mesh.modifyIndex, { isComplete: true })))
     throw new MeshError('conflict', 'the mesh entry was changed at the same time; repeat the command')
   if (imports && hasCallers) {

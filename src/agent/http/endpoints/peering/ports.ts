@@ -9,13 +9,14 @@ import { lineDiff } from '../../../../lib/text/line-diff.ts'
 import { importCommand, importedOrigins } from '../../../../mesh/authorization/imports.ts'
 import { allowedOrigins, portLine, portTarget } from '../../../../mesh/catalog/managed-service.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
-import type { ImportedService } from '../../../../mesh/config/imported-services.ts'
+import { emptyImports, type ImportedServices } from '../../../../mesh/config/imported-services.ts'
 import { pagesText } from '../../../../mesh/match/allowed-origin.ts'
 import { nameKey, isSameName, sidecarId } from '../../../../mesh/names/service-name.ts'
 import { importDiff, withImport, withOrigins } from '../../../../mesh/sharing/import-items.ts'
 import { PortRemoval, PortRequest, type PortResult, portsPath } from '../../../../wire/apps.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { demandFreePort, findFreePort, isAutoPort, isPortOpen, requestedPort } from '../../../apps/local-port.ts'
+import { storedImportsOf } from '../../../catalog/tables/stored-imports.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
 import { demandManagedName } from '../../../sharing/apps.ts'
 import { importRowsOf } from '../../../sharing/import-rows.ts'
@@ -46,26 +47,27 @@ const importStep = clusterStep(
     if (allowedOrigins(port)?.includes('*') === false) await demandCurrentSidecar(call, hostService, 'would let any web page use the port')
     if (isHeld && !dryRun) await demandBound(call, port)
     let Diff: string[] = []
-    const edit = (items: ImportedService[] | undefined) => {
-      const imported = withImport(items ?? [], service, { callers: [hostService, ...callers], hosts })
-      const next = removesOrigins ? withOrigins(imported, service, []) : imported
-      Diff = importDiff(peer, items, next)
+    const edit = (stored: (name: string) => ImportedServices | undefined) => {
+      const entry = stored(peer)
+      const imported = withImport(entry?.services ?? [], service, { callers: [hostService, ...callers], hosts })
+      const next = { ...(entry ?? emptyImports(peer)), services: removesOrigins ? withOrigins(imported, service, []) : imported }
+      Diff = importDiff(peer, entry, next)
       if (Diff.length > 0) caller.demand('mesh', 'write')
       if ([undefined, 'DELETING'].includes(tables.peering(peer).value?.state))
         throw badRequest(`There is no peer ${peer}. "isthmus peering list" shows the names, and "isthmus accept FILE" adds one.`)
-      if (items === undefined && callers.length === 0) refuseCuttingOff(peer, tables)
+      if (entry === undefined && callers.length === 0) refuseCuttingOff(peer, tables)
       if (!dryRun && tables.pendingChanges.get(askedNode(call), hostService).value?.closedPorts?.includes(portTarget(port)))
         throw new MeshError('conflict', `Another command has just closed the port of ${portTarget(port)}. To open it, repeat this one.`)
-      return Diff.length > 0 ? next : undefined
+      return Diff.length > 0 ? [next] : []
     }
-    await agent.configEntries.changeImports(peer, edit, { isDryRun: dryRun })
+    await agent.configEntries.changeImports(edit, { isDryRun: dryRun })
     if (!dryRun) for (const each of [before ?? [], port].flat()) await agent.portOwners.record(each)
     const isUnguarded = allowedOrigins(port)?.length && peerMetaOf(tables.connectInstances(service, peer).value)?.protocol === 'tcp'
     const Warnings = isUnguarded
       ? [`${portTarget(port)} is a tcp service, so its port refuses no web page, and --allow-origin has no effect`]
       : []
     if (removesOrigins && !dryRun) {
-      const staying = importedOrigins(tables.configEntries('imported-services').value, service, peer)
+      const staying = importedOrigins(storedImportsOf(peer, tables), service, peer)
       if (staying.length > 0) Warnings.push(`a wider import still lets ${pagesText(staying)} call ${portTarget(port)}`)
     }
     return { Diff, Warnings, Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }) }
@@ -117,13 +119,15 @@ async function demandBound(call: Call, port: Upstream): Promise<void> {
 
 /** Throws if other services may call the peer now, because the first import from a peer refuses every call that it does not list. */
 function refuseCuttingOff(peer: string, tables: Tables): void {
-  const commands = importRowsOf(peer, tables)
-    .filter(row => row.Caller !== hostService && row.Consent !== 'refused' && ['active', 'unknown'].includes(row.Share))
-    .map(row => `  ${visible(importCommand(row.Caller, { service: row.Service, peer }))}\n`)
-  if (commands.length > 0)
-    throw badRequest(
-      `Nothing was changed: other services may call ${peer} now, and the first import would cut them off. To keep their calls, first run:\n${commands.join('')}If only this port is to call ${peer}, add: --for ${hostService}`,
-    )
+  const losing = importRowsOf(peer, tables).filter(
+    row => row.Caller !== hostService && row.Consent !== 'refused' && !row.IsFromAllPeers && ['active', 'unknown'].includes(row.Share),
+  )
+  if (losing.length === 0) return
+  const commands = losing.map(row => `  ${visible(importCommand(row.Caller, { service: row.Service, peer }))}\n`)
+  const forAll = losing.some(row => row.Consent === 'wildcard') ? "Or repeat your imports from '*' with --all-peers.\n" : ''
+  throw badRequest(
+    `Nothing was changed: other services may call ${peer} now, and the first import would cut them off. To keep their calls, first run:\n${commands.join('')}${forAll}If only this port is to call ${peer}, add: --for ${hostService}`,
+  )
 }
 
 async function put(call: Call): Promise<Reply> {

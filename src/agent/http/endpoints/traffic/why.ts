@@ -21,13 +21,14 @@ import { whatifRoutes } from '../config/whatif.ts'
 import { failingCertificate } from '../peering/guest-confirmation.ts'
 import { relativeTo } from '../../../../mesh/config/entry-partition.ts'
 import { isEdgeKind } from '../../../../mesh/snapshot/edge-listener.ts'
-import { importedHosts } from '../../../../mesh/authorization/imports.ts'
+import { importedHosts, importListsOf } from '../../../../mesh/authorization/imports.ts'
 import { parseImportedHost, parseMeshName, type HostNames } from '../../../../mesh/plan/mesh-names.ts'
 import { isVirtualAddress } from '../../../../mesh/plan/virtual-address.ts'
 import { ownerOfAddress, unknownAddressText } from '../../../snapshots/derived-addresses.ts'
 import { SnapshotBuilder } from '../../../snapshots/snapshot-builder.ts'
 import { otherPartition } from '../../../../mesh/names/partition-name.ts'
 import { MeshError } from '../../../../lib/errors.ts'
+import { storedImportsOf } from '../../../catalog/tables/stored-imports.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { mayEnter } from '../../partition-choice.ts'
@@ -67,9 +68,8 @@ export async function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 
  */
 function isUnregisteredImporter({ source, destination }: Question, tables: Tables): boolean {
   if (source.peer !== '' || source.partition || tables.instances(source.service).value.length > 0) return false
-  return (
-    tables.configEntry('imported-services', destination.peer).value?.services.some(each => each.callers.includes(source.service)) === true
-  )
+  const lists = importListsOf(storedImportsOf(destination.peer, tables), destination.peer)
+  return destination.peer !== '' && lists.some(list => list.items.some(each => each.callers.includes(source.service)))
 }
 
 /** The tables of another partition, if the token could ask `why` there, too. */

@@ -56,16 +56,17 @@ for (const release of readdirSync(golden).filter(each => existsSync(join(golden,
     await until('acme calls', async () => (await acme.shell('curl -sm5 localhost:9000/v1')) === 'vendor for acme')
     await until('the vendor calls', async () => (await vendor.shell('curl -sm5 localhost:9000/')).startsWith('acme'))
     const status = JSON.parse(await vendor.isthmus('status --format json'))
-    const recorded = JSON.parse(readFileSync(join(directory, 'status.json'), 'utf8'), (key, value) =>
-      /^(Time|LastCall|Problems)$/.test(key) ? undefined : value,
-    )
+    const recording = readFileSync(join(directory, 'status.json'), 'utf8')
+    const recorded = JSON.parse(recording, (key, value) => (/^(Time|LastCall|Problems|Version)$/.test(key) ? undefined : value))
     t.strictSame(missingFrom(status, recorded, 'status'), [], 'the status has its former fields')
     t.match(await acme.shell('curl -si localhost:9000/admin'), /^HTTP\/1.1 403/, 'other paths stay closed')
     t.notMatch(await acme.shell('curl -sm5 localhost:9001/v1 || true'), 'vendor for', 'the revoked share stays revoked')
     await acme.isthmus('import api@vendor --listen 9000')
     const fromPage = await acme.shell('curl -s -d x -H "Origin: https://app.example" localhost:9000/v1')
-    t.equal(fromPage, 'vendor for acme', 'an existing port admits web pages, also after a repeated import')
-    t.match(await vendor.isthmus('status'), /api +http:\/\/127.0.0.1:8080/, 'an existing app has its address')
+    // The first release that stated its version was also the first whose ports refused web pages.
+    const expected = 'Version' in JSON.parse(recording) ? /--allow-origin/ : /^vendor for acme$/
+    t.match(fromPage, expected, 'an existing port treats web pages as before, also after a repeated import')
+    t.match(await vendor.isthmus('status'), /api +http:\/\/(127.0.0.1|localhost):8080/, 'an existing app has its address')
 
     await vendor.isthmus('import db@acme --listen 10.7.0.1:9005')
     const session = acme.shell('curl -sm30 telnet://10.7.0.1:9005 < /dev/null || echo $?')

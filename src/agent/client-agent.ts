@@ -169,6 +169,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     }),
   )
   const defaultToken = () => acl.agentTokens.get('default')
+  const dnsToken = () => acl.agentTokens.forDns()
   const node = ownNode(config, membership.identity.nodeId)
   const tokens = await RegistrationTokens.open(store, nodeName)
   let reporter: Reporter | undefined
@@ -276,6 +277,7 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     resolver: acl.resolver,
     acl,
     defaultToken,
+    dnsToken,
     storeProblem: () => store.problem,
     centralConfig: centralConfigOf((path, headers) => relay.request(path, headers)),
   }
@@ -318,7 +320,6 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   )
   // Disconnect before the snapshot streams close; see `isClosing`.
   closing.keep(connection)
-  const dnsToken = () => acl.agentTokens.forDns()
   const names = closing.keep(new RemoteNames({ link: connection, partition, defaultToken: dnsToken, metrics, clock, logger }))
   if (dataDir) {
     const path = join(dataDir, clientDirectory, 'dns-names.json')

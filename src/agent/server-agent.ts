@@ -259,6 +259,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       resolver: acl.resolver,
       acl,
       defaultToken: () => acl.agentTokens.get('default'),
+      dnsToken: () => acl.agentTokens.forDns(),
     }
     const names = {
       ...services.names,

@@ -18,8 +18,8 @@ export function readToken(file: string): string {
   return token
 }
 
-/** The file may hold the output of `acl token create`, in either format. */
-function secretIn(text: string): string {
+/** Returns the secret of a token. `text` is that secret, or the output of `acl token create` in either format. */
+export function secretIn(text: string): string {
   return /(?:^SecretID: +|"SecretID": *")([^\s"]+)["\r\n]/m.exec(text)?.[1] ?? text.trim()
 }
 

@@ -5,7 +5,7 @@ const commands = [
   'sidecar|gateway|share|unshare|remove-app|import|unimport|evict|force-leave|members|audit|invite(?= [a-z\\d])|accept',
   'peering (?:read|establish|offboard|forget-copy|generate-token(?= --name))',
   '(?:guest|config|snapshot|join-token|connect ca|acl token|operator autopilot|operator key) [a-z-]+',
-  'intention create|acl (?:mode|report)|(?<=See why: isthmus )why',
+  'intention create|acl (?:mode|report|set-agent-token)|(?<=See why: isthmus )why',
 ]
 const command = new RegExp(String.raw`\bisthmus (?:${commands.join('|')})\b`, 'g')
 

@@ -12,6 +12,10 @@ export const statusPath = '/v1/isthmus/status'
 
 export type StatusProblem = TrafficView['Problems'][number]
 
+/** A GET returns a list of `AgentProblem`: the warnings that only the asked agent knows. */
+export const agentProblemsPath = '/v1/isthmus/agent-problems'
+export type AgentProblem = Pick<StatusProblem, 'Text' | 'Advice'>
+
 interface Called {
   /** The last successful call in RFC 3339, up to two minutes early. Empty if none is recorded. */
   LastCall: string

@@ -33,6 +33,7 @@ t.test('the own user needs the address alone, and nobody else without a token', 
   t.match(await own(['members']), { code: 0, stdout: /alive/ })
   t.match(await own(['kv', 'put', 'a', 'b']), { code: 0 })
   t.match(await own(['kv', 'get', 'a', `-http-addr=127.0.0.1:${port}`]), { code: 0, stdout: 'b\n' }, 'the address alone will do')
+  t.match(await own(['check', '--strict']), { code: 0 }, 'an agent without DNS needs no token for it')
   const caFile = join(home, '.isthmus', port, 'ca.pem')
   const other = await isthmus(['kv', 'get', 'a', `-http-addr=https://127.0.0.1:${port}`, `-ca-file=${caFile}`])
   t.match(other, { code: 1, stderr: /Permission denied: anonymous token lacks permission 'key:read' on "a"/ })

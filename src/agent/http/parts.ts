@@ -122,6 +122,8 @@ export interface AgentParts {
   others?: OtherServers
   /** The agent's default token, used for requests without one; empty if it has none. */
   defaultToken: () => string
+  /** The token of the agent's DNS server; empty if it has none. */
+  dnsToken: () => string
   /** The `Config` of proxy-defaults, which everybody may read. Never fails: without a server, it is what was last known. */
   centralConfig(token: string): Promise<Readonly<Record<string, unknown>> | undefined>
   /** Why the store of a client agent cannot write. Servers report theirs in the traffic summary. */
@@ -145,7 +147,7 @@ export interface PartitionList {
 /** The parts of a non-default partition. Cluster-wide routes never get them. */
 export type PartitionParts = Omit<
   AgentParts,
-  'backup' | 'autopilot' | 'localAgent' | 'managed' | 'metrics' | 'logs' | 'lifecycle' | 'centralConfig' | 'acl'
+  'backup' | 'autopilot' | 'localAgent' | 'managed' | 'metrics' | 'logs' | 'lifecycle' | 'centralConfig' | 'dnsToken' | 'acl'
 > & { acl: PartitionAccess }
 
 /** The parts needed by the routes that a client agent serves itself, without relaying to a server. */
@@ -164,6 +166,7 @@ export type LocalParts = Pick<
   | 'resolver'
   | 'acl'
   | 'defaultToken'
+  | 'dnsToken'
   | 'centralConfig'
   | 'storeProblem'
 >

@@ -3,6 +3,9 @@ import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { request } from 'node:http'
 import { join } from 'node:path'
 import t from 'tap'
+import type { Result } from '../../../src/cli/commands/check/result.ts'
+import { dig } from '../../agent/dns/client.ts'
+import { isthmus } from '../../cli/harness.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, cliPath, start, until, within } from '../../support/processes.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
@@ -58,6 +61,29 @@ t.test('a host judges its own requests by the tokens of the cluster', async t =>
   t.equal((await send(http2, '/v1/kv/a', 'guess')).status, 403)
   const report = (await send(http, '/v1/acl/report', root)).json as { Tokens: { AccessorID: string; Denials: object[] }[] }
   t.match(report.Tokens.find(each => each.AccessorID === '')?.Denials, [{ From: 'node web-1', Request: 'GET /v1/kv/*' }])
+
+  for (const [name, api, port] of [
+    ['server', http, dns],
+    ['host', http2, dns2],
+  ] as const) {
+    await t.test(`check warns while the DNS of the ${name} lacks a token, and its advice works`, async t => {
+      const run = (line: string, stdin = '') => isthmus(line.split(' '), { env: { ISTHMUS_HTTP_TOKEN: root }, stdin })
+      const finding = async () => {
+        const results = JSON.parse((await run(`check --format json --http-addr 127.0.0.1:${api}`)).stdout) as Result[]
+        return results.find(each => each.Text.includes('DNS'))
+      }
+      const missing = await finding()
+      t.match(missing, { State: 'warning', Text: 'has no token' })
+      const [, creating = '', setting = ''] = /isthmus (.*) \| isthmus (.*)$/.exec(missing!.Next!)!
+      const created = (await run(creating)).stdout
+      await run(setting, created)
+      t.equal((await dig(port, 'web.service.consul', 'A')).rcode, 'NOERROR')
+      t.match(await run(setting), { code: 1, stderr: /no token/ }, 'a failed first command does not remove the token')
+      t.equal(await finding(), undefined)
+      await send(http, `/v1/acl/token/${/^AccessorID: +(\S+)/m.exec(created)![1]}`, root, 'DELETE')
+      t.match(await until('the deleted token is reported', finding), { Text: 'refuses the token' })
+    })
+  }
 
   // A stream that is open when its token is deleted.
   const closed = new Promise<void>(resolve => {

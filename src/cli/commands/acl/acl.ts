@@ -1,6 +1,7 @@
 /** `isthmus acl`: bootstrap, agent tokens, and the subcommands for tokens, policies, roles and logins. */
 import type { Command } from 'commander'
 import { doing, hasReason } from '../../../api-client/errors.ts'
+import { secretIn } from '../../../api-client/token.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { registerAuthMethods, registerBindingRules } from './login.ts'
 import { registerAclMode } from './mode.ts'
@@ -48,12 +49,14 @@ export function registerAcl(program: Command, context: CliContext): void {
     if (name === '') throw new UserError('Error! Missing TYPE and TOKEN arguments')
     if (token === undefined) throw new UserError('Error! Missing TOKEN argument')
     if (path === undefined) throw new UserError(`Unknown token type; it is one of: ${Object.keys(agentTokens).join(', ')}`)
-    const Token = (await readTextValue(token, 'the token', context)).trim()
+    const Token = secretIn(await readTextValue(token, 'the token', context))
+    // After a failed command in a pipe, an empty secret would remove the present token.
+    if (token === '-' && Token === '') throw new UserError(`Standard input has no token. To remove the token, pass '' instead of -`)
     await doing('setting token', client.call('PUT', `/v1/agent/token/${path}`, { body: { Token } }))
     say(context, `ACL token ${JSON.stringify(name)} set successfully`)
   })
     .argument('[type]', `one of ${Object.keys(agentTokens).join(', ')}`)
-    .argument('[token]', 'secret of the token: a text, @FILE, or - for standard input')
+    .argument('[token]', 'secret of the token, or the output of "acl token create": a text, @FILE, or - for standard input')
 
   registerAclMode(acl, context)
   registerAclTokens(acl, context)

@@ -9,6 +9,7 @@ import { noAppCheck } from '../../../mesh/explain/why-report.ts'
 import { shortTime, skewLimitsMs, type TrafficSummary, type PeerCondition, type Problem } from '../../../mesh/records/traffic-summary.ts'
 import type { ImportRow } from '../../../wire/imports.ts'
 import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
+import { agentProblemsPath, type AgentProblem } from '../../../wire/status.ts'
 import type { CliContext } from '../../context.ts'
 import { readImports } from '../import-list.ts'
 import { earlierServerNote } from '../status.ts'
@@ -46,6 +47,7 @@ export async function* runChecks(client: AgentClient, context: CliContext): Asyn
       ...partly,
       ...(summary.isCauses ? [] : [warning(earlierServerNote, 'upgrade it; on a host of "isthmus up", repeat that command')]),
       ...(await checkOwnStore(client)),
+      ...(await agentWarnings(client)),
       ...(await hostProblems(client, context)).map(({ Severity, Text, Advice }) =>
         (Severity === 'critical' ? failed : warning)(Text, Advice),
       ),
@@ -107,6 +109,12 @@ function orElse(results: Result[], text: string): Result[] {
 async function checkOwnStore(client: AgentClient): Promise<Result[]> {
   const self = await client.json<{ Stats?: { store?: { problem: string } } }>('GET', '/v1/agent/self').catch(() => undefined)
   return self?.Stats?.store ? [failed(self.Stats.store.problem)] : []
+}
+
+/** Reports nothing for an agent of an earlier release, or if the token lacks `agent:read`. */
+async function agentWarnings(client: AgentClient): Promise<Result[]> {
+  const problems = await client.json<AgentProblem[]>('GET', agentProblemsPath).catch(() => [])
+  return problems.map(({ Text, Advice }) => warning(Text, Advice))
 }
 
 /**

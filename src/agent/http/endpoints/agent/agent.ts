@@ -9,6 +9,8 @@ import { empty, json, type Reply } from '../../reply.ts'
 import { parseBool, type Query } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { encode } from '../../../../lib/shape.ts'
+import { agentProblemsPath } from '../../../../wire/status.ts'
+import { dnsProblem } from '../../../diagnostics/dns-problem.ts'
 import { ownCoordinate } from '../catalog/coordinate.ts'
 import { addressOf, leaderAddress, serverAddress, serverPort } from '../operator/status.ts'
 import { filtered, needsNothing, ownNode, permission } from '../../needs.ts'
@@ -154,6 +156,15 @@ async function maintenance(call: Call): Promise<Reply> {
   return empty()
 }
 
+async function problems({ agent }: Call): Promise<Reply> {
+  const { config, resolver, acl } = agent
+  if (config.ports.dns === undefined || resolver.mode !== 'enforce') return json([])
+  const secret = agent.dnsToken()
+  await resolver.learn?.(secret)
+  const problem = dnsProblem(resolver.resolve(secret), secret === '', acl.settings)
+  return json(problem ? [problem] : [])
+}
+
 export const agentRoutes: Route[] = [
   {
     method: 'GET',
@@ -161,6 +172,14 @@ export const agentRoutes: Route[] = [
     needs: permission('agent', 'read', ownNode),
     what: 'returns the configuration and state of this agent',
     handler: self,
+    agentLocal: true,
+  },
+  {
+    method: 'GET',
+    path: agentProblemsPath,
+    needs: permission('agent', 'read', ownNode),
+    what: 'lists the warnings about this agent alone, such as a DNS server without a token',
+    handler: problems,
     agentLocal: true,
   },
   {

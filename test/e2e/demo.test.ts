@@ -1,6 +1,9 @@
 // The demo, as `npm run demo -- --once` runs it: it completes quickly and leaves no processes or files.
+import { exec } from 'node:child_process'
 import { readdir } from 'node:fs/promises'
+import { promisify } from 'node:util'
 import t from 'tap'
+import { needsProgram } from '../support/needs.ts'
 import { ownNow } from '../support/own-time.ts'
 import { cliPath, start, within } from '../support/processes.ts'
 import { checkSpeed } from '../support/speed.ts'
@@ -31,6 +34,11 @@ t.test('dev stays until it is told to end, and ends in order', async t => {
   t.ok(web, 'it prints what to try')
   const answer = await fetch(web!)
   t.match(await answer.text(), /web asked api and got 200/)
+  const skip = needsProgram('dig') || needsProgram('curl')
+  await t.test('the suggested lookup gives an address that can be called', { skip }, async t => {
+    const { stdout } = await promisify(exec)(/^.*\$\(dig .*$/m.exec(dev.log())![0], { env: { PATH: process.env['PATH'] } })
+    t.match(stdout, /"app":"api".*svc\/web/)
+  })
   await dev.stop('SIGINT')
   t.equal(dev.child.exitCode, 0)
   t.same(await readdir(scratch), [])

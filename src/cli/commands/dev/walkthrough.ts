@@ -2,7 +2,8 @@
 import type { Agent } from '../../../index.ts'
 import { ask, askByName, eastOfWest, peeringSteps, until, westOfEast, type DevClusters } from './clusters.ts'
 
-const apiUrl = `http://api.virtual.${westOfEast}.consul/`
+const apiHost = `api.virtual.${westOfEast}.consul`
+const apiUrl = `http://${apiHost}/`
 
 export async function walkThrough(clusters: DevClusters, say: (line: string) => void, isthmus: string): Promise<void> {
   const { webPort } = clusters
@@ -60,6 +61,7 @@ export function whatToTry(clusters: DevClusters, isthmus: string): string {
   // This check replaces the one of the built-in app.
   const check = '{"tcp": "localhost:3000", "interval": "2s", "status": "passing"}'
   const own = `{"service": {"name": "api", "port": 3000, "check": ${check}, "connect": {"sidecar_service": {}}}}`
+  const dig = `dig +short @127.0.0.1 -p ${east.agent.dnsPort ?? 0} ${apiHost}`
   const hasUsualPorts = /:850[01]$/.test(eastApi) && /:950[01]$/.test(westApi)
   const note = hasUsualPorts ? '' : 'Another program has the ports that the manual names, so use the addresses below.\n\n'
   return `${note}Web UI of east: ${uiText(east.agent)}
@@ -70,9 +72,13 @@ Try it. Have web of east call api of west:
 Make the same call from the sidecar's own port, or by name:
   curl -i http://127.0.0.1:${upstreamPort}/
   ${byName(clusters, isthmus)}
-Find api by DNS, or by the API:
-  dig @127.0.0.1 -p ${east.agent.dnsPort ?? 0} api.service.${westOfEast}.peer.consul SRV
+Look api up in DNS, and call the answer through the mesh:
+  ${dig}
+  ${byName(clusters, isthmus, `"http://$(${dig})/"`)}
+Find its instances in the catalog of east:
   curl ${credentials(east.agent)}"${east.agent.address.url}/v1/health/service/api?peer=${westOfEast}"
+Measure throughput and latency:
+  ${isthmus} load api@${westOfEast} --duration 3s --http-addr ${eastApi}
 See the peering, and what east knows about the call:
   ${isthmus} peering list --http-addr ${eastApi}
   ${isthmus} why web api@${westOfEast} --http-addr ${eastApi}
@@ -88,8 +94,8 @@ Metrics, readiness and plan of the proxies (/metrics, /ready, /plan):
 East: ${east.agent.address.url}   West: ${west.agent.address.url}   Ctrl-C ends both and leaves nothing behind.`
 }
 
-function byName({ east }: DevClusters, isthmus: string): string {
-  return `${isthmus} run --as web --http-addr ${address(east.agent.address.url)} -- curl ${apiUrl}`
+function byName({ east }: DevClusters, isthmus: string, url = apiUrl): string {
+  return `${isthmus} run --as web --http-addr ${address(east.agent.address.url)} -- curl ${url}`
 }
 
 function uiText({ address: { url, tokenFile } }: Agent): string {

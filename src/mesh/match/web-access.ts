@@ -1,8 +1,10 @@
 /**
- * Decides whether a request to an imported port comes from a foreign web page. The port calls the partner in this cluster's name, and any
- * page in a browser on the host can reach it: across origins, or under the page's own host name (DNS rebinding).
+ * Decides whether a request to an imported port or name comes from a foreign web page. The request calls the partner in this cluster's
+ * name, and any page in a browser on the host can send it: across origins, or under the page's own host name (DNS rebinding). The pages of
+ * other partners are foreign, although their ports are on loopback.
  */
 import { hostKey } from '../names/imported-hosts.ts'
+import { type PartnerSites, siteLabel } from '../names/partner-sites.ts'
 import { isHostHeader } from './host-rewrite.ts'
 
 export interface WebAccess {
@@ -10,6 +12,12 @@ export interface WebAccess {
   origins: readonly string[]
   /** The host names that the service is imported under. */
   hosts: readonly string[]
+}
+
+/** The partner that a request calls, among those of the host. A program's request to `localhost` does not call `sites`. */
+export interface CalledPartner {
+  peer: string
+  sites: () => PartnerSites
 }
 
 interface Request {
@@ -21,18 +29,41 @@ interface Request {
 /** A port accepts requests under these names from anyone. Browsers resolve `*.localhost` themselves. */
 const loopbackHost = /^(?:(?:[\w-]+\.)*localhost\.?|127(?:\.\d{1,3}){3}|\[::1\])(?::\d+)?$/i
 
+export function hostOfRequest(request: Request): string {
+  return request.authority ?? request.get('host') ?? ''
+}
+
+/** True if the host is of another partner's site. Cookies ignore ports, so a request with this Host carries that partner's cookies. */
+export function isOthersSite(host: string, { peer, sites }: CalledPartner): boolean {
+  const label = siteLabel(host)
+  if (label !== undefined) return label !== peer && sites().peers.has(label)
+  if (loopbackHost.test(host)) return false
+  // The operator may have pointed an imported name at loopback. A Host with another port comes from a reverse proxy.
+  const [name = '', port = '80'] = host.split(':')
+  return (sites().peerOfName(name) ?? peer) !== peer && sites().ports.get(Number(port))?.includes(peer) === true
+}
+
 /** Returns the origin that the operator would have to allow, which is empty if the page hides it. Undefined if the request may pass. */
-export function foreignOrigin(request: Request, access: WebAccess): string | undefined {
+export function foreignOrigin(request: Request, access: WebAccess, called: CalledPartner): string | undefined {
   if (access.origins.includes('*')) return undefined
-  const host = request.authority ?? request.get('host') ?? ''
-  if (!loopbackHost.test(host) && isFromBrowser(request) && !isAllowedHost(host, access)) return webOrigin(`http://${host}`)
-  const site = request.get('sec-fetch-site')
-  if (site === 'same-origin' || site === 'none') return undefined
-  const sent = request.get('origin')
-  if (sent === undefined && (site === undefined || isFollowedLink(request))) return undefined
-  if (site === 'same-site' && loopbackHost.test(host)) return undefined
-  const origin = webOrigin(sent ?? request.get('referer') ?? '')
-  return origin !== '' && (access.origins.includes(origin) || isOwnHost(new URL(origin).hostname, access)) ? undefined : origin
+  const host = hostOfRequest(request)
+  const isLoopback = loopbackHost.test(host)
+  if (!isLoopback && !isFromBrowser(request)) return undefined
+  if (!isLoopback && !isAllowedHost(host, access, called)) return webOrigin(`http://${host}`)
+  const [site, sent, referer] = [request.get('sec-fetch-site'), request.get('origin'), request.get('referer')]
+  if (site === 'same-origin') return undefined
+  if (site === undefined && sent === undefined && isLoopback) {
+    // A reverse proxy may be forwarding the requests of its own site, so only a partner's page is refused.
+    if (referer === undefined || !isOthersPage(webOrigin(referer), called) || isFollowedLink(request)) return undefined
+  } else if (!isPrefetch(request)) {
+    if (site === 'none') return undefined
+    // Without Fetch Metadata, a page that hides its address looks like one of the called site.
+    if (sent === undefined && (isFollowedLink(request) || (site === undefined && referer === undefined))) return undefined
+  }
+  const origin = webOrigin(sent ?? referer ?? '')
+  if (origin === '') return site === 'same-site' && isLoopback && isOwnSite(host, called) ? undefined : ''
+  if (access.origins.includes(origin)) return undefined
+  return isOwnHost(new URL(origin).hostname, access, called) && !isOthersPage(origin, called) ? undefined : origin
 }
 
 /** Returns the origin of a URL as browsers send it, or the empty string if it has none. */
@@ -41,13 +72,28 @@ export function webOrigin(text: string): string {
   return url && isHostHeader(url.host) ? `${url.protocol}//${url.host}` : ''
 }
 
-function isOwnHost(name: string, { hosts }: WebAccess): boolean {
-  return loopbackHost.test(name) || hosts.includes(hostKey(name))
+function isOwnHost(name: string, { hosts }: WebAccess, { peer }: CalledPartner): boolean {
+  return loopbackHost.test(name) || hosts.includes(hostKey(name)) || hostKey(name).endsWith(`.virtual.${peer}.consul`)
 }
 
-function isAllowedHost(host: string, access: WebAccess): boolean {
+function isAllowedHost(host: string, access: WebAccess, called: CalledPartner): boolean {
   const name = host.replace(/:\d*$/, '').toLowerCase()
-  return isOwnHost(name, access) || access.origins.some(each => URL.canParse(each) && new URL(each).hostname === name)
+  return isOwnHost(name, access, called) || access.origins.some(each => URL.canParse(each) && new URL(each).hostname === name)
+}
+
+/** True if another partner serves the origin. Any name may lead to loopback, so the port alone counts too. */
+function isOthersPage(origin: string, called: CalledPartner): boolean {
+  if (origin === '') return false
+  const { hostname, port, protocol } = new URL(origin)
+  const owners = called.sites().ports.get(Number(port || (protocol === 'https:' ? 443 : 80))) ?? []
+  const isOthersPort = (port !== '' || loopbackHost.test(hostname)) && owners.some(peer => peer !== called.peer)
+  return isOthersPort || isOthersSite(hostname, called) || (called.sites().peerOfName(hostname) ?? called.peer) !== called.peer
+}
+
+/** True if no other partner serves pages on the site of this loopback host. A site includes all ports. */
+function isOwnSite(host: string, { peer, sites }: CalledPartner): boolean {
+  const { peers, ports } = sites()
+  return (peers.has(peer) && siteLabel(host) === peer) || [...ports.values()].every(owners => owners.every(each => each === peer))
 }
 
 /**
@@ -63,10 +109,14 @@ function isFromBrowser(request: Request): boolean {
   return agent.startsWith('Mozilla/') && !agent.includes('PowerShell/')
 }
 
+/** Without Fetch Metadata, a link cannot be told from a frame. A script cannot add Upgrade-Insecure-Requests without sending its Origin. */
 function isFollowedLink(request: Request): boolean {
-  return (
-    request.method === 'GET' &&
-    request.get('sec-fetch-mode') === 'navigate' &&
-    ['document', 'empty', undefined].includes(request.get('sec-fetch-dest'))
-  )
+  if (request.method !== 'GET') return false
+  if (request.get('sec-fetch-site') === undefined) return request.get('upgrade-insecure-requests') !== undefined
+  return request.get('sec-fetch-mode') === 'navigate' && ['document', 'empty', undefined].includes(request.get('sec-fetch-dest'))
+}
+
+/** A page can make the browser fetch an address without a click. Such a request otherwise looks like a link, or a typed address. */
+function isPrefetch(request: Request): boolean {
+  return /^prefetch/.test(request.get('sec-purpose') ?? request.get('purpose') ?? request.get('x-moz') ?? '')
 }

@@ -59,8 +59,8 @@ const definitions = {
   'foreign-page': {
     call: {
       flag: '-',
-      cause: 'a web page of another site sent the call to an imported port',
-      advice: 'If you trust the site, repeat isthmus import --listen with --allow-origin.',
+      cause: 'a web page of another site sent the call to an imported port or name',
+      advice: 'If you trust the site, repeat isthmus import with --allow-origin.',
     },
   },
   'chain-invalid': { why: 'the config entries for routing are not valid together' },

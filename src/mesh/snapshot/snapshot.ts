@@ -226,6 +226,8 @@ const listen = z.object({
   twin: z.string().optional(),
 })
 
+const webAccess = z.object({ origins: z.array(z.string()), hosts: z.array(z.string()) })
+
 /** A service that this sidecar may dial. Resource name: `names.of`; for a target of a chain, `names.target`. */
 export const UpstreamResource = z.object({
   service: z.string(),
@@ -259,7 +261,9 @@ export const UpstreamResource = z.object({
   /** True for a shared app and for an imported port: by default, a response may take `longWaitMs` to begin. */
   waitsLong: z.boolean().optional(),
   /** Set if the listener refuses foreign web pages (mesh/match/web-access.ts). */
-  webAccess: z.object({ origins: z.array(z.string()), hosts: z.array(z.string()) }).optional(),
+  webAccess: webAccess.optional(),
+  /** The same for calls by name, on a host with `up --dns`. */
+  nameAccess: webAccess.optional(),
   connectTimeoutMs: z.number().default(5000),
   /** Overrides the proxy's request timeout; 0 for none. */
   requestTimeoutMs: z.number().optional(),

@@ -1,13 +1,81 @@
-/** The response of an imported port to a foreign web page (mesh/match/web-access.ts). */
+/** Keeps foreign web pages from imported ports and names, and each partner's cookies from the other partners (mesh/match/web-access.ts). */
+import { RecentMap } from '../../lib/collections/recent-map.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
-import { foreignOrigin } from '../../mesh/match/web-access.ts'
+import { foreignOrigin, hostOfRequest, isOthersSite } from '../../mesh/match/web-access.ts'
+import type { PartnerSites } from '../../mesh/names/partner-sites.ts'
+import { parseMeshName } from '../../mesh/plan/mesh-names.ts'
+import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import type { Refused } from '../http1/request-handler.ts'
+import type { Screen } from '../sockets/tunnel.ts'
+import type { RequestRecord } from '../telemetry/request-record.ts'
 
-export function foreignPageRefusal(head: Parameters<typeof foreignOrigin>[0], port: UpstreamResource | undefined): Refused | undefined {
-  const origin = port?.webAccess && foreignOrigin(head, port.webAccess)
-  if (origin === undefined) return undefined
-  // A page that has rebound its host name can read the response, so the text names neither the service nor the partner.
-  const body = `isthmus: this port refuses web pages of other sites. If you trust this one, repeat "isthmus import ... --listen ..." with: --allow-origin ${origin ? shellWord(origin) : 'ORIGIN'}\n`
-  return { ok: false, status: 403, body, reason: 'foreign-page' }
+/** A page that has rebound its host name can read a response, so these texts name neither the service nor the partner. */
+const refused = (text: string): Refused => ({ ok: false, status: 403, body: `isthmus: ${text}\n`, reason: 'foreign-page' })
+const othersSite = refused('this host name belongs to another partner than this port. For the right address, run: isthmus status')
+
+/** The longest Host line that a browser can send. */
+const maxHostLine = 300
+const maxKnownNames = 1024
+
+export class PageGuard {
+  #plan: SidecarPlan | undefined
+  #sites: PartnerSites | undefined
+  readonly #currentSites = () => (this.#sites ??= sitesOf(this.#plan))
+
+  update(plan: SidecarPlan): void {
+    this.#plan = plan
+    this.#sites = undefined
+  }
+
+  /** `isByName` is true if the client has dialled a virtual address instead of the upstream's port. */
+  refusal(head: Parameters<typeof foreignOrigin>[0], upstream: UpstreamResource | undefined, isByName: boolean): Refused | undefined {
+    const access = (isByName ? upstream?.nameAccess : undefined) ?? upstream?.webAccess
+    if (upstream === undefined || (access === undefined && !this.#plan?.self.isManaged)) return undefined
+    const called = { peer: upstream.peer, sites: this.#currentSites }
+    if (isOthersSite(hostOfRequest(head), called)) return othersSite
+    const origin = access && foreignOrigin(head, access, called)
+    if (origin === undefined) return undefined
+    const flag = `--allow-origin ${origin ? shellWord(origin) : 'ORIGIN'}`
+    return refused(`this address refuses web pages of other sites. If you trust this one, run "isthmus import SERVICE@PEER" with: ${flag}`)
+  }
+
+  /**
+   * Returns the check of the Host for a connection to a `tcp` port, which a partner could otherwise get by changing its protocol. Browsers
+   * send the Host before the cookies, and use a connection for one host only. So no byte has to wait, and the first request decides.
+   */
+  screenFor(peer: string, record: RequestRecord): Screen | undefined {
+    if (!this.#plan?.self.isManaged) return undefined
+    let tail: string | undefined
+    return bytes => {
+      if (tail === undefined && !/^[A-Z]+ \//.test(bytes.toString('latin1', 0, 32))) return 'pass'
+      const text = (tail ?? '') + bytes.toString('latin1')
+      const found = /\r\n(?:host:[ \t]*(\S*)\r\n|\r\n)/i.exec(text)
+      tail = text.slice(-maxHostLine)
+      if (!found) return 'undecided'
+      if (!isOthersSite(found[1] ?? '', { peer, sites: this.#currentSites })) return 'pass'
+      record.cause = { reason: 'foreign-page', detail: 'the Host belongs to another partner' }
+      return 'refuse'
+    }
+  }
+}
+
+function sitesOf(plan: SidecarPlan | undefined): PartnerSites {
+  const [peers, ports] = [new Set<string>(), new Map<number, string[]>()]
+  if (!plan?.self.isManaged) return { peers, ports, peerOfName: () => undefined }
+  // A peer's entry stays after its last import is withdrawn.
+  for (const { name } of plan.self.imports ?? []) peers.add(name)
+  for (const { resource } of plan.upstreams.values()) {
+    const { peer, listen } = resource
+    if (!listen) continue
+    peers.add(peer)
+    ports.set(listen.port, [...(ports.get(listen.port) ?? []), peer])
+  }
+  // Parsing a name visits all imported hosts, which is too slow for each request.
+  const known = new RecentMap<string>(maxKnownNames)
+  const peerOfName = (name: string) => {
+    if (!known.has(name)) known.set(name, parseMeshName(name, plan.self)?.peer ?? '')
+    return known.get(name) || undefined
+  }
+  return { peers, ports, peerOfName }
 }

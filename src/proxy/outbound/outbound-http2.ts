@@ -42,9 +42,13 @@ export class OutboundHttp2 {
 
   /** Serves one connection. `xfcc` is the X-Forwarded-Client-Cert element of an authenticated client; absent for the app. */
   serve(socket: Socket, connection: RecordedConnection, xfcc?: string, guard?: RouteGuard): HttpConnection {
-    const { logger, name, limits } = this.#options
     const isIsthmus = (socket as TLSSocket).alpnProtocol === isthmusHttp2
-    const client: Client = { address: socket.remoteAddress ?? '', xfcc, isIsthmus, connection, guard }
+    return this.serveClient(socket, { address: socket.remoteAddress ?? '', xfcc, isIsthmus, connection, guard })
+  }
+
+  serveClient(socket: Socket, client: Client): HttpConnection {
+    const { logger, name, limits } = this.#options
+    const { xfcc, isIsthmus, connection } = client
     const handler: Http2RequestHandler = {
       reportUnreached: isIsthmus,
       open: (fields, startedMs) => new RoutedRequest(fields, startedMs, this.#options, client),

@@ -16,7 +16,7 @@ import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '.
 import { recordRequest, type RequestTallies } from '../telemetry/metrics.ts'
 import { overflow, tooMany } from '../upstream/upstream-limits.ts'
 import type { Upstream } from '../upstream/upstream.ts'
-import { foreignPageRefusal } from './foreign-page.ts'
+import type { PageGuard } from './foreign-page.ts'
 import type { Routed, Router } from './router.ts'
 import { isUnreached } from '../telemetry/call-facts.ts'
 import { RequestRecord, type Cause, type ReadableHead, type RecordedConnection, type RecordedHead } from '../telemetry/request-record.ts'
@@ -93,6 +93,8 @@ export interface OutboundOptions {
   failures: FailureLog
   logger: Logger
   admission?: Admission | undefined
+  /** Set at a sidecar. */
+  pages?: PageGuard | undefined
 }
 
 /** The client that sends the requests of a connection. */
@@ -104,6 +106,8 @@ export interface Client {
   isIsthmus: boolean
   connection: RecordedConnection
   guard?: RouteGuard | undefined
+  /** True if the app has dialled a name or a virtual address, and not the port of the upstream. */
+  isByName?: boolean | undefined
 }
 
 /** The hook by which a mesh gateway keeps a partner's request from a target. */
@@ -178,7 +182,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     this.attempts.begin(limits?.retry ?? route.retry)
     const upstream = router.target(routed.resolver)
     this.sent = this.client.guard?.capture(head)
-    const withheld = foreignPageRefusal(head, upstream?.plan.resource) ?? refusalOf(upstream?.plan.problem) ?? this.guardRefusal(upstream)
+    const withheld = this.pageRefusal(upstream) ?? refusalOf(upstream?.plan.problem) ?? this.guardRefusal(upstream)
     if (withheld !== undefined) {
       this.upstream = upstream
       return withheld
@@ -211,11 +215,11 @@ export class OutboundRequest<S extends { stream: unknown }> {
    * is closed.
    */
   reauthorize(): Refused | undefined {
-    return (
-      this.options.admission?.readmit() ??
-      this.guardRefusal(this.upstream) ??
-      (this.head && foreignPageRefusal(this.head, this.upstream?.plan.resource))
-    )
+    return this.options.admission?.readmit() ?? this.guardRefusal(this.upstream) ?? this.pageRefusal(this.upstream)
+  }
+
+  private pageRefusal(upstream: Upstream | undefined): Refused | undefined {
+    return this.head && this.options.pages?.refusal(this.head, upstream?.plan.resource, this.client.isByName === true)
   }
 
   private guardRefusal(upstream: Upstream | undefined): Refused | undefined {

@@ -11,7 +11,7 @@ import type { ConnectFailure, Refused } from '../http1/request-handler.ts'
 import { localReply } from '../http1/writer.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { MuxStream } from '../mux/stream.ts'
-import { openTunnel } from '../sockets/tunnel.ts'
+import { openTunnel, type Screen } from '../sockets/tunnel.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import { refusalOf, noUpstream } from './outbound-request.ts'
 import type { Router } from './router.ts'
@@ -35,6 +35,7 @@ export function serveOutboundTcp(
   unreachable: (record: RequestRecord) => void,
   unanswered: () => void,
   answered?: () => void,
+  screen?: Screen,
 ): ServedConnection {
   socket.pause()
   resetOnCrash(socket)
@@ -55,9 +56,9 @@ export function serveOutboundTcp(
     countIfUnanswered(socket, stream, () => isLost() || unanswered())
     if (answered) stream.once('data', answered)
     stream.once('close', () => {
-      if (!stream.readableEnded && socket.readable && (socket.bytesWritten > 0 || isLost())) record.cause = upstreamReset
+      if (!stream.readableEnded && socket.readable && (socket.bytesWritten > 0 || isLost())) record.cause ??= upstreamReset
     })
-    const tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true })
+    const tunnel = openTunnel(socket, stream, { idleMs: Infinity, lingers: true, screen })
     upstream.watchTunnel(dialled, verdict => {
       if (verdict === 'close') tunnel.destroy()
       // Do not close the tunnel early when it is quiet: one that waits for the result of a query looks idle.

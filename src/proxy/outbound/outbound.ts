@@ -26,6 +26,7 @@ import type { ServedConnection } from '../io/served-connection.ts'
 import type { ListeningSockets } from '../sockets/listening-sockets.ts'
 import type { ProxyMetrics, Tally, Via } from '../telemetry/metrics.ts'
 import { AddressClients } from './address-clients.ts'
+import { PageGuard } from './foreign-page.ts'
 import { OutboundHttp1 } from './outbound-http1.ts'
 import { OutboundHttp2 } from './outbound-http2.ts'
 import type { Refused } from '../http1/request-handler.ts'
@@ -113,7 +114,7 @@ interface ListenerPlan {
 }
 
 interface UpstreamServer {
-  serve(socket: ClientSocket): ServedConnection
+  serve(socket: ClientSocket, isByName: boolean): ServedConnection
   http1(client: ClientSocket): ClientHandler
 }
 
@@ -134,6 +135,7 @@ export class Outbound {
   /** The subscribed names by their virtual address; built on demand. */
   #byAddress: Map<string | undefined, NameResource> | undefined
   readonly #addressClients = new AddressClients()
+  readonly #pages = new PageGuard()
   readonly #accepted: Tally
   readonly #limits: Http1Limits
   readonly #http2Limits: Http2Limits
@@ -218,6 +220,7 @@ export class Outbound {
     const planned = this.#changedListeners(plan)
     if (plan.names !== this.#plan?.names) this.#byAddress = undefined
     this.#plan = plan
+    this.#pages.update(plan)
     const { size } = this.#listeners
     for (const [name, next] of planned) {
       const open = this.#listeners.get(name)
@@ -308,13 +311,15 @@ export class Outbound {
     // Every sample visits the counters of a server, so an unused upstream gets none.
     let created: UpstreamServer | undefined
     const server = () => (created ??= this.#serverFor(planned, () => open.router))
-    const accept = (socket: ClientSocket, via: Via, address?: string) => {
+    const accept = (socket: ClientSocket, via: Via, dialled?: string) => {
       this.#accepted.count += 1
       countConnection?.(via)
       keepAlive(socket)
       socket.on('error', () => {})
-      const serveBy = (router: () => Router) => this.#serverFor(planned, router).serve(socket)
-      connections.add(socket, address === undefined ? server().serve(socket) : this.#addressClients.add(socket, address, open, serveBy))
+      if (dialled === undefined || !isHttpLike(protocol) || !splitHostPort(dialled))
+        return void connections.add(socket, server().serve(socket, dialled !== undefined))
+      const serveBy = (router: () => Router) => this.#serverFor(planned, router).serve(socket, true)
+      connections.add(socket, this.#addressClients.add(socket, dialled, open, serveBy))
     }
     const onConnection = (socket: ClientSocket) => accept(socket, 'socket')
     const common = { logger, sockets, plain: !http2 && ('raw' as const), onConnection }
@@ -354,7 +359,7 @@ export class Outbound {
         if (this.#shared.servedOf(client)) this.#accepted.count -= 1
         this.#shared.delete(client)
         const socket = protocol === 'http' ? client : toNodeSocket(client)
-        accept(socket, 'socket', isHttpLike(protocol) && splitHostPort(key) ? key : undefined)
+        accept(socket, 'socket', key)
         if (isHttpLike(protocol)) socket.resume()
       },
     }
@@ -367,21 +372,26 @@ export class Outbound {
   #serverFor({ name, protocol, isOnDemand }: ListenerPlan, router: () => Router): UpstreamServer {
     const { logger, metrics, recorder } = this.#options
     const recorded = (socket: ClientSocket) => recorder.connection('outbound', name, socket)
-    const clientOf = (socket: ClientSocket): Client => ({
+    const clientOf = (socket: ClientSocket, isByName = true): Client => ({
       address: socket.remoteAddress ?? '',
       xfcc: undefined,
       isIsthmus: false,
       connection: recorded(socket),
+      isByName,
     })
     const requests = metrics.requests('outbound', name)
-    const failures = this.#failures
+    const [failures, pages] = [this.#failures, this.#pages]
+    const options = { name, router, requests, failures, logger, pages }
     if (isHttp2(protocol)) {
-      const handler = new OutboundHttp2({ name, router, requests, failures, limits: this.#http2Limits, logger })
-      return { serve: socket => handler.serve(toNodeSocket(socket), recorded(socket)), http1: socket => handler.http1(clientOf(socket)) }
+      const handler = new OutboundHttp2({ ...options, limits: this.#http2Limits })
+      return {
+        serve: (socket, isByName) => handler.serveClient(toNodeSocket(socket), clientOf(socket, isByName)),
+        http1: socket => handler.http1(clientOf(socket)),
+      }
     }
     if (protocol === 'http') {
-      const http1 = (socket: ClientSocket) => new OutboundHttp1({ name, router, requests, failures, logger }, clientOf(socket))
-      return { serve: socket => serveHttp1(socket, http1(socket), this.#limits), http1 }
+      const http1 = (socket: ClientSocket, isByName?: boolean) => new OutboundHttp1(options, clientOf(socket, isByName))
+      return { serve: (socket, isByName) => serveHttp1(socket, http1(socket, isByName), this.#limits), http1 }
     }
     // This is logged as a warning, because the app sees only a reset.
     const unreachable = (record: RequestRecord) => {
@@ -408,16 +418,14 @@ export class Outbound {
       for (const [other] of this.#listeners.get(name)?.connections ?? []) if (other !== socket && other.bytesWritten > 0) return
       failures.report('warn', name, denial())
     }
+    const { peer } = names.parse(name)
     return {
-      serve: socket =>
-        serveOutboundTcp(
-          watchAbandoned(socket, abandoned),
-          router(),
-          recorded(socket).recordAtClose(),
-          unreachable,
-          () => unanswered(socket),
-          answered,
-        ),
+      serve(socket, isByName) {
+        const record = recorded(socket).recordAtClose()
+        const screen = isByName ? undefined : pages.screenFor(peer, record)
+        const watched = watchAbandoned(socket, abandoned)
+        return serveOutboundTcp(watched, router(), record, unreachable, () => unanswered(socket), answered, screen)
+      },
       http1(socket) {
         const record = recorded(socket).recordAtClose()
         return new PlainHttp1({

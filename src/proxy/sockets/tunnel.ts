@@ -37,12 +37,16 @@ export interface Tunnel {
 /** Limits bandwidth. Called with the number of bytes read from one side; returns for how many milliseconds that side must be paused. */
 export type Pace = (bytes: number, isFromLeft: boolean, nowMs: number) => number
 
+/** Examines the bytes from the left side before they are forwarded, until it has decided. A refusal resets both sides. */
+export type Screen = (bytes: Buffer) => 'pass' | 'refuse' | 'undecided'
+
 export interface TunnelOptions {
   /** The tunnel is closed after this time without a byte in either direction. */
   idleMs: number
   /** When a side breaks, its last bytes, such as an error message, are passed on before the other side is reset. */
   lingers?: boolean
   pace?: Pace
+  screen?: Screen | undefined
   onClose?: () => void
 }
 
@@ -87,6 +91,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     // Only TLS sockets and the streams that they carry deliver several pieces in one turn of the event loop.
     const isStream = side instanceof MuxStream
     const writer = new WriteCoalescer(other, isStream || side instanceof TLSSocket, isStream ? transferPieceBytes : 0)
+    let screen = side === left ? options.screen : undefined
     let pacing: NodeJS.Timeout | undefined
     const paced = () => {
       pacing = undefined
@@ -94,6 +99,9 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     }
     side.on('data', (bytes: Buffer) => {
       if (side === survivor) return
+      const verdict = screen?.(bytes)
+      if (verdict === 'refuse') return close(undefined)
+      if (verdict === 'pass') screen = undefined
       lastMs = performance.now()
       if (!writer.write(bytes)) side.pause()
       const waitMs = options.pace?.(bytes.length, side === left, lastMs) ?? 0

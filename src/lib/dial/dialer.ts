@@ -13,7 +13,7 @@ import { readProxySettings, type ProxySettings } from './proxy-settings.ts'
 import { openTunnel, proxyName, type ProxyError } from './proxy-tunnel.ts'
 import { race, type Attempt, type Connected } from './race.ts'
 import { RecentMap } from '../collections/recent-map.ts'
-import { systemResolver, type CachingResolver } from './resolver.ts'
+import { peerResolver, systemResolver, type CachingResolver } from './resolver.ts'
 
 export const dialLimits = {
   /** Head start of an address over the next one (RFC 8305 8). */
@@ -52,7 +52,7 @@ interface Route {
 
 export class Dialer {
   readonly #clock: Clock
-  readonly #resolver: CachingResolver
+  readonly #resolver: CachingResolver | undefined
   readonly #proxy: ProxySettings | undefined
   /** The time until which a failed address is tried last, by `address:port`. */
   readonly #deadUntilMs = new RecentMap<number>()
@@ -60,7 +60,7 @@ export class Dialer {
   /** The address and the name of each server that has both, in the order of dialing, by `address:port`. */
   readonly #aliases = new Map<string, string[]>()
 
-  constructor(env: NodeJS.ProcessEnv, resolver = systemResolver, clock = systemClock) {
+  constructor(env: NodeJS.ProcessEnv, resolver?: CachingResolver, clock = systemClock) {
     this.#proxy = readProxySettings(env)
     this.#resolver = resolver
     this.#clock = clock
@@ -166,14 +166,15 @@ export class Dialer {
 
   async #direct(target: DialTarget, signal: AbortSignal): Promise<Connected> {
     const host = target.host || 'localhost'
-    const known = await (target.isUnauthenticated ? this.#resolver.recheck(host) : this.#resolver.resolve(host))
+    const resolver = this.#resolver ?? (target.leavesCluster ? peerResolver : systemResolver)
+    const known = await (target.isUnauthenticated ? resolver.recheck(host) : resolver.resolve(host))
     const moved: Attempt = async each => {
-      const added = (await this.#resolver.recheck(host)).filter(address => !known.includes(address))
+      const added = (await resolver.recheck(host)).filter(address => !known.includes(address))
       if (added.length === 0) throw new Error(`${host} has no other address`)
       return race(this.#addressAttempts(added, target), dialLimits.attemptDelayMs, this.#clock, each)
     }
     const connected = race([...this.#addressAttempts(known, target), moved], dialLimits.attemptDelayMs, this.#clock, signal)
-    if (target.isUnauthenticated) connected.catch(() => this.#resolver.forget(host))
+    if (target.isUnauthenticated) connected.catch(() => resolver.forget(host))
     return connected
   }
 

@@ -6,6 +6,7 @@ import dns from 'node:dns'
 import { isIP } from 'node:net'
 import { systemClock, type Clock } from '../clock.ts'
 import { RecentMap } from '../collections/recent-map.ts'
+import { isInHostsBlock, lookUpInDns } from './imported-names.ts'
 import { noAddress } from '../net/address.ts'
 
 export const resolverLimits = {
@@ -33,6 +34,12 @@ async function systemLookup(name: string): Promise<string[]> {
   // These are the hints that `net.connect` uses.
   const found = await dns.promises.lookup(name, { all: true, hints: process.platform === 'win32' ? 0 : dns.ADDRCONFIG })
   return found.map(each => each.address)
+}
+
+async function lookUpPeer(name: string): Promise<string[]> {
+  const found = await systemLookup(name)
+  // The imported names have addresses in 240.0.0.0/4, which spares other lookups the reading of the file.
+  return found.some(each => /^(?:::ffff:)?2[45]\d\./.test(each)) && (await isInHostsBlock(name)) ? lookUpInDns(name) : found
 }
 
 export class CachingResolver {
@@ -99,6 +106,8 @@ export class CachingResolver {
 }
 
 export const systemResolver = new CachingResolver()
+/** For the addresses of other clusters, which must not be reached through the mesh. */
+export const peerResolver = new CachingResolver(systemClock, lookUpPeer)
 
 /** True if the name has no address, as opposed to a failure of the resolver. */
 export function isNegativeAnswer({ code }: { code?: string | undefined }): boolean {

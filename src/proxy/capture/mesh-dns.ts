@@ -3,6 +3,7 @@
  * forwards other queries. No answer may be cached, so a service resolves as soon as it is exported.
  */
 import { systemClock } from '../../lib/clock.ts'
+import { readResolvConf, type ResolvConf } from '../../lib/dial/resolv-conf.ts'
 import { domainOf, hostKey, isInDomain } from '../../mesh/names/imported-hosts.ts'
 import { isPlain, readQuery, type Query } from '../../wire/dns/query.ts'
 import { rcodes, rrTypes, type DnsRecord, type Rcode } from '../../wire/dns/records.ts'
@@ -10,7 +11,6 @@ import { Recursors, type Transport } from '../../wire/dns/recursors.ts'
 import { writeRefusal, writeReply } from '../../wire/dns/writer.ts'
 import type { NameResolver } from '../by-name/name-resolver.ts'
 import { keyOfHost } from '../by-name/proxy-requests.ts'
-import { readResolvConf, type ResolvConf } from './resolv-conf.ts'
 
 const agentDns = '127.0.0.1:8600'
 const rereadMs = 5000
@@ -100,7 +100,7 @@ export class MeshDns {
   }
 }
 
-export function reply(query: Query, rcode: Rcode, answer: DnsRecord[] = []): Buffer | undefined {
+export function reply(query: Query, rcode: Rcode, answer: DnsRecord[] = [], additional: DnsRecord[] = []): Buffer | undefined {
   const flags = { authoritative: true, truncated: false, recursionAvailable: true, opt: true }
-  return writeReply(query, { ...flags, rcode, answer, authority: [], additional: [] }, { compress: true })
+  return writeReply(query, { ...flags, rcode, answer, authority: [], additional }, { compress: true })
 }

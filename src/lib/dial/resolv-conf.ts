@@ -2,8 +2,7 @@
 import { Resolver } from 'node:dns'
 import { readFileSync } from 'node:fs'
 import { isIP } from 'node:net'
-import { isLoopbackHost } from '../../lib/net/address.ts'
-import { hostKey } from '../../mesh/names/imported-hosts.ts'
+import { isLoopbackHost } from '../net/address.ts'
 
 export interface ResolvConf {
   servers: string[]
@@ -24,7 +23,7 @@ export function readResolvConf(): ResolvConf {
   const remoteIn = (file: string) => valuesIn(file, 'nameserver').filter(each => isIP(each) !== 0 && !isLoopbackHost(each))
   return {
     servers: new Resolver().getServers(),
-    search: valuesIn('/etc/resolv.conf', 'search|domain').map(hostKey),
+    search: valuesIn('/etc/resolv.conf', 'search|domain').map(each => each.toLowerCase().replace(/\.$/, '')),
     uplinks: uplinkFiles.map(remoteIn).find(each => each.length > 0) ?? [],
   }
 }

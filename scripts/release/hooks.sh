@@ -5,6 +5,9 @@ set -e
 program=/opt/isthmus/bin/isthmus
 # The proxies stop before their agent.
 units='isthmus-sidecars isthmus-gateway isthmus-agent'
+# Only a host with --dns has this unit.
+names_unit=
+[ ! -e /etc/systemd/system/isthmus-dns.service ] || names_unit=isthmus-dns
 unit_file=/etc/systemd/system/isthmus-agent.service
 data_dir=$(sed -n '1s/^# Written by "isthmus up" for //p' $unit_file 2>/dev/null || true)
 
@@ -12,7 +15,7 @@ uses_package() { [ -n "$data_dir" ] && grep -qF "$(readlink -f /opt/isthmus)/dis
 has_systemd() { [ -d /run/systemd/system ] && ! systemd-detect-virt --quiet --chroot; }
 
 apply_upgrade() {
-  disabled=$(for unit in $units; do systemctl --quiet is-enabled "$unit" || echo "$unit"; done)
+  disabled=$(for unit in $units $names_unit; do systemctl --quiet is-enabled "$unit" || echo "$unit"; done)
   status=0
   # The administrator's variables, such as NODE_OPTIONS or the token of another cluster, must not reach the command.
   env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin $program up --data-dir "$data_dir" 2>&1 || status=$?
@@ -43,7 +46,7 @@ before_remove() {
   case $1 in remove | 0) ;; *) return 0 ;; esac
   uses_package || return 0
   # This does not call "isthmus down", so that a damaged installation can be removed too.
-  for unit in $units; do
+  for unit in $units $names_unit; do
     [ -e "/etc/systemd/system/$unit.service" ] || continue
     systemctl --quiet disable "$unit"
     if has_systemd; then systemctl stop "$unit"; fi

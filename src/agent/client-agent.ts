@@ -62,7 +62,7 @@ import { OwnHost } from './snapshots/own-host.ts'
 import { warnOfRestartSettings } from './reloading.ts'
 import type { Store } from './store/store.ts'
 import { ClockFile } from './client/clock-file.ts'
-import { isManaged, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
+import { dnsAddressMeta, isManaged, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
 import { identitiesAtServer, SidecarsToken } from './apps/sidecars-token.ts'
 import { joinedHostToken } from './own-access.ts'
 
@@ -259,9 +259,9 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
         () => config.nodeMeta[sidecarsTokenMeta],
       )
     : undefined
-  const managed = closing.keep(
-    new ManagedServices({ localAgent, collect: registered => askForPending(connection, registered), sidecarsToken, clock, logger }),
-  )
+  const collect = (registered: string[]) => askForPending(connection, registered)
+  const needsHost = () => dnsAddressMeta in config.nodeMeta
+  const managed = closing.keep(new ManagedServices({ localAgent, collect, sidecarsToken, needsHost, clock, logger }))
   void managed.start()
   const parts = {
     config: facts,

@@ -9,7 +9,7 @@ import { Closing } from '../lib/closing.ts'
 import { LogTap, type Logger } from '../lib/log.ts'
 import { createRegistry } from '../lib/metrics.ts'
 import { kubernetesBuildName } from '../lib/version.ts'
-import { hostService, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
+import { dnsAddressMeta, hostService, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
 import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
 import { ManagedServices } from './apps/managed-services.ts'
 import { identitiesInStore, SidecarsToken } from './apps/sidecars-token.ts'
@@ -301,7 +301,8 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const centralConfig = () => Promise.resolve(tables.configEntry('proxy-defaults', 'global').value?.config)
     const sidecarsToken = new SidecarsToken(identitiesInStore(acl.tokens), () => facts.nodeMeta[sidecarsTokenMeta])
     const collect = (registered: string[]) => collectPending(node.node, registered, data)
-    const managed = closing.keep(new ManagedServices({ localAgent, collect, sidecarsToken, clock, logger }))
+    const needsHost = () => dnsAddressMeta in facts.nodeMeta
+    const managed = closing.keep(new ManagedServices({ localAgent, collect, sidecarsToken, needsHost, clock, logger }))
     const closedPorts = () => tables.pendingChanges.get(node.node, hostService).topics
     closing.keep(tables.subscribe(closedPorts, () => void managed.settleAll()))
     const parts = {

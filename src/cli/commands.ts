@@ -15,6 +15,7 @@ export const commands: readonly CommandGroup[] = [
     listed: ['down [options]', 'Stop sharing on this host, or remove its set-up'],
     load: async () => (await import('./commands/up/down.ts')).registerDown,
   },
+  { names: ['keep-names'], load: async () => (await import('./commands/up/names/keep-names.ts')).registerKeepNames },
   {
     names: ['apply'],
     listed: ['apply [options] <file>', 'Share the apps and open the ports that a YAML file lists'],

@@ -142,6 +142,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       cpuBudget,
       logger,
       sockets,
+      cacheDir: options.cacheDir,
     }
     this.#nameListeners = new NameListeners(options, this.#byName)
     if (options.httpProxy) this.control.subscriptions.pinned.push(names.captured)
@@ -265,7 +266,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
 
   async #updateCapture({ self }: SidecarPlan): Promise<void> {
     this.#byName.outside.permit(!self.meshDestinationsOnly)
-    if (self.transparent) {
+    if (self.transparent || self.hostWide) {
       this.#captureLoaded ??= import('./capture/capture.ts')
         .then(loaded => void (this.#capture = new loaded.Capture(this.#byName, this.#appAddress, this.#observer)))
         .catch((error: unknown) => this.logger.error(`${messageOf(error)}; only listed upstreams can be called`))

@@ -50,6 +50,8 @@ export const PortRemoval = z.object({ peer: name, services: names, dryRun })
 export interface PortResult extends Pick<ShareResult, 'Diff' | 'Warnings' | 'Access'> {
   /** After a PUT: a line that says where the port leads. */
   Port?: string
+  /** After a PUT: the port's address for a browser, if the service speaks HTTP. */
+  URL?: string | undefined
   /** After a DELETE: the services whose ports were closed. */
   Closed?: string[]
 }

@@ -1,5 +1,8 @@
 /** The response of GET /v1/isthmus/imports: for each service of a peer and each local caller, what this cluster allows and what the peer does. */
 
+import { hostService } from '../mesh/catalog/single-host.ts'
+import { hostOf } from '../mesh/plan/mesh-names.ts'
+
 export const importsPath = '/v1/isthmus/imports'
 
 /** One service of a peer and one local caller. The names and `Access` may come from a peer, so render them only as plain text. */
@@ -40,4 +43,10 @@ export interface ImportRow {
   PeerLimits: string
   /** RFC 3339: when an active share expires, or when it ended. Empty for never. */
   EndsAt: string
+}
+
+/** Returns the names at which the programs of a host with `up --dns` can call the row's service; none unless it is imported for them. */
+export function hostWideNames({ Service, Peer, Caller, Consent, Hosts }: ImportRow): string[] {
+  const isImported = [hostService, '*'].includes(Caller) && (Consent === 'listed' || Consent === 'wildcard')
+  return isImported && Peer !== '*' && !Service.endsWith('*') ? [hostOf({ service: Service, peer: Peer }), ...Hosts] : []
 }

@@ -22,8 +22,19 @@ interface Called {
 }
 
 export type ShareStatus = ShareRow & Called
-/** `Listen` has the addresses of the callers' upstreams for the service. */
-export type ImportStatus = ImportRow & Called & { Listen: string[] }
+export interface ImportStatus extends ImportRow, Called {
+  /** The addresses of the callers' upstreams for the service. */
+  Listen: string[]
+  /** The same ports for a browser, if the service speaks HTTP. Earlier servers do not send them. */
+  URLs?: string[] | undefined
+  /** The mesh name, if the programs of a host with `up --dns` can call it. */
+  Name?: string | undefined
+}
+
+/** Lists all ways to reach an import, for display. */
+export function importAddresses({ Listen, URLs = [], Name, Hosts }: ImportStatus): string[] {
+  return [...Listen, ...URLs, ...(Name ? [Name] : []), ...Hosts]
+}
 
 /** A peer or a guest. `LastCall` is its last call to any local service. */
 export interface PartnerStatus extends Called {

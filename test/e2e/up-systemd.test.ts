@@ -1,15 +1,16 @@
 // `isthmus up`, an upgrade and `down --purge` under the real system manager, on a hardened machine.
 import t from 'tap'
+import { needsProgram } from '../support/needs.ts'
 import { bootMachine, needsSystemd } from '../support/systemd-machine.ts'
 import { until } from '../support/until.ts'
 
 t.setTimeout(400_000)
 
-await t.test('isthmus up under systemd', { skip: needsSystemd() }, async t => {
+await t.test('isthmus up under systemd', { skip: needsSystemd() || needsProgram('nft') }, async t => {
   const machine = await bootMachine()
   t.teardown(() => machine.stop())
   const { run } = machine
-  const units = 'isthmus-agent isthmus-gateway isthmus-sidecars'
+  const units = 'isthmus-agent isthmus-gateway isthmus-sidecars isthmus-dns'
   const pids = async () => (await run(`systemctl show --value -p MainPID ${units}`)).match(/\d+/g)!
   const portIsOpen = (port: number) => until(`port ${port} is open`, () => run(`node -e 'net.connect(${port}, process.exit)' && echo open`))
 
@@ -28,17 +29,24 @@ await t.test('isthmus up under systemd', { skip: needsSystemd() }, async t => {
   await run(`echo 'imports: [{ service: db@acme, listen: 700 }]' >/etc/access.yaml`)
   await portIsOpen(700)
 
+  await t.test('--dns', async t => {
+    await run('chown nobody /var/test/node/1')
+    t.match(await run('isthmus up --dns 2>&1 || true'), 'another user can change /var/test/node/', "root starts no other user's program")
+    await run('chown root /var/test/node/1; isthmus up --dns')
+    await run('isthmus import web@acme --for host --host web.acme.example')
+    t.match(await run('getent hosts web.acme.example'), /255\.255\.255\.255/, 'a name that is not shared leads nowhere')
+    t.match(await run('systemctl stop isthmus-dns; isthmus status'), 'routes for the virtual addresses are closed', 'a stop is reported')
+    await run('isthmus up')
+  })
+
   await t.test('an upgrade', async t => {
     const before = await pids()
     await run('echo // >>/var/test/isthmus/dist/bin/program/agent.cjs; systemctl disable isthmus-gateway')
     t.match(await run('isthmus status'), /differs from the one that this host runs.*isthmus-gateway is not enabled/s)
     await run(`umask 077; echo 'log_level = "warn"' >/var/new/data/agent.d/own.hcl; isthmus up`)
-    t.same(
-      (await pids()).filter(pid => pid === '0' || before.includes(pid)),
-      [],
-      'all processes are new',
-    )
-    t.notMatch(await run('isthmus status'), /differs|would not start/, 'and both warnings are gone')
+    const areNew = async () => (await pids()).every(pid => pid !== '0' && !before.includes(pid))
+    await t.resolves(until('all processes are new', areNew), 'all processes are new')
+    t.notMatch(await run('isthmus status'), /differs|would not start|do not work/, 'and both warnings are gone')
   })
 
   await run('cd /var/test/node; mv 1 2; ln -sfn 2 current')
@@ -47,8 +55,10 @@ await t.test('isthmus up under systemd', { skip: needsSystemd() }, async t => {
   t.match(await run('isthmus down; isthmus status 2>&1 || true'), 'isthmus-agent is stopped')
   await run('isthmus down --purge --yes')
   t.notMatch(
-    await run('cat /etc/passwd /etc/group; ls -R /etc/systemd/system /var/cache /var/new; ls -A ~'),
-    /isthmus-|\.isthmus|new\/data/,
+    await run(
+      'cat /etc/passwd /etc/group /etc/hosts; nft list ruleset; ip route show table all; ls -R /etc/systemd/system /var/cache /var/new; ls -A ~',
+    ),
+    /isthmus[-_]|\.isthmus|new\/data|240\./,
     'nothing is left',
   )
 })

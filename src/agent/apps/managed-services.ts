@@ -22,6 +22,8 @@ export interface ManagedServicesOptions {
   /** Calls `collectPending` at a server. */
   collect: (registered: string[]) => Promise<PendingChange[]>
   sidecarsToken?: SidecarsToken | undefined
+  /** True on a host with `up --dns`, which needs the service `host` even without ports. */
+  needsHost?: (() => boolean) | undefined
   clock: Clock
   logger: Logger
 }
@@ -139,15 +141,21 @@ export class ManagedServices {
 
   /** Completes or removes what interrupted operations have left, and applies the changes made at other agents. Never rejects. */
   async settleAll(): Promise<void> {
-    const names = this.names()
-    if (names.length === 0) return
     try {
+      if (this.#options.needsHost?.()) await this.#locks.run(hostService, () => this.#provideHost())
+      const names = this.names()
+      if (names.length === 0) return
       const pending = new Set((await this.#options.collect(names)).map(each => each.service))
       const unsettled = names.filter(name => pending.has(name) || this.#lacksAddress(name))
       await Promise.all(unsettled.map(name => this.#locks.run(name, () => this.#settle(name))))
     } catch (error) {
       this.#logDelay(error)
     }
+  }
+
+  async #provideHost(): Promise<void> {
+    const isTaken = [hostService, sidecarId(hostService)].some(id => this.#options.localAgent.service(id))
+    if (!isTaken) await this.#register(hostService, ProxyConfig.parse({}), '')
   }
 
   async #settle(name: string, token = this.#options.localAgent.tokens?.of(sidecarId(name)) ?? ''): Promise<void> {

@@ -1,6 +1,7 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
 import { compareText } from '../../lib/collections/order.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
+import { importCommand } from '../../mesh/authorization/imports.ts'
 import { detailMarks, faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { failureReasons, type Explained } from '../../mesh/records/failure-reasons.ts'
 import { shown } from '../../mesh/names/service-name.ts'
@@ -268,9 +269,10 @@ function* ofUpstreams(
     if (known.reason === 'peer-unavailable' && closed.some(other => shown(other) === destination)) continue
     // The caller's own proxy answers these calls with 403, so the peer must not be blamed for them.
     if (known.rate > 0 && ['not-imported', 'share-ended', 'foreign-page'].includes(known.reason)) {
+      const allowing = known.reason === 'not-imported' && { advice: `To allow them: ${importCommand(source, known.target ?? each)}` }
       const cause = withCause(`Calls ${between} are refused${at(known.target)}`, failureReasons.get(known.reason)!.call!)
       if (!closed.some(other => shown(other) === destination))
-        yield { ...calls, kind: 'upstream-refusing', ...(known.reason === 'foreign-page' ? cause : { text: cause.text }) }
+        yield { ...calls, kind: 'upstream-refusing', ...(known.reason === 'foreign-page' ? cause : { text: cause.text }), ...allowing }
       continue
     }
     const share = failedShare(each, known, connections + known.rate)

@@ -28,7 +28,7 @@ import {
   serviceCheckId,
   type ScriptSource,
 } from '../../mesh/catalog/registration.ts'
-import { isManaged, managedCheckName } from '../../mesh/catalog/single-host.ts'
+import { hostService, isManaged, managedCheckName } from '../../mesh/catalog/single-host.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { isSameName, sidecarId, sidecarSuffix } from '../../mesh/names/service-name.ts'
 import type { NodeService, ServiceDefinition } from '../../mesh/catalog/service.ts'
@@ -185,6 +185,10 @@ export class LocalAgent {
       ...(others && !isOfOther ? formerNodes(tables, { ...node, id: saved }, false) : []),
     ]
     const isOwn = data === undefined ? this.#services.size > 0 && tables.node(node.node).value?.id === node.id : data === this.#options.data
+    // `up --dns` registers `host` without ports, which must not hide the ports of the backup.
+    const host = this.service(sidecarId(hostService))
+    const isReplaced = !isOwn && !isOfOther && local?.services.some(each => each.id === host?.id) === true
+    if (isReplaced && isManaged(host) && !host!.proxy.upstreams?.length) await this.deregisterService(hostService)
     for (const service of isOwn || isOfOther ? [] : (local?.services ?? []))
       if (!this.#services.has(service.id)) await this.tokens?.keep([[service, tokens.get(service.id) ?? '']])
     const added = isOwn || isOfOther ? [] : await this.#adopt(local ?? this.#fromCatalog(former), former)

@@ -1,4 +1,4 @@
-/** The parts of a snapshot that only the ports of `import --listen` have. */
+/** The parts of a snapshot that only the ports of `import --listen` and the names of `up --dns` have. */
 import { importedHosts, importedOrigins } from '../../mesh/authorization/imports.ts'
 import { allowedOrigins } from '../../mesh/catalog/managed-service.ts'
 import type { Upstream } from '../../mesh/catalog/service.ts'
@@ -11,20 +11,20 @@ import { importEntriesOf } from './consent.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 export function webAccessOf(
-  upstream: Upstream,
+  { upstream, isHostWide }: { upstream: Upstream; isHostWide?: boolean },
   builder: SnapshotBuilder,
   { tables }: SnapshotContext,
-): Pick<UpstreamResource, 'webAccess'> {
+): Pick<UpstreamResource, 'webAccess' | 'nameAccess'> {
   const own = allowedOrigins(upstream)
-  if (own === undefined) return {}
+  if (own === undefined && !isHostWide) return {}
   const { destinationName, destinationPeer: peer = '' } = upstream
   const service = nameKey(destinationName)
   const entries = importEntriesOf(peer, builder, tables)
-  const origins = [...new Set([...own, ...importedOrigins(entries, service, peer)])]
+  const origins = [...new Set([...(own ?? []), ...importedOrigins(entries, service, peer)])]
   const hosts = importedHosts(entries)
     .filter(each => coversService(each.service, service))
     .map(({ host }) => host.replace(servicePlaceholder, () => `${service}.`))
-  return { webAccess: { origins, hosts } }
+  return { ...(own && { webAccess: { origins, hosts } }), ...(isHostWide && { nameAccess: { origins, hosts } }) }
 }
 
 /**

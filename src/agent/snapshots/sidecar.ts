@@ -31,6 +31,7 @@ import { localRoots, rootsOfLivePeer } from './roots.ts'
 import { addUpstreams } from './upstreams.ts'
 import { envoySettingsOf } from './envoy-settings.ts'
 import { hostNamesOf } from './host-names.ts'
+import { hostWideOf } from './host-wide-names.ts'
 import { meshSettingsOf } from './mesh-settings.ts'
 import { withPod } from './pod-self.ts'
 import { recordingOf } from './recording.ts'
@@ -125,6 +126,7 @@ function sidecarSelf(
   const localRequestTimeoutMs = timeout('local_request_timeout_ms', defaults?.localRequestTimeoutMs)
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
   const expose = firstPaths(proxy.expose.paths, permittedPaths(defaults, proxy.localServicePort), global?.expose.paths)
+  const hostWide = hostWideOf(instance)
   const othersIpv6Ports = ipv6PortsOfOthers(instance, [proxy.localServicePort ?? 0, ...expose.map(each => each.localPathPort)], tables)
   return {
     proxyId: instance.service.id,
@@ -162,7 +164,7 @@ function sidecarSelf(
     ...(localRequestTimeoutMs === undefined && { isLocalRequestTimeoutDefault: true }),
     ...(localIdleTimeoutMs === undefined ? {} : { localIdleTimeoutMs }),
     ...(mesh?.transparentProxy.meshDestinationsOnly && { meshDestinationsOnly: true }),
-    ...(instance.service.kind === 'connect-proxy' && captureSettings(proxy, defaults, global)),
+    ...(hostWide ? { hostWide } : instance.service.kind === 'connect-proxy' && captureSettings(proxy, defaults, global)),
     ...consentOf(instance.service, builder, context),
     ...(instance.service.kind === 'connect-proxy' && hostNamesOf(instance.service, builder, tables)),
     ...(metrics && { metrics }),

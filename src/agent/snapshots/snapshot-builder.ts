@@ -40,6 +40,7 @@ export type SnapshotTables = Pick<
   | 'trustBundle'
   | 'importedServices'
   | 'importedName'
+  | 'importedNames'
   | 'preparedQueries'
   | 'virtualIp'
   | 'virtualIpOwner'

@@ -100,10 +100,15 @@ export class SnapshotStream {
     return { namesKey: this.#namesKey }
   }
 
-  /** Lists the peer services in the sent snapshot that no `imported-services` entry allows this proxy to call. */
+  /**
+   * Lists the peer services in the sent snapshot that no `imported-services` entry allows this proxy to call. It leaves out host-wide names
+   * without a port, which are sent whether or not anybody calls them.
+   */
   refusedImports(): UpstreamName[] {
-    return [...this.#sent.values()].flatMap(each =>
-      each.kind === 'upstream' && each.value?.refusedCaller !== undefined ? { service: each.value.service, peer: each.value.peer } : [],
+    return [...this.#sent.values()].flatMap(({ kind, value }) =>
+      kind === 'upstream' && value?.refusedCaller !== undefined && (value.listen || !value.nameAccess)
+        ? { service: value.service, peer: value.peer }
+        : [],
     )
   }
 

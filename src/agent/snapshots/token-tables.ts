@@ -59,6 +59,7 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     trustBundle: peer => tables.trustBundle(peer),
     importedServices: peer => tables.importedServices(peer),
     importedName: (service, peer) => tables.importedName(service, peer),
+    importedNames: peer => tables.importedNames(peer),
     preparedQueries: () => tables.preparedQueries(),
     virtualIp: (service, peer?: string) => ifVisible(tables.virtualIp(service, peer), { service, peer: peer ?? '' }),
     // Not filtered: derived-addresses.ts reveals only the names that the proxy can call.

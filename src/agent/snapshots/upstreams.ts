@@ -4,18 +4,21 @@
  */
 import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import { twinAddress } from '../../mesh/catalog/managed-service.ts'
-import { isManaged } from '../../mesh/catalog/single-host.ts'
+import { hostService, isManaged } from '../../mesh/catalog/single-host.ts'
 import type { ProxyDefaults, ServiceDefaults } from '../../mesh/config/config-entry.ts'
 import type { Locality } from '../../mesh/catalog/node.ts'
 import { type CheckServiceNode, leadsToService, type NodeService, type PeerMeta, type Upstream } from '../../mesh/catalog/service.ts'
+import { protocolIn } from '../../mesh/sharing/terms.ts'
 import { addressOf, names, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
+import { ReadSet } from '../catalog/tables/read-set.ts'
 import { addLocalUpstream } from './chains.ts'
-import { endedShare, refusedCaller } from './consent.ts'
+import { endedShare, importEntriesOf, refusedCaller } from './consent.ts'
 import { allDown, isDown, ownGatewayEndpoints, localityOf, servingStatus, wanEndpoints } from './endpoints.ts'
+import { addHostWideNames, hostWideOf, isImportedForHost } from './host-wide-names.ts'
 import { webAccessOf, heldTarget } from './imported-port.ts'
 import { downTarget } from './down-target.ts'
 import { addQueried } from './queried-upstream.ts'
-import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
+import { snapshotLimits, type SnapshotBuilder, type SnapshotContext, type SnapshotTables } from './snapshot-builder.ts'
 import { needsOwnGateway } from './reverse.ts'
 import { rootsOfPeer } from './roots.ts'
 import { addSubscribedNames } from './subscribed-names.ts'
@@ -33,12 +36,14 @@ export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilde
     .filter(upstream => !(upstream.destinationPartition && (upstream.destinationPeer || !leadsToService(upstream))))
     .filter(upstream => !upstream.datacenter || upstream.datacenter === context.datacenter)
   const isListed = new Set(listed)
+  const isHostWide = hostWideOf(instance) !== undefined
   const addUpstream = (upstream: Upstream, part: SnapshotBuilder) => {
     const add = !leadsToService(upstream) ? addQueried : upstream.destinationPeer ? addPeered : addLocalUpstream
-    add({ upstream, proxy, client, locality, isOnDemand: !isListed.has(upstream) }, part, context)
+    add({ upstream, proxy, client, locality, isOnDemand: !isListed.has(upstream), isHostWide }, part, context)
   }
   for (const upstream of listed) builder.part(part => addUpstream(upstream, part))
-  addSubscribedNames(instance, listed, addUpstream, builder, context)
+  if (isHostWide) addHostWideNames(listed, addUpstream, builder, context)
+  else addSubscribedNames(instance, listed, addUpstream, builder, context)
 }
 
 /** An upstream together with its caller, whose settings apply to it. */
@@ -52,19 +57,41 @@ export interface Dialled {
   locality: Locality | undefined
   /** True if the app calls the upstream only by name, so that it has no listener. */
   isOnDemand?: boolean
+  /** True if every program of the host can call the upstream by name. */
+  isHostWide?: boolean
 }
 
 function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream, client, locality } = dialled
   const { destinationName: service, destinationPeer: peer = '' } = upstream
-  const found = peerTarget(service, peer, dialled, builder, context) ?? heldTarget(upstream, builder, context)
+  const found =
+    unimportedName(dialled, builder, context) ??
+    peerTarget(service, peer, dialled, builder, context) ??
+    heldTarget(upstream, builder, context)
   if (found === undefined) return
   // A peered upstream has no discovery chain, but the load balancing and timeouts of a resolver of its name apply.
   const resolver = builder.read(context.tables.configEntry('service-resolver', service))
   const name = names.upstream(service, peer)
   const traffic = trafficOf({ upstream, client, resolver, peered: true, locality })
-  const ofPort = { ...(isManaged(dialled.proxy) && { waitsLong: true }), ...webAccessOf(upstream, builder, context) }
+  const ofPort = { ...(isManaged(dialled.proxy) && { waitsLong: true }), ...webAccessOf(dialled, builder, context) }
   builder.add('upstream', name, { ...found, ...(!dialled.isOnDemand && { listen: listenOf(upstream) }), ...traffic, ...ofPort })
+}
+
+/** Returns a target that refuses every call, for a host-wide name without a port that is not imported. */
+function unimportedName({ upstream, isOnDemand, isHostWide }: Dialled, builder: SnapshotBuilder, { tables }: SnapshotContext) {
+  const { destinationName: service, destinationPeer: peer = '' } = upstream
+  if (!isHostWide || !isOnDemand || isImportedForHost(importEntriesOf(peer, builder, tables), service, peer)) return undefined
+  const protocol = peerProtocol(service, peer, tables, builder)
+  return { service, peer, protocol, sni: '', spiffeIds: [], endpoints: '', refusedCaller: hostService }
+}
+
+/** Returns the last known protocol of a peer's service, which is `tcp` if the peer has never stated one. */
+export function peerProtocol(service: string, peer: string, tables: SnapshotTables, reads = new ReadSet()): string {
+  return (
+    peerMetaOf(reads.read(tables.connectInstances(service, peer)))?.protocol ??
+    reads.read(tables.importedName(service, peer))?.lastProtocol ??
+    protocolIn(reads.read(tables.peering(peer))?.terms, service)
+  )
 }
 
 export type PeerTarget = Pick<

@@ -36,6 +36,7 @@ import { instanceName, isDown, servingStatus, wanEndpoints } from './endpoints.t
 import { consumersOf } from './exports.ts'
 import { addGateway } from './gateway.ts'
 import { SnapshotBuilder, type SnapshotContext, type SnapshotTables } from './snapshot-builder.ts'
+import { hostWideOf } from './host-wide-names.ts'
 import { addSidecar, clientOnlyInstance } from './sidecar.ts'
 import { addTerminatingGateway } from './terminating-gateway.ts'
 import { certificatesOf, edgeFacts } from './why-edge.ts'
@@ -233,7 +234,10 @@ function callerOf(service: string, destination: Question['destination'], context
   const proxy = withIt.find(isUp) ?? withIt[0] ?? proxies.find(isUp) ?? proxies[0]
   if (proxy === undefined) return { missing: instances === 0 ? 'service' : 'sidecar' }
   const upstream = at(proxy)
-  const { plan } = compiled(upstream === undefined ? withUpstream(proxy, destination) : proxy, addSidecar, context)
+  const own =
+    upstream !== undefined || hostWideOf(proxy)?.isCaptured ? (compiled(proxy, addSidecar, context).plan as SidecarPlan) : undefined
+  const isDialled = upstream !== undefined || own?.names.has(names.of(destination).toLowerCase())
+  const plan = isDialled ? own : compiled(withUpstream(proxy, destination), addSidecar, context).plan
   const { id, modifyIndex } = proxy.service
   const facts: Omit<CallerFacts, 'plan'> = {
     instances,

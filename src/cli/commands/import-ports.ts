@@ -20,8 +20,9 @@ export async function openPort(call: AgentCall<ImportFlags>, targets: Targets): 
     AllowedOrigins: flags.allowOrigin,
     DryRun: flags.dryRun,
   })
-  const { Diff, Port, Warnings, Access } = result
-  const lines = flags.dryRun ? [...Diff, 'Dry run: nothing was changed.'] : [...Diff.filter(line => line !== `+ ${Port}`), Port]
+  const { Diff, Port, URL, Warnings, Access } = result
+  const addresses = [...(URL ? [`For a browser: ${URL}`] : []), Port]
+  const lines = flags.dryRun ? [...Diff, 'Dry run: nothing was changed.'] : [...Diff.filter(line => line !== `+ ${Port}`), ...addresses]
   say(context, format === 'json' ? JSON.stringify(result) : lines.join('\n'))
   printNotes(context, Warnings)
   if (Access) printAccess(call, [Access])

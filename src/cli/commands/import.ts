@@ -16,6 +16,7 @@ import { listImports, unsharedNotes } from './import-list.ts'
 import { demandImported, demandNoOrigins } from './import-origins.ts'
 import { openPort } from './import-ports.ts'
 import { unimport } from './unimport.ts'
+import { reportNames } from './up/names/import-names.ts'
 
 const dryRun = ['--dry-run', 'show the changes without making them'] as const
 
@@ -79,6 +80,7 @@ async function addImports(call: AgentCall<ImportFlags>): Promise<void> {
   const peers = [...targets.keys()].filter(each => each !== '*')
   printNotes(context, [...(await known.serviceNotes(flags.for ?? [], { onlyTypos: true })), ...(await known.peeringNotes(peers))])
   for (const peer of peers) printNotes(context, await unsharedNotes(client, peer, targets.get(peer)!))
+  if (!flags.dryRun && (flags.for ?? flags.host ?? flags.listen)) await reportNames(call, targets, flags.listen !== undefined)
   if (flags.allowOrigin?.length !== 0 || flags.dryRun) return
   await demandNoOrigins(client, (await ImportEntries.read(call)).all, targets)
   if (!isEnforced) throw new UserError(unconfirmedText)

@@ -10,6 +10,7 @@ import { isSameName } from '../../mesh/names/service-name.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { AppRow } from '../../wire/apps.ts'
 import {
+  importAddresses,
   partnerStateTexts,
   shareAccessText,
   statusPath,
@@ -120,7 +121,7 @@ function partnerLines({ Name, State, LastCall, Shares, Imports, Expiries, Proble
         importText(row),
         when(row.EndsAt),
         when(row.LastCall),
-        [...row.Listen, ...row.Hosts].join(', ') || '-',
+        importAddresses(row).join(', ') || '-',
       ]),
     ),
     ...originLines(Imports),

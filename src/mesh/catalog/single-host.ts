@@ -19,6 +19,12 @@ export const sidecarsTokenMeta = 'isthmus-sidecars-token'
 /** Key in the node's `Meta` that makes the agent follow the file of `isthmus up --apply`. */
 export const followsFileMeta = 'isthmus-follows-file'
 
+/** Key in the node's `Meta` with the address at which `isthmus up --dns` answers queries. It gives the service `host` its names. */
+export const dnsAddressMeta = 'isthmus-dns'
+
+/** Key in the node's `Meta` that is set if `up --dns` has root, so that programs can call those names. */
+export const hostWideMeta = 'isthmus-host-wide-names'
+
 export function isHostOfUp(nodeMeta: Readonly<Record<string, string>> | null | undefined): boolean {
   return nodeMeta?.[sidecarsTokenMeta] !== undefined
 }

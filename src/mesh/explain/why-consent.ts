@@ -11,12 +11,16 @@ export function endedStep({ resource: { service, peer, shareEnd = '' } }: Upstre
   return { step: 'import', state: 'failed', code: 'not-exported', text: `${peer} does not export ${service} to us: ${cause}`, next }
 }
 
-/** Returns undefined for a local target, and for a peer to which no `imported-services` entry applies. */
+/** Returns undefined for a local target, and for a peer to which no `imported-services` entry applies, unless the call is refused. */
 export function consentStep(caller: string, plan: UpstreamPlan, scene: WhyScene): WhyStep | undefined {
   const { resource, problem } = plan
   if (problem?.code === 'share-ended') return endedStep(plan)
   const decision = resource.peer === '' ? undefined : scene.importDecision(caller, resource)
-  if (decision === undefined) return undefined
+  if (decision === undefined) {
+    if (problem?.code !== 'not-imported') return undefined
+    const text = `a name of isthmus up --dns reaches only what is imported for ${caller}, and ${resource.peer} has no imports`
+    return { step: 'import', state: 'failed', code: 'not-imported', text, next: `to allow it: ${importCommand(caller, resource)}` }
+  }
   const { exception } = decision
   const entry = `imported-services/${decision.entry}`
   const from = provenanceOf(entry, scene)

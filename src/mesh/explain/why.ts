@@ -12,7 +12,7 @@ import { isRefusal, type GatewayPlan, type SidecarPlan, type UpstreamPlan } from
 import type { RouteFacts } from '../match/http-facts.ts'
 import { isSameName, shown } from '../names/service-name.ts'
 import { externalSni } from '../names/sni.ts'
-import { names, type Endpoint } from '../snapshot/snapshot.ts'
+import { names, type Endpoint, type UpstreamResource } from '../snapshot/snapshot.ts'
 import { serviceId } from '../names/spiffe.ts'
 import { originText, type Origin } from './edge-admission.ts'
 import { consentStep, endedStep } from './why-consent.ts'
@@ -281,6 +281,10 @@ class Explanation {
 
   #upstream({ upstream, proxyId, index, plan, dialled }: CallerFacts): void {
     const { destination, source } = this.#question
+    if (upstream === undefined && plan.self.hostWide?.isCaptured && plan.names.has(names.of(destination).toLowerCase())) {
+      const text = `the programs of the host call ${this.#question.dialled?.importedHost ?? hostOf(destination)} by name, with isthmus up --dns`
+      return this.#add({ step: 'upstream', state: 'ok', text })
+    }
     if (upstream === undefined && (this.#question.isByName || plan.self.transparent)) {
       const how = plan.self.transparent
         ? 'its sidecar is transparent'
@@ -566,11 +570,14 @@ class Explanation {
     return { step: 'intentions', state: 'unknown', code: 'exporter-decides', text, ...(terms && { details: [terms] }), next }
   }
 
-  #probeAt(name: string, { self, upstreams, chains }: SidecarPlan, targets: readonly ReachedTarget[]): void {
+  #probeAt(name: string, { self, upstreams, chains, names: subscribed }: SidecarPlan, targets: readonly ReachedTarget[]): void {
     const resource = chains.get(name)?.resource ?? upstreams.get(name)?.resource
     const { caller } = this.#scene
-    if (resource === undefined || !(resource.listen || this.#question.isByName || self.transparent) || (caller && 'edge' in caller)) return
-    const { address = '127.0.0.1', port = 0, socketPath } = resource.listen ?? {}
+    const byName =
+      self.hostWide?.isCaptured && subscribed.has(name.toLowerCase()) ? { address: hostOf(names.parse(name)), port: 80 } : undefined
+    const listen: UpstreamResource['listen'] = resource?.listen ?? byName
+    if (resource === undefined || !(listen || this.#question.isByName || self.transparent) || (caller && 'edge' in caller)) return
+    const { address = '127.0.0.1', port = 0, socketPath } = listen ?? {}
     this.probe = {
       listen: { address, port, ...(socketPath ? { socketPath } : {}) },
       protocol: resource.protocol,

@@ -118,5 +118,5 @@ function isFollowedLink(request: Request): boolean {
 
 /** A page can make the browser fetch an address without a click. Such a request otherwise looks like a link, or a typed address. */
 function isPrefetch(request: Request): boolean {
-  return /^prefetch/.test(request.get('sec-purpose') ?? request.get('purpose') ?? request.get('x-moz') ?? '')
+  return (request.get('sec-purpose') ?? request.get('purpose') ?? request.get('x-moz') ?? '').startsWith('prefetch')
 }

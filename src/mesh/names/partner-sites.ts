@@ -27,7 +27,7 @@ export function siteUrl(
   { address, port }: { address: string; port: number },
 ): string | undefined {
   const isUsable = (protocol === 'http' || protocol === 'http2') && localhostAddresses.has(address) && port > 0 && isHostLabel(service)
-  return isUsable ? `http://${service}.${peer}.localhost:${port}`.toLowerCase() : undefined
+  return isUsable && peer !== '' ? `http://${service}.${peer}.localhost:${port}`.toLowerCase() : undefined
 }
 
 /** Returns the label before `.localhost`, which names the peer if the host is of a partner's site. `host` may have a port. */

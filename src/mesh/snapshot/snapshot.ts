@@ -132,6 +132,11 @@ export const Self = z.object({
   deregistered: z.boolean().optional(),
   /** Set in the mode `transparent`. `isPermissive`: callers may also reach the app's port without mTLS; in the mode `observe`, all its ports. */
   transparent: z.object({ outboundPort: z.number().int(), isPermissive: z.boolean() }).optional(),
+  /**
+   * Set instead of `transparent` for the service `host` of `up --dns`. The sidecar answers DNS at `dns`. With `isCaptured`, for which `up`
+   * needs root, it also accepts captured connections, but only to the addresses of its `name` resources.
+   */
+  hostWide: z.object({ dns: address, isCaptured: z.boolean() }).optional(),
   /** The host names of `imported-services` entries, whether or not this service may call them. Absent if there are none. */
   importedHosts: z.array(z.object({ host: z.string(), peer: z.string(), service: z.string() })).optional(),
   /** Names of local Kubernetes Services that match a pattern of `importedHosts`, and win over it. */

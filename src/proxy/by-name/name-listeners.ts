@@ -39,6 +39,7 @@ export interface ByNameParts {
   logger: Logger
   sockets: ListeningSockets
   cpuBudget?: CpuBudget | undefined
+  cacheDir?: string | undefined
 }
 
 export class NameListeners {

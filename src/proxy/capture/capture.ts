@@ -16,6 +16,7 @@ import { outsideMesh, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { captureAddress, capturePorts, isVirtualAddress } from '../../mesh/plan/transparent.ts'
 import type { Transport } from '../../wire/dns/recursors.ts'
 import { createTcpServer } from '../../wire/dns/tcp.ts'
+import { probe } from '../../wire/host-names.ts'
 import { serveName, type ByNameParts } from '../by-name/name-listeners.ts'
 import { RevocableSockets } from '../by-name/revocable-sockets.ts'
 import { DestinationAddresses } from '../control/destination-addresses.ts'
@@ -25,6 +26,7 @@ import { openTunnel } from '../sockets/tunnel.ts'
 import { FailureLog } from '../telemetry/failure-log.ts'
 import { DnsRelay } from './dns-relay.ts'
 import { peekHost } from './host-peek.ts'
+import { HostWideNames } from './host-wide-names.ts'
 import { MeshDns } from './mesh-dns.ts'
 import { bindSharedUdp, loadSystemCalls, originalDestination } from './system-sockets.ts'
 import { AppAddress } from '../inbound/app-address.ts'
@@ -40,6 +42,7 @@ export class Capture {
   readonly #failures: FailureLog
   readonly #dns: MeshDns
   readonly #relay: DnsRelay
+  readonly #hostWide: HostWideNames
   /** Connections of callers without mTLS. */
   readonly #plaintext: RevocableSockets
   /**
@@ -62,6 +65,7 @@ export class Capture {
     this.#plaintext = new RevocableSockets(parts.cpuBudget)
     this.#failures = new FailureLog(parts.logger)
     this.#dns = new MeshDns(parts.resolver)
+    this.#hostWide = new HostWideNames(parts.cacheDir, parts.logger)
     this.#relay = new DnsRelay(
       message => this.#dns.answer(message),
       () => this.#failures.report('warn', '', `refused a DNS query: ${loopText()}`),
@@ -69,27 +73,38 @@ export class Capture {
   }
 
   /** Resolves after the first attempt to bind each port. */
-  async update({ self, captured }: SidecarPlan): Promise<void> {
+  async update(plan: SidecarPlan): Promise<void> {
+    const { self, captured } = plan
     this.#destinations.follow(captured)
     // When the pod leaves `observe` mode, close the plaintext connections, because that mode also allowed them to ports other than the
     // service's.
     if (this.#self?.pod?.mode === 'observe' && self.pod?.mode !== 'observe') this.#plaintext.permit(false)
-    const { transparent, service } = (this.#self = self)
+    const { transparent, hostWide, service } = (this.#self = self)
     this.#plaintext.permit(transparent?.isPermissive === true)
+    if (hostWide) this.#hostWide.update(plan)
     const own = captureAddress(service)
-    const listensAt = transparent ? hostPort(own, transparent.outboundPort) : ''
+    const listensAt = JSON.stringify([own, transparent?.outboundPort, hostWide])
     if (listensAt !== this.#listensAt) {
       this.#stopListening()
       this.#listensAt = listensAt
-      if (!transparent) return
-      for (const host of [own, ...usualHosts]) {
-        this.#listen('capture', { host, port: transparent.outboundPort }, socket => this.#serve(socket))
-        this.#serveDns({ host, port: capturePorts.dns })
-        this.#relayDns({ host, port: capturePorts.dnsRelay })
-      }
-      this.#serveDns({ host: own, port: capturePorts.stubZone })
+      if (hostWide) this.#listenForHost(own, hostWide)
+      else if (transparent) this.#listenForApp(own, transparent.outboundPort)
     }
     await Promise.all(this.#listeners.map(each => each.firstAttempt()))
+  }
+
+  #listenForApp(own: string, port: number): void {
+    for (const host of [own, ...usualHosts]) {
+      this.#listen('capture', { host, port }, socket => this.#serve(socket))
+      this.#forwardDns({ host, port: capturePorts.dns })
+      this.#relayDns({ host, port: capturePorts.dnsRelay })
+    }
+    this.#forwardDns({ host: own, port: capturePorts.stubZone })
+  }
+
+  #listenForHost(own: string, { dns, isCaptured }: NonNullable<Self['hostWide']>): void {
+    if (isCaptured) this.#listen('capture', { host: own, port: capturePorts.outbound }, socket => this.#serveHostWide(socket))
+    this.#serveDns('DNS of the host', { host: dns.address, port: dns.port }, async message => this.#hostWide.respond(message))
   }
 
   /**
@@ -141,12 +156,16 @@ export class Capture {
   }
 
   /** Serves DNS on a port where the sidecar cannot tell which name server a query was originally sent to. */
-  #serveDns(at: HostPort): void {
+  #forwardDns(at: HostPort): void {
     const isStubZone = at.port === capturePorts.stubZone
-    const respond = (message: Buffer, transport: Transport) => this.#guarded(this.#dns.respond(message, transport, isStubZone))
+    this.#serveDns(isStubZone ? 'DNS zone' : 'DNS', at, (message, transport) => this.#dns.respond(message, transport, isStubZone))
+  }
+
+  #serveDns(what: string, at: HostPort, answer: (message: Buffer, transport: Transport) => Promise<Buffer | undefined>): void {
+    const respond = (message: Buffer, transport: Transport) => this.#guarded(answer(message, transport))
     const { server } = createTcpServer({ respond: message => respond(message, 'tcp'), clock: systemClock, onConnections() {} })
     const onConnection = (socket: ClientSocket) => server.emit('connection', toNodeSocket(socket))
-    this.#listenForDns(isStubZone ? 'DNS zone' : 'DNS', at, onConnection, message => respond(message, 'udp'))
+    this.#listenForDns(what, at, onConnection, message => respond(message, 'udp'))
   }
 
   /**
@@ -193,6 +212,20 @@ export class Capture {
       logInternalError(this.#parts.logger, error, 'answering a DNS query')
       return undefined
     })
+  }
+
+  /** Serves a connection of any program of the host. It reaches only the names of the plan, and is never passed on. */
+  #serveHostWide(client: ClientSocket): void {
+    const { outbound, resolver } = this.#parts
+    const address = originalDestination(client)?.host
+    if (address === undefined) return this.#refuse(outbound.trackAsNodeSocket(client), 'it was made directly to the capture port')
+    if (address === probe.address) return outbound.trackAsNodeSocket(client).end(probe.greeting).destroySoon()
+    outbound.track(client)
+    const { key, refusal } = this.#hostWide.at(address)
+    const upstream = refusal === undefined ? outbound.named(key) : undefined
+    if (upstream) return upstream.adopt(client, key)
+    resolver.logRefusal(key, refusal ?? { reason: 'unavailable', text: `the plan has no upstream for ${key}` }, client)
+    resetWhenHeard(toNodeSocket(client))
   }
 
   #serve(client: ClientSocket): void {

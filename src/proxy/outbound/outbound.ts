@@ -317,7 +317,7 @@ export class Outbound {
       keepAlive(socket)
       socket.on('error', () => {})
       if (dialled === undefined || !isHttpLike(protocol) || !splitHostPort(dialled))
-        return void connections.add(socket, server().serve(socket, dialled !== undefined))
+        return connections.add(socket, server().serve(socket, dialled !== undefined))
       const serveBy = (router: () => Router) => this.#serverFor(planned, router).serve(socket, true)
       connections.add(socket, this.#addressClients.add(socket, dialled, open, serveBy))
     }

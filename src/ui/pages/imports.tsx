@@ -1,7 +1,7 @@
 /** Shows which local services may call the services of one peer, with the terms (access, limits and expiry) that the peer has sent. */
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { ImportRow } from '../../wire/imports.ts'
-import type { ImportStatus } from '../../wire/status.ts'
+import { importAddresses, type ImportStatus } from '../../wire/status.ts'
 import { addImport, removeImport } from '../forms/import.tsx'
 import { addPort, portCaller } from '../forms/port.tsx'
 import { useView } from '../live/views.ts'
@@ -28,10 +28,11 @@ function Caller({ Caller: name, Consent, IsFromAllPeers }: ImportRow) {
   )
 }
 
-function Addresses({ Listen, Hosts, AllowedOrigins }: ImportStatus) {
+function Addresses(row: ImportStatus) {
+  const { AllowedOrigins } = row
   return (
     <>
-      {[...Listen, ...Hosts].join(', ') || '–'}
+      {importAddresses(row).join(', ') || '–'}
       {AllowedOrigins && <div class="muted">Admits web pages of {AllowedOrigins.join(', ')}</div>}
     </>
   )

@@ -149,7 +149,14 @@ await t.test("resolve gives this host's port, and the service behind each of its
   const [sidecar] = (await acme.server.api('GET', '/v1/catalog/connect/api?peer=vendor')).json as any[]
   const { Address: VirtualAddress } = sidecar.ServiceTaggedAddresses['consul-virtual']
   const service = { Service: 'api', Peer: 'vendor', Protocol: 'http', VirtualAddress, Hosts: ['api.vendor.example'] }
-  const expected = { ...service, Name: 'api.virtual.vendor.consul', Address: '127.0.0.1', Port: apiPort, Caller: 'host' }
+  const expected = {
+    ...service,
+    Name: 'api.virtual.vendor.consul',
+    Address: '127.0.0.1',
+    Port: apiPort,
+    Caller: 'host',
+    URL: `http://api.vendor.localhost:${apiPort}`,
+  }
   t.strictSame(JSON.parse((await acme.run('resolve api@vendor --format json')).stdout), expected)
   const ofPort = [`${apiPort}`, `localhost:${apiPort}`, `[::1]:${apiPort}`, `http://127.0.0.1:${apiPort}/orders`]
   for (const target of [...ofPort, VirtualAddress, `${VirtualAddress}:80`, 'api.virtual.vendor.consul.', 'api.vendor.example'])

@@ -13,24 +13,28 @@ export const needsMachines = () =>
 const started: Running[] = []
 export const stopMachines = () => Promise.all(started.map(each => each.stop()))
 
-/** Starts an app on port 3000 that answers with `name`, in a new namespace. */
+/** Starts an app on port 3000 that answers with `name`, in new namespaces. /etc/hosts is a file of its own there, as in a container. */
 async function namespaceWithApp(name: string) {
   const script = `http.createServer((_, response) => response.end('${name}')).listen(3000, '127.0.0.1', () => console.log('listening'))`
-  const app = start('unshare', ['--net', 'sh', '-c', 'ip link set lo up && exec "$0" -e "$1"', process.execPath, script])
+  const hostsFile = join(temporaryDirectory('etc'), 'hosts')
+  writeFileSync(hostsFile, '127.0.0.1 localhost\n::1 localhost\n')
+  const prepare = 'ip link set lo up && mount --bind "$2" /etc/hosts && exec "$0" -e "$1"'
+  const app = start('unshare', ['--net', '--mount', 'sh', '-c', prepare, process.execPath, script, hostsFile])
   started.push(app)
   await until('the app listens', async () => app.log().includes('listening'))
-  const enter = `--net=/proc/${app.child.pid}/ns/net`
-  return { pid: app.child.pid, enter, shell: (line: string) => execFileSync('nsenter', [enter, 'sh', '-ec', line]) }
+  const enter = ['--net', '--mount', '--wd', `--target=${app.child.pid}`]
+  return { pid: app.child.pid, enter, hostsFile, shell: (line: string) => String(execFileSync('nsenter', [...enter, 'sh', '-ec', line])) }
 }
 
 let bridge: Awaited<ReturnType<typeof namespaceWithApp>> | undefined
 
-export async function startMachine(name: string, address: string) {
+/** With `isUnprivileged`, isthmus runs as another user than root. */
+export async function startMachine(name: string, address: string, { isUnprivileged = false } = {}) {
   if (!bridge) {
     bridge = await namespaceWithApp('bridge')
     bridge.shell('ip link add lan up type bridge')
   }
-  const { pid, enter, shell } = await namespaceWithApp(name)
+  const { pid, enter, shell, hostsFile } = await namespaceWithApp(name)
   const plugIn = () => bridge!.shell(`ip link set to-${name} master lan up`)
   bridge.shell(`ip link add to-${name} type veth peer name eth0 netns ${pid}`)
   shell(`ip address add ${address}/24 dev eth0; ip link set eth0 up`)
@@ -41,18 +45,19 @@ export async function startMachine(name: string, address: string) {
   const own: Running[] = []
   const exec = (...words: string[]) =>
     new Promise<{ code: number; stdout: string; stderr: string }>(resolve =>
-      execFile('nsenter', [enter, ...words], { env: { HOME, PATH: process.env['PATH'] } }, (error, stdout, stderr) =>
+      execFile('nsenter', [...enter, ...words], { env: { HOME, PATH: process.env['PATH'] } }, (error, stdout, stderr) =>
         resolve({ code: error ? Number(error.code ?? 1) : 0, stdout, stderr }),
       ),
     )
-  const run = (line: string) => exec(process.execPath, cliPath, ...line.split(' '))
+  const program = [...(isUnprivileged ? ['unshare', '--map-user=1000'] : []), process.execPath, cliPath]
+  const run = (line: string) => exec(...program, ...line.split(' '))
   const must = async (line: string) => {
     const { code, stdout, stderr } = await run(line)
     if (code !== 0) throw new Error(`${name}: isthmus ${line}: ${stdout}${stderr}`)
     return stdout
   }
   const launch = (...words: string[]) => {
-    const running = start('nsenter', [enter, ...words], { HOME })
+    const running = start('nsenter', [...enter, ...words], { HOME })
     for (const list of [started, own]) list.push(running)
     return running
   }
@@ -60,6 +65,9 @@ export async function startMachine(name: string, address: string) {
   return {
     address,
     directory,
+    hostsFile,
+    shell,
+    exec,
     run,
     must,
     launch,
@@ -74,7 +82,7 @@ export async function startMachine(name: string, address: string) {
     call: async (port: number, path = '') => (await exec('curl', '-sf', '-m', '10', `http://127.0.0.1:${port}${path}`)).stdout,
     async up(...flags: string[]) {
       plugIn()
-      const up = launch(process.execPath, cliPath, 'up', '--foreground', '--bind', address, ...flags)
+      const up = launch(...program, 'up', '--foreground', '--bind', address, ...flags)
       await until(`${name} is up or has failed`, async () => up.log().includes('\nNext') || up.child.stderr!.closed, 120_000)
       return up
     },

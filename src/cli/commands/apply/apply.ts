@@ -2,14 +2,13 @@
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
 import { messageOf } from '../../../lib/errors.ts'
-import { findOwnAgent } from '../../../lib/host/own-agents.ts'
 import { visibleLines } from '../../../lib/text/escaped-text.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { demandOwnAgent } from '../../host-operation.ts'
-import { Host } from '../up/host.ts'
+import { hostOfClient } from '../up/host.ts'
 import { type AccessFile, parseAccessFile, readAccessText } from './access-file.ts'
 import { appliedRecords, recordFailures } from './applied-record.ts'
 import { type ApplyResult, reconcile } from './reconcile.ts'
@@ -19,8 +18,7 @@ export function registerApply(program: Command, context: CliContext): void {
   agentCommand<{ dryRun?: boolean }>(program, 'apply <file>', summary, context, async ({ client, args, flags }) => {
     const path = resolve(args[0]!)
     demandOwnAgent(client, 'apply')
-    const directory = findOwnAgent(context.env['HOME'], client.address)?.hostDirectory
-    const followed = directory && new Host(directory).settings.apply
+    const followed = hostOfClient(client, context)?.settings.apply
     if (followed && followed !== path && !flags.dryRun)
       throw new UserError(`This host follows ${followed}. Edit that file, or change to this one: isthmus up --apply ${shellWord(path)}`)
     const file = await readAccessFile(path).catch(async (error: unknown) => {

@@ -18,7 +18,7 @@ import type { CliContext } from '../../context.ts'
 import { isAgentHere } from '../../host-operation.ts'
 import { connectionHeading } from '../../http-flags.ts'
 import { printNotes } from '../../known-names.ts'
-import { demandKnown, describeHost, noPortText, portTo, readLocalPorts } from '../resolve/lookup.ts'
+import { callableName, demandKnown, describeHost, noPortText, portTo, readLocalPorts } from '../resolve/lookup.ts'
 
 export interface ServicePort extends HostPort {
   close(): Promise<void>
@@ -28,9 +28,10 @@ export interface ServicePort extends HostPort {
 export async function openServicePort(
   name: UpstreamName,
   path: string,
-  { client, flags, context, sameAgent }: AgentCall<{ as?: string }>,
+  call: AgentCall<{ as?: string }>,
   command: Command,
 ): Promise<ServicePort> {
+  const { client, flags, context, sameAgent } = call
   const ports = isAgentHere(client) ? await readLocalPorts(client) : []
   const port = portTo(name, flags.as === undefined ? ports : ports.filter(each => each.caller === flags.as))
   const service = await describeHost(client, hostOf(name)).catch((error: unknown) => {
@@ -48,7 +49,9 @@ export async function openServicePort(
     return { host: port.host, port: port.port, close: () => Promise.resolve() }
   }
   if (flags.as !== undefined) return startSidecar(name, [`--as=${flags.as}`, ...connectionFlags(command)], context)
-  const absence = name.peer === '' ? `${shown(name)} has no port on this host.` : noPortText(name, sameAgent)
+  const host = await callableName(call, name)
+  if (host) return { host, port: 80, close: () => Promise.resolve() }
+  const absence = name.peer === '' ? `${shown(name)} has no port on this host.` : noPortText(name, call)
   throw new UserError(`${absence}\nTo call without a port, add --as CALLER, with a local service that may call it.`)
 }
 

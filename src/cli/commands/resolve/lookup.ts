@@ -16,6 +16,9 @@ import { otherPartition, partitionOf } from '../../../mesh/names/partition-name.
 import { isSameName, nameKey, shown } from '../../../mesh/names/service-name.ts'
 import type { UpstreamName } from '../../../mesh/snapshot/snapshot.ts'
 import { resolvePath, type ResolvedName } from '../../../wire/resolved-name.ts'
+import type { AgentCall } from '../../command.ts'
+import { hostOfClient } from '../up/host.ts'
+import { awaitNames } from '../up/names/import-names.ts'
 
 /** A port of this host that leads to a service. `host` is the address to dial, and never a wildcard address. */
 export interface LocalPort extends HostPort {
@@ -97,7 +100,15 @@ export function demandKnown(found: ResolvedName): void {
   throw new UserError(`Cannot find ${shown(nameOf(found))}: ${found.Problem}. To list ${next}`)
 }
 
-/** Says that a peer's service has no port, and names the command that opens one. */
-export function noPortText(name: UpstreamName, sameAgent: string): string {
-  return `${shown(name)} has no port on this host. To open one: isthmus import ${shellWord(shown(name))} --listen auto${sameAgent}`
+/** Returns the name at which the programs of a host with `up --dns` can call a peer's service, at any port. */
+export async function callableName(call: AgentCall, { service, peer }: UpstreamName): Promise<string | undefined> {
+  return (await awaitNames(call, new Map([[peer, [service]]])))[0]
+}
+
+/** Says that a peer's service has no address on this host, and names the command that gives it one. */
+export function noPortText(name: UpstreamName, { client, context, sameAgent }: AgentCall): string {
+  const command = `isthmus import ${shellWord(shown(name))}`
+  return hostOfClient(client, context)?.settings.dns?.isHostWide
+    ? `${shown(name)} is not imported for this host. To import it: ${command} --for ${hostService}${sameAgent}`
+    : `${shown(name)} has no port on this host. To open one: ${command} --listen auto${sameAgent}`
 }

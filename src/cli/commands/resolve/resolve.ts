@@ -6,6 +6,7 @@ import { hostOfUrl, hostPort, isLoopbackHost, splitHostPort, type HostPort } fro
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
+import { siteUrl } from '../../../mesh/names/partner-sites.ts'
 import { nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { hostOf, parseMeshName } from '../../../mesh/plan/mesh-names.ts'
 import { isVirtualAddress } from '../../../mesh/plan/virtual-address.ts'
@@ -15,7 +16,7 @@ import { agentCommand, checkFormat, say, withFormat, type AgentCall } from '../.
 import type { CliContext } from '../../context.ts'
 import { demandOwnAgent } from '../../host-operation.ts'
 import { printNotes } from '../../known-names.ts'
-import { demandKnown, describeHost, nameOf, noPortText, portsAt, portTo, readLocalPorts, type LocalPort } from './lookup.ts'
+import { callableName, demandKnown, describeHost, nameOf, noPortText, portsAt, portTo, readLocalPorts, type LocalPort } from './lookup.ts'
 
 const usage = 'Write SERVICE@PEER, a port, a virtual address or a host name; "isthmus status" lists them'
 
@@ -25,7 +26,9 @@ interface Answer {
   /** The line that the text format prints. */
   text: string
   /** Set if the answer needed the server's description of the service. */
-  details?: ResolvedName
+  details?: ResolvedName | undefined
+  /** The address of a service without a port, on a host with `up --dns`. */
+  host?: string
 }
 
 export function registerResolve(program: Command, context: CliContext): void {
@@ -40,14 +43,16 @@ async function print(call: AgentCall<{ format: string }>): Promise<void> {
   const { client, flags, args, context } = call
   const format = checkFormat(flags.format)
   demandOwnAgent(client, 'isthmus resolve')
-  const { name, port, text, details } = await answer(nameKey(args[0]!), call)
+  const { name, port, host = '', text, details } = await answer(nameKey(args[0]!), call)
   if (format === 'pretty') {
     say(context, visible(text))
     if (port && port.caller !== hostService && !details) printNotes(context, [`this port makes its calls as ${visible(port.caller)}`])
     return
   }
   const service = details ?? (await describeHost(client, hostOf(name)))
-  say(context, JSON.stringify({ ...service, Address: port?.host ?? '', Port: port?.port ?? 0, Caller: port?.caller ?? '' }))
+  const URL = port && siteUrl({ ...name, protocol: service?.Protocol }, { address: port.host, port: port.port })
+  const Caller = port?.caller ?? (host && hostService)
+  say(context, JSON.stringify({ ...service, Address: port?.host ?? host, Port: port?.port ?? 0, Caller, URL }))
 }
 
 async function answer(target: string, call: AgentCall): Promise<Answer> {
@@ -69,13 +74,16 @@ function parseAddress(target: string): HostPort {
   return { host: target, port: 0 }
 }
 
-async function addressOf(name: UpstreamName, ports: readonly LocalPort[], { client, sameAgent }: AgentCall): Promise<Answer> {
+async function addressOf(name: UpstreamName, ports: readonly LocalPort[], call: AgentCall): Promise<Answer> {
+  const { client } = call
   const port = portTo(name, ports)
   if (port) return { name, port, text: hostPort(port.host, port.port) }
   const wasFiltered = client.wasFiltered
   const details = await describeHost(client, hostOf(name))
   if (details) demandKnown(details)
-  throw new UserError(noPortText(name, sameAgent) + hiddenPortsText(wasFiltered))
+  const host = await callableName(call, name)
+  if (host) return { name, port: undefined, host, text: host, details }
+  throw new UserError(noPortText(name, call) + hiddenPortsText(wasFiltered))
 }
 
 function serviceAt(at: HostPort, ports: readonly LocalPort[], client: AgentClient): Answer {

@@ -11,7 +11,11 @@ import { messageOf } from '../../../lib/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { Host, Role } from './host.ts'
 
-export type ControlRequest = { action: 'state' } | { action: 'restart' | 'hot-restart'; role: Role } | { action: 'stop'; purges: boolean }
+export type ControlRequest =
+  | { action: 'state' }
+  | { action: 'restart' | 'hot-restart'; role: Role }
+  | { action: 'stop'; purges: boolean }
+  | { action: 'names'; isWanted: boolean }
 
 /** The state after the request has been completed. */
 export interface ControlReply {
@@ -19,6 +23,8 @@ export interface ControlReply {
   realm: string
   running: Role[]
   hasStopped: boolean
+  /** Absent if the supervisor is of a release without `--dns`. */
+  hasRoot?: boolean
 }
 
 const maxPathBytes = 103

@@ -9,7 +9,7 @@ import { resolve } from 'node:path'
 import { lockDataDir, type DataDirLock } from '../../../agent/store/data-dir-lock.ts'
 import { createInterface } from 'node:readline'
 import { isatty } from 'node:tty'
-import { MeshError } from '../../../lib/errors.ts'
+import { MeshError, messageOf } from '../../../lib/errors.ts'
 import { pidRealm, processIdentity } from '../../../lib/host/process-identity.ts'
 import { silentLogger } from '../../../lib/log.ts'
 import { UserError } from '../../../lib/user-error.ts'
@@ -19,6 +19,7 @@ import { untilSignal } from '../../process/running.ts'
 import { type ControlReply, type ControlRequest, serveControl } from './control-socket.ts'
 import { Host, roles, type Role } from './host.ts'
 import { nodePath } from './installation.ts'
+import { closeNames, NamesKeeper, removeNames } from './names/keeper.ts'
 import type { Runner } from './runner.ts'
 import { demandStopped, inUseElsewhere, signal } from './supervised.ts'
 import { UserRunner } from './user-runner.ts'
@@ -30,6 +31,7 @@ const foreignVariable = /^(?:(?:ISTHMUS|CONSUL)_(?:HTTP_|CAPATH|CLIENT_|TLS_|PAR
 
 export class Foreground extends UserRunner implements Runner {
   readonly isSupervisor = true
+  readonly hasRoot = process.getuid?.() === 0
   /** Resolves once the children have ended. */
   readonly #left: Promise<void>
   readonly #host: Host
@@ -43,6 +45,7 @@ export class Foreground extends UserRunner implements Runner {
   #onLeft = () => {}
   #lock: DataDirLock | undefined
   #socket: { close(): void } | undefined
+  #names: NamesKeeper | undefined
   #stopping: Promise<void> | undefined
   #purges = false
   /** Other commands wait while this is true. */
@@ -103,6 +106,13 @@ export class Foreground extends UserRunner implements Runner {
     return Promise.resolve()
   }
 
+  async keepNames(isWanted: boolean): Promise<void> {
+    if (isWanted && !this.#stopping) this.#names ??= new NamesKeeper(this.#host.directory, text => this.#context.stderr.write(`${text}\n`))
+    if (isWanted) return
+    this.#names?.stop()
+    this.#names = undefined
+  }
+
   stop(): Promise<void> {
     return (this.#stopping ??= this.#stop().finally(this.#onLeft))
   }
@@ -111,11 +121,24 @@ export class Foreground extends UserRunner implements Runner {
     const host = this.#host
     await Promise.all([this.#end('gateway'), this.#end('sidecars')])
     await this.#end('agent')
+    const purges = this.#purges || host.read('purge') === processIdentity(process.pid)
+    this.#stopNames(purges)
     this.#socket?.close()
-    if (this.#purges || host.read('purge') === processIdentity(process.pid)) host.remove()
+    if (purges) host.remove()
     if (host.read('supervisor') === processIdentity(process.pid)) rmSync(host.path('supervisor'))
     if (this.#lock && !host.exists) host.remove()
     this.#lock?.release()
+  }
+
+  #stopNames(purges: boolean): void {
+    if (!this.#names) return
+    this.#names.stop()
+    try {
+      if (purges) removeNames(this.#host.directory)
+      else closeNames(this.#host.directory)
+    } catch (error) {
+      this.#context.stderr.write(`Warning: ${messageOf(error)}\n`)
+    }
   }
 
   async #answer(request: ControlRequest): Promise<ControlReply> {
@@ -125,8 +148,9 @@ export class Foreground extends UserRunner implements Runner {
       await this.stop()
     } else if (request.action === 'restart') await this.restart(request.role)
     else if (request.action === 'hot-restart') await this.beginHotRestart(request.role)
+    else if (request.action === 'names') await this.keepNames(request.isWanted)
     await this.#stopping
-    return { realm: pidRealm(), running: [...this.#ready], hasStopped: this.#stopping !== undefined }
+    return { realm: pidRealm(), running: [...this.#ready], hasStopped: this.#stopping !== undefined, hasRoot: this.hasRoot }
   }
 
   #spawn(role: Role): void {

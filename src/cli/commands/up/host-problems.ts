@@ -1,9 +1,8 @@
-/** The problems that `status` and `check` add to the agent's: those of the installation, of the next boot, and of the file of `apply`. */
+/** The problems that `status` and `check` add to the agent's: those of the installation, of the next boot, of `--dns`, and of the file of `apply`. */
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { messageOf } from '../../../lib/errors.ts'
-import { findOwnAgent } from '../../../lib/host/own-agents.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { buildName } from '../../../lib/version.ts'
 import type { StatusProblem, Status } from '../../../wire/status.ts'
@@ -11,18 +10,19 @@ import type { CliContext } from '../../context.ts'
 import { localProblem } from '../../local-problem.ts'
 import { validateConfig } from '../agent/validate.ts'
 import { fileProblems } from '../apply/file-problems.ts'
-import { Host } from './host.ts'
+import { readImports } from '../import-list.ts'
+import { type Host, hostOfClient } from './host.ts'
 import { programDigest, programPath } from './installation.ts'
+import { nameProblems } from './names/name-problems.ts'
 import { bootObstacles, installedDirectory } from './systemd.ts'
 
 export async function hostProblems(client: AgentClient, context: CliContext, status?: Status): Promise<StatusProblem[]> {
-  return [...(await installationProblems(client, context)), ...(await fileProblems(client, status))]
+  const host = hostOfClient(client, context)
+  return [...(host ? await installationProblems(host, client) : []), ...(await fileProblems(client, status))]
 }
 
-async function installationProblems(client: AgentClient, { env }: CliContext): Promise<StatusProblem[]> {
-  const directory = findOwnAgent(env['HOME'], client.address)?.hostDirectory
-  if (directory === undefined) return []
-  const host = new Host(directory)
+async function installationProblems(host: Host, client: AgentClient): Promise<StatusProblem[]> {
+  const { directory } = host
   const isInstalled = installedDirectory() === host.directory
   const up = `isthmus up${isInstalled ? '' : ` --data-dir ${shellWord(directory)}`}`
   const problems: StatusProblem[] = []
@@ -43,5 +43,6 @@ async function installationProblems(client: AgentClient, { env }: CliContext): P
         `Correct the file, and run: ${up}`,
       ),
     )
+  if (host.settings.dns) problems.push(...(await nameProblems(host, await readImports(client), up)))
   return problems
 }

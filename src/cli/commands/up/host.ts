@@ -3,18 +3,29 @@
  * them. It stores no address that the operator has not given.
  */
 import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, rmdirSync, rmSync, statSync } from 'node:fs'
+import { isIPv4 } from 'node:net'
 import { dirname, join, resolve, relative } from 'node:path'
 import { namedFormat } from '../../../agent/config/files.ts'
 import { AgentClient } from '../../../api-client/client.ts'
 import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
+import { findOwnAgent } from '../../../lib/host/own-agents.ts'
 import { replaceFile } from '../../../lib/host/replace-file.ts'
 import { hostPort, isLoopbackHost, noAddress, type HostPort } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { sidecarsTokenMeta, wanBindKey, wanBindPortKey, followsFileMeta } from '../../../mesh/catalog/single-host.ts'
+import {
+  dnsAddressMeta,
+  hostWideMeta,
+  sidecarsTokenMeta,
+  wanBindKey,
+  wanBindPortKey,
+  followsFileMeta,
+} from '../../../mesh/catalog/single-host.ts'
 
 /** In the order of starting. */
 export const roles = ['agent', 'gateway', 'sidecars'] as const
 export type Role = (typeof roles)[number]
+/** The roles, and the root process of `--dns`. */
+export type Part = Role | 'dns'
 
 export interface Settings {
   name: string
@@ -32,6 +43,8 @@ export interface Settings {
   backupDir?: string | undefined
   /** The absolute path of the file that the host follows. */
   apply?: string | undefined
+  /** Set with `--dns`. Without root, the host only answers queries at this port, and is not `isHostWide`. */
+  dns?: { port: number; isHostWide: boolean } | undefined
   /** Digests of the invitations that `up` has accepted. */
   accepted: string[]
   /** Absent until `up` has succeeded. */
@@ -153,6 +166,10 @@ export class Host {
     return isLoopbackHost(this.settings.bind) && !this.settings.joined ? this.settings.bind : ipv4Loopback
   }
 
+  get dnsHost(): string {
+    return isIPv4(this.loopback) ? this.loopback : ipv4Loopback
+  }
+
   get agentUrl(): string {
     return `https://${hostPort(this.loopback, this.ports.https)}`
   }
@@ -215,13 +232,19 @@ export class Host {
       metrics,
       backupDir,
       apply,
+      dns,
       public: wan = { host: noAddress, port: gatewayPort, bind },
     } = this.settings
     const agent = {
       secure: true,
       datacenter: joined?.cluster ?? name,
       node_name: name,
-      node_meta: { [sidecarsTokenMeta]: this.accessors.sidecars, [followsFileMeta]: apply && 'true' },
+      node_meta: {
+        [sidecarsTokenMeta]: this.accessors.sidecars,
+        [followsFileMeta]: apply && 'true',
+        [dnsAddressMeta]: dns && hostPort(this.dnsHost, dns.port),
+        [hostWideMeta]: dns?.isHostWide ? 'true' : undefined,
+      },
       bind_addr: bind,
       client_addr: [...new Set([this.loopback, bind])].join(' '),
       ports: { ...ports, dns: -1 },
@@ -251,6 +274,12 @@ export class Host {
     }
     return asJson({ agent, gateway: { service }, sidecars: {} }[role])
   }
+}
+
+/** Returns the host of `up` on this machine whose agent the client talks to. */
+export function hostOfClient(client: AgentClient, { env }: { env: NodeJS.ProcessEnv }): Host | undefined {
+  const directory = findOwnAgent(env['HOME'], client.address)?.hostDirectory
+  return directory === undefined ? undefined : new Host(directory)
 }
 
 /** Overrides the umask, and the group permissions that Kubernetes adds to a volume at each mount. */

@@ -1,6 +1,6 @@
 /** Controls a host whose `isthmus up --foreground` runs in another process, and verifies that a host has stopped. */
 import { spawnSync } from 'node:child_process'
-import { existsSync, readFileSync, realpathSync } from 'node:fs'
+import { existsSync, readFileSync, realpathSync, statSync } from 'node:fs'
 import { holderOfDataDir } from '../../../agent/store/data-dir-lock.ts'
 import { pidRealm, processIdentity } from '../../../lib/host/process-identity.ts'
 import { UserError } from '../../../lib/user-error.ts'
@@ -19,12 +19,27 @@ export abstract class Supervised extends UserRunner implements Runner {
   readonly isSupervisor = false
   readonly run = interruptible
   protected readonly host: Host
+  readonly #keptNames: boolean
   /** True if the supervisor runs in another container, where this process may not reach the agent. */
   isElsewhere = false
+  /** Undefined if the supervisor cannot be asked to keep the names. */
+  protected supervisorHasRoot: boolean | undefined
 
   constructor(host: Host) {
     super()
     this.host = host
+    this.#keptNames = host.settings.dns?.isHostWide === true
+  }
+
+  get hasRoot(): boolean {
+    return this.supervisorHasRoot ?? statSync(this.host.path('supervisor')).uid === 0
+  }
+
+  /** A supervisor that cannot be asked applies `--dns` only at its start. */
+  async keepNames(isWanted: boolean): Promise<void> {
+    if (this.supervisorHasRoot !== undefined) await askControl(this.host, { action: 'names', isWanted })
+    else if (isWanted !== this.#keptNames)
+      throw new UserError('The running supervisor cannot change --dns. Run "isthmus down", and then "isthmus up --foreground".')
   }
 
   async demandSoleControl(): Promise<void> {}
@@ -58,9 +73,10 @@ export async function supervisorOf(host: Host): Promise<Supervised | undefined> 
 class BySocket extends Supervised {
   #running: Role[]
 
-  constructor(host: Host, { running, realm }: ControlReply) {
+  constructor(host: Host, { running, realm, hasRoot }: ControlReply) {
     super(host)
     this.#running = running
+    this.supervisorHasRoot = hasRoot
     this.isElsewhere = realm !== pidRealm()
   }
 

@@ -5,21 +5,23 @@ import { replaceFile } from '../../../lib/host/replace-file.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { CliContext } from '../../context.ts'
 import { interruptible } from '../../process/interruption.ts'
-import { roles, type Host, type Role } from './host.ts'
+import { roles, type Host, type Part, type Role } from './host.ts'
 import { nodePath, programPath } from './installation.ts'
 import type { Runner } from './runner.ts'
-import { demandReadableByUnits } from './unit-access.ts'
+import { demandOnlyRootWrites, demandReadableByUnits } from './unit-access.ts'
 import { environmentFiles } from './unit-environment.ts'
-import { unitFile, unitMark, unitName } from './unit-file.ts'
+import { namesUnitFile, unitFile, unitMark, unitName } from './unit-file.ts'
 
 const userComment = 'created by isthmus up'
 
-const unitPath = (role: Role) => `/etc/systemd/system/${unitName(role)}.service`
-const unitText = (role: Role) => (existsSync(unitPath(role)) ? readFileSync(unitPath(role), 'utf8') : '')
-const ownRoles = () => roles.filter(role => unitText(role).startsWith(unitMark))
+const unitPath = (part: Part) => `/etc/systemd/system/${unitName(part)}.service`
+const unitText = (part: Part) => (existsSync(unitPath(part)) ? readFileSync(unitPath(part), 'utf8') : '')
+const isOwn = (part: Part) => unitText(part).startsWith(unitMark)
+const ownRoles = () => roles.filter(isOwn)
+const ownParts = () => [...roles, 'dns' as const].filter(isOwn)
 const userOf = (role: Role) => attempt('getent', 'passwd', unitName(role)).stdout
 
-const isEnabled = (role: Role) => attempt('systemctl', 'is-enabled', unitName(role)).status === 0
+const isEnabled = (part: Part) => attempt('systemctl', 'is-enabled', unitName(part)).status === 0
 
 /** Returns the words of a unit's ExecStart, which begin with Node and the program. */
 export function startCommand(role: Role): string[] {
@@ -36,6 +38,7 @@ export function bootObstacles(): string[] {
     ...(isEnabled(role) ? [] : [`the unit ${unitName(role)} is not enabled`]),
     ...(userOf(role) ? [] : [`the user ${unitName(role)} is gone`]),
   ])
+  if (isOwn('dns') && !isEnabled('dns')) found.push(`the unit ${unitName('dns')} is not enabled`)
   return [...new Set(found)]
 }
 
@@ -51,6 +54,7 @@ export function installedDirectory(): string | undefined {
 
 export class Systemd implements Runner {
   readonly isSupervisor = false
+  readonly hasRoot = true
   readonly run = interruptible
   readonly demandReadable = demandReadableByUnits
   readonly #host: Host
@@ -64,12 +68,18 @@ export class Systemd implements Runner {
     this.#files = environmentFiles(host, env)
   }
 
-  logPlace(role: Role): string {
-    return `the journal: journalctl -u ${unitName(role)}`
+  logPlace(...parts: Part[]): string {
+    return `the journal: journalctl -u ${parts.map(unitName).join(' -u ')}`
   }
 
   userText(role: Role): string {
     return `the user ${unitName(role)}`
+  }
+
+  demandRootProgram(): void {
+    if (unitText('dns') !== '' && !isOwn('dns'))
+      throw new UserError(`"isthmus up" has not written ${unitPath('dns')}, so nothing was changed. Remove that unit, or leave out --dns.`)
+    demandOnlyRootWrites(this.#node, programPath())
   }
 
   async demandSoleControl(): Promise<void> {}
@@ -109,10 +119,7 @@ export class Systemd implements Runner {
       chmodSync(path, 0o640)
     }
     const changed = roles.filter(role => unitText(role) !== this.#unit(role))
-    for (const role of changed) {
-      replaceFile(unitPath(role), this.#unit(role), 0o644)
-      chmodSync(unitPath(role), 0o644)
-    }
+    for (const role of changed) writeUnit(role, this.#unit(role))
     if (this.#formerBackupDir !== host.settings.backupDir) giveBackups(this.#formerBackupDir, 'root')
     giveBackups(host.settings.backupDir, unitName('agent'))
     this.#formerBackupDir = host.settings.backupDir
@@ -120,11 +127,11 @@ export class Systemd implements Runner {
     if (changed.length > 0 || !roles.every(isEnabled)) run('systemctl', 'enable', ...roles.map(unitName))
   }
 
-  isRunning(role: Role): boolean {
-    return attempt('systemctl', 'is-active', unitName(role)).status === 0
+  isRunning(part: Part): boolean {
+    return attempt('systemctl', 'is-active', unitName(part)).status === 0
   }
 
-  restart(role: Role): Promise<void> {
+  restart(role: Part): Promise<void> {
     const since = `--since=@${Math.floor(Date.now() / 1000)}`
     if (attempt('systemctl', 'restart', unitName(role)).status === 0) return Promise.resolve()
     const log = attempt('journalctl', '-u', unitName(role), since, '-n', '30', '-o', 'cat').stdout
@@ -134,9 +141,23 @@ export class Systemd implements Runner {
     return Promise.reject(new UserError(`${unitName(role)} did not start:\n${log}${advice}`.trim()))
   }
 
-  beginHotRestart(role: Role): Promise<void> {
+  beginHotRestart(role: Part): Promise<void> {
     run('systemctl', 'reload', unitName(role))
     return Promise.resolve()
+  }
+
+  async keepNames(isWanted: boolean, isUpgrade: boolean): Promise<void> {
+    if (!isWanted) {
+      if (!isOwn('dns')) return
+      run('systemctl', 'disable', '--now', unitName('dns'))
+      return removeUnits(['dns'])
+    }
+    const unit = namesUnitFile(this.#host, this.#node, programPath())
+    const isChanged = unitText('dns') !== unit
+    if (isChanged) writeUnit('dns', unit)
+    if (isChanged || !isEnabled('dns')) run('systemctl', 'enable', unitName('dns'))
+    if (!this.isRunning('dns')) await this.restart('dns')
+    else if (isChanged || isUpgrade) await this.beginHotRestart('dns')
   }
 
   /** A unit can only write to a directory that existed at its start. */
@@ -146,7 +167,7 @@ export class Systemd implements Runner {
   }
 
   stop(): Promise<void> {
-    if (ownRoles().length > 0) run('systemctl', 'disable', '--now', ...ownRoles().map(unitName))
+    if (ownParts().length > 0) run('systemctl', 'disable', '--now', ...ownParts().map(unitName))
     return Promise.resolve()
   }
 
@@ -158,16 +179,25 @@ export class Systemd implements Runner {
       // With `USERGROUPS_ENAB no`, the group outlives its user.
       attempt('groupdel', unitName(role))
     }
-    for (const role of ownRoles()) {
-      attempt('systemctl', 'reset-failed', unitName(role))
-      for (const path of [`/var/cache/${unitName(role)}`, unitPath(role)]) rmSync(path, { recursive: true, force: true })
-    }
-    run('systemctl', 'daemon-reload')
+    removeUnits(ownParts())
   }
 
   #unit(role: Role): string {
     return unitFile(this.#host, role, this.#node, programPath())
   }
+}
+
+function writeUnit(part: Part, text: string): void {
+  replaceFile(unitPath(part), text, 0o644)
+  chmodSync(unitPath(part), 0o644)
+}
+
+function removeUnits(parts: readonly Part[]): void {
+  for (const part of parts) {
+    attempt('systemctl', 'reset-failed', unitName(part))
+    for (const path of [`/var/cache/${unitName(part)}`, unitPath(part)]) rmSync(path, { recursive: true, force: true })
+  }
+  run('systemctl', 'daemon-reload')
 }
 
 function addUser(name: string): void {

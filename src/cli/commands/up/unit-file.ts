@@ -2,15 +2,15 @@
 import { dirname, resolve } from 'node:path'
 import { systemAgentHome } from '../../../lib/host/own-agents.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import type { Host, Role } from './host.ts'
+import type { Host, Part, Role } from './host.ts'
 import { isHidden } from './installation.ts'
 
 /** The first line of a unit, before the data directory. Only a unit with this line is ever replaced or removed. */
 export const unitMark = '# Written by "isthmus up" for '
 
-/** The name of both the unit and its user. */
-export function unitName(role: Role): string {
-  return `isthmus-${role}`
+/** The name of the unit, and of the user of a role. */
+export function unitName(part: Part): string {
+  return `isthmus-${part}`
 }
 
 const protections = `NoNewPrivileges=yes
@@ -36,15 +36,21 @@ SystemCallErrorNumber=EPERM
 SystemCallFilter=@system-service
 UMask=0077`
 
-export function unitFile(host: Host, role: Role, node: string, program: string): string {
-  const backups = role === 'agent' ? [host.settings.backupDir ?? []].flat() : []
-  const odd = [host.directory, node, program, ...backups].find(path => !/^[\p{L}\d /_.@+~=,-]+$/u.test(path))
+/** Returns the lines that let a unit see Node, the program and the data directory. Throws if a unit cannot name one of the paths. */
+function visiblePaths(host: Host, node: string, program: string, others: readonly string[] = []): string {
+  const odd = [host.directory, node, program, ...others].find(path => !/^[\p{L}\d /_.@+~=,-]+$/u.test(path))
   if (odd) throw new UserError(`A systemd unit cannot name ${JSON.stringify(odd)}. Use a path without special characters.`)
   // An upgrade replaces the package's directory, so the mount must be above it.
   const installed = /^.*?\/node_modules(?=\/)/.exec(program)?.[0] ?? resolve(program, '../../..')
-  const visible = [node, installed, host.directory]
+  return [node, installed, host.directory]
     .filter(isHidden)
-    .map(path => (path === node && path.endsWith('/bin/node') ? dirname(path) : path))
+    .map(path => `BindReadOnlyPaths=${words([path === node && path.endsWith('/bin/node') ? dirname(path) : path])}\n`)
+    .join('')
+}
+
+export function unitFile(host: Host, role: Role, node: string, program: string): string {
+  const backups = role === 'agent' ? [host.settings.backupDir ?? []].flat() : []
+  const visible = visiblePaths(host, node, program, backups)
   const isAgent = role === 'agent'
   // Both --public and --listen may name a port below 1024.
   const capability = isAgent ? '' : 'CAP_NET_BIND_SERVICE'
@@ -70,10 +76,40 @@ LimitNOFILE=1048576
 User=${unitName(role)}
 CacheDirectory=${unitName(role)}
 ${isHidden(host.directory) ? 'BindPaths' : 'ReadWritePaths'}=${words([host.path(role)])}
-${backups.map(path => `${isHidden(path) ? 'BindPaths' : 'ReadWritePaths'}=${words([`-${path}`])}\n`).join('')}${visible.map(path => `BindReadOnlyPaths=${words([path])}\n`).join('')}
+${backups.map(path => `${isHidden(path) ? 'BindPaths' : 'ReadWritePaths'}=${words([`-${path}`])}\n`).join('')}${visible}
 CapabilityBoundingSet=${capability}
 AmbientCapabilities=${capability}
 ${protections}
+
+[Install]
+WantedBy=multi-user.target
+`
+}
+
+/**
+ * The root unit of `--dns`. It starts before the services that use the network, so that none resolves a name while it leads nowhere. It can
+ * write all of /etc, because replacing /etc/hosts takes a rename.
+ */
+export function namesUnitFile(host: Host, node: string, program: string): string {
+  return `${unitMark}${host.directory}
+# To change it: systemctl edit ${unitName('dns')}
+[Unit]
+Description=isthmus names: firewall rule, routes and /etc/hosts
+Before=network.target ${unitName('sidecars')}.service
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+NotifyAccess=all
+ExecStart=${words([node, program, 'keep-names', host.directory])}
+ExecReload=/bin/sh -c 'kill -USR2 $MAINPID'
+Restart=always
+RestartSec=1
+TimeoutSec=20
+ReadWritePaths=/etc
+${visiblePaths(host, node, program)}
+CapabilityBoundingSet=CAP_NET_ADMIN CAP_DAC_READ_SEARCH
+${protections.replace('AF_INET AF_INET6 ', '')}
 
 [Install]
 WantedBy=multi-user.target

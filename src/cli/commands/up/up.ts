@@ -17,6 +17,8 @@ import { Foreground } from './foreground.ts'
 import type { Host } from './host.ts'
 import { invitationStep } from './invitation.ts'
 import { joinStep, undoJoin } from './join.ts'
+import { dnsStep } from './names/dns-step.ts'
+import { removeNames } from './names/keeper.ts'
 import { operationStep, parseListenAddress, withOperationFlags } from './operation.ts'
 import { publicAddressStep, reachText } from './public-address.ts'
 import type { Runner } from './runner.ts'
@@ -30,12 +32,13 @@ interface Flags extends SettingFlags {
   accept?: string
   join?: string
   apply?: string | false
+  dns?: boolean
   foreground?: boolean
   dataDir?: string
 }
 
 /** Each phase runs the steps in this order. An invitation can be used only once, so it follows the steps that can fail on a new host. */
-const steps: Step<Flags>[] = [joinStep, settingsStep, operationStep, invitationStep, followedFileStep, publicAddressStep]
+const steps: Step<Flags>[] = [joinStep, settingsStep, dnsStep, operationStep, invitationStep, followedFileStep, publicAddressStep]
 
 export function registerUp(program: Command, context: CliContext): void {
   const command = program
@@ -53,6 +56,8 @@ export function registerUp(program: Command, context: CliContext): void {
       `share the apps and open the ports that this YAML file lists, and follow its changes; exits with ${unappliedExitCode} if only an item fails`,
     )
     .option('--no-apply', 'stop following the file, and keep what is open')
+    .option('--dns', 'let all programs of this host call imported services by name; without root, only answer DNS queries on loopback')
+    .option('--no-dns', 'remove the names again')
     .option('--foreground', 'run until stopped, without systemd or root')
     .option('--bind <ip>', 'a fixed address of this host, at which the other hosts of the cluster reach it')
   withOperationFlags(command)
@@ -124,6 +129,7 @@ async function removeNewHost({ host, runner }: Up<Flags>, cause: unknown): Promi
   const notes = await undoJoin(host)
   await runner.stop()
   runner.uninstall()
+  if (host.settings.dns?.isHostWide) removeNames(host.directory)
   host.remove()
   return new UserError([messageOf(cause), 'Nothing was installed.', ...notes].join('\n'), 1, { cause })
 }

@@ -10,6 +10,8 @@ export abstract class UserRunner {
 
   demandReadable(): void {}
 
+  demandRootProgram(): void {}
+
   definition(): string {
     return ''
   }

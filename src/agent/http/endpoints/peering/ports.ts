@@ -11,6 +11,7 @@ import { allowedOrigins, portLine, portTarget } from '../../../../mesh/catalog/m
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { emptyImports, type ImportedServices } from '../../../../mesh/config/imported-services.ts'
 import { pagesText } from '../../../../mesh/match/allowed-origin.ts'
+import { siteUrl } from '../../../../mesh/names/partner-sites.ts'
 import { nameKey, isSameName, sidecarId } from '../../../../mesh/names/service-name.ts'
 import { importDiff, withImport, withOrigins } from '../../../../mesh/sharing/import-items.ts'
 import { PortRemoval, PortRequest, type PortResult, portsPath } from '../../../../wire/apps.ts'
@@ -21,7 +22,7 @@ import type { Tables } from '../../../catalog/tables/tables.ts'
 import { demandManagedName } from '../../../sharing/apps.ts'
 import { importRowsOf } from '../../../sharing/import-rows.ts'
 import { closePorts, closedPortLine } from '../../../sharing/ports.ts'
-import { peerMetaOf } from '../../../snapshots/upstreams.ts'
+import { listenOf, peerMetaOf, peerProtocol } from '../../../snapshots/upstreams.ts'
 import { reportAccess } from '../../access/report.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
@@ -70,7 +71,8 @@ const importStep = clusterStep(
       const staying = importedOrigins(storedImportsOf(peer, tables), service, peer)
       if (staying.length > 0) Warnings.push(`a wider import still lets ${pagesText(staying)} call ${portTarget(port)}`)
     }
-    return { Diff, Warnings, Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }) }
+    const URL = siteUrl({ service, peer, protocol: peerProtocol(service, peer, tables) }, listenOf(port))
+    return { Diff, Warnings, URL, Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }) }
   },
 )
 
@@ -150,7 +152,9 @@ async function put(call: Call): Promise<Reply> {
     }
     const Warnings = [...planned.Warnings, ...(await demandFreePort(port, managed))]
     const steps = { isOpen: () => isPortOpen(port), commit: () => store(false) }
-    const { Diff, Access } = request.dryRun ? planned : await managed.commitPort(port, call.token, call.signal, steps)
+    const { Diff, Access, URL } = request.dryRun
+      ? { ...planned, URL: undefined }
+      : await managed.commitPort(port, call.token, call.signal, steps)
     if (!isLoopbackHost(port.localBindAddress!))
       Warnings.push(
         `anyone who reaches ${hostPort(port.localBindAddress!, port.localBindPort!)} can call ${target} as this cluster, without credentials`,
@@ -160,6 +164,7 @@ async function put(call: Call): Promise<Reply> {
       Warnings,
       Access,
       Port: portLine(port),
+      URL,
     } satisfies PortResult)
   })
 }

@@ -4,7 +4,9 @@ import { compareText } from '../../../../lib/collections/order.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import { encode } from '../../../../lib/shape.ts'
 import type { Permission } from '../../../../mesh/acl/permission.ts'
-import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
+import { hostWideMeta, isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
+import { siteUrl } from '../../../../mesh/names/partner-sites.ts'
+import { hostWideNames, type ImportRow } from '../../../../wire/imports.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { type StoredPeering, isAway } from '../../../../mesh/peering/peering.ts'
 import { Problem } from '../../../../mesh/records/traffic-summary.ts'
@@ -14,7 +16,7 @@ import { describeCertificate } from '../../../peering/guest-certificates.ts'
 import { appRows } from '../../../sharing/apps.ts'
 import { importRows } from '../../../sharing/import-rows.ts'
 import { sharingView } from '../../../sharing/sharing-view.ts'
-import { listenOf } from '../../../snapshots/upstreams.ts'
+import { listenOf, peerProtocol } from '../../../snapshots/upstreams.ts'
 import { listShares, viewerOf, sharingSource } from '../../access/sharing.ts'
 import { permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
@@ -43,6 +45,7 @@ export async function readStatus(call: StatusCall): Promise<Status> {
   const imports = groupBy(importRows(unfiltered), row => row.Peer)
   const upstreams = groupBy(imports.size > 0 ? peerUpstreams(call) : [], each => each.destination)
   const hosts = unfiltered.gateways().value.flatMap(({ node }) => (isHostOfUp(node.meta) ? node.node : []))
+  const hasHostWideNames = unfiltered.gateways().value.some(({ node }) => node.meta?.[hostWideMeta])
   const names = new Set([...unfiltered.peerings().value.map(each => each.name), ...shares.keys(), ...imports.keys()])
   names.delete('*')
 
@@ -57,8 +60,13 @@ export async function readStatus(call: StatusCall): Promise<Status> {
       )
       return found.length === 0 ? '' : new Date(found.reduce((latest, each) => Math.max(latest, each.lastMs), 0)).toISOString()
     }
-    const listen = (service: string, local: string) =>
-      addressesOf(upstreams.get(`${service}@${name}`)?.filter(each => covers(local, each.caller)) ?? [], hosts)
+    const addresses = (row: ImportRow) => {
+      const own = upstreams.get(`${row.Service}@${name}`)?.filter(each => covers(row.Caller, each.caller)) ?? []
+      const target = { service: row.Service, peer: name, protocol: peerProtocol(row.Service, name, unfiltered) }
+      const urls = own.flatMap(({ node, listen }) => [siteUrl(target, listen) ?? []].flat().map(at => ({ node, at })))
+      const Name = hasHostWideNames ? hostWideNames(row)[0] : undefined
+      return { Listen: addressesOf(own, hosts), ...(urls.length > 0 && { URLs: addressesOf(urls, hosts) }), ...(Name && { Name }) }
+    }
     return {
       Name: name,
       State,
@@ -69,7 +77,7 @@ export async function readStatus(call: StatusCall): Promise<Status> {
         Object.assign(row, { LastCall: lastCall(true, [row.Service, ...(row.Targets ?? [])], row.Caller) }),
       ),
       Imports: (imports.get(name) ?? []).map(row =>
-        Object.assign(row, { Listen: listen(row.Service, row.Caller), LastCall: lastCall(false, [row.Caller], row.Service) }),
+        Object.assign(row, { ...addresses(row), LastCall: lastCall(false, [row.Caller], row.Service) }),
       ),
       Expiries: await expiriesOf(unfiltered.peering(name).value, call),
       Problems: ofPeers.get(name) ?? [],
@@ -117,6 +125,7 @@ function peerUpstreams({ agent: { tables }, unfiltered }: StatusCall) {
       return {
         caller,
         node,
+        listen: { address, port: socketPath ? 0 : port },
         destination: `${each.destinationName}@${each.destinationPeer}`.toLowerCase(),
         at: socketPath ?? hostPort(address, port),
       }

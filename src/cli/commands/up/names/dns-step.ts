@@ -1,0 +1,81 @@
+/** The flag `--dns` of `isthmus up`. src/cli/README.md explains how the parts work together. */
+import { createSocket } from 'node:dgram'
+import { accessSync, constants } from 'node:fs'
+import { listeningAddresses } from '../../../../lib/dial/listeners.ts'
+import { messageOf } from '../../../../lib/errors.ts'
+import { UserError } from '../../../../lib/user-error.ts'
+import { poll } from '../../../poll.ts'
+import type { Host } from '../host.ts'
+import type { Phases, Report, Up } from '../step.ts'
+import { hostsPath } from './hosts-block.ts'
+import { otherOwner, removeNames } from './keeper.ts'
+import { whyNamesFail } from './name-problems.ts'
+import { checkRule, conflictText, readRoutes } from './redirection.ts'
+
+const usualPort = 8600
+/** How long the names may take to work. A run without the flag only warns, and may be that of a package's upgrade. */
+const waitMs = { withFlag: 30_000, without: 10_000 } as const
+
+export async function dnsStep(up: Up<{ dns?: boolean }>): Promise<Phases> {
+  const { host, runner, flags, former } = up
+  const isWanted = flags.dns ?? former.dns !== undefined
+  const isHostWide = isWanted && runner.hasRoot
+  // Stored settings must not stop a host, whose ports still work.
+  const complain = (error: unknown) => (flags.dns ? up.fail(error) : up.warn(error))
+  if (isWanted && process.platform !== 'linux')
+    throw new UserError('--dns needs Linux. To look a port up, run: isthmus resolve SERVICE@PEER')
+  if (isHostWide) {
+    runner.demandRootProgram()
+    try {
+      checkMachine(host)
+    } catch (error) {
+      complain(error)
+    }
+  }
+  host.settings.dns = isWanted ? { port: former.dns?.port ?? (await freePort(host)), isHostWide } : undefined
+  const activate = async (): Promise<Report> => {
+    const isUpgrade = former.applied?.program !== host.settings.applied?.program
+    await runner.keepNames(isHostWide, isUpgrade)
+    if (!isHostWide && former.dns?.isHostWide && runner.hasRoot) removeNames(host.directory)
+    if (!isWanted) return {}
+    let failure: string | undefined
+    await poll(async () => (failure = await whyNamesFail(host)) === undefined, flags.dns ? waitMs.withFlag : waitMs.without)
+    if (failure === undefined) return { lines: flags.dns ? successLines(host) : [] }
+    return complain(new UserError(`The names of --dns do not work: ${failure}. For more, read ${runner.logPlace('dns', 'sidecars')}`)) ?? {}
+  }
+  return { activate }
+}
+
+/** Throws if the names cannot work on this machine. */
+function checkMachine({ directory }: Host): void {
+  try {
+    accessSync(hostsPath, constants.W_OK)
+  } catch (error) {
+    throw new UserError(`--dns cannot write ${hostsPath} (${messageOf(error)}). Make it a writable file, or use: isthmus import --listen`)
+  }
+  const other = otherOwner(directory)
+  if (other) throw new UserError(`The host in ${other} has the names of this machine. First run there: isthmus up --no-dns`)
+  const { conflict } = readRoutes()
+  if (conflict) throw new UserError(`--dns cannot work, because ${conflictText(conflict)}. Use ports instead: isthmus import --listen`)
+  checkRule()
+}
+
+async function freePort({ dnsHost }: Host): Promise<number> {
+  const isFreeForUdp = (port: number) =>
+    new Promise<boolean>(resolve => {
+      const socket = createSocket('udp4')
+      socket.on('error', () => socket.close(() => resolve(false))).bind(port, dnsHost, () => socket.close(() => resolve(true)))
+    })
+  for (let port = usualPort; port < 65_536; port += port < 10_000 ? 10_000 : 10)
+    if ((await listeningAddresses(port)).length === 0 && (await isFreeForUdp(port))) return port
+  throw new UserError(`--dns finds no free port on ${dnsHost}. Check that this host has that address.`)
+}
+
+function successLines({ dnsHost, settings: { dns } }: Host): string[] {
+  const dig = `dig @${dnsHost} -p ${dns!.port} SERVICE.virtual.PEER.consul`
+  if (!dns!.isHostWide) return [`Without root, --dns only answers queries on loopback. To get the port of "import --listen": ${dig} SRV`]
+  return [
+    'Every program of this host can call SERVICE.virtual.PEER.consul at any port, after: isthmus import SERVICE@PEER --for host',
+    `To look a name up: ${dig}`,
+  ]
+}

@@ -1,0 +1,27 @@
+/** `isthmus keep-names`: the command of the root unit of `up --dns`. Users do not run it, so the help omits it. */
+import type { Command } from 'commander'
+import type { CliContext } from '../../../context.ts'
+import { untilSignal } from '../../../process/running.ts'
+import { ServiceManager } from '../../../process/service-manager.ts'
+import { closeNames, NamesKeeper } from './keeper.ts'
+
+export function registerKeepNames(program: Command, { env, stderr }: CliContext): void {
+  program
+    .command('keep-names <data-dir>', { hidden: true })
+    .description('Keep the firewall rule, the routes and /etc/hosts of "up --dns" current')
+    .action((directory: string) => {
+      const start = async () => {
+        const keeper = new NamesKeeper(directory, text => stderr.write(`${text}\n`))
+        await new ServiceManager(env).ready('keeping the names current')
+        return {
+          async stop() {
+            keeper.stop()
+            closeNames(directory)
+          },
+          // For an upgrade, the process exits without closing the names, and systemd starts the new release.
+          replace: async () => async () => keeper.stop(),
+        }
+      }
+      return untilSignal(start, { isService: true })
+    })
+}

@@ -1,0 +1,139 @@
+/**
+ * The root part of `up --dns`: it keeps the rule, the routes and the block in /etc/hosts current. Its only input is the list of names that
+ * the unprivileged sidecars write, and it opens no network connection.
+ */
+import { spawn, type ChildProcess } from 'node:child_process'
+import { closeSync, constants, existsSync, fstatSync, openSync, readSync, unwatchFile, watchFile } from 'node:fs'
+import { join } from 'node:path'
+import { messageOf } from '../../../../lib/errors.ts'
+import { UserError } from '../../../../lib/user-error.ts'
+import { decodeHostNames, hostNameLimits, hostNamesFile, type HostNameTable, nowhere } from '../../../../wire/host-names.ts'
+import { hostsPath, parseHosts, readHosts, withBlock, writeHosts } from './hosts-block.ts'
+import { closeRedirection, conflictText, openRedirection, readRoutes, removeRedirection, toolEnvironment } from './redirection.ts'
+
+/** `checkMs` is the interval of a full check, which finds what no event reports, such as a deleted route. */
+const times = { watchMs: 200, checkMs: 5000, settleMs: 50 } as const
+
+const listPath = (directory: string) => join(directory, 'sidecars', hostNamesFile)
+
+/** Returns undefined if there is no list. The path must not lead elsewhere, because another user controls it. */
+export function readListedNames(directory: string): HostNameTable | undefined {
+  const path = listPath(directory)
+  if (!existsSync(path)) return undefined
+  const file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK)
+  try {
+    const stats = fstatSync(file)
+    if (!stats.isFile() || stats.size > hostNameLimits.fileBytes) throw new UserError(`${path} is not a list of names. Delete it.`)
+    const bytes = Buffer.alloc(stats.size)
+    return decodeHostNames(bytes.toString('latin1', 0, readSync(file, bytes)))
+  } finally {
+    closeSync(file)
+  }
+}
+
+/** Returns the data directory of another host of `up` that has the names of this machine. A deleted host has lost its claim. */
+export function otherOwner(directory: string): string | undefined {
+  const { owner } = parseHosts(readHosts())
+  return owner !== undefined && owner !== directory && existsSync(join(owner, 'host.json')) ? owner : undefined
+}
+
+/** `change` gets the names of the present block, and returns undefined to remove it. */
+function editBlock(owner: string, change: (present: HostNameTable) => HostNameTable | undefined): void {
+  const text = readHosts()
+  const names = change(parseHosts(text).names)
+  writeHosts(text, withBlock(text, names && { owner, names }))
+}
+
+const leadingNowhere = (names: HostNameTable) => new Map(Array.from(names.keys(), name => [name, nowhere]))
+
+/** Makes all names fail on this host. They stay in /etc/hosts, so that none leads to a public address, also after a reboot. */
+export function closeNames(directory: string): void {
+  if (otherOwner(directory)) return
+  editBlock(directory, leadingNowhere)
+  if (readRoutes().conflict) removeRedirection()
+  else closeRedirection()
+}
+
+export function removeNames(directory: string): void {
+  if (otherOwner(directory)) return
+  editBlock(directory, () => undefined)
+  removeRedirection()
+}
+
+export class NamesKeeper {
+  readonly #directory: string
+  readonly #report: (text: string) => void
+  readonly #timer: NodeJS.Timeout
+  #soon: NodeJS.Timeout | undefined
+  #monitor: ChildProcess | undefined
+  #failure = ''
+
+  /** Applies the names before it returns. Failures are reported once, and retried. */
+  constructor(directory: string, report: (text: string) => void) {
+    this.#directory = directory
+    this.#report = report
+    for (const path of [listPath(directory), hostsPath]) watchFile(path, { interval: times.watchMs }, this.#checkSoon)
+    this.#timer = setInterval(() => this.#check(), times.checkMs)
+    this.#check()
+  }
+
+  /** Stops watching, and leaves everything in place. */
+  stop(): void {
+    clearInterval(this.#timer)
+    clearTimeout(this.#soon)
+    for (const path of [listPath(this.#directory), hostsPath]) unwatchFile(path, this.#checkSoon)
+    this.#monitor?.stdout!.destroy()
+    this.#monitor?.stdin!.end()
+  }
+
+  readonly #checkSoon = (): void => {
+    this.#soon ??= setTimeout(() => this.#check(), times.settleMs)
+  }
+
+  #check(): void {
+    clearTimeout(this.#soon)
+    this.#soon = undefined
+    this.#monitor ??= this.#startMonitor()
+    let failure = ''
+    try {
+      this.#apply()
+    } catch (error) {
+      failure = messageOf(error)
+    }
+    if (failure !== this.#failure) this.#report(failure ? `The names of --dns do not work: ${failure}` : 'The names of --dns work again.')
+    this.#failure = failure
+  }
+
+  /** The names are written even if the redirection fails, because they would otherwise lead to their public addresses. */
+  #apply(): void {
+    const directory = this.#directory
+    const other = otherOwner(directory)
+    if (other) throw new UserError(`the host in ${other} has the names of this machine.`)
+    let isOpen = false
+    try {
+      const routes = readRoutes()
+      if (routes.conflict) {
+        if (routes.state !== 'missing') removeRedirection()
+        throw new UserError(`${conflictText(routes.conflict)}.`)
+      }
+      openRedirection(routes)
+      isOpen = true
+    } finally {
+      const listed = readListedNames(directory)
+      editBlock(directory, present => (isOpen ? (listed ?? present) : leadingNowhere(listed ?? present)))
+    }
+  }
+
+  /** Notices a reload of the firewall at once. The shell's input ends when this process does, even if it is killed. */
+  #startMonitor(): ChildProcess {
+    const script = 'nft monitor tables & exec >&-; read -r _; kill $!'
+    const monitor = spawn('/bin/sh', ['-c', script], { env: toolEnvironment, stdio: ['pipe', 'pipe', 'ignore'], detached: true })
+    const forget = () => {
+      monitor.stdin.end()
+      if (this.#monitor === monitor) this.#monitor = undefined
+    }
+    monitor.on('error', forget).stdin.on('error', () => {})
+    monitor.stdout.on('data', this.#checkSoon).on('end', forget)
+    return monitor
+  }
+}

@@ -1,7 +1,8 @@
 /**
- * The services that a peer may see: names given by exported-services, and for `*` every ordinary service and every name with a discovery
- * chain.
+ * The services that a peer may see: names given by exported-services, and for `*` every ordinary service, every name with a discovery
+ * chain, and the mesh services that are still configured after their last instance has gone.
  */
+import { sourcesFrom } from '../../mesh/authorization/effective-access.ts'
 import { isSameName, sidecarSuffix } from '../../mesh/names/service-name.ts'
 import { isTypical, type CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { chainNames } from '../catalog/entries/chains.ts'
@@ -40,8 +41,19 @@ export function exportedNames(
     else {
       for (const each of note(tables.services()).keys()) if (each !== neverExported && isOrdinary(each)) names.add(each)
       for (const each of note(chainNames(tables))) names.add(each)
+      if (peer !== undefined) for (const each of configuredNames(tables, peer, note)) names.add(each)
     }
   }
   const distinct = distinctNames(names, each => note(tables.connectInstances(each)))
   return distinct.filter(each => !isSameName(each, neverExported)).toSorted()
+}
+
+/**
+ * Returns the services that have been in the mesh, and have service-defaults or an intention that allows the peer. They stay exported
+ * without instances, so that the peer sees them as down. Deleting those entries retires a service.
+ */
+function configuredNames(tables: Tables, peer: string, note: <T>(reading: Reading<T>) => T): string[] {
+  const shared = note(tables.intentionsFor(peer)).filter(entry => sourcesFrom(entry, { peer }).some(each => each.action !== 'deny'))
+  const entries = [...note(tables.configEntries('service-defaults')), ...shared]
+  return entries.map(each => each.name).filter(name => note(tables.virtualIp(name)) !== undefined)
 }

@@ -15,6 +15,7 @@ import { PeeringServerAddresses, PeeringTrustBundle } from '../../wire/gen/peeri
 import { ExportedService, ExportedServiceList } from '../../wire/gen/peerstream.ts'
 import { CheckServiceNode as WireInstance } from '../../wire/gen/service.ts'
 import { readChain } from '../catalog/entries/chains.ts'
+import { servingInstances } from '../catalog/liveness-check.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import type { Changed, Reading, Tables } from '../catalog/tables/tables.ts'
 import { exportable, exportedNames } from './exported-names.ts'
@@ -27,7 +28,15 @@ import { defaultPartition, otherPartition } from '../../mesh/names/partition-nam
 import { termsFor } from '../../mesh/access/offered-terms.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
-import { isExportedToPeer, leadsTo, passthroughTargets, servedElsewhereMeta, withinCluster } from '../../mesh/routing/exported.ts'
+import {
+  isExportedToPeer,
+  isOwnTarget,
+  leadsTo,
+  passthroughTargets,
+  servedElsewhereMeta,
+  unservedMeta,
+  withinCluster,
+} from '../../mesh/routing/exported.ts'
 
 export interface ExporterOptions {
   tables: Tables
@@ -53,6 +62,8 @@ interface Row {
   /** The other local services that the chain leads or fails over to, in the spelling of their certificates. */
   targets: readonly { service: string; isHealthy: boolean }[]
   plain: readonly CheckServiceNode[]
+  /** True if the name has no ordinary instance, and its chain leads to no healthy one. A peer cannot tell that from a working redirect. */
+  isUnserved: boolean
 }
 
 /** The previous reading, and which of the topics it waited on have changed since. */
@@ -274,8 +285,9 @@ export class Exporter {
     const others = usable.length > 0 && passthroughTargets(chain!).length > 0 ? usable.map(each => each.service) : []
     const isServedElsewhere =
       usable.some(each => each.isHealthy && !isSameName(each.service, name)) && plain.length > 0 && !plain.some(isHealthy)
-    const from = [this.#gateways.index, this.#sharings, protocol, isServedElsewhere, ...others]
-    return this.#make(into, `virtual ${name}`, from, () => encodeNodes(this.#synthetic(row, others, isServedElsewhere)))
+    const mark = row.isUnserved ? unservedMeta : isServedElsewhere ? servedElsewhereMeta : undefined
+    const from = [this.#gateways.index, this.#sharings, protocol, mark, ...others]
+    return this.#make(into, `virtual ${name}`, from, () => encodeNodes(this.#synthetic(row, others, mark)))
   }
 
   #plain({ name, plain }: Row, into: Map<string, Made>): ExportedResource {
@@ -309,6 +321,7 @@ export class Exporter {
       service: nameOwner(value).spelling ?? service,
       isHealthy: value.some(isHealthy),
     }))
+    const isLocal = compiled !== undefined && Object.values(compiled.targets).every(each => isOwnTarget(each, compiled))
     return {
       name,
       topics: [...new Set([instances, connect, chain, ...behind].flatMap(each => each.topics))],
@@ -319,6 +332,7 @@ export class Exporter {
       chain: compiled,
       targets: targets.filter(each => each.service !== name),
       plain,
+      isUnserved: plain.length === 0 && isLocal && behind.every(({ value }) => servingInstances(value).healthy === 0),
     }
   }
 
@@ -334,7 +348,7 @@ export class Exporter {
   }
 
   /** One virtual proxy instance for each local mesh gateway, in gateway order, with the gateway's address and health. */
-  #synthetic({ name, protocol }: Row, others: readonly string[], isServedElsewhere: boolean): WireInstance[] {
+  #synthetic({ name, protocol }: Row, others: readonly string[], mark: string | undefined): WireInstance[] {
     const { ca, datacenter, peer } = this.#options
     const partition = this.#options.tables.partitionName
     return this.#gateways.value.map((gateway, i) => {
@@ -347,7 +361,7 @@ export class Exporter {
           ID: id,
           Service: name + sidecarSuffix,
           Address: service.address,
-          Meta: new Map(isServedElsewhere ? [[servedElsewhereMeta, 'true']] : []),
+          Meta: new Map(mark ? [[mark, 'true']] : []),
           Port: service.port ?? 0,
           Weights: { Passing: service.weights.passing, Warning: service.weights.warning },
           Proxy: { DestinationServiceName: name, DestinationServiceID: `${name}-instance-${i}` },

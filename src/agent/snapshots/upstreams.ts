@@ -13,7 +13,7 @@ import { addressOf, names, type UpstreamResource } from '../../mesh/snapshot/sna
 import { ReadSet } from '../catalog/tables/read-set.ts'
 import { addLocalUpstream } from './chains.ts'
 import { endedShare, importEntriesOf, refusedCaller } from './consent.ts'
-import { allDown, isDown, ownGatewayEndpoints, localityOf, servingStatus, wanEndpoints } from './endpoints.ts'
+import { allDown, isDown, isDownAtPeer, ownGatewayEndpoints, localityOf, wanEndpoints } from './endpoints.ts'
 import { addHostWideNames, hostWideOf, isImportedForHost } from './host-wide-names.ts'
 import { webAccessOf, heldTarget } from './imported-port.ts'
 import { downTarget } from './down-target.ts'
@@ -23,7 +23,6 @@ import { needsOwnGateway } from './reverse.ts'
 import { rootsOfPeer } from './roots.ts'
 import { addSubscribedNames } from './subscribed-names.ts'
 import { overrideFor, trafficOf, upstreamIn } from './traffic.ts'
-import { servedElsewhereMeta } from '../../mesh/routing/exported.ts'
 
 export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const proxy = instance.service
@@ -153,15 +152,8 @@ export function peerMetaOf(instances: readonly CheckServiceNode[]): PeerMeta | u
   return undefined
 }
 
-/**
- * True if the peer's service has instances and all are unhealthy, so that there is nothing to dial behind its gateways. The imported
- * proxies cannot show this, because they carry only the gateways' health. False if the peer sent no plain instances, or routes the
- * calls to another service.
- */
-export function hasNoInstance(service: string, peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
-  const instances = builder.read(context.tables.instances(service, peer))
-  if (instances.length === 0 || !instances.every(each => isDown(servingStatus(each)))) return false
-  return !builder.read(context.tables.connectInstances(service, peer)).some(each => each.service.meta?.[servedElsewhereMeta])
+export function hasNoInstance(service: string, peer: string, builder: SnapshotBuilder, { tables }: SnapshotContext): boolean {
+  return isDownAtPeer(builder.read(tables.instances(service, peer)), builder.read(tables.connectInstances(service, peer)))
 }
 
 function healthyInstances(service: string, peer: string, builder: SnapshotBuilder, context: SnapshotContext): number {

@@ -182,6 +182,8 @@ export function terminatesTls(chain: DiscoveryChain, config: Readonly<Record<str
 
 /** Key in the Meta of an exported virtual proxy. It says that the name's own instances are down, but another target serves its calls. */
 export const servedElsewhereMeta = 'isthmus-served-elsewhere'
+/** Key in the Meta of an exported virtual proxy. It says that the name has no instance, and that no target of its chain has a healthy one. */
+export const unservedMeta = 'isthmus-unserved'
 
 /** True if an HTTP chain begins with a router or a splitter. The mesh gateway of an exported service then terminates TLS. */
 export function readsRequests({ protocol, nodes, startNode }: DiscoveryChain): boolean {

@@ -9,7 +9,7 @@ import { otherPartition } from '../../../mesh/names/partition-name.ts'
 import type { ChainTarget } from '../../../mesh/routing/discovery-chain.ts'
 import { readChain } from '../../catalog/entries/chains.ts'
 import type { ReadSet } from '../../catalog/tables/read-set.ts'
-import { subsetEndpoints } from '../../snapshots/endpoints.ts'
+import { isDownAtPeer, subsetEndpoints } from '../../snapshots/endpoints.ts'
 import type { ViewCall } from './view.ts'
 
 /** Maps the name of each failed primary target to the failover target in use. A target that the token may not read counts as healthy. */
@@ -29,7 +29,9 @@ export function failoversOf(service: string, call: ViewCall, reads: ReadSet): Ma
     // Another partition resolves the service by its own config entries, so only check that it exports the service.
     if (partition) return reads.read(unfiltered.foreign(partition).exports(service))
     if (peer === '' && target.datacenter !== chain.datacenter) return false
-    return subsetEndpoints(reads.read(unfiltered.connectInstances(service, peer)), target.subset).endpoints.some(each => each.healthy)
+    const proxies = reads.read(unfiltered.connectInstances(service, peer))
+    if (peer !== '' && isDownAtPeer(reads.read(unfiltered.instances(service, peer)), proxies)) return false
+    return subsetEndpoints(proxies, target.subset).endpoints.some(each => each.healthy)
   }
   const mayRead = ({ service, peer, partition }: ServiceName) =>
     peer === '' && !partition ? caller.may('service', 'read', service) : allowsImported(caller.authorizer, 'service')

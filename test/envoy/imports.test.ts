@@ -65,5 +65,8 @@ void t.test('an Envoy refuses what is not imported, and drains what was open', {
   await t.resolves(within('the open calls end at the drain time', Promise.all([closed, ...uploads])))
   await north.cli('import', 'api@west', '--for', 'web,edge')
   await answers(200)
+  await scene.west.api('PUT', '/v1/agent/service/deregister/api')
+  await until('api has no instance', async () => (await north.api('GET', '/v1/health/connect/api?peer=west')).text.trim() === '[]')
+  await t.resolves(answers(503), 'a service without instances keeps its listeners')
   for (const envoy of envoys) t.equal(await envoy.count('update_rejected'), 0, 'the Envoy has accepted every configuration')
 })

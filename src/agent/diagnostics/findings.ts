@@ -21,7 +21,7 @@ import { type EarlyTokens, clockProblems, earlyTokenProblems, peerClockProblems 
 import { dormantProblems } from './dormant-entries.ts'
 import { fileProblems } from './file-problems.ts'
 import { guestProblems } from './guest-problems.ts'
-import { importProblems } from './import-problems.ts'
+import { downImports, importProblems } from './import-problems.ts'
 import { type LeftNode, leftSidecarProblems } from './left-sidecars.ts'
 import { memberProblems } from './member-problems.ts'
 import { orphanedAccess } from './orphaned-access.ts'
@@ -65,6 +65,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
   const isOperator = scene.tables.partitionName === defaultPartition && by.allows('operator', 'read')
   const problems = problemsOf(rows, clusterFacts(facts, by), [
     ...peerProblems(rows.peers, facts),
+    ...(seesPartners ? downImports(scene, by) : []),
     ...ofServers,
     ...(scene.heard.some(each => each.isReplaced) ? [replacedProblem] : []),
     ...clockProblems(scene, by),
@@ -90,7 +91,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
       Number(troubled.has(b.service)) - Number(troubled.has(a.service)) || loadOf(b) - loadOf(a) || compareText(a.service, b.service),
   )
   const standing = () => [
-    ...(seesPartners ? [...shareProblems(facts, problems, by), ...importProblems(scene, by), ...fileProblems(facts.appliedFiles)] : []),
+    ...(seesPartners ? [...shareProblems(facts, problems, by), ...importProblems(scene), ...fileProblems(facts.appliedFiles)] : []),
     ...(isOperator ? missingBackup(facts) : []),
     ...earlyTokenProblems(facts.earlyTokens, by),
   ]

@@ -1,25 +1,25 @@
 /** Reports imports whose calls would fail, also while nobody calls: the peer's app is down, or its share has ended or is about to. */
 import { groupBy } from '../../lib/collections/group-by.ts'
+import { compareText } from '../../lib/collections/order.ts'
 import { listed } from '../../lib/text/listed.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
-import { servedElsewhereMeta } from '../../mesh/routing/exported.ts'
 import { endAdvice, endText } from '../../mesh/sharing/terms.ts'
 import type { ImportRow } from '../../wire/imports.ts'
-import { servingInstances } from '../catalog/liveness-check.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import { mayReadImported } from '../catalog/tables/visible-tables.ts'
-import { importRows } from '../sharing/import-rows.ts'
+import { importRows, importRowsOf } from '../sharing/import-rows.ts'
+import { isDownAtPeer } from '../snapshots/endpoints.ts'
 import type { TrafficScene } from '../traffic/traffic-rows.ts'
 import type { Found } from './problems.ts'
 
 const warnsMs = 7 * 86_400_000
 
-export function* importProblems({ tables, peerings, nowMs }: TrafficScene, by: Authorizer): Generator<Found> {
-  const states = new Map(peerings.map(each => [each.name, each.state]))
+export function* importProblems({ tables, peerings, nowMs }: TrafficScene): Generator<Found> {
+  const peers = new Set(peerings.map(each => each.name))
   const allowed = importRows(tables).filter(row => row.Consent !== 'refused' && row.Peer !== '*')
   for (const [peer, rows] of groupBy(allowed, row => row.Peer)) {
-    if (!states.has(peer))
+    if (!peers.has(peer))
       yield {
         kind: 'import-unshared',
         peer,
@@ -29,9 +29,6 @@ export function* importProblems({ tables, peerings, nowMs }: TrafficScene, by: A
     // Shares that end together, such as the members of a clustered service, are one problem.
     for (const group of groupBy(rows, row => `${row.Consent === 'listed'} ${row.Share} ${row.EndsAt}`).values())
       yield* ofTerms(group, nowMs)
-    const shared = rows.filter(row => row.Share === 'active' || row.Share === 'unknown')
-    if (states.get(peer) === 'ACTIVE' && mayReadImported(by))
-      for (const [service, own] of groupBy(shared, row => row.Service)) yield* ofHealth(service, own, tables)
   }
 }
 
@@ -67,20 +64,39 @@ function* ofTerms(group: readonly ImportRow[], nowMs: number): Generator<Found> 
     }
 }
 
-function* ofHealth(service: string, rows: readonly ImportRow[], tables: Tables): Generator<Found> {
-  const peer = rows[0]!.Peer
+/** Reports the imported services that are down. Without an `imported-services` entry, every mesh service of a peer counts as imported. */
+export function* downImports({ tables, peerings }: TrafficScene, by: Authorizer): Generator<Found> {
+  if (!mayReadImported(by)) return
+  for (const { name: peer } of peerings.filter(each => each.state === 'ACTIVE')) {
+    const down = tables.importedNames(peer).value.flatMap(service => outageOf(service, peer, tables) ?? [])
+    if (down.length === 0) continue
+    const shared = importRowsOf(peer, tables).filter(row => row.Consent !== 'refused' && ['active', 'unknown'].includes(row.Share))
+    const rows = groupBy(shared, row => row.Service)
+    const advice = `Tell the operator of ${peer}; "isthmus status" there names the cause.`
+    for (const { service, isOfMesh, ...problem } of down.sort((a, b) => compareText(a.service, b.service))) {
+      if (rows.get(service)?.some(row => isOfMesh || isForCalls(row, tables)))
+        yield { ...problem, kind: 'import-down', severity: 'critical', peer, destination: `${service}@${peer}`, advice }
+    }
+  }
+}
+
+interface Outage extends Pick<Found, 'text' | 'cause'> {
+  service: string
+  /** True if the peer has ever sent an address for the service. */
+  isOfMesh: boolean
+}
+
+function outageOf(service: string, peer: string, tables: Tables): Outage | undefined {
   const [instances, proxies] = [tables.instances(service, peer).value, tables.connectInstances(service, peer).value]
-  const destination = `${service}@${peer}`
-  const advice = `Tell the operator of ${peer}; "isthmus status" there names the cause.`
-  const down = { kind: 'import-down', severity: 'critical', peer, destination, advice } as const
-  // A service without a proxy may be exported only for discovery.
-  if (proxies.length === 0) {
-    if (rows.some(row => row.Consent === 'listed' && row.Share === 'active') && !service.endsWith('*'))
-      yield { ...down, text: `${destination} is shared, but ${peer} has no mesh gateway, or no sidecar of it.`, cause: 'no address' }
-  } else if (
-    instances.length > 0 &&
-    servingInstances(instances).healthy === 0 &&
-    !proxies.some(each => each.service.meta?.[servedElsewhereMeta])
-  )
-    yield { ...down, text: `${destination} is down: 0 of ${instances.length} instances in ${peer} healthy.` }
+  if (proxies.length > 0 && !isDownAtPeer(instances, proxies)) return undefined
+  const about = { service, isOfMesh: proxies.length > 0 || tables.importedName(service, peer).value?.lastProtocol !== undefined }
+  const name = `${service}@${peer}`
+  if (instances.length === 0) return { ...about, text: `${name} is down: ${peer} has no instance of it.` }
+  if (proxies.length > 0) return { ...about, text: `${name} is down: 0 of ${instances.length} instances in ${peer} healthy.` }
+  return { ...about, text: `${name} is shared, but ${peer} has no mesh gateway, or no sidecar of it.`, cause: 'no address' }
+}
+
+/** A service that never had an address may be exported only for discovery. True if an import shows that it is meant to be called. */
+function isForCalls({ Service, Peer, Consent, Share }: ImportRow, tables: Tables): boolean {
+  return Consent !== 'open' && (Share === 'active' || tables.instances(Service, Peer).value.length === 0)
 }

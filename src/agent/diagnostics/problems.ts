@@ -265,7 +265,7 @@ function* ofUpstreams(
       kind === 'sidecar' ? { source, destination, peer, advice: seeWhy(source, destination) } : { peer, advice: 'Read its log.' }
     const between = `from ${source} to ${destination}`
     const at = (target: Target | undefined) => (target && shown(target) !== destination ? ` at ${shown(target)}` : '')
-    // `ofClosed` reports a held port whose peer is down.
+    // `ofClosed` reports a listed upstream that is down.
     if (known.reason === 'peer-unavailable' && closed.some(other => shown(other) === destination)) continue
     // The caller's own proxy answers these calls with 403, so the peer must not be blamed for them.
     if (known.rate > 0 && ['not-imported', 'share-ended', 'foreign-page'].includes(known.reason)) {

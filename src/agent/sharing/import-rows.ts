@@ -39,7 +39,8 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
     ...exceptionsOf(entries, peer).filter(each => !each.callers.includes('*')),
   ]
   const hosts = importedHosts(entries)
-  const exported = new Set(tables.importedServices(peer).value.map(({ service }) => nameKey(withoutSuffix(service))))
+  const withInstances = tables.importedServices(peer).value.map(({ service }) => nameKey(withoutSuffix(service)))
+  const exported = new Set([...withInstances, ...tables.importedNames(peer).value])
   const shares = groupedByService(terms)
   const known = [...new Set([...exported, ...shares.keys()])]
   const unmatched = ownItems.filter(({ name }) => !known.some(each => coversService(name, each)))

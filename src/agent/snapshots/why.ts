@@ -32,7 +32,7 @@ import { servingInstances } from '../catalog/liveness-check.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { addEdgeGateway } from './edge-gateway.ts'
 import { podCheck } from '../../mesh/catalog/kubernetes.ts'
-import { instanceName, isDown, servingStatus, wanEndpoints } from './endpoints.ts'
+import { instanceName, isDown, isDownAtPeer, servingStatus, wanEndpoints } from './endpoints.ts'
 import { consumersOf } from './exports.ts'
 import { addGateway } from './gateway.ts'
 import { SnapshotBuilder, type SnapshotContext, type SnapshotTables } from './snapshot-builder.ts'
@@ -377,7 +377,8 @@ function importedFacts(service: string, peer: string, { tables }: SnapshotContex
   const proxies = tables.connectInstances(service, peer).value
   if (instances.length === 0 && proxies.length === 0) return undefined
   const isServedElsewhere = proxies.some(each => each.service.meta?.[servedElsewhereMeta])
-  return { instances: instances.length, ...servingInstances(instances), isServedElsewhere, freshness: peerings.freshness(peer, service) }
+  const health = { ...servingInstances(instances), isServedElsewhere, isDown: isDownAtPeer(instances, proxies) }
+  return { instances: instances.length, ...health, freshness: peerings.freshness(peer, service) }
 }
 
 /** Describes the checks that determine an endpoint's health. */

@@ -1,6 +1,6 @@
 /**
- * Finds the upstreams that a sidecar cannot call: their peer has sent no address, no import allows them, or their share has ended. Without
- * an address the sidecar opens no port, so no proxy counts the app's failed calls.
+ * Finds the upstreams that a sidecar cannot call: their peer has sent no address, no import allows them, or their share has ended. If the
+ * peer does not export the service, the sidecar opens no port, so no proxy counts the app's failed calls.
  */
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Explained } from '../../mesh/records/failure-reasons.ts'
@@ -22,10 +22,10 @@ export interface ClosedUpstream {
    * `no-address`: the peer lacks either a mesh gateway or a sidecar of the service; its updates look the same in both cases. `unbound`: the
    * sidecar cannot bind the local port, which the server learns only from traffic reports.
    */
-  reason: 'unknown-peer' | 'peering-down' | 'not-exported' | 'no-sidecar' | 'no-address' | 'unbound' | 'refused'
+  reason: 'unknown-peer' | 'peering-down' | 'not-exported' | 'no-instance' | 'no-sidecar' | 'no-address' | 'unbound' | 'refused'
   /** Only for `refused`: no import allows the call, or the share has ended. Such an upstream keeps its port. */
   refusal?: Required<Explained>
-  /** True for an upstream of `import --listen`, which always keeps its port. */
+  /** True if the port stays open: the peer exports the service, or the upstream is of `import --listen`. */
   holdsPort?: boolean
 }
 
@@ -37,11 +37,13 @@ export function closedUpstreams(instance: CheckServiceNode, tables: Tables, peer
       if (!peer) return []
       const caller = instance.service.proxy.destinationServiceName ?? ''
       const hasAddress = tables.connectInstances(service, peer).value.length > 0
-      const refusal = hasAddress ? missingImport(caller, service, peer, tables) : endedShare(caller, service, peer, tables)
+      const isExported = hasAddress || tables.importedName(service, peer).value !== undefined
+      const ended = hasAddress ? undefined : endedShare(caller, service, peer, tables)
+      const refusal = ended ?? (isExported ? missingImport(caller, service, peer, tables) : undefined)
       if (refusal) return [{ service, peer, reason: 'refused', refusal }]
       if (hasAddress) return []
       const peering = peerings.find(({ name }) => isSameName(name, peer))
-      return [{ service, peer, reason: reasonOf(service, peering, tables), holdsPort: config?.[holdPortKey] === true }]
+      return [{ service, peer, reason: reasonOf(service, peering, tables), holdsPort: isExported || config?.[holdPortKey] === true }]
     })
 }
 
@@ -65,8 +67,9 @@ function removal(caller: string, service: string, peer: string): string {
 
 function reasonOf(service: string, peering: Peering | undefined, tables: Tables): ClosedUpstream['reason'] {
   if (peering === undefined) return 'unknown-peer'
-  const { name, state, streamStatus } = peering
+  const { name, state } = peering
   if (state !== 'ACTIVE') return 'peering-down'
-  if (!streamStatus.importedServices?.some(each => isSameName(each, service))) return 'not-exported'
+  if (!tables.importedName(service, name).value) return 'not-exported'
+  if (tables.instances(service, name).value.length === 0) return 'no-instance'
   return gatewaysOf(tables, name).gateways > 0 ? 'no-sidecar' : 'no-address'
 }

@@ -48,6 +48,8 @@ export function explainClosed({ service, peer, reason, refusal }: ClosedUpstream
         cause: `${peer} does not export ${service} to this cluster`,
         advice: 'Ask its operator to export it, or remove the upstream.',
       }
+    case 'no-instance':
+      return { cause: `${service} is down, because ${peer} has no instance of it`, advice: 'Tell its operator.' }
     case 'no-sidecar':
       return { cause: `${service} has no sidecar in ${peer}`, advice: 'Tell its operator.' }
     case 'no-address':

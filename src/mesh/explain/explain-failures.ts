@@ -83,8 +83,7 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
     const cause = `partition ${partition} does not export the service to this one, or has no instance of it in the mesh ${code}`
     return { cause, advice: 'Ask its operator to export it, or remove the upstream.' }
   }
-  if (reason === 'unreachable-target' && peer !== '')
-    return { cause: `${peer} does not export the service, or has no mesh gateway or no sidecar for it (${reason})` }
+  if (reason === 'unreachable-target' && peer !== '') return { cause: `${peer} does not export the service (${reason})` }
   // A peer's gateway gives the same response if it has no instance for a request.
   if (reason === 'app-unreachable' && peer !== '')
     return { cause: `${peer} reaches no app for them (${reason})`, advice: 'Tell its operator; isthmus top there names the cause.' }

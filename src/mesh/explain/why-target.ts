@@ -21,6 +21,8 @@ export interface ImportedFacts extends ServingInstances {
   instances: number
   /** True if these instances are down, and the peer routes the calls to another service. */
   isServedElsewhere?: boolean
+  /** True if no instance in the peer can serve a call. */
+  isDown?: boolean
   freshness: Freshness
 }
 
@@ -40,7 +42,11 @@ export interface TargetFacts {
 const soonMs = 3 * 86_400_000
 
 export function explainTarget(plan: UpstreamPlan, facts: TargetFacts): WhyStep[] {
-  const identitySteps = [tlsStep(plan), trustStep(plan.rootPems, ownerOf(plan), facts)]
+  const isOutage = plan.problem?.code === 'peer-unavailable'
+  const identitySteps = [
+    isOutage ? outageStep(plan.resource, facts.imported) : tlsStep(plan),
+    trustStep(plan.rootPems, ownerOf(plan), facts),
+  ]
   // An upstream that the proxy refuses has no endpoints.
   const steps =
     plan.problem === undefined
@@ -58,6 +64,18 @@ export function lostSteps({ resource: { service, peer, partition } }: UpstreamPl
   const text = `the agent of ${instances.lost} of ${instances.healthy} instances of ${service} does not answer; they count as healthy, but calls to them time out if their host is down`
   const next = `ask the operator of ${partition ?? peer} whether the hosts of ${service} run; isthmus top there names them`
   return [{ step: 'endpoints', state: 'warning', code: 'endpoint-unreachable', text, next }]
+}
+
+/** Returns the failed step for a service that a peer exports without an instance, or without an address. */
+export function outageStep({ service, peer }: { service: string; peer: string }, imported: ImportedFacts | undefined): WhyStep {
+  if (!imported?.instances) {
+    const text = `${peer} exports ${service} to us, but no instance was received`
+    const next = `the operator of ${peer} must register an instance of ${service} there, or check the warnings of the peering there: the service may be too large to send`
+    return { step: 'import', state: 'failed', code: 'no-endpoint', text, next }
+  }
+  const text = `${peer} exports no address for ${service}: it has no mesh gateway there, or no sidecar`
+  const next = `the operator of ${peer} must start the one that is missing: a mesh gateway, or a sidecar for ${service}; isthmus why there says which`
+  return { step: 'import', state: 'failed', code: 'no-gateway', text, next }
 }
 
 function ownerOf({ resource: { peer } }: UpstreamPlan): string {
@@ -117,7 +135,8 @@ function gatewayStep(
     const next = 'register a mesh gateway: in this cluster if the mesh gateway mode is local, otherwise in the cluster of the peer'
     return { step: 'gateway', state: 'failed', code: 'no-gateway', text, next }
   }
-  if (instances > 0 && alive === 0 && !isServedElsewhere) {
+  if (imported?.isDown && instances === 0) return outageStep({ service, peer }, imported)
+  if (imported?.isDown) {
     const next = `no instance of ${service} in ${peer} is healthy: its operator finds the failing checks with GET /v1/health/service/${service}`
     // Blame the instances, not the gateways: the peer reports its gateways as unhealthy for a service without a healthy instance.
     const cause = `0 of ${instances} instances in ${peer} healthy${age}`

@@ -25,7 +25,7 @@ import { parseServiceName, settle, type Provenance, type ServiceName, type WhyPr
 import { explainRequest } from './why-request.ts'
 import { explainRoute, leadsTo, type ReachedTarget } from './why-route.ts'
 import { singleHostAdvice } from './why-single-host.ts'
-import { endpointViews, explainTarget, trustStep } from './why-target.ts'
+import { endpointViews, explainTarget, outageStep, trustStep } from './why-target.ts'
 import { explainForeignTarget, explainWay, exportStep, protocolAt } from './why-partitions.ts'
 import { provenanceOf, type CallerFacts, type PeerFacts, type WhyScene } from './why-scene.ts'
 import { clientOnlyService } from '../catalog/client-only.ts'
@@ -393,25 +393,17 @@ class Explanation {
       this.#add({ step: 'import', state: 'ok', text: `${peer} exports ${service} to us; ${describeFreshness(imported.freshness)}` })
       return true
     }
+    // The next step reports the missing import, which fails the call whether or not the service is down.
+    if (upstream?.problem?.code === 'not-imported') return true
     const { bundle, state, exports = [] } = this.#scene.peer(peer) ?? {}
-    if (imported !== undefined && bundle !== undefined) {
-      const text = `${peer} exports no address for ${service}: it has no mesh gateway there, or no sidecar`
-      this.#add({
-        step: 'import',
-        state: 'failed',
-        code: 'no-gateway',
-        text,
-        next: `the operator of ${peer} must start the one that is missing: a mesh gateway, or a sidecar for ${service}; isthmus why there says which`,
-      })
-    } else if (imported !== undefined) this.#add(trustStep([], `peer ${peer}`, this.#scene))
+    if (upstream?.resource.outage || (imported !== undefined && bundle !== undefined)) this.#add(outageStep({ service, peer }, imported))
+    else if (imported !== undefined) this.#add(trustStep([], `peer ${peer}`, this.#scene))
     else if (state !== undefined && !flowing.has(state)) {
       const text = `the peering with ${peer} is ${state}, not ACTIVE, and ${service} was not imported before`
       const next = `for the cause run: isthmus peering read --name ${peer}`
       this.#add({ step: 'import', state: 'failed', code: 'peering-down', text, next })
     } else if (exports.some(each => isSameName(each, service))) {
-      const text = `${peer} exports ${service} to us, but no instance was received`
-      const next = `the operator of ${peer} must register an instance of ${service} there, or check the warnings of the peering there: the service may be too large to send`
-      this.#add({ step: 'import', state: 'failed', code: 'no-endpoint', text, next })
+      this.#add(outageStep({ service, peer }, undefined))
     } else {
       const text = `${peer} does not export ${service} to us`
       const next = `the operator of ${peer} must add ${service} to exported-services/${partitionOf(bundle?.exportedPartition)} there, with our peering as the consumer`

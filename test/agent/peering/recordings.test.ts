@@ -8,10 +8,15 @@ import { join } from 'node:path'
 import t from 'tap'
 import { serverAddresses } from '../../../src/agent/peering/addresses.ts'
 import { Exporter } from '../../../src/agent/peering/exporter.ts'
+import type { Change } from '../../../src/agent/peering/import-queue.ts'
+import { Importer } from '../../../src/agent/peering/importer.ts'
+import type { PeeringRecords } from '../../../src/agent/peering/records.ts'
 import { step } from '../../../src/agent/peering/session.ts'
 import { newSession, type Role } from '../../../src/agent/peering/session-state.ts'
+import { systemClock } from '../../../src/lib/clock.ts'
 import { PeeringServerAddresses } from '../../../src/wire/gen/peering.ts'
 import { ReplicationMessage } from '../../../src/wire/gen/peerstream.ts'
+import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 import { recordedMessages, recordingLines, recordings } from '../../wire/recordings.ts'
 import { Cluster, until } from './cluster.ts'
 import { replay, withoutMark } from './replay.ts'
@@ -285,3 +290,16 @@ t.test('teardown: real acceptors hang in nine of twelve ways, ours ends each wit
 })
 
 t.end()
+
+t.test('a service that real Consul lists without instances keeps its virtual address and its protocol', async t => {
+  const scene = await catalogScene()
+  t.teardown(() => scene.close())
+  const { tables, catalog } = scene
+  const records = {} as PeeringRecords
+  const importer = new Importer({ tables, catalog, records, ownTrustDomain: 'own.consul', peer: 'peer', clock: systemClock })
+  for (const change of replay('02-fake-dialer--01-basic-session.json', 'dialer').flatMap(each => each.changes as Change[]))
+    if (change.kind === 'list' || change.kind === 'service') await importer.apply(change)
+  t.type(tables.virtualIp('ghost', 'peer').value, 'string', 'one that never had an instance')
+  t.strictSame(tables.connectInstances('nativesvc', 'peer').value, [], 'another has lost its last instance')
+  t.equal(tables.importedName('nativesvc', 'peer').value?.lastProtocol, 'tcp', 'and its protocol is stored')
+})

@@ -88,6 +88,7 @@ t.test('calls across a peering', async t => {
   await west.api('PUT', '/v1/agent/service/register', { Name: 'gateway', Kind: 'mesh-gateway', Address: '127.0.0.1', Port: gatewayPort })
   const gateway = keep(await startGateway({ proxyId: 'gateway', agent: { url: west.url }, cacheDir: '', logger }))
   for (const name of ['api', 'db', 'queue']) await start(west, name)
+  await west.api('PUT', '/v1/agent/service/register', { Name: 'plain', Port: nothing })
   const local = Object.fromEntries([...exported, 'private', 'far', 'absent', 'front', 'back', 'cache'].map(name => [name, port()]))
   const peerOf: Record<string, string> = { far: 'north', absent: '', front: '', back: '', cache: '' }
   await east.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })

@@ -9,7 +9,6 @@ import type { ResolverSubset } from '../../mesh/config/routing-entry.ts'
 import { CheckServiceNode, lanAddress, wanAddress, type ServiceAddress } from '../../mesh/catalog/service.ts'
 import { restartsOf } from '../../mesh/catalog/gateway-restarts.ts'
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
-import { servedElsewhereMeta, unservedMeta } from '../../mesh/routing/exported.ts'
 import { names, type Endpoint, type Endpoints } from '../../mesh/snapshot/snapshot.ts'
 import { isTerminating } from '../catalog/entries/linked-services.ts'
 import { isNodeLost, isOfLostAgent } from '../catalog/liveness-check.ts'
@@ -25,16 +24,6 @@ export function isDown(status: AggregateStatus): boolean {
  */
 export function servingStatus({ node, checks }: Pick<CheckServiceNode, 'node' | 'checks'>): AggregateStatus {
   return aggregateStatus(checks.filter(each => !isOfLostAgent(each, Boolean(node.peerName))))
-}
-
-/**
- * True if a peer's service has no healthy instance, so that there is nothing to dial behind the peer's gateways. The health of its virtual
- * `proxies` cannot show this, because it is that of the gateways. False if the peer may route the calls to another service.
- */
-export function isDownAtPeer(instances: readonly CheckServiceNode[], proxies: readonly CheckServiceNode[]): boolean {
-  const isMarked = (key: string) => proxies.some(each => each.service.meta?.[key])
-  if (instances.length === 0) return isMarked(unservedMeta)
-  return instances.every(each => isDown(servingStatus(each))) && !isMarked(servedElsewhereMeta)
 }
 
 type AddressOf = (instance: CheckServiceNode) => ServiceAddress

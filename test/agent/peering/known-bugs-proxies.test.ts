@@ -82,10 +82,10 @@ t.test('same-datacenter-name peer gets wrong address: a peer is dialled at its W
 t.test('imported taken as connect-enabled: what has no proxy there has none here, whatever is local under its name', async t => {
   const [, importer] = await scene(t, ['dc1', 'dc2'])
   t.same(importer.tables.connectInstances('plain', 'seller').value, [])
-  t.equal(places(importer, 'plain?peer=seller'), undefined)
+  t.strictSame(places(importer, 'plain?peer=seller'), [])
   await mesh(importer, 'plain')
   t.same(importer.tables.connectInstances('plain', 'seller').value, [])
-  t.equal(places(importer, 'plain?peer=seller'), undefined)
+  t.strictSame(places(importer, 'plain?peer=seller'), [])
   t.same(importer.tables.connectInstances('api').value, [], 'nor is an imported one one of ours')
 })
 

@@ -28,7 +28,7 @@ t.test('both clusters see a missing intention and a missing gateway', async t =>
   await shows(east, /Peer west has no healthy mesh gateway.* 0\/1 /s)
   await west.api('PUT', '/v1/agent/service/deregister/mesh-gateway')
   await shows(west, /No mesh gateway is registered/)
-  await shows(east, /no port for its upstream api@west: west has no mesh gateway.*(?:FRESH|STALE) +- /s)
+  await shows(east, /cannot call its upstream api@west: west has no mesh gateway.*(?:FRESH|STALE) +- /s)
   for (const [peer, cluster] of Object.entries({ west: east, '': west })) {
     const { text } = await cluster.api('GET', '/v1/agent/metrics?format=prometheus')
     t.match(text, `isthmus_mesh_gateways{peer="${peer}",state="up",component="agent"} 0`)

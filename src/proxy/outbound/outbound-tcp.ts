@@ -119,14 +119,14 @@ export function shareEndOf(router: Router): string | undefined {
 export function resetWhenHeard(socket: Socket, forHttp?: Refused): void {
   const timer = setTimeout(() => resetSocket(socket), firstBytesMs).unref()
   socket.once('close', () => clearTimeout(timer))
-  socket.once('readable', () => {
-    const first = forHttp && (socket.read() as Buffer | null)?.toString('latin1')
-    if (!first || !requestLine.test(first)) return resetSocket(socket)
+  socket.once('data', (bytes: Buffer) => {
+    const first = bytes.toString('latin1')
+    if (!forHttp || !requestLine.test(first)) return resetSocket(socket)
     socket.end(localReply(forHttp.status, forHttp.body, 'connection: close\r\n', first.startsWith('HEAD ')), 'latin1')
-    // Discard the rest of the request, and give the app time to read the response before the reset.
-    socket.resume()
+    // Give the app time to read the response before the reset. The rest of its request is discarded.
     timer.refresh()
   })
+  socket.resume()
 }
 
 /**

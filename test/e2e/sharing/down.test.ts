@@ -30,7 +30,8 @@ await t.test('without an instance, the name resolves and calls get 503, also if 
   const inFlight = call(apiPort, '/', { headers: { 'x-delay-ms': '1000' } })
   await until('the app has the request', () => Promise.resolve(scene.apiApp.requests() > before))
   await deregister('api')
-  t.match((await awaitStatus(503, apiPort)).text, 'cannot call api@west now')
+  await until('the sidecar knows', async () => (await call(apiPort, '/')).text.includes('cannot call api@west now'))
+  t.equal((await call(apiPort, '/')).status, 503, 'a call to the upstream port gets 503')
   t.equal((await inFlight).status, 200, 'a request in flight is completed')
   t.equal((await call(proxyPort, 'http://api.virtual.west.consul/')).status, 503, 'a call by name gets 503')
   t.strictSame(await addressesOf('api'), address, 'the name has the same address')
@@ -54,9 +55,14 @@ await t.test('that holds after both agents and the sidecar have restarted', asyn
 await t.test('a service that never had an instance is down, though its protocol is unknown', async t => {
   await scene.export(['api', 'db', 'later', 'unused'])
   t.match((await awaitStatus(503, laterPort)).text, 'cannot call later@west now')
+  t.ok(await awaitStatus(503, laterPort), 'so does a call to a name that the sidecar already knows')
   t.equal(await exchange(laterPort, 'x').catch(() => ''), '', 'another protocol gets no HTTP response')
   t.equal((await addressesOf('later')).length, 1)
-  t.notMatch(await awaitOutput(/later@west/, 'status', '--problems'), 'unused', 'a name that is neither imported nor called is no problem')
+  const problems = await until('status names the called service', async () => {
+    await awaitStatus(503, laterPort)
+    return output('status', '--problems').then(text => text.includes('later@west') && text)
+  })
+  t.notMatch(problems, 'unused', 'a name that is neither imported nor called is no problem')
 })
 
 await t.test('imports apply to a service that is down', async t => {

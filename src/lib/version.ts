@@ -1,6 +1,6 @@
 /** Identifies this build: its version, its commit, and the format of the data that it stores. */
 
-/** The version in package.json. Every release needs a new one, or its proxies keep an earlier release's cached snapshots. */
+/** The version in package.json. */
 export const version = '0.3.0'
 
 /** The last format in agent/catalog/open-store.ts. It is repeated here so that `isthmus version` does not load the store. */

@@ -14,7 +14,7 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { withBriefLock } from '../../lib/host/brief-lock.ts'
 import { replaceFile, type ReplaceOptions, syncFileState } from '../../lib/host/replace-file.ts'
-import { version } from '../../lib/version.ts'
+import { buildName, dataFormat } from '../../lib/version.ts'
 import { changedResources, resourceKey } from '../../mesh/plan/plan.ts'
 import type { Resource } from '../../mesh/snapshot/snapshot.ts'
 import { decodeResource, ResourceLine } from '../../wire/snapshot-reader.ts'
@@ -24,7 +24,7 @@ import type { ProxyIdentity } from '../identity/tls.ts'
 
 const SavedSet = z.object({
   proxyId: z.string(),
-  /** The version of isthmus that saved the resources. That version dropped the fields that it did not know. */
+  /** The build of isthmus that saved the resources. That build dropped the fields that it did not know. */
   by: z.string().default(''),
   revision: z.number(),
   savedAtMs: z.number(),
@@ -44,6 +44,8 @@ const mergeAfterMs = 60_000
 const catchUpMs = 5000
 
 const retryMs = 1000
+/** Builds with the same version number may know different fields. */
+const ownBuild = `${buildName} format ${dataFormat}`
 
 /** `stale` means that a restart may bring back older rules. `pending` means that the next `sync` line of the agent will decide. */
 export type CacheState = 'current' | 'stale' | 'pending'
@@ -207,7 +209,7 @@ export class ProxyCache {
   }
 
   #head(): object {
-    return { proxyId: this.#proxyId, by: version, savedAtMs: Date.now() }
+    return { proxyId: this.#proxyId, by: ownBuild, savedAtMs: Date.now() }
   }
 
   saveLeaf(identity: ProxyIdentity): void {
@@ -236,7 +238,7 @@ export class ProxyCache {
         if (resource === undefined) continue
         // If another release of isthmus saved the resource, change its version string so that the agent's copy replaces it. This release
         // may read fields that the other one dropped.
-        if (saved.by !== version) resource.version = `${resource.version} by ${saved.by}`
+        if (saved.by !== ownBuild) resource.version = `${resource.version} by ${saved.by}`
         resources.set(resourceKey(resource), resource)
       }
       const { revision, savedAtMs } = update ?? saved

@@ -3,6 +3,7 @@ import { chmodSync, readdirSync, readFileSync, statSync, writeFileSync } from 'n
 import { request } from 'node:http'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
+import { version } from '../../../src/lib/version.ts'
 import { createLogger, silentLogger } from '../../../src/lib/log.ts'
 import { changedResources, type Plan } from '../../../src/mesh/plan/plan.ts'
 import { readyChannel } from '../../../src/lib/ready-channel.ts'
@@ -315,7 +316,8 @@ t.test('what another version of the proxy kept holds until the agent answers, wh
   }
   // It did not know of sources yet, and dropped what it did not know.
   const saved = JSON.parse(readFileSync(path, 'utf8')) as Saved
-  saved.by = 'another'
+  // An earlier build may have this version number.
+  saved.by = version
   for (const { kind, value } of saved.resources) if (kind === 'intentions') value.sources = []
   writeFileSync(path, JSON.stringify(saved))
   allowed.length = 0

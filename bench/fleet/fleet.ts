@@ -65,21 +65,22 @@ export class Fleet {
   /** Runs the steps of an upgrade, by making `up` believe that the program has changed. */
   async upgradeVendor(): Promise<void> {
     this.#host.write('host.json', this.#host.read('host.json').replace('"program": "', '$&former '), 0o644)
-    await this.#run('up --foreground')
+    await this.run('up --foreground')
   }
 
-  /** Connects one more customer, and waits until calls pass in both directions. */
-  async add(): Promise<void> {
+  /** Connects one more customer, and waits until calls pass in both directions. Without a port, the vendor does not call it. */
+  async add({ hasPort = true } = {}): Promise<void> {
     const number = this.size++
     const [client, Peer] = [this.#host.client(), `c${number}`]
     const { PeeringToken } = await client.json<{ PeeringToken: string }>('POST', '/v1/peering/token', { body: { PeerName: Peer } })
     await this.#order(number, PeeringToken)
-    await (number === 0 ? this.#run('share api --app http://localhost:8080 --with c0') : this.share('PUT', number))
+    await (number === 0 ? this.run('share api --app http://localhost:8080 --with c0') : this.share('PUT', number))
+    if (!hasPort) return void (await until(`${Peer} is connected`, () => this.#order(number), 600_000))
     const body = { Service: 'db', Peer, Listen: `${portOf(number)}` }
     await client.call('PUT', '/v1/isthmus/ports', { body }).catch(async (error: unknown) => {
       // Release 92ab3a5 lacks this route.
       if (statusOf(error) !== 404) throw error
-      await this.#run(`import db@${Peer} --listen ${body.Listen}`)
+      await this.run(`import db@${Peer} --listen ${body.Listen}`)
     })
     await until(`${Peer} is connected`, () => this.works(number), 600_000)
   }
@@ -105,7 +106,7 @@ export class Fleet {
     return start(program!, words, env)
   }
 
-  async #run(line: string): Promise<void> {
+  async run(line: string): Promise<void> {
     const command = this.#start(line)
     if ((await once(command.child, 'close'))[0] !== 0) throw new Error(`isthmus ${line}: ${command.log()}`)
   }

@@ -9,9 +9,9 @@ export interface Order {
 }
 
 /** Makes one call over a new connection. */
-export function answers(port: number): Promise<boolean> {
+export function answers(port: number, host = '127.0.0.1'): Promise<boolean> {
   return new Promise(resolve => {
-    const options = { host: '127.0.0.1', port, agent: false, signal: AbortSignal.timeout(60_000) }
+    const options = { host, port, agent: false, signal: AbortSignal.timeout(60_000) }
     get(options, response => resolve(response.resume().statusCode === 200)).on('error', () => resolve(false))
   })
 }

@@ -16,7 +16,8 @@ const own = '127.0.0.1\tlocalhost\r\n# caf\xe9\n10.0.0.7 wiki.acme.example # db.
 t.test('the block changes no other line', async t => {
   const written = withBlock(own, { owner, names })
   t.match(parseHosts(written), { owner, names }, 'it is read back')
-  t.equal(withBlock(written, { owner, names }), written, 'a repeated write changes nothing')
+  const appended = `${written}10.0.0.8 printer\n`
+  t.equal(withBlock(appended, { owner, names }), appended, 'a repeated write changes nothing')
   t.equal(withBlock(written, undefined), own, 'its removal restores every byte')
   const edited = written.replace(/^# END.*\n/m, '10.0.0.8 printer\n')
   t.equal(withBlock(edited, undefined), `${own}10.0.0.8 printer\n`, 'a line inside the block stays, also if its end is lost')

@@ -40,20 +40,23 @@ export function parseHosts(text: string): HostsFile {
   }
 }
 
-/** Returns the text with this block in place of the present one, or without a block if `block` is undefined. */
+/**
+ * Returns the text with this block, or without one if `block` is undefined. A changed block goes to the end, so that the other lines keep
+ * their place while a file is overwritten. An unchanged one stays, because another program may want to be last too.
+ */
 export function withBlock(text: string, block: { owner: string; names: HostNameTable } | undefined): string {
-  const lines = text.split(/(?<=\n)/).filter(Boolean)
-  const others = lines.filter(line => !isOwn(line))
-  if (!block) return others.join('')
+  const lines = text.split(/(?<=\n)/)
+  const others = lines.filter(line => !isOwn(line)).join('')
+  if (!block) return others
   const { taken } = parseHosts(text)
   // Without the IPv4-mapped address, a client that asks for IPv6 separately would get the name's public address from DNS.
   const entries = [...block.names].flatMap(([name, address]) =>
     taken.has(name) ? [] : [address, `::ffff:${address}`].map(each => `${each} ${name}${hostsLineTag}\n`),
   )
-  const at = others.length === lines.length ? others.length : lines.findIndex(isOwn)
-  const before = others.slice(0, at).join('')
   const title = begin + Buffer.from(block.owner.replaceAll('\n', ' ')).toString('latin1')
-  return `${before}${/[^\n]$/.test(before) ? '\n' : ''}${title}\n${entries.join('')}${end}\n${others.slice(at).join('')}`
+  const wanted = `${title}\n${entries.join('')}${end}\n`
+  if (lines.filter(isOwn).join('') === wanted) return text
+  return `${others}${/[^\n]$/.test(others) ? '\n' : ''}${wanted}`
 }
 
 /** Replaces the text `former`. It does nothing if another program has changed the file meanwhile, so the caller must check again later. */

@@ -17,7 +17,7 @@ import { poll } from '../../poll.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
 import { Foreground } from './foreground.ts'
 import type { Host } from './host.ts'
-import { closeNames, removeNames } from './names/keeper.ts'
+import { endNames } from './names/keeper.ts'
 import type { Runner } from './runner.ts'
 import { demandStopped } from './supervised.ts'
 import { installedDirectory, Systemd } from './systemd.ts'
@@ -43,11 +43,12 @@ export function registerDown(program: Command, context: CliContext): void {
       const runner: Runner = isInstalled ? new Systemd(host, context) : (supervisor ?? new Foreground(host, context))
       const { name, joined } = host.settings
       // A root process that was killed has left the names open.
-      const hasNames = host.settings.dns?.isHostWide === true
+      const endOwnNames = (how: 'close' | 'remove') =>
+        host.settings.dns?.isHostWide && endNames(host.directory, how, text => context.stderr.write(`Warning: ${text}\n`))
       if (!flags.purge) {
         await runner.stop()
         await demandStopped(host)
-        if (hasNames) closeNames(host.directory)
+        endOwnNames('close')
         const where = flags.dataDir === undefined ? '' : ` --data-dir ${shellWord(flags.dataDir)}`
         return say(context, `${name} is down, and keeps its data. To start it: isthmus up${isInstalled ? '' : ` --foreground${where}`}`)
       }
@@ -62,7 +63,7 @@ export function registerDown(program: Command, context: CliContext): void {
       await demandStopped(host)
       const failure = await leaveCluster(host)
       runner.uninstall()
-      if (hasNames) removeNames(host.directory)
+      endOwnNames('remove')
       host.remove()
       // Other agents of this user may have files there, so the folder is removed only if it is empty.
       await rmdir(join(context.env['HOME'] || homedir(), '.isthmus')).catch(() => {})

@@ -9,7 +9,7 @@ import { resolve } from 'node:path'
 import { lockDataDir, type DataDirLock } from '../../../agent/store/data-dir-lock.ts'
 import { createInterface } from 'node:readline'
 import { isatty } from 'node:tty'
-import { MeshError, messageOf } from '../../../lib/errors.ts'
+import { MeshError } from '../../../lib/errors.ts'
 import { pidRealm, processIdentity } from '../../../lib/host/process-identity.ts'
 import { silentLogger } from '../../../lib/log.ts'
 import { UserError } from '../../../lib/user-error.ts'
@@ -19,7 +19,7 @@ import { untilSignal } from '../../process/running.ts'
 import { type ControlReply, type ControlRequest, serveControl } from './control-socket.ts'
 import { Host, roles, type Role } from './host.ts'
 import { nodePath } from './installation.ts'
-import { closeNames, NamesKeeper, removeNames } from './names/keeper.ts'
+import { endNames, NamesKeeper } from './names/keeper.ts'
 import type { Runner } from './runner.ts'
 import { demandStopped, inUseElsewhere, signal } from './supervised.ts'
 import { UserRunner } from './user-runner.ts'
@@ -122,23 +122,13 @@ export class Foreground extends UserRunner implements Runner {
     await Promise.all([this.#end('gateway'), this.#end('sidecars')])
     await this.#end('agent')
     const purges = this.#purges || host.read('purge') === processIdentity(process.pid)
-    this.#stopNames(purges)
+    this.#names?.stop()
+    if (this.#names) endNames(host.directory, purges ? 'remove' : 'close', text => this.#context.stderr.write(`Warning: ${text}\n`))
     this.#socket?.close()
     if (purges) host.remove()
     if (host.read('supervisor') === processIdentity(process.pid)) rmSync(host.path('supervisor'))
     if (this.#lock && !host.exists) host.remove()
     this.#lock?.release()
-  }
-
-  #stopNames(purges: boolean): void {
-    if (!this.#names) return
-    this.#names.stop()
-    try {
-      if (purges) removeNames(this.#host.directory)
-      else closeNames(this.#host.directory)
-    } catch (error) {
-      this.#context.stderr.write(`Warning: ${messageOf(error)}\n`)
-    }
   }
 
   async #answer(request: ControlRequest): Promise<ControlReply> {

@@ -18,7 +18,7 @@ import type { Host } from './host.ts'
 import { invitationStep } from './invitation.ts'
 import { joinStep, undoJoin } from './join.ts'
 import { dnsStep } from './names/dns-step.ts'
-import { removeNames } from './names/keeper.ts'
+import { endNames } from './names/keeper.ts'
 import { operationStep, parseListenAddress, withOperationFlags } from './operation.ts'
 import { publicAddressStep, reachText } from './public-address.ts'
 import type { Runner } from './runner.ts'
@@ -125,11 +125,11 @@ async function bringUp({ host, runner, fail }: Up<Flags>, phases: Phases[], stop
 }
 
 /** Returns the error to report. */
-async function removeNewHost({ host, runner }: Up<Flags>, cause: unknown): Promise<UserError> {
+async function removeNewHost({ host, runner, warn }: Up<Flags>, cause: unknown): Promise<UserError> {
   const notes = await undoJoin(host)
   await runner.stop()
   runner.uninstall()
-  if (host.settings.dns?.isHostWide) removeNames(host.directory)
+  if (host.settings.dns?.isHostWide) endNames(host.directory, 'remove', warn)
   host.remove()
   return new UserError([messageOf(cause), 'Nothing was installed.', ...notes].join('\n'), 1, { cause })
 }

@@ -8,7 +8,7 @@ import { poll } from '../../../poll.ts'
 import type { Host } from '../host.ts'
 import type { Phases, Report, Up } from '../step.ts'
 import { hostsPath } from './hosts-block.ts'
-import { otherOwner, removeNames } from './keeper.ts'
+import { endNames, otherOwner } from './keeper.ts'
 import { whyNamesFail } from './name-problems.ts'
 import { checkRule, conflictText, readRoutes } from './redirection.ts'
 
@@ -36,7 +36,7 @@ export async function dnsStep(up: Up<{ dns?: boolean }>): Promise<Phases> {
   const activate = async (): Promise<Report> => {
     const isUpgrade = former.applied?.program !== host.settings.applied?.program
     await runner.keepNames(isHostWide, isUpgrade)
-    if (!isHostWide && former.dns?.isHostWide && runner.hasRoot) removeNames(host.directory)
+    if (!isHostWide && former.dns?.isHostWide && runner.hasRoot) endNames(host.directory, 'remove', up.warn)
     if (!isWanted) return {}
     let failure: string | undefined
     await poll(async () => (failure = await whyNamesFail(host)) === undefined, flags.dns ? waitMs.withFlag : waitMs.without)

@@ -3,7 +3,7 @@ import type { Command } from 'commander'
 import type { CliContext } from '../../../context.ts'
 import { untilSignal } from '../../../process/running.ts'
 import { ServiceManager } from '../../../process/service-manager.ts'
-import { closeNames, NamesKeeper } from './keeper.ts'
+import { endNames, NamesKeeper } from './keeper.ts'
 
 export function registerKeepNames(program: Command, { env, stderr }: CliContext): void {
   program
@@ -11,12 +11,13 @@ export function registerKeepNames(program: Command, { env, stderr }: CliContext)
     .description('Keep the firewall rule, the routes and /etc/hosts of "up --dns" current')
     .action((directory: string) => {
       const start = async () => {
-        const keeper = new NamesKeeper(directory, text => stderr.write(`${text}\n`))
+        const report = (text: string) => void stderr.write(`${text}\n`)
+        const keeper = new NamesKeeper(directory, report)
         await new ServiceManager(env).ready('keeping the names current')
         return {
           async stop() {
             keeper.stop()
-            closeNames(directory)
+            endNames(directory, 'close', report)
           },
           // For an upgrade, the process exits without closing the names, and systemd starts the new release.
           replace: async () => async () => keeper.stop(),

@@ -46,18 +46,22 @@ function editBlock(owner: string, change: (present: HostNameTable) => HostNameTa
 
 const leadingNowhere = (names: HostNameTable) => new Map(Array.from(names.keys(), name => [name, nowhere]))
 
-/** Makes all names fail on this host. They stay in /etc/hosts, so that none leads to a public address, also after a reboot. */
-export function closeNames(directory: string): void {
-  if (otherOwner(directory)) return
-  editBlock(directory, leadingNowhere)
-  if (readRoutes().conflict) removeRedirection()
-  else closeRedirection()
-}
-
-export function removeNames(directory: string): void {
-  if (otherOwner(directory)) return
-  editBlock(directory, () => undefined)
-  removeRedirection()
+/**
+ * Removes the names, or makes them all fail on this host. Closed names stay in /etc/hosts, so that none leads to a public address, also
+ * after a reboot. A failure only goes to `warn`, because it must not keep a host from being stopped or removed.
+ */
+export function endNames(directory: string, how: 'close' | 'remove', warn: (text: string) => void): void {
+  const attempt = (what: string, change: () => void) => {
+    try {
+      if (!otherOwner(directory)) change()
+    } catch (error) {
+      warn(`${what} may remain: ${messageOf(error)}`)
+    }
+  }
+  attempt(`the names in ${hostsPath}`, () => editBlock(directory, how === 'close' ? leadingNowhere : () => undefined))
+  attempt('the routes and the firewall rule of --dns', () =>
+    how === 'close' && !readRoutes().conflict ? closeRedirection() : removeRedirection(),
+  )
 }
 
 export class NamesKeeper {

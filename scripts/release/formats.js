@@ -55,6 +55,7 @@ Section: net
 Priority: optional
 Installed-Size: ${parseInt(run('du', ['-sk', tree]), 10)}
 Depends: libc6 (>= 2.28), libstdc++6, passwd
+Suggests: iproute2, nftables
 Description: ${summary}
  ${description}
 `

@@ -74,7 +74,8 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
   await t.test('without root, a lookup gives the imported port', async t => {
     t.match(unprivileged.log(), 'Without root, --dns only answers queries on loopback')
     await vendor.must('share api --app 3000 --with globex')
-    await globex.must('import api@vendor --listen 9000')
+    const imported = await globex.run('import api@vendor --listen 9000 --host api.vendor.example')
+    t.match(imported, { code: 0, stderr: 'resolve api.vendor.example outside the mesh' }, 'an imported host has no effect')
     for (const each of ['api.virtual.vendor.consul', '_api._tcp.service.vendor.peer.consul'])
       t.equal(await dig(globex, each, 'SRV'), '1 1 9000 localhost.\n', each)
     t.equal(readFileSync(globex.hostsFile, 'utf8'), hostsBefore, 'and /etc/hosts is unchanged')
@@ -84,6 +85,7 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
     t.match(await vendor.must('import web@acme --listen 9001'), 'http://web.acme.localhost:9001')
     await vendor.must('import web@globex --listen 9002')
     await vendor.must('import db@acme --listen 9003')
+    t.equal(await vendor.must('resolve db@acme'), 'db.virtual.acme.consul\n', 'a port does not change what scripts get')
     t.match(await vendor.must('status'), 'http://web.globex.localhost:9002')
     const post = (url: string, origin: string) => curl(url, '-d', '', '-H', `Origin: ${origin}`)
     for (const url of [name, 'http://localhost:9001']) {
@@ -96,6 +98,20 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
     t.match(await curl('http://web.acme.localhost:9002'), ' 403', "a port refuses another partner's name")
     t.equal(await curl(`http://web.globex.localhost:9003/${'a'.repeat(100_000)}`), ' 000', 'and so does a tcp port, after any URL')
     t.equal(await curl('http://db.acme.localhost:9003'), 'acme 200', 'which accepts its own')
+  })
+
+  await t.test('one import covers all partners', async t => {
+    await globex.must('share wiki --app 3000 --with vendor')
+    t.match(
+      (await vendor.run('import wiki@* --for host')).stderr,
+      '(acme, globex); to cover them, add --all-peers',
+      'skipped peers are named',
+    )
+    await vendor.must('import wiki@* --for host --all-peers')
+    await answers('http://wiki.virtual.globex.consul', 'globex')
+    t.match(await vendor.run('load wiki.virtual.globex.consul --connections 1 --duration 200ms'), { code: 0, stdout: /statuses +200/ })
+    await vendor.must('unimport wiki@globex')
+    t.match(await curl('http://wiki.virtual.globex.consul'), ' 403', 'unimport closes it for one')
   })
 
   await t.test('the names return after a reload of the firewall, and an edit of /etc/hosts', async t => {
@@ -146,7 +162,11 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
   })
 
   t.match(acme.shell('nft list table ip t'), 'packets 0', 'no packet to a virtual address has left the host')
-  await vendor.must('up --no-dns')
+  t.match(
+    (await vendor.run('up --no-dns')).stderr,
+    'programs now resolve db.acme.example by DNS',
+    'a name that leaves the mesh is reported',
+  )
   t.equal(hosts(), hostsBefore, '--no-dns restores /etc/hosts')
   t.notMatch(vendor.shell('nft list ruleset; ip route'), /isthmus|240\./, 'and removes the rule and the routes')
 })

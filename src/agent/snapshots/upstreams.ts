@@ -78,9 +78,12 @@ function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: Snapshot
 }
 
 /** Returns a target that refuses every call, for a host-wide name without a port that is not imported. */
-function unimportedName({ upstream, isOnDemand, isHostWide }: Dialled, builder: SnapshotBuilder, { tables }: SnapshotContext) {
+function unimportedName({ upstream, isOnDemand, isHostWide }: Dialled, builder: SnapshotBuilder, context: SnapshotContext) {
+  const { tables } = context
   const { destinationName: service, destinationPeer: peer = '' } = upstream
   if (!isHostWide || !isOnDemand || isImportedForHost(importEntriesOf(peer, builder, tables), service, peer)) return undefined
+  // After offboarding, an import would not help.
+  if (!builder.read(tables.peering(peer))) return heldTarget(upstream, builder, context)
   const protocol = peerProtocol(service, peer, tables, builder)
   return { service, peer, protocol, sni: '', spiffeIds: [], endpoints: '', refusedCaller: hostService }
 }

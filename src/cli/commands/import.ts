@@ -2,7 +2,7 @@
 import type { Command } from 'commander'
 import { listed } from '../../lib/text/listed.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { exceptionsOf, reopenCommand } from '../../mesh/authorization/imports.ts'
+import { exceptionsOf, mayImport, reopenCommand } from '../../mesh/authorization/imports.ts'
 import { emptyImports, type ImportedService, type ImportException } from '../../mesh/config/imported-services.ts'
 import { validOrigin } from '../../mesh/match/allowed-origin.ts'
 import { coversService, servicesOverlap } from '../../mesh/names/imported-hosts.ts'
@@ -67,9 +67,11 @@ async function addImports(call: AgentCall<ImportFlags>): Promise<void> {
   if ((given ?? flags.allPeers ?? flags.dryRun) === undefined) return listImports(call)
   const targets = targetsOf(args)
   if (flags.allPeers && !given && targets.size > 0 && !targets.has('*')) return endExceptions(call, targets)
-  if (flags.allPeers && (!given || flags.host || flags.listen !== undefined || targets.size > 1 || !targets.has('*')))
+  if (flags.allPeers && (flags.host ?? flags.listen) !== undefined)
+    throw new UserError('A host name or a port leads to one peer. Leave out --all-peers, and name that peer: SERVICE@PEER')
+  if (flags.allPeers && (!given || targets.size > 1 || !targets.has('*')))
     throw new UserError(
-      "Write it as: isthmus import 'SERVICE@*' --for SERVICE --all-peers, or to undo unimport for one peer: isthmus import SERVICE@PEER --all-peers",
+      "Write it as: isthmus import 'SERVICE@*' --for CALLER --all-peers, where the caller of this host's programs is host. To undo unimport for one peer: isthmus import SERVICE@PEER --all-peers",
     )
   if (args.length === 0 || !given || flags.for?.length === 0 || flags.host?.length === 0)
     throw new UserError(
@@ -80,7 +82,7 @@ async function addImports(call: AgentCall<ImportFlags>): Promise<void> {
   const peers = [...targets.keys()].filter(each => each !== '*')
   printNotes(context, [...(await known.serviceNotes(flags.for ?? [], { onlyTypos: true })), ...(await known.peeringNotes(peers))])
   for (const peer of peers) printNotes(context, await unsharedNotes(client, peer, targets.get(peer)!))
-  if (!flags.dryRun && (flags.for ?? flags.host ?? flags.listen)) await reportNames(call, targets, flags.listen !== undefined)
+  if (!flags.dryRun && (flags.for ?? flags.host ?? flags.listen)) await reportNames(call, targets)
   if (flags.allowOrigin?.length !== 0 || flags.dryRun) return
   await demandNoOrigins(client, (await ImportEntries.read(call)).all, targets)
   if (!isEnforced) throw new UserError(unconfirmedText)
@@ -106,6 +108,11 @@ async function storeImports(call: AgentCall<ImportFlags>, targets: Targets): Pro
       return { ...(stored ?? emptyImports(peer)), [list]: services.reduce(added, stored?.[list] ?? []) }
     })
   entries.printEnd(`${isOnlyOrigins ? 'Nothing was changed' : 'Already imported'}. To see the imports: isthmus import`)
+  const isSkipped = (peer: string) =>
+    flags.for?.some(caller => targets.get('*')?.some(service => !mayImport(entries.all, caller, service, peer)))
+  const skipped = flags.allPeers ? [] : entries.all.map(each => each.name).filter(peer => peer !== '*' && isSkipped(peer))
+  if (skipped.length > 0)
+    printNotes(context, [`this does not apply to peers with imports of their own (${listed(skipped, 5)}); to cover them, add --all-peers`])
   const staying = entries.named('*')?.exceptions?.filter(({ name }) => targets.get('*')?.some(each => servicesOverlap(each, name))) ?? []
   if (staying[0]) {
     const names = listed(staying.map(({ name, peer }) => `${name}@${peer}`))
@@ -124,7 +131,7 @@ async function endExceptions(call: AgentCall<ImportFlags>, targets: Targets): Pr
     if (wider) throw new UserError(`Nothing was changed: the exception is for ${wider.name}@${peer}. To end it: ${reopenCommand(wider)}`)
     if (!exceptions.some(isEnded) && coveringImports(entries.named('*'), services).length === 0)
       throw new UserError(
-        `Nothing was changed: ${services.join(', ')} is not imported from all peers. To import it: isthmus import 'SERVICE@*' --for SERVICE --all-peers`,
+        `Nothing was changed: ${services.join(', ')} is not imported from all peers. To import it: isthmus import 'SERVICE@*' --for CALLER --all-peers`,
       )
   }
   await entries.edit('*', stored => stored && { ...stored, exceptions: stored.exceptions?.filter(each => !isEnded(each)) })

@@ -5,6 +5,7 @@ import { foreignOrigin, hostOfRequest, isOthersSite } from '../../mesh/match/web
 import type { PartnerSites } from '../../mesh/names/partner-sites.ts'
 import { parseMeshName } from '../../mesh/plan/mesh-names.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
+import { isVirtualAddress } from '../../mesh/plan/virtual-address.ts'
 import type { UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import type { Refused } from '../http1/request-handler.ts'
 import type { Screen } from '../sockets/tunnel.ts'
@@ -13,6 +14,7 @@ import type { RequestRecord } from '../telemetry/request-record.ts'
 /** A page that has rebound its host name can read a response, so these texts name neither the service nor the partner. */
 const refused = (text: string): Refused => ({ ok: false, status: 403, body: `isthmus: ${text}\n`, reason: 'foreign-page' })
 const othersSite = refused('this host name belongs to another partner than this port. For the right address, run: isthmus status')
+const bareAddress = refused('a browser must use the name of this address. To find it, run: isthmus status')
 
 /** The longest Host line that a browser can send. */
 const maxHostLine = 300
@@ -36,6 +38,7 @@ export class PageGuard {
     if (isOthersSite(hostOfRequest(head), called)) return othersSite
     const origin = access && foreignOrigin(head, access, called)
     if (origin === undefined) return undefined
+    if (isVirtualAddress(hostOfRequest(head).split(':')[0]!)) return bareAddress
     const flag = `--allow-origin ${origin ? shellWord(origin) : 'ORIGIN'}`
     return refused(`this address refuses web pages of other sites. If you trust this one, run "isthmus import SERVICE@PEER" with: ${flag}`)
   }

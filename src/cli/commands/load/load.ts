@@ -2,6 +2,7 @@
 import { InvalidArgumentError, type Command } from 'commander'
 import { hostOfUrl, hostPort } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
+import { parseMeshName } from '../../../mesh/plan/mesh-names.ts'
 import { agentCommand, checkFormat, collectTexts, durationMs, say, withFormat, type AgentCall } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { connectError } from '../../poll.ts'
@@ -89,7 +90,7 @@ async function load(call: AgentCall<Flags>, command: Command): Promise<void> {
     if (flags.as !== undefined) throw new UserError('--as needs SERVICE@PEER as the target, not a URL')
     return loadUrl(parseUrl(given), call)
   }
-  const port = await openServicePort({ service, peer }, path, call, command)
+  const port = await openServicePort((peer === '' && parseMeshName(service)) || { service, peer }, path, call, command)
   await loadUrl(new URL(`http://${hostPort(port.host, port.port)}${path}`), call).finally(() => port.close())
 }
 

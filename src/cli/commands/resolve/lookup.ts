@@ -109,6 +109,6 @@ export async function callableName(call: AgentCall, { service, peer }: UpstreamN
 export function noPortText(name: UpstreamName, { client, context, sameAgent }: AgentCall): string {
   const command = `isthmus import ${shellWord(shown(name))}`
   return hostOfClient(client, context)?.settings.dns?.isHostWide
-    ? `${shown(name)} is not imported for this host. To import it: ${command} --for ${hostService}${sameAgent}`
+    ? `${shown(name)} is not shared with this host, or not imported for it. To import it: ${command} --for ${hostService}${sameAgent}`
     : `${shown(name)} has no port on this host. To open one: ${command} --listen auto${sameAgent}`
 }

@@ -26,8 +26,8 @@ interface Answer {
   /** The line that the text format prints. */
   text: string
   /** Set if the answer needed the server's description of the service. */
-  details?: ResolvedName | undefined
-  /** The address of a service without a port, on a host with `up --dns`. */
+  details?: ResolvedName
+  /** The service's name, on a host with `up --dns`. */
   host?: string
 }
 
@@ -46,7 +46,8 @@ async function print(call: AgentCall<{ format: string }>): Promise<void> {
   const { name, port, host = '', text, details } = await answer(nameKey(args[0]!), call)
   if (format === 'pretty') {
     say(context, visible(text))
-    if (port && port.caller !== hostService && !details) printNotes(context, [`this port makes its calls as ${visible(port.caller)}`])
+    if (port && port.caller !== hostService && !details && !host)
+      printNotes(context, [`this port makes its calls as ${visible(port.caller)}`])
     return
   }
   const service = details ?? (await describeHost(client, hostOf(name)))
@@ -77,12 +78,13 @@ function parseAddress(target: string): HostPort {
 async function addressOf(name: UpstreamName, ports: readonly LocalPort[], call: AgentCall): Promise<Answer> {
   const { client } = call
   const port = portTo(name, ports)
+  // The name comes first, so that opening a port does not change what scripts get. A port also works without the names.
+  const host = await callableName(call, name).catch((error: unknown) => (port ? undefined : Promise.reject(error)))
+  if (host) return { name, port, host, text: host }
   if (port) return { name, port, text: hostPort(port.host, port.port) }
   const wasFiltered = client.wasFiltered
   const details = await describeHost(client, hostOf(name))
   if (details) demandKnown(details)
-  const host = await callableName(call, name)
-  if (host) return { name, port: undefined, host, text: host, details }
   throw new UserError(noPortText(name, call) + hiddenPortsText(wasFiltered))
 }
 

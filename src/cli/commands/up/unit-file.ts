@@ -95,7 +95,7 @@ export function namesUnitFile(host: Host, node: string, program: string): string
 # To change it: systemctl edit ${unitName('dns')}
 [Unit]
 Description=isthmus names: firewall rule, routes and /etc/hosts
-Before=network.target ${unitName('sidecars')}.service
+Before=network.target network-online.target ${unitName('sidecars')}.service
 StartLimitIntervalSec=0
 
 [Service]

@@ -3,11 +3,12 @@ import { createSocket } from 'node:dgram'
 import { accessSync, constants } from 'node:fs'
 import { listeningAddresses } from '../../../../lib/dial/listeners.ts'
 import { messageOf } from '../../../../lib/errors.ts'
+import { listed } from '../../../../lib/text/listed.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { poll } from '../../../poll.ts'
 import type { Host } from '../host.ts'
 import type { Phases, Report, Up } from '../step.ts'
-import { hostsPath } from './hosts-block.ts'
+import { hostsPath, parseHosts, readHosts } from './hosts-block.ts'
 import { endNames, otherOwner } from './keeper.ts'
 import { whyNamesFail } from './name-problems.ts'
 import { checkRule, conflictText, readRoutes } from './redirection.ts'
@@ -36,7 +37,7 @@ export async function dnsStep(up: Up<{ dns?: boolean }>): Promise<Phases> {
   const activate = async (): Promise<Report> => {
     const isUpgrade = former.applied?.program !== host.settings.applied?.program
     await runner.keepNames(isHostWide, isUpgrade)
-    if (!isHostWide && former.dns?.isHostWide && runner.hasRoot) endNames(host.directory, 'remove', up.warn)
+    if (!isHostWide && former.dns?.isHostWide && runner.hasRoot) removeNames(up)
     if (!isWanted) return {}
     let failure: string | undefined
     await poll(async () => (failure = await whyNamesFail(host)) === undefined, flags.dns ? waitMs.withFlag : waitMs.without)
@@ -44,6 +45,12 @@ export async function dnsStep(up: Up<{ dns?: boolean }>): Promise<Phases> {
     return complain(new UserError(`The names of --dns do not work: ${failure}. For more, read ${runner.logPlace('dns', 'sidecars')}`)) ?? {}
   }
   return { activate }
+}
+
+function removeNames({ host, warn }: Up<unknown>): void {
+  const imported = [...parseHosts(readHosts()).names.keys()].filter(name => !name.endsWith('.consul'))
+  endNames(host.directory, 'remove', warn)
+  if (imported.length > 0) warn(`programs now resolve ${listed(imported, 5)} by DNS, so their calls leave the mesh.`)
 }
 
 /** Throws if the names cannot work on this machine. */

@@ -79,6 +79,10 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
     for (const each of ['api.virtual.vendor.consul', '_api._tcp.service.vendor.peer.consul'])
       t.equal(await dig(globex, each, 'SRV'), '1 1 9000 localhost.\n', each)
     t.equal(readFileSync(globex.hostsFile, 'utf8'), hostsBefore, 'and /etc/hosts is unchanged')
+    await globex.must('down')
+    const other = globex.launch(process.execPath, '-e', "net.createServer().listen(8600, () => console.log('up'))")
+    await until('another program has the port', async () => other.log().includes('up'))
+    t.match((await globex.up('--dns')).log(), 'dig @127.0.0.1 -p 18600', 'repeating the flag moves a port that was taken')
   })
 
   await t.test('each partner is a site of its own', async t => {
@@ -162,6 +166,7 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
   })
 
   t.match(acme.shell('nft list table ip t'), 'packets 0', 'no packet to a virtual address has left the host')
+  const withNames = hosts()
   t.match(
     (await vendor.run('up --no-dns')).stderr,
     'programs now resolve db.acme.example by DNS',
@@ -169,4 +174,7 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
   )
   t.equal(hosts(), hostsBefore, '--no-dns restores /etc/hosts')
   t.notMatch(vendor.shell('nft list ruleset; ip route'), /isthmus|240\./, 'and removes the rule and the routes')
+  writeFileSync(vendor.hostsFile, withNames)
+  await vendor.must('up')
+  t.equal(hosts(), hostsBefore, 'the next run completes an interrupted --no-dns')
 })

@@ -17,7 +17,7 @@ import { poll } from '../../poll.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
 import { Foreground } from './foreground.ts'
 import type { Host } from './host.ts'
-import { endNames } from './names/keeper.ts'
+import { endNames, hasNames } from './names/keeper.ts'
 import type { Runner } from './runner.ts'
 import { demandStopped } from './supervised.ts'
 import { installedDirectory, Systemd } from './systemd.ts'
@@ -44,7 +44,7 @@ export function registerDown(program: Command, context: CliContext): void {
       const { name, joined } = host.settings
       // A root process that was killed has left the names open.
       const endOwnNames = (how: 'close' | 'remove') =>
-        host.settings.dns?.isHostWide && endNames(host.directory, how, text => context.stderr.write(`Warning: ${text}\n`))
+        hasNames(host.directory, host.settings) && endNames(host.directory, how, text => context.stderr.write(`Warning: ${text}\n`))
       if (!flags.purge) {
         await runner.stop()
         await demandStopped(host)

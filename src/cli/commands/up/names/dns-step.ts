@@ -9,8 +9,8 @@ import { poll } from '../../../poll.ts'
 import type { Host } from '../host.ts'
 import type { Phases, Report, Up } from '../step.ts'
 import { hostsPath, parseHosts, readHosts } from './hosts-block.ts'
-import { endNames, otherOwner } from './keeper.ts'
-import { whyNamesFail } from './name-problems.ts'
+import { endNames, hasNames, otherOwner } from './keeper.ts'
+import { answersQueries, whyNamesFail } from './name-problems.ts'
 import { checkRule, conflictText, readRoutes } from './redirection.ts'
 
 const usualPort = 8600
@@ -33,11 +33,13 @@ export async function dnsStep(up: Up<{ dns?: boolean }>): Promise<Phases> {
       complain(error)
     }
   }
-  host.settings.dns = isWanted ? { port: former.dns?.port ?? (await freePort(host)), isHostWide } : undefined
+  // Repeating the flag moves a port that another program has taken.
+  const keptPort = former.dns && (!flags.dns || (await answersQueries(host, former.dns.port))) ? former.dns.port : undefined
+  host.settings.dns = isWanted ? { port: keptPort ?? (await freePort(host, former.dns?.port)), isHostWide } : undefined
   const activate = async (): Promise<Report> => {
     const isUpgrade = former.applied?.program !== host.settings.applied?.program
     await runner.keepNames(isHostWide, isUpgrade)
-    if (!isHostWide && former.dns?.isHostWide && runner.hasRoot) removeNames(up)
+    if (!isHostWide && runner.hasRoot && hasNames(host.directory, former)) removeNames(up)
     if (!isWanted) return {}
     let failure: string | undefined
     await poll(async () => (failure = await whyNamesFail(host)) === undefined, flags.dns ? waitMs.withFlag : waitMs.without)
@@ -67,13 +69,13 @@ function checkMachine({ directory }: Host): void {
   checkRule()
 }
 
-async function freePort({ dnsHost }: Host): Promise<number> {
+async function freePort({ dnsHost }: Host, first = usualPort): Promise<number> {
   const isFreeForUdp = (port: number) =>
     new Promise<boolean>(resolve => {
       const socket = createSocket('udp4')
       socket.on('error', () => socket.close(() => resolve(false))).bind(port, dnsHost, () => socket.close(() => resolve(true)))
     })
-  for (let port = usualPort; port < 65_536; port += port < 10_000 ? 10_000 : 10)
+  for (let port = first; port < 65_536; port += port < 10_000 ? 10_000 : 10)
     if ((await listeningAddresses(port)).length === 0 && (await isFreeForUdp(port))) return port
   throw new UserError(`--dns finds no free port on ${dnsHost}. Check that this host has that address.`)
 }

@@ -59,7 +59,7 @@ export function withBlock(text: string, block: { owner: string; names: HostNameT
   return `${others}${/[^\n]$/.test(others) ? '\n' : ''}${wanted}`
 }
 
-/** Replaces the text `former`. It does nothing if another program has changed the file meanwhile, so the caller must check again later. */
+/** Replaces the text `former`. It does nothing if another program has changed the file meanwhile, so the caller must read it again. */
 export function writeHosts(former: string, text: string, path = hostsPath): void {
   if (text === former) return
   const bytes = Buffer.from(text, 'latin1')

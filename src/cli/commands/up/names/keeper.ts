@@ -8,11 +8,13 @@ import { join } from 'node:path'
 import { messageOf } from '../../../../lib/errors.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { decodeHostNames, hostNameLimits, hostNamesFile, type HostNameTable, nowhere } from '../../../../wire/host-names.ts'
+import type { Settings } from '../host.ts'
 import { hostsPath, parseHosts, readHosts, withBlock, writeHosts } from './hosts-block.ts'
 import { closeRedirection, conflictText, openRedirection, readRoutes, removeRedirection, toolEnvironment } from './redirection.ts'
 
 /** `checkMs` is the interval of a full check, which finds what no event reports, such as a deleted route. */
 const times = { watchMs: 200, checkMs: 5000, settleMs: 50 } as const
+const maxWrites = 5
 
 const listPath = (directory: string) => join(directory, 'sidecars', hostNamesFile)
 
@@ -37,11 +39,22 @@ export function otherOwner(directory: string): string | undefined {
   return owner !== undefined && owner !== directory && existsSync(join(owner, 'host.json')) ? owner : undefined
 }
 
+/** True if the host has names, or if an interrupted `--no-dns` has left them behind. */
+export function hasNames(directory: string, { dns }: Pick<Settings, 'dns'>): boolean {
+  if (dns?.isHostWide) return true
+  return process.getuid?.() === 0 && existsSync(hostsPath) && parseHosts(readHosts()).owner === directory
+}
+
 /** `change` gets the names of the present block, and returns undefined to remove it. */
 function editBlock(owner: string, change: (present: HostNameTable) => HostNameTable | undefined): void {
-  const text = readHosts()
-  const names = change(parseHosts(text).names)
-  writeHosts(text, withBlock(text, names && { owner, names }))
+  for (let attempt = 0; ; attempt++) {
+    const text = readHosts()
+    const names = change(parseHosts(text).names)
+    const wanted = withBlock(text, names && { owner, names })
+    if (wanted === text) return
+    if (attempt === maxWrites) throw new UserError(`another program keeps changing ${hostsPath}.`)
+    writeHosts(text, wanted)
+  }
 }
 
 const leadingNowhere = (names: HostNameTable) => new Map(Array.from(names.keys(), name => [name, nowhere]))

@@ -15,15 +15,20 @@ import { captureAt, conflictText, readRoutes } from './redirection.ts'
 
 const probeMs = 2000
 
+export async function answersQueries({ dnsHost }: Host, port: number): Promise<boolean> {
+  const resolver = new Resolver({ timeout: probeMs, tries: 1 })
+  resolver.setServers([hostPort(dnsHost, port)])
+  return (await resolver.resolve4(probe.name).catch((): string[] => [])).includes(probe.address)
+}
+
 /** Returns the first reason why no name works, as a clause. */
 export async function whyNamesFail(host: Host): Promise<string | undefined> {
   const { dns, joined } = host.settings
   if (!dns) return undefined
-  const server = hostPort(host.dnsHost, dns.port)
-  const resolver = new Resolver({ timeout: probeMs, tries: 1 })
-  resolver.setServers([server])
-  if (!(await resolver.resolve4(probe.name).catch(() => [] as string[])).includes(probe.address))
-    return `the sidecars do not answer DNS queries at ${server}${joined ? ', for which the first host must run this release too' : ''}`
+  if (!(await answersQueries(host, dns.port))) {
+    const condition = joined ? ', for which the first host must run this release too' : ''
+    return `the sidecars do not answer DNS queries at ${hostPort(host.dnsHost, dns.port)}${condition}`
+  }
   return dns.isHostWide ? whyCallsFail().catch(messageOf) : undefined
 }
 
@@ -51,7 +56,7 @@ const isExpected = ({ Consent, Share }: ImportRow) => Consent === 'listed' || Sh
 export async function nameProblems(host: Host, imports: readonly ImportRow[], up: string): Promise<StatusProblem[]> {
   const failure = await whyNamesFail(host)
   const problem = (Text: string, Advice: string) => localProblem('names-broken', Text, Advice, 'critical')
-  if (failure) return [problem(`The names of --dns do not work: ${failure}.`, `To repair them, or to see the cause: ${up}`)]
+  if (failure) return [problem(`The names of --dns do not work: ${failure}.`, `To repair them, or to see the cause: ${up} --dns`)]
   if (!host.settings.dns?.isHostWide) return []
   const { names, taken } = parseHosts(readHosts())
   const wanted = [...new Set(imports.filter(isExpected).flatMap(hostWideNames))]

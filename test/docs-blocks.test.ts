@@ -236,7 +236,7 @@ async function startDevNow(t: Test, attempts = 3): Promise<Map<string, string>> 
   return new Map([
     ['8500', find(/East: \S+:(\d+)/)],
     ['9500', find(/West: \S+:(\d+)/)],
-    ['8600', find(/dig @127.0.0.1 -p (\d+)/)],
+    ['8600', find(/dig \+short @127.0.0.1 -p (\d+)/)],
     ['8080', find(/curl \S+:(\d+)\/$/m)],
     ['9191', find(/curl -i \S+:(\d+)\/$/m)],
     ['19000', find(/sidecar of web \S+:(\d+)/)],

@@ -33,6 +33,10 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   },
   'ca-problems': { 'connect ca rotate': 'an issuer that Vault does not renew', 'connect ca set-config': 'a supplied CA that expires' },
   'capability-problems': { up: mention },
+  'dns-problem': {
+    'acl token create': 'lacks a token, and its advice works',
+    'acl set-agent-token': 'lacks a token, and its advice works',
+  },
   'dormant-entries': { 'config write': 'entry-dormant' },
   'file-problems': { apply: { notRun: 'repeats the command that has failed; see test/e2e/sharing/apply.test.ts' } },
   'guest-problems': {
@@ -119,7 +123,7 @@ const folders = words(`
   agent/backup agent/diagnostics agent/http/access agent/http/endpoints/operator agent/sharing agent/traffic cli/commands/check mesh/access`)
 const testFiles = words(`
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/traffic/lost-servers agent/traffic/targets
-  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move`)
+  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move e2e/hosts/hosts-acl`)
 const command = /(?<!of |this )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
 const changesNothing = /\b(?:catalog|status|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
 

@@ -45,6 +45,11 @@ export interface ImportRow {
   EndsAt: string
 }
 
+/** True if the peer shares the row's service with its caller, as far as this cluster knows. */
+export function isShared({ Share }: ImportRow): boolean {
+  return Share === 'active' || Share === 'unknown'
+}
+
 /** Returns the names at which the programs of a host with `up --dns` can call the row's service; none unless it is imported for them. */
 export function hostWideNames({ Service, Peer, Caller, Consent, Hosts }: ImportRow): string[] {
   const isImported = [hostService, '*'].includes(Caller) && (Consent === 'listed' || Consent === 'wildcard')

@@ -20,7 +20,7 @@ export const importsFormat = 6
 export const revocationsFormat = 7
 /** The first data format that supports pending changes of apps and ports, `https://` apps, and ports that refuse web pages. */
 export const appsFormat = 8
-/** The first data format that supports imports from all peers, and allowed origins in an import. */
+/** The first data format that supports imports from all peers, allowed origins in an import, and names without instances. */
 export const namesFormat = 9
 
 /** Keys of records that control access. They may not be rewritten for years, so the migration adds their checksums at once. */

@@ -5,7 +5,7 @@ import { listed } from '../../lib/text/listed.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { endAdvice, endText } from '../../mesh/sharing/terms.ts'
-import type { ImportRow } from '../../wire/imports.ts'
+import { type ImportRow, isShared } from '../../wire/imports.ts'
 import { isDownAtPeer } from '../catalog/imports/down-at-peer.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import { mayReadImported } from '../catalog/tables/visible-tables.ts'
@@ -70,7 +70,7 @@ export function* downImports({ tables, peerings }: TrafficScene, by: Authorizer)
   for (const { name: peer } of peerings.filter(each => each.state === 'ACTIVE')) {
     const down = tables.importedNames(peer).value.flatMap(service => outageOf(service, peer, tables) ?? [])
     if (down.length === 0) continue
-    const shared = importRowsOf(peer, tables).filter(row => row.Consent !== 'refused' && ['active', 'unknown'].includes(row.Share))
+    const shared = importRowsOf(peer, tables).filter(row => row.Consent !== 'refused' && isShared(row))
     const rows = groupBy(shared, row => row.Service)
     const advice = `Tell the operator of ${peer}; "isthmus status" there names the cause.`
     for (const { service, isOfMesh, ...problem } of down.sort((a, b) => compareText(a.service, b.service))) {

@@ -3,21 +3,16 @@
  * ingress or API gateway under its own name.
  */
 import { importsOfCaller, mayImport } from '../../mesh/authorization/imports.ts'
-import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import { hasEnded } from '../../mesh/peering/peering.ts'
 import { endAdvice, endedShareOf, endText } from '../../mesh/sharing/terms.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
+import { storedImportsOf } from '../catalog/tables/stored-imports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 /** The name in the proxy's certificate. */
 export function callerOf({ kind, service, proxy }: NodeService): string {
   return kind === 'connect-proxy' ? (proxy.destinationServiceName ?? '') : service
-}
-
-/** The entries that decide about the calls to one peer: its own, and that of `*`. */
-export function importEntriesOf(peer: string, builder: SnapshotBuilder, tables: SnapshotContext['tables']): ImportedServices[] {
-  return [peer, '*'].flatMap(name => builder.read(tables.configEntry('imported-services', name)) ?? [])
 }
 
 /** The caller's name if it may not call the service; otherwise undefined. */
@@ -28,7 +23,7 @@ export function refusedCaller(
   builder: SnapshotBuilder,
   { tables }: SnapshotContext,
 ): string | undefined {
-  return mayImport(importEntriesOf(peer, builder, tables), callerOf(proxy), service, peer) ? undefined : callerOf(proxy)
+  return mayImport(storedImportsOf(peer, tables, builder), callerOf(proxy), service, peer) ? undefined : callerOf(proxy)
 }
 
 /** Returns the protocol and an error text if the peer has reported that it no longer shares the service with this caller. */

@@ -13,7 +13,7 @@ import { isHostLabel } from '../../mesh/names/partner-sites.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { names, type NameResource, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { hostNameLimits } from '../../wire/host-names.ts'
-import { importEntriesOf } from './consent.ts'
+import { storedImportsOf } from '../catalog/tables/stored-imports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 /** Returns undefined unless this is the sidecar of `host` on a node with `up --dns`. */
@@ -44,7 +44,7 @@ export function addHostWideNames(
     const address = part.read(tables.virtualIp(service, peer)) ?? part.read(tables.reservations.of({ service, peer }))?.address
     if (!withPort.has(portTarget(target)))
       add({ ...target, destinationType: 'service', meshGateway: {}, config: { [holdPortKey]: true } }, part)
-    else if (!isImportedForHost(importEntriesOf(peer, part, tables), service, peer))
+    else if (!isImportedForHost(storedImportsOf(peer, tables, part), service, peer))
       return { address, refusal: { reason: 'not-imported', text: importRefusal(hostService, { service, peer }) } }
     return { address, upstream: names.upstream(service, peer) }
   }
@@ -64,7 +64,7 @@ export function addHostWideNames(
 
 /** Lists the services that the operator has named, and a limited number of those that the peer shares or has shared. */
 function servicesWithNames(peer: string, builder: SnapshotBuilder, { tables }: SnapshotContext): string[] {
-  const entries = importEntriesOf(peer, builder, tables)
+  const entries = storedImportsOf(peer, tables, builder)
   const items = entries.find(each => each.name === peer)?.services ?? []
   const named = items.flatMap(({ name }) => (name.endsWith('*') ? [] : nameKey(name)))
   const patterns = importedHosts(entries).filter(each => each.service.endsWith('*'))

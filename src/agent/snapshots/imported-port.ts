@@ -3,11 +3,11 @@ import { importedHosts, importedOrigins } from '../../mesh/authorization/imports
 import { allowedOrigins } from '../../mesh/catalog/managed-service.ts'
 import type { Upstream } from '../../mesh/catalog/service.ts'
 import { holdPortKey } from '../../mesh/catalog/single-host.ts'
-import { coversService, servicePlaceholder } from '../../mesh/names/imported-hosts.ts'
+import { hostsOfService } from '../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { protocolIn } from '../../mesh/sharing/terms.ts'
 import type { UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
-import { importEntriesOf } from './consent.ts'
+import { storedImportsOf } from '../catalog/tables/stored-imports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 export function webAccessOf(
@@ -19,11 +19,9 @@ export function webAccessOf(
   if (own === undefined && !isHostWide) return {}
   const { destinationName, destinationPeer: peer = '' } = upstream
   const service = nameKey(destinationName)
-  const entries = importEntriesOf(peer, builder, tables)
+  const entries = storedImportsOf(peer, tables, builder)
   const origins = [...new Set([...(own ?? []), ...importedOrigins(entries, service, peer)])]
-  const hosts = importedHosts(entries)
-    .filter(each => coversService(each.service, service))
-    .map(({ host }) => host.replace(servicePlaceholder, () => `${service}.`))
+  const hosts = hostsOfService(importedHosts(entries), { service, peer: nameKey(peer) })
   return { ...(own && { webAccess: { origins, hosts } }), ...(isHostWide && { nameAccess: { origins, hosts } }) }
 }
 

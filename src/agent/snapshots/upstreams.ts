@@ -12,8 +12,9 @@ import { protocolIn } from '../../mesh/sharing/terms.ts'
 import { addressOf, names, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import { isDownAtPeer } from '../catalog/imports/down-at-peer.ts'
 import { ReadSet } from '../catalog/tables/read-set.ts'
+import { storedImportsOf } from '../catalog/tables/stored-imports.ts'
 import { addLocalUpstream } from './chains.ts'
-import { endedShare, importEntriesOf, refusedCaller } from './consent.ts'
+import { endedShare, refusedCaller } from './consent.ts'
 import { allDown, isDown, ownGatewayEndpoints, localityOf, wanEndpoints } from './endpoints.ts'
 import { addHostWideNames, hostWideOf, isImportedForHost } from './host-wide-names.ts'
 import { webAccessOf, heldTarget } from './imported-port.ts'
@@ -81,7 +82,7 @@ function addPeered(dialled: Dialled, builder: SnapshotBuilder, context: Snapshot
 function unimportedName({ upstream, isOnDemand, isHostWide }: Dialled, builder: SnapshotBuilder, context: SnapshotContext) {
   const { tables } = context
   const { destinationName: service, destinationPeer: peer = '' } = upstream
-  if (!isHostWide || !isOnDemand || isImportedForHost(importEntriesOf(peer, builder, tables), service, peer)) return undefined
+  if (!isHostWide || !isOnDemand || isImportedForHost(storedImportsOf(peer, tables, builder), service, peer)) return undefined
   // After offboarding, an import would not help.
   if (!builder.read(tables.peering(peer))) return heldTarget(upstream, builder, context)
   const protocol = peerProtocol(service, peer, tables, builder)

@@ -10,7 +10,7 @@ import { nearName } from '../../lib/text/near-name.ts'
 import { pagesText } from '../../mesh/match/allowed-origin.ts'
 import { coversService } from '../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
-import { importsPath, type ImportRow } from '../../wire/imports.ts'
+import { importsPath, type ImportRow, isShared } from '../../wire/imports.ts'
 import { checkFormat, say, table, type AgentCall } from '../command.ts'
 import { printNotes } from '../known-names.ts'
 
@@ -69,7 +69,7 @@ export function originLines(rows: readonly ImportRow[]): string[] {
 /** Returns a note for each newly imported service that the peer does not share. This is not an error, because the peer may share it later. */
 export async function unsharedNotes(client: AgentClient, peer: string, services: readonly string[]): Promise<string[]> {
   const rows = (await readImports(client)).filter(row => row.Peer === peer)
-  const shared = rows.flatMap(row => (row.Share === 'active' || row.Share === 'unknown' ? row.Service : []))
+  const shared = rows.filter(isShared).map(row => row.Service)
   return services.flatMap(name => {
     if (rows.length === 0 || shared.some(each => coversService(name, each))) return []
     if (rows.some(row => row.Service === nameKey(name) && (row.Share === 'expired' || row.Share === 'withdrawn')))

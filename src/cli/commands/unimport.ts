@@ -13,9 +13,10 @@ import { KnownNames, printNotes } from '../known-names.ts'
 import { ImportEntries, targetsOf, unconfirmedText, type ImportFlags } from './import-entries.ts'
 import { closePortsOf, servicesWithPorts } from './import-ports.ts'
 
-/** What the command withdraws from one peer. Empty `services` means all. */
+/** The imports and ports that one run of `isthmus unimport` removes for one peer. */
 interface Withdrawal {
   peer: string
+  /** The services named on the command line. Empty with `--peer`, which stands for all services of the peer. */
   services: string[]
   /** The named services that have a port. */
   ports: string[]

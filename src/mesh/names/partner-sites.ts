@@ -13,8 +13,8 @@ export interface PartnerSites {
   peerOfName(name: string): string | undefined
 }
 
-/** The addresses at which a browser finds a port under a name in `localhost`. */
-const localhostAddresses = new Set(['127.0.0.1', '::1', '0.0.0.0', '::'])
+/** The bind addresses with which a port is reached under the name `localhost`. */
+export const localhostAddresses = new Set(['127.0.0.1', '::1', '0.0.0.0', '::'])
 
 /** A partner chooses the names of its services, so only a single DNS label may become part of a host name. */
 export function isHostLabel(service: string): boolean {

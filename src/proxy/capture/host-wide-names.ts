@@ -7,7 +7,9 @@ import { groupBy } from '../../lib/collections/group-by.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { replaceFile } from '../../lib/host/replace-file.ts'
 import type { Logger } from '../../lib/log.ts'
+import { addressBytes, addressText } from '../../lib/net/address-bytes.ts'
 import { hostKey, hostsOfService } from '../../mesh/names/imported-hosts.ts'
+import { localhostAddresses } from '../../mesh/names/partner-sites.ts'
 import { hostOf, parseMeshName } from '../../mesh/plan/mesh-names.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import { isVirtualAddress } from '../../mesh/plan/virtual-address.ts'
@@ -68,7 +70,7 @@ export class HostWideNames {
       reply(query, rcodes.noError, query.type === rrTypes.a ? [{ type: 'A', name: query.name, ttl: 0, address }] : [])
     if (host === probe.name) return withAddress(probe.address)
     const hex = /^([\da-f]{8})\.addr\.consul$/.exec(host)?.[1]
-    if (hex) return withAddress(Buffer.from(hex, 'hex').join('.'))
+    if (hex) return withAddress(addressText(Buffer.from(hex, 'hex')))
     const [, underscored, plain, peer] = serviceName.exec(host) ?? []
     const name = peer ? { service: underscored ?? plain!, peer } : parseMeshName(host, this.#plan?.self)
     if (name === undefined) return reply(query, host.endsWith('.consul') ? rcodes.nameError : rcodes.refused)
@@ -81,9 +83,9 @@ export class HostWideNames {
 
 /** Returns the answer and the additional records. Every resolver knows `localhost`, whereas only this server knows `addr.consul`. */
 function portRecords(name: string, { address, port }: { address: string; port: number }): [DnsRecord[], DnsRecord[]] {
-  const isLocalhost = ['127.0.0.1', '0.0.0.0', '::', '::1'].includes(address)
+  const isLocalhost = localhostAddresses.has(address)
   if (!isLocalhost && address.includes(':')) return [[], []]
-  const target = isLocalhost ? 'localhost.' : `${Buffer.from(address.split('.').map(Number)).toString('hex')}.addr.consul.`
+  const target = isLocalhost ? 'localhost.' : `${addressBytes(address).toString('hex')}.addr.consul.`
   const reached: DnsRecord =
     address === '::1'
       ? { type: 'AAAA', name: target, ttl: 0, address }

@@ -1,7 +1,10 @@
-/** The paths of Node and of the program, for processes that start later. */
+/** The paths of Node, of the program and of system tools, for processes that start later. */
 import { createHash } from 'node:crypto'
 import { existsSync, readFileSync, realpathSync } from 'node:fs'
 import { delimiter, dirname, isAbsolute, join } from 'node:path'
+
+/** The environment for tools such as `useradd` and `nft`, which a user's PATH may lack. */
+export const toolEnvironment = { PATH: `${process.env['PATH']}:/usr/sbin:/sbin` }
 
 export function programPath(): string {
   return realpathSync(process.argv[1]!)

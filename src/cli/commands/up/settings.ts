@@ -90,9 +90,14 @@ async function moveTakenPorts(host: Host, held: ReadonlySet<number>): Promise<vo
   }
   for (const [name, usual] of Object.entries(host.ports)) {
     let port = usual
-    while (!held.has(port) && (await isTaken(port))) port += port < 10_000 ? 10_000 : 10
+    while (!held.has(port) && (await isTaken(port))) port = nextPort(port)
     if (port !== usual) host.settings.ports = { ...host.settings.ports, [name]: port }
   }
+}
+
+/** Returns the port to try if this one is taken, such as 18501 for 8501. */
+export function nextPort(port: number): number {
+  return port + (port < 10_000 ? 10_000 : 10)
 }
 
 async function isCentralMetricsPort(host: Host, port: number): Promise<boolean> {

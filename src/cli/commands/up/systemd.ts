@@ -6,7 +6,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import type { CliContext } from '../../context.ts'
 import { interruptible } from '../../process/interruption.ts'
 import { roles, type Host, type Part, type Role } from './host.ts'
-import { nodePath, programPath } from './installation.ts'
+import { nodePath, programPath, toolEnvironment } from './installation.ts'
 import type { Runner } from './runner.ts'
 import { demandOnlyRootWrites, demandReadableByUnits } from './unit-access.ts'
 import { environmentFiles } from './unit-environment.ts'
@@ -213,7 +213,7 @@ function giveBackups(directory: string | undefined, user: string): void {
 }
 
 function attempt(program: string, ...args: string[]) {
-  const result = spawnSync(program, args, { encoding: 'utf8', env: { PATH: `${process.env['PATH']}:/usr/sbin:/sbin` } })
+  const result = spawnSync(program, args, { encoding: 'utf8', env: toolEnvironment })
   if (result.error) throw new UserError(`Cannot run ${program} (${result.error.message}). Install it, or add --foreground.`)
   return result
 }

@@ -4,7 +4,6 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { importedHosts } from '../../../../mesh/authorization/imports.ts'
 import { hostsOfService } from '../../../../mesh/names/imported-hosts.ts'
 import { hostOf, parseMeshName } from '../../../../mesh/plan/mesh-names.ts'
-import { protocolIn } from '../../../../mesh/sharing/terms.ts'
 import type { UpstreamName } from '../../../../mesh/snapshot/snapshot.ts'
 import { resolvePath, type ResolvedName } from '../../../../wire/resolved-name.ts'
 import { mayReadImported } from '../../../catalog/tables/visible-tables.ts'
@@ -12,7 +11,7 @@ import { ownerOfAddress } from '../../../snapshots/derived-addresses.ts'
 import { SnapshotBuilder, type SnapshotTables } from '../../../snapshots/snapshot-builder.ts'
 import { refusalOf } from '../../../snapshots/subscribed-names.ts'
 import { tokenTables } from '../../../snapshots/token-tables.ts'
-import { peerMetaOf } from '../../../snapshots/upstreams.ts'
+import { peerProtocol } from '../../../snapshots/upstreams.ts'
 import { badRequest } from '../../errors.ts'
 import { permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
@@ -42,9 +41,8 @@ function resolve({ agent, caller, query, unfiltered }: Call): ResolvedName {
 }
 
 function protocolOf({ service, peer, partition }: UpstreamName, tables: SnapshotTables): string {
-  if (peer === '') return (partition === undefined ? tables : tables.foreign(partition)).protocol(service).value
-  const current = peerMetaOf(tables.connectInstances(service, peer).value)?.protocol
-  return current ?? tables.importedName(service, peer).value?.lastProtocol ?? protocolIn(tables.peering(peer).value?.terms, service)
+  if (peer !== '') return peerProtocol(service, peer, tables)
+  return (partition === undefined ? tables : tables.foreign(partition)).protocol(service).value
 }
 
 export const resolveRoute: Route = {

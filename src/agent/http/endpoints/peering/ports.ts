@@ -15,6 +15,7 @@ import { siteUrl } from '../../../../mesh/names/partner-sites.ts'
 import { nameKey, isSameName, sidecarId } from '../../../../mesh/names/service-name.ts'
 import { importDiff, withImport, withOrigins } from '../../../../mesh/sharing/import-items.ts'
 import { PortRemoval, PortRequest, type PortResult, portsPath } from '../../../../wire/apps.ts'
+import { isShared } from '../../../../wire/imports.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { demandFreePort, findFreePort, isAutoPort, isPortOpen, requestedPort } from '../../../apps/local-port.ts'
 import { storedImportsOf } from '../../../catalog/tables/stored-imports.ts'
@@ -122,7 +123,7 @@ async function demandBound(call: Call, port: Upstream): Promise<void> {
 /** Throws if other services may call the peer now, because the first import from a peer refuses every call that it does not list. */
 function refuseCuttingOff(peer: string, tables: Tables): void {
   const losing = importRowsOf(peer, tables).filter(
-    row => row.Caller !== hostService && row.Consent !== 'refused' && !row.IsFromAllPeers && ['active', 'unknown'].includes(row.Share),
+    row => row.Caller !== hostService && row.Consent !== 'refused' && !row.IsFromAllPeers && isShared(row),
   )
   if (losing.length === 0) return
   const commands = losing.map(row => `  ${visible(importCommand(row.Caller, { service: row.Service, peer }))}\n`)

@@ -7,6 +7,7 @@ import { listed } from '../../../../lib/text/listed.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { poll } from '../../../poll.ts'
 import type { Host } from '../host.ts'
+import { nextPort } from '../settings.ts'
 import type { Phases, Report, Up } from '../step.ts'
 import { hostsPath, parseHosts, readHosts } from './hosts-block.ts'
 import { endNames, hasNames, otherOwner } from './keeper.ts'
@@ -75,7 +76,7 @@ async function freePort({ dnsHost }: Host, first = usualPort): Promise<number> {
       const socket = createSocket('udp4')
       socket.on('error', () => socket.close(() => resolve(false))).bind(port, dnsHost, () => socket.close(() => resolve(true)))
     })
-  for (let port = first; port < 65_536; port += port < 10_000 ? 10_000 : 10)
+  for (let port = first; port < 65_536; port = nextPort(port))
     if ((await listeningAddresses(port)).length === 0 && (await isFreeForUdp(port))) return port
   throw new UserError(`--dns finds no free port on ${dnsHost}. Check that this host has that address.`)
 }

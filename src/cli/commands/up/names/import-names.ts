@@ -5,17 +5,15 @@ import { listed } from '../../../../lib/text/listed.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { coversService } from '../../../../mesh/names/imported-hosts.ts'
-import { hostWideNames } from '../../../../wire/imports.ts'
+import { hostWideNames, isShared } from '../../../../wire/imports.ts'
+import type { StatusProblem } from '../../../../wire/status.ts'
 import { type AgentCall, say } from '../../../command.ts'
 import { printNotes } from '../../../known-names.ts'
 import { poll } from '../../../poll.ts'
-import type { ImportFlags } from '../../import-entries.ts'
+import type { ImportFlags, Targets } from '../../import-entries.ts'
 import { readImports } from '../../import-list.ts'
 import { hostOfClient } from '../host.ts'
 import { nameProblems } from './name-problems.ts'
-
-/** The services by peer. */
-type Targets = ReadonlyMap<string, readonly string[]>
 
 const waitMs = 5000
 
@@ -30,9 +28,9 @@ export async function awaitNames({ client, context }: AgentCall, targets: Target
     [...(targets.get(peer) ?? []), ...(targets.get('*') ?? [])].some(each => coversService(each, service))
   const rows = (await readImports(client)).filter(row => isNamed(row.Service, row.Peer) && hostWideNames(row).length > 0)
   if (rows.length === 0) return []
-  let problems: Awaited<ReturnType<typeof nameProblems>> = []
+  let problems: StatusProblem[] = []
   if (await poll(async () => (problems = await nameProblems(host, rows, 'isthmus up')).length === 0, waitMs))
-    return [...new Set(rows.filter(row => row.Share === 'active' || row.Share === 'unknown').flatMap(hostWideNames))]
+    return [...new Set(rows.filter(isShared).flatMap(hostWideNames))]
   throw new UserError(problems.flatMap(each => [each.Text, each.Advice]).join('\n'))
 }
 

@@ -9,8 +9,9 @@ import { messageOf } from '../../../../lib/errors.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { decodeHostNames, hostNameLimits, hostNamesFile, type HostNameTable, nowhere } from '../../../../wire/host-names.ts'
 import type { Settings } from '../host.ts'
+import { toolEnvironment } from '../installation.ts'
 import { hostsPath, parseHosts, readHosts, withBlock, writeHosts } from './hosts-block.ts'
-import { closeRedirection, conflictText, openRedirection, readRoutes, removeRedirection, toolEnvironment } from './redirection.ts'
+import { closeRedirection, conflictText, openRedirection, readRoutes, removeRedirection } from './redirection.ts'
 
 /** `checkMs` is the interval of a full check, which finds what no event reports, such as a deleted route. */
 const times = { watchMs: 200, checkMs: 5000, settleMs: 50 } as const

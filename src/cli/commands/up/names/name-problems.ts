@@ -6,7 +6,7 @@ import { messageOf } from '../../../../lib/errors.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import { listed } from '../../../../lib/text/listed.ts'
 import { hostNameLimits, probe } from '../../../../wire/host-names.ts'
-import { hostWideNames, type ImportRow } from '../../../../wire/imports.ts'
+import { hostWideNames, type ImportRow, isShared } from '../../../../wire/imports.ts'
 import type { StatusProblem } from '../../../../wire/status.ts'
 import { localProblem } from '../../../local-problem.ts'
 import type { Host } from '../host.ts'
@@ -50,7 +50,7 @@ async function whyCallsFail(): Promise<string | undefined> {
 }
 
 /** A service that the operator has named has its names even while it is not shared. */
-const isExpected = ({ Consent, Share }: ImportRow) => Consent === 'listed' || Share === 'active' || Share === 'unknown'
+const isExpected = (row: ImportRow) => row.Consent === 'listed' || isShared(row)
 
 /** `up` is the command for this host. */
 export async function nameProblems(host: Host, imports: readonly ImportRow[], up: string): Promise<StatusProblem[]> {

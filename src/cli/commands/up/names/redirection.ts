@@ -5,7 +5,8 @@
 import { spawnSync } from 'node:child_process'
 import { UserError } from '../../../../lib/user-error.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
-import { captureAddress, capturePorts } from '../../../../mesh/plan/transparent.ts'
+import { captureAddress, capturePorts, virtualNetwork } from '../../../../mesh/plan/transparent.ts'
+import { toolEnvironment } from '../installation.ts'
 
 /** 240.0.0.0/4 without 255.0.0.0/8, which has the broadcast address and no virtual ones. */
 const networks = ['240.0.0.0/5', '248.0.0.0/6', '252.0.0.0/7', '254.0.0.0/8']
@@ -27,8 +28,6 @@ const rules = `${withoutRules}${table} {
   chain refuse { type filter hook output priority -98; ${inRange} reject; }
 }
 `
-
-export const toolEnvironment = { PATH: `${process.env['PATH']}:/usr/sbin:/sbin` }
 
 function attempt(program: 'ip' | 'nft', args: string[], input?: string) {
   const result = spawnSync(program, args, { encoding: 'utf8', env: toolEnvironment, input, timeout: 10_000 })
@@ -56,7 +55,7 @@ export interface Routes {
 
 /** Needs no privilege. */
 export function readRoutes(): Routes {
-  const lines = run('ip', ['-4', 'route', 'show', 'table', 'all', 'root', '240.0.0.0/4']).split('\n')
+  const lines = run('ip', ['-4', 'route', 'show', 'table', 'all', 'root', virtualNetwork]).split('\n')
   const own = lines.filter(line => line.includes(metric))
   const hasAll = (type: string) => networks.every(network => own.some(line => line.startsWith(`${type}${network} `)))
   const isUsed = (line: string) => /^(?:local )?2(?:4\d|5[0-4])\./.test(line) && !line.includes(metric)

@@ -21,7 +21,10 @@ export const benchmarks = {
   size: at('size', 'an agent with 50,000 instances, 10,000 intentions and 100 peers, beside a tenth of each'),
   guests: at('guests', 'CPU of a handshake and of a share, and memory, with 10 and 1,000 guests'),
   hub: at('peers/hub', 'CPU of a share, a new peer and a root rotation at a hub with 10, 100 and 1,000 peers'),
-  fleet: at('fleet/main', "a vendor's traffic, CPU and memory for 10, 100 and 1,000 idle customers, its restart and upgrade; needs root"),
+  fleet: at(
+    'fleet/main',
+    "a vendor's traffic, CPU and memory for 10, 100 and 1,000 idle customers, its restart and upgrade; one customer's trouble; needs root",
+  ),
   names: at('fleet/names', 'the first call to a name of `up --dns`, with 10 and 200 customers; needs root'),
   partitions: at('partitions', '200 admin partitions of 100 services, beside the same services in one'),
   hosts: at('hosts/main', 'the cost to a server of 1,000 client agents'),

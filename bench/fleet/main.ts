@@ -2,11 +2,11 @@
  * What idle customers cost a vendor on `isthmus up`. Each customer has a share in both directions, and each share was called once. CPU and
  * PSS are those of the agent, the gateway and the sidecars; figures per customer are increases over the vendor with one.
  * `--customers 10,100,1000`; `--build OTHER/dist` runs beside this build, up to `--other-customers`. Needs root.
+ * `--only trouble` and `--only recovery` run trouble.ts or recovery.ts instead.
  */
 import { spawn } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
-import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
@@ -15,15 +15,21 @@ import { cpuMicros } from '../machine/process.ts'
 import { quantile } from '../path/statistics.ts'
 import { Fleet, probedCustomers } from './fleet.ts'
 import { MemoryLimit } from './memory-limit.ts'
+import { measureRecovery } from './recovery.ts'
+import { measureTrouble } from './trouble.ts'
 
 const { values } = parseArgs({
   options: {
-    customers: { type: 'string', default: '10,100,1000' },
+    only: { type: 'string', default: 'idle' },
+    customers: { type: 'string' },
     'other-customers': { type: 'string', default: '10,100' },
     build: { type: 'string', multiple: true, default: [] },
     inside: { type: 'string' },
   },
 })
+const usualSizes: Record<string, string> = { idle: '10,100,1000', trouble: '200', recovery: '1000' }
+if (!Object.hasOwn(usualSizes, values.only)) throw new Error('--only takes idle, trouble or recovery')
+const sizes = values.customers ?? usualSizes[values.only]!
 const ownBuild = resolve(import.meta.dirname, '../..')
 const quietMs = 90_000
 const changes = 9
@@ -33,7 +39,6 @@ const sampledCustomers = 100
 const sum = (all: number[]) => all.reduce((a, b) => a + b, 0)
 const byRole = (all: number[]) => `${sum(all).toFixed(0)} (${all.map(each => each.toFixed(0)).join(' + ')})`
 const report = (fleet: Fleet, text: string) => console.log(`${values.inside}, ${fleet.size} customers: ${text}`)
-const pssMiB = (pid: number) => Number(/Pss: +(\d+)/.exec(readFileSync(`/proc/${pid}/smaps_rollup`, 'utf8'))![1]) / 1024
 
 async function observe(fleet: Fleet, work: () => Promise<unknown>): Promise<{ cpuMs: number[]; seconds: number }> {
   const [before, beganMs] = [fleet.pids.map(cpuMicros), performance.now()]
@@ -46,7 +51,7 @@ async function idleCost(fleet: Fleet) {
   const before = fleet.wireBytes
   const { cpuMs, seconds } = await observe(fleet, () => delay(60_000))
   const dailyMB = (((fleet.wireBytes - before) / seconds) * 86_400) / 1e6 / fleet.size
-  return { cpu: cpuMs.map(ms => ms / seconds), pss: fleet.pids.map(pssMiB), dailyMB }
+  return { cpu: cpuMs.map(ms => ms / seconds), pss: fleet.memoryMiB, dailyMB }
 }
 
 /** Returns the median CPU time of a change, less that of being idle. */
@@ -100,18 +105,18 @@ async function restart(fleet: Fleet, limit: MemoryLimit): Promise<void> {
 
 async function callAll(fleet: Fleet, limit: MemoryLimit): Promise<void> {
   await delay(quietMs)
-  report(fleet, `with a limit of ${limitMiB} MiB, idle ${byRole(fleet.pids.map(pssMiB))} MiB`)
+  report(fleet, `with a limit of ${limitMiB} MiB, idle ${byRole(fleet.memoryMiB)} MiB`)
   const results: boolean[] = []
   const { seconds } = await observe(fleet, () => forEachOf(fleet.size, async number => void results.push(await fleet.works(number)), 2))
   const failures = `${results.filter(isOk => !isOk).length} pairs of calls failed, ${limit.killedProcesses} processes were killed`
-  report(fleet, `after a call to every share in ${seconds.toFixed(0)} s, ${byRole(fleet.pids.map(pssMiB))} MiB; ${failures}`)
+  report(fleet, `after a call to every share in ${seconds.toFixed(0)} s, ${byRole(fleet.memoryMiB)} MiB; ${failures}`)
 }
 
-async function measure(fleet: Fleet): Promise<void> {
+async function measureIdle(fleet: Fleet): Promise<void> {
   await fleet.startVendor()
   await fleet.add()
   const base = await idleCost(fleet)
-  for (const size of values.customers.split(',').map(Number)) {
+  for (const size of sizes.split(',').map(Number)) {
     // Release 92ab3a5 can lose a port if two are opened at once.
     await forEachOf(size - fleet.size, () => fleet.add(), values.inside === ownBuild ? 6 : 1)
     const { cpu, pss, dailyMB } = await idleCost(fleet)
@@ -134,13 +139,15 @@ async function measure(fleet: Fleet): Promise<void> {
 }
 
 async function runInNamespaces(build: string, customers: string): Promise<void> {
-  const command = [process.execPath, import.meta.filename, '--inside', resolve(build), '--customers', customers]
+  const command = [process.execPath, import.meta.filename, '--inside', resolve(build), '--customers', customers, '--only', values.only]
   const child = spawn('unshare', ['--net', '--mount', '--pid', '--fork', '--mount-proc', '--kill-child', ...command], { stdio: 'inherit' })
   if ((await once(child, 'exit'))[0] !== 0) process.exitCode = 1
 }
 
-if (values.inside) await measure(new Fleet(values.inside)).then(() => process.exit())
-await Promise.all([
-  runInNamespaces(ownBuild, values.customers),
-  ...values.build.map(build => runInNamespaces(build, values['other-customers'])),
-])
+if (values.inside) {
+  const fleet = new Fleet(values.inside)
+  const part = { trouble: measureTrouble, recovery: measureRecovery }[values.only] ?? measureIdle
+  await part(fleet, Number(sizes), text => report(fleet, text))
+  process.exit()
+}
+await Promise.all([runInNamespaces(ownBuild, sizes), ...values.build.map(build => runInNamespaces(build, values['other-customers']))])

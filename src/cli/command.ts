@@ -201,3 +201,8 @@ export function table(rows: readonly (readonly string[])[], gap = 2): string {
   const line = (row: readonly string[]) => row.map((cell, i) => (i === row.length - 1 ? cell : cell.padEnd(widths[i]! + gap))).join('')
   return rows.map(line).join('\n')
 }
+
+export function parseConnectionCount(text: string): number {
+  if (!/^[1-9]\d{0,6}$/.test(text)) throw new InvalidArgumentError('write a number from 1 to 9999999.')
+  return Number(text)
+}

@@ -55,6 +55,7 @@ class MeshGateway extends ProxyBase implements RunningGateway {
       sockets,
       connections: this.connections,
       quotaCounters: this.quotaCounters,
+      partners: this.partners,
       earliestMs: () => this.control.earliestMs(),
       reportWay,
       firstWorker: options.sockets?.firstWorker,

@@ -18,7 +18,7 @@ import type { Failure } from './control/snapshot-client.ts'
 import { ConnectionRegistry, type Door } from './io/connection-set.ts'
 import { QuotaCounters } from './quotas/quota-counters.ts'
 import { quotaHandover } from './quotas/quota-handover.ts'
-import { connectionLimit, withInboundLimit } from './connection-limit.ts'
+import { PartnerLimits, type SharedLimits } from './quotas/partner-limits.ts'
 import { ListeningSockets, type SocketSource } from './sockets/listening-sockets.ts'
 import { ProxyMetrics } from './telemetry/metrics.ts'
 import { MetricsOutlets } from './telemetry/metrics-outlets.ts'
@@ -90,7 +90,7 @@ export interface ProcessProxy extends Omit<RunningProxy, 'ready'> {
 
 export interface SharedOptions {
   /** Set if other sidecars run in this process. */
-  shared?: { maxConnections: number }
+  shared?: SharedLimits
 }
 
 /** A promise that is settled from outside. Its rejection need not be handled. */
@@ -120,6 +120,7 @@ export abstract class ProxyBase implements RunningProxy {
   protected readonly sockets: ListeningSockets
   protected readonly connections: ConnectionRegistry
   protected readonly quotaCounters: QuotaCounters
+  protected readonly partners: PartnerLimits
   protected closed = false
   readonly #admin: ProxyOptions['admin']
   readonly #report: TakeReport | undefined
@@ -141,8 +142,9 @@ export abstract class ProxyBase implements RunningProxy {
     const { shared } = options
     this.metrics = new ProxyMetrics(component, shared && options.proxyId)
     this.connections = new ConnectionRegistry(this.metrics.gauges.open)
-    const plan = () => this.control.plan
-    this.sockets = new ListeningSockets(options.sockets, shared && connectionLimit(shared.maxConnections, plan, this.metrics, this.logger))
+    this.metrics.limits.logTo(this.logger)
+    this.partners = new PartnerLimits(this.metrics, shared)
+    this.sockets = new ListeningSockets(options.sockets, shared && this.partners.admitSocket)
     this.sockets.onFailureCleared = () => this.checkReady()
     this.quotaCounters = new QuotaCounters(options.sockets?.siblings)
     if (options.sockets) quotaHandover.add(options.proxyId, this.quotaCounters)
@@ -158,7 +160,7 @@ export abstract class ProxyBase implements RunningProxy {
     })
     this.control = new Control({
       ...options,
-      ...(shared && { deletesCache: true, adapt: self => withInboundLimit(self, shared.maxConnections) }),
+      ...(shared && { deletesCache: true }),
       metrics: this.metrics,
       isEnding: () => this.#draining || this.closed,
       onAsks: asks => this.recorder.updateTaps(options.proxyId, asks?.['taps']),
@@ -297,6 +299,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.closed = true
     this.control.close()
     quotaHandover.delete(this.quotaCounters)
+    this.partners.close()
     this.sockets.stop()
     this.closeServers()
     this.#readiness.fail(new MeshError('unavailable', 'the proxy was closed'))
@@ -374,6 +377,7 @@ export abstract class ProxyBase implements RunningProxy {
   #applyChange(plan: Plan, identity: ProxyIdentity | undefined): void {
     if (this.closed) return
     this.metrics.setSelf(plan.self)
+    this.partners.update(plan)
     this.recorder.update(plan)
     this.#applyOutlets(plan.self)
     this.apply(plan, identity)

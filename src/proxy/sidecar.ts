@@ -99,7 +99,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
 
   constructor(options: SidecarOptions & SharedOptions, link?: AppLink) {
     super('sidecar', { ...options, kind: 'sidecar' })
-    const { metrics, recorder, logger, sockets, connections } = this
+    const { metrics, recorder, logger, sockets, connections, partners } = this
     const limits = options.limits ? { limits: options.limits } : {}
     // Each kind of connection gets its own CPU budget, so that a session's pings do not wait behind thousands of clients.
     const newBudget = () => options.shared && new CpuBudget()
@@ -111,6 +111,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       ...limits,
       connections: connections.group('inbound'),
       quotaCounters: this.quotaCounters,
+      partners,
       earliestMs: () => this.control.earliestMs(),
       refusesCallers: options.refusesCallers,
       isInPod: options.isInPod,
@@ -129,6 +130,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       sockets,
       connections,
       ...limits,
+      partners,
       countConnection: link?.countOutbound,
       hasSpares: link !== undefined,
       cpuBudget: newBudget(),

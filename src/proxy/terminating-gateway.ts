@@ -68,6 +68,7 @@ class TerminatingGateway extends ProxyBase {
       dnsServers,
       metrics,
       recorder,
+      partners: this.partners,
       logger,
       quotaCounters: this.quotaCounters,
       earliestMs: () => this.control.earliestMs(),
@@ -147,8 +148,14 @@ class TerminatingGateway extends ProxyBase {
 
   #accept(socket: Socket): void {
     socket.on('error', () => {})
-    if (this.#sockets.size >= gatewayLimits.maxConnections) return this.#refuse(socket, 'limit')
-    if (this.#waiting.size >= maxWaiting) this.#refuse(this.#waiting.keys().next().value!, 'limit')
+    if (this.#sockets.size >= gatewayLimits.maxConnections) {
+      this.metrics.limits.reached('process-connections', '', gatewayLimits.maxConnections)
+      return this.#refuse(socket, 'limit')
+    }
+    if (this.#waiting.size >= maxWaiting) {
+      this.metrics.limits.reached('handshakes', '', maxWaiting)
+      this.#refuse(this.#waiting.keys().next().value!, 'limit')
+    }
     const timer = setTimeout(() => this.#refuse(socket, waiting.serverName ? 'not-ready' : 'timeout'), gatewayLimits.peekMs)
     const waiting: { serverName?: string; timer: NodeJS.Timeout } = { timer }
     this.#sockets.add(socket)

@@ -10,6 +10,8 @@ export const HostSidecar = z.object({
   service: z.string(),
   listen: z.object({ address: z.string(), port: z.number() }),
   httpProxyPort: z.number().optional(),
+  /** The value of `isthmus up --max-connections`. */
+  maxConnections: z.number().optional(),
   /** Whether a dedicated process runs this sidecar instead. */
   isDedicated: z.boolean(),
 })

@@ -21,6 +21,7 @@ export const reportLimits = {
   usagePerOrigin: 32,
   targets: 8,
   guestRefusals: 64,
+  limits: 64,
   buckets: 48,
   nameLength: 256,
   bytes: 512 * 1024,
@@ -135,6 +136,10 @@ export function guestSettingsKey(domain: string, certFile: string, keyFile: stri
   return JSON.stringify([domain, certFile, keyFile])
 }
 
+/** Refusals at one limit (mesh/records/proxy-limits.ts), counted for as long as they recur. `ageMs` is the time since the last one. */
+export const ReachedLimit = z.object({ limit: name, peer: name, value: count, count, ageMs: count })
+export type ReachedLimit = z.infer<typeof ReachedLimit>
+
 const rates = z.array(count).max(historyLimits.points)
 
 export const TrafficReport = z.object({
@@ -170,6 +175,9 @@ export const TrafficReport = z.object({
   keyFailures: z.array(z.object({ provider: name, ageMs: count, hasKeys: z.boolean() })).optional(),
   /** Why the cache of the proxy, or of its client agent, can be neither updated nor deleted. */
   staleCache: name.optional(),
+  limits: z.array(ReachedLimit).max(reportLimits.limits).optional(),
+  /** The memory of the proxy's host or container. */
+  memoryBytes: z.number().min(0).optional(),
   denied: count,
   deniedCallers: z.array(z.object({ ...otherEnd, reason: name, count })).max(reportLimits.callers),
 })

@@ -23,6 +23,7 @@ import { fileProblems } from './file-problems.ts'
 import { guestProblems } from './guest-problems.ts'
 import { downImports, importProblems } from './import-problems.ts'
 import { type LeftNode, leftSidecarProblems } from './left-sidecars.ts'
+import { limitProblems } from './limit-problems.ts'
 import { memberProblems } from './member-problems.ts'
 import { orphanedAccess } from './orphaned-access.ts'
 import { peerProblems } from './peer-problems.ts'
@@ -74,6 +75,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
     ...memberProblems(scene.tables, by),
     ...ofBackups,
     ...runtimeProblems(rows, scene, by),
+    ...limitProblems(rows, scene, by),
     ...orphanedAccess(scene.tables, by),
     ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
     ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),

@@ -1,6 +1,6 @@
 /** `isthmus sidecar`: runs the sidecar of a registered service, runs all sidecars of a host, or registers a service and runs its sidecar. */
 import { readdirSync } from 'node:fs'
-import { InvalidArgumentError, Option, type Command } from 'commander'
+import { Option, type Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
@@ -8,7 +8,7 @@ import { sidecarId } from '../../mesh/names/service-name.ts'
 import type { PlaceFlags } from '../../registration/registration.ts'
 import { withStartingAgent } from '../process/absent-agent.ts'
 import type { AgentClient } from '../../api-client/client.ts'
-import { agentCommand } from '../command.ts'
+import { agentCommand, parseConnectionCount } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { inheritsSockets, runProxy, withProxyFlags, type ProxyFlags } from '../process/proxy-process.ts'
 import { withNameFlags, type NameFlags } from '../name-flags.ts'
@@ -97,8 +97,8 @@ export function registerSidecar(program: Command, context: CliContext): void {
     .option('--token-dir <dir>', 'with --all: directory with a file SERVICE.token for each service')
     .option(
       '--max-connections <n>',
-      'with --all: limit for each service, direction and worker (default: 4096, or less with little memory or a low ulimit -n)',
-      connectionCount,
+      'with --all: limit for each service, direction and worker (default: 4096 for each GiB of memory, up to 16384; less with a low ulimit -n)',
+      parseConnectionCount,
     )
   withProxyFlags(withPlaceFlags(withNameFlags(withServiceFlags(command), { hasChild: false })))
 }
@@ -131,11 +131,6 @@ async function runAll(client: AgentClient, flags: SidecarFlags): Promise<void> {
       })
     },
   })
-}
-
-function connectionCount(text: string): number {
-  if (!/^[1-9]\d{0,6}$/.test(text)) throw new InvalidArgumentError('write a number from 1 to 9999999.')
-  return Number(text)
 }
 
 function oneOf(flags: SidecarFlags): SidecarFlags {

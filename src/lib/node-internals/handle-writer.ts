@@ -20,11 +20,12 @@ let spareRequest: WriteRequest | undefined
 export class HandleWriter {
   /** Bytes that are queued or in flight. */
   length = 0
+  /** True while a write waits, because the kernel's buffer is full. */
+  isWriting = false
   private readonly handle: StreamHandle
   private readonly owner: WriterOwner
   private first: Block | undefined
   private last: Block | undefined
-  private isWriting = false
   private isDiscarded = false
   private corks = 0
   private firstWrites = 0

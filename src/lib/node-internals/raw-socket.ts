@@ -175,7 +175,8 @@ export class RawSocket implements WriterOwner {
     if (!this.writable) return !this.destroyed
     this.bytesWritten += data.length
     this.writer.write(data)
-    if (this.writer.length < socketOptions.highWaterMark) return true
+    // The high-water mark is for corked writes. Once the kernel's buffer is full, more bytes here would only cost memory.
+    if (!this.writer.isWriting && this.writer.length < socketOptions.highWaterMark) return true
     this.writableNeedDrain = true
     return false
   }

@@ -44,7 +44,7 @@ function onRead(this: Socket, length: number): boolean {
   return hasRoom
 }
 
-/** Adds the only `data` listener of a socket that is never paused. Once no earlier bytes are queued, the handle calls it directly. */
+/** Adds the only `data` listener of a socket. Once no earlier bytes are queued, the handle calls it directly, even just after a `pause`. */
 export function readDirectly(socket: Duplex & SharedBufferReader, listener: (bytes: Buffer) => void): void {
   socket.acceptsSharedBuffer = true
   socket.on('data', (bytes: Buffer) => {

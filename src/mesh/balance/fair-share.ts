@@ -4,10 +4,14 @@
  * party.
  */
 export class FairShare {
-  /** The peers that may call. */
-  peers: readonly string[] = []
+  readonly #peers: () => readonly string[]
   #total = 0
   readonly #used = new Map<string, number>()
+
+  /** `peers` returns the peers that get a reserve. It is called only while at least half of the capacity is in use. */
+  constructor(peers: () => readonly string[]) {
+    this.#peers = peers
+  }
 
   get total(): number {
     return this.#total
@@ -16,13 +20,17 @@ export class FairShare {
   /** Whether `peer` may use one more unit of the capacity. Always true for the local cluster, which only configured limits restrict. */
   hasRoom(peer: string, capacity: number): boolean {
     if (peer === '' || this.#total * 2 < capacity) return true
-    const reserve = Math.max(1, Math.floor(capacity * reservedPart(this.peers)))
+    if (this.isWithinReserve(peer, capacity)) return this.#total < capacity
+    const reserve = this.#reserve(capacity)
     const unused = (party: string) => Math.max(0, reserve - (this.#used.get(party) ?? 0))
-    const reserved = unused(peer) > 0 ? 0 : this.peers.reduce((sum, each) => sum + unused(each), unused(''))
-    return this.#total + reserved < capacity
+    return this.#total + this.#peers().reduce((sum, each) => sum + unused(each), unused('')) < capacity
   }
 
-  add(peer: string, count: 1 | -1): void {
+  isWithinReserve(peer: string, capacity: number): boolean {
+    return (this.#used.get(peer) ?? 0) < this.#reserve(capacity)
+  }
+
+  add(peer: string, count: number): void {
     this.#total += count
     this.#used.set(peer, (this.#used.get(peer) ?? 0) + count)
   }
@@ -31,6 +39,10 @@ export class FairShare {
   hold(peer: string, holder: { once(event: 'close', listener: () => void): unknown }): void {
     this.add(peer, 1)
     holder.once('close', () => this.add(peer, -1))
+  }
+
+  #reserve(capacity: number): number {
+    return Math.max(1, Math.floor(capacity * reservedPart(this.#peers())))
   }
 }
 

@@ -9,6 +9,7 @@ import { localReply } from '../http1/writer.ts'
 import type { Opened, Outcome, Refused, RequestHandler } from '../http1/request-handler.ts'
 import type { ClientHandler, UpstreamPort } from '../outbound/outbound.ts'
 import { openTunnel } from '../sockets/tunnel.ts'
+import { tooMany } from '../upstream/upstream-limits.ts'
 import { dialledVirtualAddress } from './dialled-address.ts'
 import type { NameResolver } from './name-resolver.ts'
 import { established, passConnection, passRequests, passTlsRequests, type FormerProxy } from './pass-through.ts'
@@ -65,6 +66,8 @@ export class ProxyRequests implements RequestHandler {
   #key: string | undefined
   #resolved: UpstreamPort | NameRefusal | undefined
   #current: RequestHandler | undefined
+  /** Ends the current request's use of its peer's connection limit. */
+  #release: (() => void) | undefined
 
   /** `isHidden` is true if `isthmus run` has configured this HTTP proxy for the app, so the client does not know that it uses a proxy. */
   constructor(
@@ -79,7 +82,10 @@ export class ProxyRequests implements RequestHandler {
     this.#resolver = resolver
     this.#outside = outside
     this.#formerProxy = formerProxy
-    socket.once('close', () => this.#closeHandlers())
+    socket.once('close', () => {
+      this.#releaseLimit()
+      this.#closeHandlers()
+    })
   }
 
   prepare({ host, received }: RequestHead): Promise<unknown> | undefined {
@@ -110,6 +116,7 @@ export class ProxyRequests implements RequestHandler {
       this.#resolver.recorded(this.#key ?? '', this.#socket).refused('no-route', resolved.text, { head, status: refused.status })
       return refused
     }
+    if ((this.#release ??= resolved.admit()) === undefined) return tooMany
     if (scheme === 'https' && resolved.protocol === 'tcp') {
       const refused = resolved.refusal()
       if (refused) return refused
@@ -126,6 +133,7 @@ export class ProxyRequests implements RequestHandler {
   }
 
   finished(outcome: Outcome): void {
+    this.#releaseLimit()
     this.#current?.finished(outcome)
   }
 
@@ -199,6 +207,11 @@ export class ProxyRequests implements RequestHandler {
     if (this.#handlers.size >= maxHandlers) this.#closeHandlers()
     this.#handlers.set(destination, handler)
     return handler
+  }
+
+  #releaseLimit(): void {
+    this.#release?.()
+    this.#release = undefined
   }
 
   #closeHandlers(): void {

@@ -7,6 +7,7 @@ import { randomUUID } from 'node:crypto'
 import type { AgentAddress } from '../../lib/net/agent-address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { usableMemoryBytes } from '../../lib/usable-memory.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'
 import { snapshotHeartbeatMs } from '../../wire/internal-api.ts'
 import { observedPath } from '../../wire/observed.ts'
@@ -35,6 +36,7 @@ export class TrafficReporter {
   readonly #options: TrafficReporterOptions
   readonly #agent: InternalClient
   readonly #process = randomUUID().slice(0, 13)
+  readonly #memoryBytes = usableMemoryBytes()
   /** Samples of the counters, oldest first. The first one is the start of the report window. */
   readonly #samples: TrafficSample[]
   readonly #history: TrafficHistory
@@ -97,7 +99,7 @@ export class TrafficReporter {
   #report({ everyMs }: TrafficAsk): TrafficReport {
     const { plan, identity } = this.#options.state
     const [first, last] = [this.#samples[0]!, this.#samples.at(-1)!]
-    const { guests, gauges, keyFailures } = this.#options.metrics
+    const { guests, gauges, keyFailures, limits } = this.#options.metrics
     const reversePeers = [...gauges.reverseSessions].flatMap(([peer, usable]) => (usable() > 0 ? peer : []))
     const counted = countedBetween(first, last, plan)
     return {
@@ -111,6 +113,8 @@ export class TrafficReporter {
       ...(gauges.isBinding() && { isBinding: true }),
       ...this.#history.report(),
       ...(this.#options.kind === 'mesh-gateway' && { guests: guests.read(), reversePeers }),
+      limits: limits.read(),
+      memoryBytes: this.#memoryBytes,
       keyFailures: Array.from(keyFailures, ({ sinceMs, ...each }) => ({ ...each, ageMs: Math.max(0, last.atMs - sinceMs) })),
     }
   }

@@ -254,6 +254,7 @@ export class OpenPort implements EdgePort {
   #refuse(socket: Socket, reason: RefusalReason): void {
     const { metrics, recorder } = this.#owner
     metrics.refused('outbound', reason).count += 1
+    if (reason === 'limit') metrics.limits.reached('max-inbound-connections', '', this.#owner.maxConnections())
     recorder.connection('outbound', '', socket).refused('connection-refused', reason)
     resetSocket(socket)
   }

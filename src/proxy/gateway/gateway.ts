@@ -31,6 +31,7 @@ import { RouteDialer } from './route-dialer.ts'
 import { PeerTerminators } from './peer-terminators.ts'
 import { connectionsWithinDescriptors } from '../quotas/descriptors.ts'
 import { GatewayQuotas, type Party } from '../quotas/gateway-quotas.ts'
+import type { PartnerLimits } from '../quotas/partner-limits.ts'
 import { QuotaCounters } from '../quotas/quota-counters.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import { remoteOf, type EarliestTime } from '../identity/tls-server.ts'
@@ -107,6 +108,7 @@ export interface GatewayOptions
   connections?: ConnectionRegistry
   firstWorker?: FirstWorker | undefined
   quotaCounters?: QuotaCounters
+  partners?: PartnerLimits
   metrics: ProxyMetrics
   recorder: Recorder
   logger: Logger
@@ -157,7 +159,7 @@ export class Gateway {
     const admit = (socket: Socket) => this.#verifiers.get(remoteOf((wrappedStream(socket) as Socket | undefined) ?? socket))?.() ?? true
     this.#terminator = new PeerTerminators({ ...options, admit })
     this.#guests = new GuestTerminators({ ...options, admit })
-    this.#quotas = new GatewayQuotas(options.quotaCounters ?? new QuotaCounters(), this.#limits.maxConnections)
+    this.#quotas = new GatewayQuotas(options.quotaCounters ?? new QuotaCounters(), this.#limits.maxConnections, options.metrics.limits)
     this.#dialer = new RouteDialer(options.metrics, this.#limits, options.logger)
     const onStream = (stream: MuxStream, peer: string) => this.#acceptStream(stream, peer)
     const { firstWorker } = options
@@ -307,7 +309,10 @@ export class Gateway {
   #acceptStream(stream: MuxStream, peer: string): void {
     const { remoteAddress, remotePort } = stream.session.socket as Socket
     const open = this.#streams.get(peer) ?? 0
-    if (open >= reverseLimits.streamsPerPeer) return this.#refuse(stream, 'limit')
+    if (open >= reverseLimits.streamsPerPeer) {
+      this.#options.metrics.limits.reached('reverse-streams', peer)
+      return this.#refuse(stream, 'limit')
+    }
     this.#streams.set(peer, open + 1)
     stream.once('close', () => this.#streams.set(peer, this.#streams.get(peer)! - 1))
     this.#accepted.count += 1
@@ -323,6 +328,7 @@ export class Gateway {
   #admit(client: Client): boolean {
     if (this.#clients.size >= this.#limits.maxConnections) {
       const oldest = this.#quotas.unverified.nextToEvict() ?? client
+      this.#options.metrics.limits.reached(oldest === client ? 'process-connections' : 'handshakes', '', this.#limits.maxConnections)
       this.#refuse(oldest, 'limit')
       if (oldest === client) return false
       this.#forget(oldest)
@@ -397,6 +403,9 @@ export class Gateway {
     if (hello.includes(probeProtocol)) this.#probes.add(client)
     const route = lookUp(sni)
     if (!route) return this.#refuse(client, 'unknown-server-name', sni)
+    const { partners, metrics } = this.#options
+    const partner = route.scope === 'exported' || route.scope === 'imported' ? route.peer : ''
+    if (partners?.hasBuffers(partner) === false) return this.#refuse(client, 'limit', sni)
     const evict = (other: Client) => this.#refuse(other, 'limit')
     if (!this.#quotas.admit(route, client, client instanceof MuxStream, evict)) return this.#refuse(client, 'limit', sni)
     // A closure here would keep `hello` in memory for as long as the tunnel is open.
@@ -404,6 +413,7 @@ export class Gateway {
       return this.#awaitCertificate(client, this.#forward.bind(this, client, lookUp, hello, sni))
     if (route.upstream !== undefined) return this.#terminator.accept(route.peer, this.#streamForTls(client, route, hello))
     const opened = route.scope === 'imported' ? await this.#reverse.open(route.peer, route.service, hello) : undefined
+    if (opened === 'limit') metrics.limits.reached('reverse-streams', route.peer)
     if (typeof opened === 'string') return this.#refuse(client, opened, sni)
     const { stream, endpoint } = opened ? { stream: opened, endpoint: undefined } : ((await this.#dialer.dial(route, client, hello)) ?? {})
     if (client.destroyed) return void stream?.destroy()
@@ -418,9 +428,12 @@ export class Gateway {
     const upstream = now.scope === 'exported' ? now.service : names.of(now)
     this.#options.recorder.connection('gateway', upstream, client, { serverName: sni }).recordAtClose().endpoint = endpoint
     const onClose = () => this.#forwarded.delete(connection)
-    const server = toRawSocket(stream)
+    const [caller, server] = [toRawSocket(client), toRawSocket(stream)]
+    // A stream of a reverse session is charged with its session.
+    const remote = now.scope === 'imported' ? server : caller
+    if (!(remote instanceof MuxStream)) partners?.charge(partner, remote)
     const pace = this.#quotas.paceOf(now, client)
-    const tunnel = openTunnel(toRawSocket(client), server, { idleMs: this.#limits.tunnelIdleMs, pace, onClose })
+    const tunnel = openTunnel(caller, server, { idleMs: this.#limits.tunnelIdleMs, pace, onClose })
     this.#quotas.verifyBy(server, now, client, () => this.#refuse(client, 'limit', sni))
     const connection: ForwardedConnection = {
       lookUp,

@@ -29,6 +29,7 @@ import { normalizedServerName, TlsServer, type Caller, type EarliestTime } from 
 import { chooseAlpn, muxProtocol, type ProxyIdentity } from '../identity/tls.ts'
 import { Upstreams, type RoutedPlan } from '../outbound/upstreams.ts'
 import { xfccElement } from '../identity/xfcc.ts'
+import type { PartnerLimits } from '../quotas/partner-limits.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import { withSharedFailovers } from '../../mesh/plan/shared-failovers.ts'
 import { routeGuard } from './route-guard.ts'
@@ -65,6 +66,7 @@ export interface TerminatorOptions extends EarliestTime {
   logger: Logger
   /** Called for each authenticated caller. Returning false closes the connection. */
   admit?: (socket: TLSSocket) => boolean
+  partners?: PartnerLimits
 }
 
 export class Terminator {
@@ -215,6 +217,7 @@ export class Terminator {
     const servername = normalizedServerName(socket.servername)
     const service = this.#serviceOf(servername)
     if (service === undefined || this.#identity === undefined || this.#options.admit?.(socket) === false) return undefined
+    this.#options.partners?.charge(this.#peer, socket)
     const xfcc = xfccElement(this.#identity.uri, tlsPeer)
     const served = this.#serveRequests(socket, service, tlsPeer, xfcc)
     if (this.#former.has(servername)) served.drain()

@@ -121,6 +121,10 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     return this.phase <= readingHead && !this.preparing
   }
 
+  get bufferedBytes(): number {
+    return this.pending.length + (this.heldData?.length ?? 0)
+  }
+
   drain(): void {
     this.draining = true
   }

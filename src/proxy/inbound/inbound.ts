@@ -47,6 +47,7 @@ import type { Recorder } from '../telemetry/recorder.ts'
 import type { Cause, RecordedConnection } from '../telemetry/request-record.ts'
 import { cutConnection, retire } from '../io/retire.ts'
 import { CallQuotas, type QuotaGate } from '../quotas/call-quotas.ts'
+import type { PartnerLimits } from '../quotas/partner-limits.ts'
 import type { QuotaCounters } from '../quotas/quota-counters.ts'
 import { DrainingCallers, isForeignCaller } from './draining-callers.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
@@ -94,6 +95,7 @@ export interface InboundOptions extends EarliestTime {
   /** Every accepted socket is added to this set, before its handshake. */
   connections: ConnectionSet<Socket>
   quotaCounters: QuotaCounters
+  partners: PartnerLimits
   logger: Logger
   limits?: Partial<Http1Limits & Http2Limits>
   /** Override how the app is reached. By default, a connection to its registered address is opened. */
@@ -150,7 +152,7 @@ export class Inbound {
   constructor(options: InboundOptions) {
     const { metrics } = options
     this.#options = options
-    this.#quotas = new CallQuotas(options.quotaCounters)
+    this.#quotas = new CallQuotas(options.quotaCounters, options.partners, metrics.limits)
     this.#failures = new FailureLog(options.logger)
     this.#limits = { ...defaultHttp1Limits, ...options.limits }
     this.#http2Limits = { ...defaultHttp2Limits, ...options.limits }
@@ -205,6 +207,7 @@ export class Inbound {
     if (this.#handshakes.size >= maxHandshakes) {
       // Anyone who can reach the gateway can leave handshakes unfinished. A legitimate one takes milliseconds, so the oldest is closed.
       const [oldest] = this.#handshakes.values()
+      this.#options.metrics.limits.reached('handshakes', '', maxHandshakes)
       this.#reject(oldest!, 'limit')
     }
     const key = remoteOf(raw)
@@ -392,7 +395,10 @@ export class Inbound {
   }
 
   #serveHttp2(socket: TLSSocket, tlsPeer: PeerIdentity, link: Link): ServedConnection {
-    const flooded = () => this.#countRefusal('limit')
+    const flooded = () => {
+      this.#countRefusal('limit')
+      this.#options.metrics.limits.reached('stream-resets', this.#peerOf(tlsPeer))
+    }
     const isIsthmusClient = socket.alpnProtocol === isthmusHttp2
     link.meter.countBytes(socket)
     return serveHttp2(

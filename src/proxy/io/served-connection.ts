@@ -7,6 +7,8 @@ export interface ServedConnection {
   readonly isUnframed?: boolean
   /** True if an HTTP connection has no request in flight. */
   readonly isIdle?: boolean
+  /** Bytes of an incomplete or waiting request that were read from the client and not forwarded yet. */
+  readonly bufferedBytes?: number
   /** Authorizes open requests and tunnels again, and closes those that are no longer allowed. Called when the plan has changed. */
   reauthorize(): void
   /** Asks the client to send further requests on another connection. */

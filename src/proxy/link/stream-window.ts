@@ -14,6 +14,8 @@ export const windowLimits = {
    * streams.
    */
   budgetFraction: 1 / 4,
+  /** Likewise, one partner may use this fraction of the budget that the others have left. */
+  partnerFraction: 1 / 2,
   /** On a long link, a window update is due whenever this fraction of the window was consumed. */
   updateFraction: 1 / 4,
   /** On a long link, the clock is sampled whenever this many bytes were consumed. */
@@ -130,8 +132,7 @@ export class StreamWindow {
    */
   update(): void {
     if (!this.isOpen) return
-    const left = windowLimits.budgetBytes - windowBudget.used + this.size - this.initial
-    const allowed = this.initial + Math.max(0, Math.floor(left * windowLimits.budgetFraction))
+    const allowed = this.initial + Math.max(0, Math.floor(this.allowedGrowth))
     const change = Math.max(Math.min(this.target, allowed) - this.size, -this.pending)
     const increment = this.pending + change
     this.resize(change)
@@ -163,6 +164,14 @@ export class StreamWindow {
     this.resize(Math.min(0, Math.max(buffered, this.initial) - this.size))
   }
 
+  private get allowedGrowth(): number {
+    const [free, own] = [windowLimits.budgetBytes - windowBudget.used, this.size - this.initial]
+    const ofStream = (free + own) * windowLimits.budgetFraction
+    const { partner } = this.tuner
+    if (partner === undefined) return ofStream
+    return Math.min(ofStream, (free + partner.grownBytes) * windowLimits.partnerFraction - (partner.grownBytes - own))
+  }
+
   private setGain(value: number): void {
     const round = this.round!
     round.gain = value
@@ -190,6 +199,7 @@ export class StreamWindow {
   private resize(change: number): void {
     this.size += change
     this.tuner.grownBytes += change
+    if (this.tuner.partner) this.tuner.partner.grownBytes += change
     windowBudget.used += change
   }
 }

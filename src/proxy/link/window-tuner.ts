@@ -27,6 +27,8 @@ export class WindowTuner {
   readonly link: LinkMonitor
   /** Bytes of the process-wide window budget that the windows of this connection use. */
   grownBytes = 0
+  /** Has the sum of `grownBytes` over all connections of the same partner. */
+  readonly partner: { grownBytes: number } | undefined
   isLongLink = false
   isProbingRtt = false
   private wasDrained = false
@@ -45,7 +47,8 @@ export class WindowTuner {
   private updateTimer: Timer | undefined
   private readonly sendUpdate: (streamId: number, increment: number) => void
 
-  constructor(link: LinkMonitor, sendUpdate: (streamId: number, increment: number) => void) {
+  constructor(link: LinkMonitor, sendUpdate: (streamId: number, increment: number) => void, partner?: { grownBytes: number }) {
+    this.partner = partner
     this.link = link
     this.sendUpdate = sendUpdate
   }

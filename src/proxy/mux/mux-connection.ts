@@ -24,6 +24,7 @@ export function serveMux(socket: TLSSocket, handler: MuxHandler): ServedConnecti
       stream.lingers = handler.carriesTcp === true
       const served = handler.serve(stream)
       if (served === undefined) return void stream.destroy()
+      stream.consumer = served
       streams.set(stream, served)
       stream.once('close', () => streams.delete(stream))
     },

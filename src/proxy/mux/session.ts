@@ -1,11 +1,12 @@
 /**
  * Many streams over one connection with yamux framing, for client and server. The frames of a stream stay in order, and the frames of one
  * turn of the event loop are written together. A violation of the framing or of a limit closes the session and all its streams. The
- * flow-control windows limit how much the other side can make this one buffer.
+ * flow-control windows limit how much each stream can make this side buffer, and io/buffer-budget.ts limits their sum.
  */
 import type { Duplex } from 'node:stream'
 import { ChurnMap } from '../../lib/collections/churn.ts'
 import { readDirectly } from '../../lib/node-internals/socket-reads.ts'
+import { chargeSession, type BufferAccount, type BufferingSession } from '../io/buffer-budget.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import { readUint32 } from '../io/uint32.ts'
 import { LinkMonitor } from '../link/link-monitor.ts'
@@ -51,7 +52,7 @@ const pingValue = { timed: 0, goAway: 1, progress: 3, fencing: 4, quiet: 5, awak
 /** Window updates below this size count as idle frames. */
 const smallWindow = 4096
 
-export class MuxSession implements Watched {
+export class MuxSession implements Watched, BufferingSession {
   readonly socket: Duplex
   readonly link: LinkMonitor
   readonly tuner: WindowTuner
@@ -97,6 +98,9 @@ export class MuxSession implements Watched {
   private idleFrames = 0
   private idleSince = 0
   private unusedSince: number
+  private readonly account: BufferAccount | undefined
+  /** The connection is not read, because its account is full and a stream has bytes that wait for their reader. */
+  private isPaused = false
   private closed = false
 
   constructor(socket: Duplex, options: MuxOptions) {
@@ -120,7 +124,8 @@ export class MuxSession implements Watched {
       },
     }
     this.link = new LinkMonitor(transport, this.timers.clock)
-    this.tuner = new WindowTuner(this.link, (id, increment) => this.control(frame.window, 0, id, increment))
+    this.account = chargeSession(socket, this)
+    this.tuner = new WindowTuner(this.link, (id, increment) => this.control(frame.window, 0, id, increment), this.account)
     readDirectly(socket, chunk => this.read(chunk))
     socket.on('end', () => {
       // The client has ended the connection, so a server has no one to respond to.
@@ -146,6 +151,30 @@ export class MuxSession implements Watched {
 
   get isClosed(): boolean {
     return this.closed
+  }
+
+  get bufferedBytes(): number {
+    let bytes = this.writer.pending
+    for (const stream of this.streams.values()) bytes += stream.bufferedBytes
+    return bytes
+  }
+
+  /**
+   * The initial window of a stream cannot be revoked, so only pausing the whole connection stops further data. That delays the other
+   * streams of this session, and no other session.
+   */
+  reviewBackPressure(): void {
+    const isPaused = this.account?.isFull === true && !this.closed && this.hasStalledReader
+    if (isPaused === this.isPaused) return
+    this.isPaused = isPaused
+    if (isPaused) this.socket.pause()
+    else this.socket.resume()
+  }
+
+  private get hasStalledReader(): boolean {
+    // A reader whose own writes wait for a window may read on only after this connection has been read.
+    for (const stream of this.streams.values()) if (stream.isReaderStalled && !stream.writableNeedDrain) return true
+    return false
   }
 
   /** Opens a stream. Undefined if the session accepts no more. The other side learns of it with its first frame. */
@@ -240,12 +269,25 @@ export class MuxSession implements Watched {
 
   awaitDrain(stream: MuxStream): void {
     this.waiting.add(stream)
+    this.readerMoved()
+  }
+
+  /** Called when a stream has to buffer this many more bytes for its reader. */
+  queued(bytes: number): void {
+    this.account?.queued(bytes)
+    if (!this.isPaused) this.reviewBackPressure()
+  }
+
+  /** Called when the reader of a stream may no longer be stalled. */
+  readerMoved(): void {
+    if (this.isPaused) this.reviewBackPressure()
   }
 
   forget(stream: MuxStream): void {
     this.waiting.delete(stream)
     if (this.current === stream) this.current = undefined
     this.streams.delete(stream.id)
+    this.readerMoved()
     if (this.streams.size > 0) return
     this.unusedSince = this.timers.clock.monotonicMs()
     this.endIfUnused()
@@ -253,6 +295,8 @@ export class MuxSession implements Watched {
 
   /** Called periodically. Pings a silent connection, closes a dead one, and closes one without streams. */
   check(nowMs: number): void {
+    // While the connection is not read, silence means nothing here, and the other side needs a sign that this one is alive.
+    if (this.isPaused) return this.control(frame.ping, flag.ack, 0, pingValue.progress)
     const { link, limits, hasInFlight } = this
     const unusedFor = this.streams.size > 0 ? 0 : nowMs - this.unusedSince
     if (this.leaving && unusedFor >= (hasInFlight ? limits.deliveryMs : limits.farewellMs)) return this.destroy()

@@ -3,6 +3,7 @@
  * bytes that the consumer has taken. A slow consumer therefore buffers at most one window.
  */
 import { EventEmitter } from 'node:events'
+import { stalledWriterBytes } from '../io/buffer-budget.ts'
 import { ByteQueue } from '../io/byte-queue.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { readBuffer, slice } from '../../lib/node-internals/read-buffer.ts'
@@ -24,6 +25,8 @@ export class MuxStream extends EventEmitter implements ByteStream {
   window: StreamWindow
   /** The stream carries a TCP connection, so the bytes that arrived before a reset are still delivered. */
   lingers = false
+  /** The code that serves the stream, if it buffers bytes of its own. */
+  consumer: { readonly bufferedBytes?: number } | undefined
   wasReset = false
   wasRefused = false
   /** Position of the stream's current HTTP request among those of its session. */
@@ -79,6 +82,16 @@ export class MuxStream extends EventEmitter implements ByteStream {
     return this.received.length
   }
 
+  get isReaderStalled(): boolean {
+    return this.paused && (this.bytesRead > 0 || this.received.length > 0)
+  }
+
+  /** The bytes that this process buffers for the stream. Those in the socket of a stalled reader are estimated. */
+  get bufferedBytes(): number {
+    const own = this.received.length + this.unsent.length + (this.replay?.length ?? 0)
+    return own + (this.consumer?.bufferedBytes ?? 0) + (this.isReaderStalled ? stalledWriterBytes : 0)
+  }
+
   /**
    * True if the writer may continue. Bytes beyond the window have to be copied, which costs as much CPU as their encryption, so the writer
    * waits until a whole socket read fits. A bulk transfer on a link with a long round trip does not wait, because the unused part of its
@@ -104,7 +117,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
     if (!this.resuming && (this.received.length > 0 || this.remoteEnded || this.wasReset)) {
       this.resuming = true
       process.nextTick(() => this.deliverQueued())
-    }
+    } else this.session.readerMoved()
     return this
   }
 
@@ -120,8 +133,8 @@ export class MuxStream extends EventEmitter implements ByteStream {
       if (sent < data.length) this.unsent.push(bytesOf(data).subarray(sent))
     }
     if (this.hasRoom && !this.session.congested) return true
-    this.session.awaitDrain(this)
     this.writableNeedDrain = true
+    this.session.awaitDrain(this)
     return false
   }
 
@@ -202,9 +215,13 @@ export class MuxStream extends EventEmitter implements ByteStream {
 
   receive(chunk: Buffer, from: number, to: number): void {
     const bytes = slice(chunk, from, to)
-    if (this.paused || this.resuming || this.received.length > 0) return this.received.push(bytes)
+    if (this.paused || this.resuming || this.received.length > 0) {
+      this.received.push(bytes)
+      return this.session.queued(bytes.length)
+    }
     this.emit('data', bytes)
     this.returnWindow(bytes.length)
+    if (this.paused) this.session.queued(stalledWriterBytes)
   }
 
   /** Called periodically. Gives up the send window beyond the initial one if nothing was written since the last call, and returns how much that is. */
@@ -290,6 +307,7 @@ export class MuxStream extends EventEmitter implements ByteStream {
       this.returnWindow(bytes.length)
     }
     if (this.received.length > 0 || this.destroyed) return
+    this.session.readerMoved()
     if (this.wasReset && !this.remoteEnded) this.discard()
     else if (this.remoteEnded && !this.paused) this.emitEnd()
   }

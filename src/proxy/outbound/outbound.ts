@@ -39,6 +39,8 @@ import { Upstreams } from './upstreams.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { RequestRecord } from '../telemetry/request-record.ts'
 import type { ConnectionRegistry, ConnectionSet } from '../io/connection-set.ts'
+import type { PartnerLimits } from '../quotas/partner-limits.ts'
+import { resetStream } from '../io/reset-stream.ts'
 import { retire } from '../io/retire.ts'
 import { watchAbandoned } from '../telemetry/abandoned-connections.ts'
 
@@ -48,6 +50,7 @@ export interface OutboundOptions {
   logger: Logger
   sockets: ListeningSockets
   connections: ConnectionRegistry
+  partners: PartnerLimits
   limits?: Partial<Http1Limits & Http2Limits>
   countConnection?: ((via: Via) => void) | undefined
   /** If true, an upstream whose address is in use also listens on a spare address. */
@@ -78,6 +81,8 @@ export interface UpstreamPort {
   adopt(socket: ClientSocket, key?: string): void
   /** Handles the requests that a client of the HTTP proxy port sends to this upstream. */
   http1(client: ClientSocket): ClientHandler
+  /** Counts one such request against the limits of the upstream's peer. Returns the function to call at its end, or undefined to refuse it. */
+  admit(): (() => void) | undefined
   /** False if it is known that no endpoint can be reached. */
   reaches(): boolean
   /**
@@ -91,6 +96,7 @@ export interface UpstreamPort {
 interface OpenListener extends UpstreamPort {
   router: Router
   realm: string
+  peer: string
   listener?: Listener
   spareListener?: Listener
   /** The listener on `listen.twin`. Unset if the host has no such address. */
@@ -108,6 +114,8 @@ interface ListenerPlan {
   router: Router
   /** Trust domain and partition whose CA roots verify this upstream. */
   realm: string
+  /** The peer that gets all calls, also through a discovery chain. Empty if there is none. */
+  peer: string
   listen: NonNullable<ChainResource['listen']>
   protocol: string
   isOnDemand: boolean
@@ -147,7 +155,7 @@ export class Outbound {
     this.#limits = { ...defaultHttp1Limits, ...options.limits }
     const appStreams = options.limits?.maxConcurrentStreams ?? defaultHttp2Limits.appStreams
     this.#http2Limits = { ...defaultHttp2Limits, appStreams, ...options.limits }
-    this.#upstreams = new Upstreams(options.metrics, this.#http2Limits, options.logger, options.cpuBudget)
+    this.#upstreams = new Upstreams(options.metrics, this.#http2Limits, options.logger, options)
     this.#accepted = options.metrics.connections('outbound')
     this.#shared = options.connections.group('outbound')
   }
@@ -242,6 +250,7 @@ export class Outbound {
       if (open) {
         open.router = next.router
         open.realm = next.realm
+        open.peer = next.peer
       } else if (next.isOnDemand) this.#add(next)
       else tried.push(this.#add(next).bind())
     }
@@ -296,14 +305,20 @@ export class Outbound {
       const router = this.#upstreams.router(name)
       const { listen, protocol = '' } = (chains.get(name) ?? upstreams.get(name))?.resource ?? {}
       const realm = upstreams.get(name)?.realm ?? self.trustDomain
+      const targets = Object.values(chains.get(name)?.resource.targets ?? { name })
+      const [only = '', ...others] = new Set(targets.map(each => upstreams.get(each)?.resource.peer))
+      const peer = others.length === 0 ? only : ''
       const isPlanned = router && (listen || isCalled(name))
-      planned.set(name, isPlanned ? { name, router, realm, listen: listen ?? anyLocalPort, protocol, isOnDemand: !listen } : undefined)
+      planned.set(
+        name,
+        isPlanned ? { name, router, realm, peer, listen: listen ?? anyLocalPort, protocol, isOnDemand: !listen } : undefined,
+      )
     }
     return planned
   }
 
   #add(planned: ListenerPlan): OpenListener {
-    const { logger, sockets, countConnection, hasSpares = false } = this.#options
+    const { logger, sockets, metrics, partners, countConnection, hasSpares = false } = this.#options
     const { name, protocol, listen } = planned
     const connections = this.#options.connections.group<ClientSocket>('outbound')
     const http2 = isHttp2(protocol)
@@ -312,10 +327,16 @@ export class Outbound {
     let created: UpstreamServer | undefined
     const server = () => (created ??= this.#serverFor(planned, () => open.router))
     const accept = (socket: ClientSocket, via: Via, dialled?: string) => {
+      socket.on('error', () => {})
+      const release = open.admit()
+      if (release === undefined) {
+        metrics.refused('outbound', 'limit').count += 1
+        return resetStream(socket)
+      }
+      socket.once('close', release)
       this.#accepted.count += 1
       countConnection?.(via)
       keepAlive(socket)
-      socket.on('error', () => {})
       if (dialled === undefined || !isHttpLike(protocol) || !splitHostPort(dialled))
         return connections.add(socket, server().serve(socket, dialled !== undefined))
       const serveBy = (router: () => Router) => this.#serverFor(planned, router).serve(socket, true)
@@ -344,6 +365,7 @@ export class Outbound {
     const open: OpenListener = {
       ...planned,
       http1: client => server().http1(client),
+      admit: () => partners.admitClient(open.peer),
       refusal: () => (isHttpLike(protocol) ? undefined : refusedTunnel(open.router)),
       reaches: () => reachesTarget(open.router),
       key: keyOf(planned),

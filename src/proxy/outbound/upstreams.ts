@@ -2,7 +2,6 @@
  * Holds the upstreams and chains of a plan, and the router of each name. Objects are reused as long as the plan has them. An upstream that has left the
  * plan is closed when its requests have ended, or at once if its cluster is trusted no longer or its import is withdrawn.
  */
-import type { CpuBudget } from '../io/cpu-budget.ts'
 import { changedKeys } from '../../lib/collections/map-versions.ts'
 import type { Logger } from '../../lib/log.ts'
 import { RecentMap } from '../../lib/collections/recent-map.ts'
@@ -13,6 +12,7 @@ import type { Http2Limits } from '../http2/limits.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
 import { Upstream } from '../upstream/upstream.ts'
+import type { DialerParts } from '../upstream/upstream-dialer.ts'
 import { HeldUpstream } from './held-upstream.ts'
 import { ChainRouter, type Router } from './router.ts'
 import { retireLimits } from '../io/retire.ts'
@@ -41,11 +41,13 @@ function isSameTarget({ resource: before }: UpstreamPlan, { resource: now }: Ups
   return before.protocol === now.protocol && (before.peer === '' || before.service === now.service)
 }
 
+type Budgets = Pick<DialerParts, 'cpuBudget' | 'partners'>
+
 export class Upstreams {
   readonly #metrics: ProxyMetrics
   readonly #logger: Logger | undefined
   readonly #http2Limits: Http2Limits
-  readonly #cpuBudget: CpuBudget | undefined
+  readonly #budgets: Budgets
   readonly #contexts = new ClientContexts()
   readonly #held = new Map<string, HeldUpstream>()
   readonly #chains = new Map<string, ChainRouter>()
@@ -55,8 +57,8 @@ export class Upstreams {
   #outageToleranceMs: number | undefined
   #applied: { plan: RoutedPlan; identity: ProxyIdentity } | undefined
 
-  constructor(metrics: ProxyMetrics, http2Limits: Http2Limits, logger?: Logger, cpuBudget?: CpuBudget) {
-    this.#cpuBudget = cpuBudget
+  constructor(metrics: ProxyMetrics, http2Limits: Http2Limits, logger?: Logger, { cpuBudget, partners }: Budgets = {}) {
+    this.#budgets = { cpuBudget, partners }
     this.#metrics = metrics
     this.#logger = logger
     this.#http2Limits = http2Limits
@@ -125,7 +127,7 @@ export class Upstreams {
     const parts = { contexts: this.#contexts, metrics: this.#metrics, logger: this.#logger, http2Limits: this.#http2Limits }
     return new Upstream(plan, identity, {
       ...parts,
-      cpuBudget: this.#cpuBudget,
+      ...this.#budgets,
       outageToleranceMs: () => this.#outageToleranceMs,
       staysWarm: wasUsed => this.#staysWarm(name, wasUsed),
     })

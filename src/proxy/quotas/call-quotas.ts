@@ -2,7 +2,6 @@
  * Admits the authorized calls of one service (requests, or TCP connections) according to their quotas, and to each peer's fair share of the
  * connections to the app.
  */
-import type { EventEmitter } from 'node:events'
 import { Socket } from 'node:net'
 import type { Principal } from '../../mesh/authorization/authorize.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
@@ -11,8 +10,11 @@ import { burstOf, quotaText } from '../../mesh/config/quotas.ts'
 import { compileServiceLimits, limitsOfCaller, type CallLimit } from '../../mesh/plan/call-limits.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { Refused } from '../http1/request-handler.ts'
+import type { MuxStream } from '../mux/stream.ts'
+import type { LimitReport } from '../telemetry/limit-report.ts'
 import { tooMany } from '../upstream/upstream-limits.ts'
 import { connectionsWithinDescriptors } from './descriptors.ts'
+import type { PartnerLimits } from './partner-limits.ts'
 import { quotaKeyOf, type QuotaKey, type QuotaCounters } from './quota-counters.ts'
 
 /**
@@ -53,12 +55,14 @@ export interface QuotaGate {
 
 export class CallQuotas {
   /** The count that MaxInboundConnections limits: connections of callers, and the streams of multiplexed sessions that carry a call. */
-  readonly #connections = new FairShare()
+  readonly #connections = new FairShare(() => this.#plan.self.inboundPeers)
   /** All open sockets and streams of callers, including idle ones. */
-  readonly #sockets = new FairShare()
-  readonly #streams = new FairShare()
-  readonly #calls = new FairShare()
+  readonly #sockets = new FairShare(() => this.#plan.self.inboundPeers)
+  readonly #streams = new FairShare(() => this.#plan.self.inboundPeers)
+  readonly #calls = new FairShare(() => this.#plan.self.inboundPeers)
   readonly #quotaCounters: QuotaCounters
+  readonly #partners: PartnerLimits
+  readonly #report: LimitReport
   #plan!: SidecarPlan
   #serviceLimit!: ReturnType<typeof compileServiceLimits>
   #known = new WeakMap<Principal, Map<CallLimit | undefined, Admitted>>()
@@ -66,7 +70,9 @@ export class CallQuotas {
   #admitted: Admitted[] = []
   #sweepSize = minSweepSize
 
-  constructor(quotaCounters: QuotaCounters) {
+  constructor(quotaCounters: QuotaCounters, partners: PartnerLimits, report: LimitReport) {
+    this.#partners = partners
+    this.#report = report
     this.#quotaCounters = quotaCounters
   }
 
@@ -80,7 +86,6 @@ export class CallQuotas {
       for (const { concurrency } of admitted.limits) this.#quotaCounters.addActive(concurrency, -admitted.active)
       admitted.limits = limits
     }
-    this.#connections.peers = this.#sockets.peers = this.#streams.peers = this.#calls.peers = plan.self.inboundPeers
   }
 
   #sweep(): void {
@@ -89,24 +94,53 @@ export class CallQuotas {
     this.#sweepSize = Math.max(minSweepSize, 2 * this.#admitted.length)
   }
 
-  get #socketCapacity(): number {
-    return Math.max(sharedCapacity.sockets, this.#plan.self.maxInboundConnections)
+  /** The limit of `#connections`, or Infinity. In a shared process, the limit of each sidecar caps MaxInboundConnections. */
+  get #connectionLimit(): number {
+    return Math.min(this.#plan.self.maxInboundConnections || Infinity, this.#partners.maxConnections)
   }
 
+  get #callCapacity(): number {
+    const limit = this.#connectionLimit
+    return limit < Infinity ? Math.max(sharedCapacity.sockets, limit) : sharedCapacity.sockets
+  }
+
+  /** Whether the connection limit allows one more for `peer`. A refusal is reported. */
   mayConnect(peer: string): boolean {
-    const limit = this.#plan.self.maxInboundConnections
-    return limit <= 0 || (this.#connections.total < limit && this.#connections.hasRoom(peer, limit))
+    const limit = this.#connectionLimit
+    if (this.#connections.total < limit && this.#connections.hasRoom(peer, limit)) return true
+    return this.#report.reached(limit < this.#partners.maxConnections ? 'max-inbound-connections' : 'service-inbound', peer, limit)
   }
 
   /**
    * Counts a connection or stream until it closes. Returns false if a limit is reached. If `isMultiplexed` is true, it does not count
    * against MaxInboundConnections; each of its calls does instead.
    */
-  admit(peer: string, stream: EventEmitter, isMultiplexed: boolean): boolean {
-    const [share, capacity] = stream instanceof Socket ? [this.#sockets, this.#socketCapacity] : [this.#streams, sharedCapacity.streams]
-    if (!this.mayConnect(peer) || !share.hasRoom(peer, capacity)) return false
-    share.hold(peer, stream)
+  admit(peer: string, stream: Socket | MuxStream, isMultiplexed: boolean): boolean {
+    const partners = this.#partners
+    const isSocket = stream instanceof Socket
+    if (!this.mayConnect(peer) || !partners.hasDescriptors(peer)) return false
+    if (!(isSocket ? this.#admitSocket(peer, stream) : this.#admitStream(peer, stream))) return false
     if (!isMultiplexed) this.#connections.hold(peer, stream)
+    // This counts the connection to the app, of which a multiplexed session has none itself.
+    if (!isSocket || !isMultiplexed) partners.holdDescriptor(peer, stream)
+    return true
+  }
+
+  #admitSocket(peer: string, socket: Socket): boolean {
+    const { maxConnections } = this.#partners
+    const isShared = maxConnections < Infinity
+    const capacity = isShared ? this.#partners.socketLimit('inbound') : this.#callCapacity
+    if (!this.#sockets.hasRoom(peer, capacity))
+      return this.#report.reached(isShared ? 'service-inbound' : 'process-connections', peer, isShared ? maxConnections : capacity)
+    this.#sockets.hold(peer, socket)
+    this.#partners.charge(peer, socket)
+    return true
+  }
+
+  #admitStream(peer: string, stream: MuxStream): boolean {
+    if (!this.#streams.hasRoom(peer, sharedCapacity.streams))
+      return this.#report.reached('process-connections', peer, sharedCapacity.streams)
+    this.#streams.hold(peer, stream)
     return true
   }
 
@@ -128,10 +162,16 @@ export class CallQuotas {
     const nowMs = limits.length > 0 ? performance.now() : 0
     for (const limit of limits) {
       const waitMs = limit.reserve && quotaCounters.waitMs(limit.reserve, nowMs) === 0 ? 0 : quotaCounters.waitMs(limit.rate, nowMs)
-      if (waitMs > 0 || quotaCounters.isFull(limit.concurrency, limit.quota.maxConcurrentRequests)) return overQuota(limit, waitMs)
+      if (waitMs <= 0 && !quotaCounters.isFull(limit.concurrency, limit.quota.maxConcurrentRequests)) continue
+      this.#report.reached(`${limit.scope}-quota`, peer)
+      return overQuota(limit, waitMs)
     }
-    const shared = Math.min(capacity, this.#socketCapacity)
-    if (!this.#calls.hasRoom(peer, shared) || (isStream && !this.mayConnect(peer))) return tooMany
+    if ((isStream && !this.mayConnect(peer)) || !this.#partners.hasBuffers(peer)) return tooMany
+    const shared = Math.min(capacity, this.#callCapacity)
+    if (!this.#calls.hasRoom(peer, shared)) {
+      this.#report.reached('app-capacity', peer, shared)
+      return tooMany
+    }
     for (const { rate, reserve } of limits) {
       quotaCounters.spend(rate, 1, nowMs)
       if (reserve && quotaCounters.waitMs(reserve, nowMs) === 0) quotaCounters.spend(reserve, 1, nowMs)

@@ -1,6 +1,6 @@
 /**
- * Computes how many connections fit into the file descriptors of this process. Peers must reach their connection limits before the
- * descriptors run out.
+ * Computes how many connections fit into the file descriptors and the memory of this process. Peers must reach their connection limits
+ * before either runs out.
  */
 import { readFileSync } from 'node:fs'
 import { usableMemoryBytes } from '../../lib/usable-memory.ts'
@@ -17,14 +17,19 @@ export function connectionsWithinDescriptors(): number {
   }
 }
 
-/** Bytes that a call with a stalled reader buffers in one sidecar. */
-const stalledCallBytes = 512 * 1024
+/** The memory that a connection may use outside the buffer budget: one read, or one incomplete request head. */
+const connectionBytes = 64 * 1024
+/** A shared process has room for this many times the connection limit of a sidecar. */
+const limitsPerProcess = 4
 
-/**
- * Returns the connection limit in each direction for a sidecar of a shared process. At both limits, the sidecar uses less than a quarter of
- * the descriptors and of the memory.
- */
-export function connectionsOfSharedSidecar(): number {
-  const withinMemory = usableMemoryBytes() / stalledCallBytes
-  return Math.max(1, Math.min(4096, Math.floor(Math.min(connectionsWithinDescriptors(), withinMemory) / 8)))
+/** A multiplexed call needs only one descriptor, so the limits of a shared process count descriptors. */
+const usableDescriptors = 2 * connectionsWithinDescriptors()
+const withinMemory = usableMemoryBytes() / connectionBytes
+
+/** The default connection limit of a sidecar in a shared process, for each direction. */
+export const defaultMaxConnections = Math.ceil(Math.min(16_384, Math.min(usableDescriptors, withinMemory) / limitsPerProcess))
+
+/** Returns how many descriptors all partners together may use in a shared process whose sidecars have this limit. */
+export function connectionsOfSharedProcess(maxConnections: number): number {
+  return Math.floor(Math.min(usableDescriptors, Math.max(withinMemory, limitsPerProcess * maxConnections)))
 }

@@ -10,6 +10,7 @@ import { limitOfPeer, type PeerLimit } from '../../mesh/config/quotas.ts'
 import type { GatewayPlan, GatewayRoute } from '../../mesh/plan/plan.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { Pace } from '../sockets/tunnel.ts'
+import type { LimitReport } from '../telemetry/limit-report.ts'
 import { ClientSources } from './client-sources.ts'
 import { connectionsPrefix, quotaKeyOf, type QuotaKey, type QuotaCounters } from './quota-counters.ts'
 import { UnverifiedClients } from './unverified-clients.ts'
@@ -31,30 +32,33 @@ export type Party = Pick<GatewayRoute, 'scope' | 'peer'>
 
 export class GatewayQuotas<Client extends EventEmitter & { remoteAddress?: string | undefined } = EventEmitter> {
   readonly unverified = new UnverifiedClients<Client>()
-  /** The verified connections, each with the peer that it counts for. */
-  readonly #verified = new Map<Client, string>()
+  /** The verified connections, each with the route that decides whom it counts for. */
+  readonly #verified = new Map<Client, Party>()
   readonly #unnamed = new ClientSources<Client>()
   readonly #quotaCounters: QuotaCounters
   readonly #capacity: number
-  readonly #connections = new FairShare()
+  readonly #report: LimitReport | undefined
+  readonly #connections = new FairShare(() => this.#peers)
+  #peers: string[] = []
   #guests: { all: GatewayPlan['guests']; names: string[] } | undefined
   #limits: readonly PeerLimit[] | undefined
   /** The bandwidth quotas of each peer: for bytes from it, and for bytes to it. */
   #bandwidth = new Map<string, QuotaKey[]>()
 
-  constructor(quotaCounters: QuotaCounters, capacity: number) {
+  constructor(quotaCounters: QuotaCounters, capacity: number, report?: LimitReport) {
+    this.#report = report
     this.#quotaCounters = quotaCounters
     this.#capacity = capacity
   }
 
-  update({ self, wan, guests }: GatewayPlan): void {
+  update({ self, wan, lan, guests }: GatewayPlan): void {
     this.#limits = self.peerLimits
     const before = this.#guests
     const hasSameNames = before && changedKeys(before.all, guests).every(name => before.all.has(name) && guests.has(name))
     this.#guests = { all: guests, names: hasSameNames ? before.names : [...guests.keys()] }
-    this.#connections.peers = [...new Set([...wan.values()].map(partyOf))].filter(Boolean).concat(this.#guests.names)
+    this.#peers = [...new Set([...wan.values(), ...lan.values()].map(sharerOf))].filter(Boolean).concat(this.#guests.names)
     this.#bandwidth = new Map()
-    for (const peer of self.peerLimits ? this.#connections.peers : []) {
+    for (const peer of self.peerLimits ? this.#peers : []) {
       const rate = this.#limitOf(peer)?.bytesPerSecond
       if (rate)
         this.#bandwidth.set(
@@ -71,7 +75,7 @@ export class GatewayQuotas<Client extends EventEmitter & { remoteAddress?: strin
   admit(route: Party, client: Client, isAuthenticated: boolean, evict?: (other: Client) => void): boolean {
     if (this.#verified.has(client)) return true
     const peer = partyOf(route)
-    while (!this.#hasRoom(peer, 1)) {
+    while (!this.#hasRoom(route, 1)) {
       const other = peer === unnamed ? this.#unnamed.displace(client.remoteAddress) : undefined
       if (other === undefined) return false
       this.forget(other)
@@ -86,11 +90,11 @@ export class GatewayQuotas<Client extends EventEmitter & { remoteAddress?: strin
   verify(route: Party, client: Client): boolean {
     if (this.#verified.has(client)) return true
     const peer = partyOf(route)
-    if (!this.#hasRoom(peer, overshoot)) return false
+    if (!this.#hasRoom(route, overshoot)) return false
     this.unverified.delete(client)
-    this.#verified.set(client, peer)
+    this.#verified.set(client, { scope: route.scope, peer: route.peer })
     if (peer === unnamed) this.#unnamed.add(client, client.remoteAddress)
-    this.#count(peer, 1)
+    this.#count(route, 1)
     return true
   }
 
@@ -114,11 +118,11 @@ export class GatewayQuotas<Client extends EventEmitter & { remoteAddress?: strin
   }
 
   forget(client: Client): void {
-    const peer = this.#verified.get(client)
-    if (peer === undefined) return this.unverified.delete(client)
+    const route = this.#verified.get(client)
+    if (route === undefined) return this.unverified.delete(client)
     this.#verified.delete(client)
     this.#unnamed.delete(client)
-    this.#count(peer, -1)
+    this.#count(route, -1)
   }
 
   limitsBandwidth(peer: string): boolean {
@@ -147,14 +151,21 @@ export class GatewayQuotas<Client extends EventEmitter & { remoteAddress?: strin
     }
   }
 
-  #hasRoom(peer: string, factor: number): boolean {
+  /** A lack of room is reported. */
+  #hasRoom(route: Party, factor: number): boolean {
+    const [peer, sharer] = [partyOf(route), sharerOf(route)]
     const max = (this.#limitOf(peer)?.maxConnections ?? 0) * factor
-    return !this.#quotaCounters.isFull(connectionsOf(peer), max) && this.#connections.hasRoom(peer, this.#capacity)
+    const isOverQuota = this.#quotaCounters.isFull(connectionsOf(peer), max)
+    if (!isOverQuota && this.#connections.hasRoom(sharer, this.#capacity)) return true
+    if (isOverQuota) this.#report?.reached('peer-quota', peer)
+    else if (sharer === unnamed) this.#report?.reached('handshakes', '', this.#capacity)
+    else this.#report?.reached('process-connections', sharer, this.#capacity)
+    return false
   }
 
-  #count(peer: string, count: 1 | -1): void {
-    this.#connections.add(peer, count)
-    this.#quotaCounters.addActive(connectionsOf(peer), count)
+  #count(route: Party, count: 1 | -1): void {
+    this.#connections.add(sharerOf(route), count)
+    this.#quotaCounters.addActive(connectionsOf(partyOf(route)), count)
   }
 
   #limitOf(peer: string): PeerLimit | undefined {
@@ -168,4 +179,9 @@ function connectionsOf(peer: string): QuotaKey {
 
 function partyOf({ scope, peer }: Party): string {
   return scope === 'exported' ? peer : scope === 'server' ? unnamed : ''
+}
+
+/** Calls to a peer use its part of the gateway's connections too, although its configured limits apply only to the calls from it. */
+function sharerOf(route: Party): string {
+  return route.scope === 'imported' ? route.peer : partyOf(route)
 }

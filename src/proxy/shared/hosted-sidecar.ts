@@ -7,6 +7,7 @@ import { hostPort } from '../../lib/net/address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { HostSidecar, HostSidecars } from '../../wire/host-sidecars.ts'
+import { defaultMaxConnections } from '../quotas/descriptors.ts'
 import type { Sidecar } from '../sidecar.ts'
 import type { PortState } from '../sockets/listening-sockets.ts'
 import type { ServiceTokens } from './service-tokens.ts'
@@ -17,7 +18,8 @@ export interface HostParts {
   scopes: SocketScopes
   cacheDir: string | undefined
   cachedPlan: boolean | undefined
-  maxConnections: number
+  /** The value of `--max-connections`, which replaces the limit that the agent lists. */
+  maxConnections: number | undefined
   logger: Logger
   /** Removed sidecars that are still draining. */
   draining: ReadonlySet<HostedSidecar>
@@ -115,7 +117,7 @@ export class HostedSidecar {
       httpProxy: httpProxyOf(this.entry),
       sockets: this.#scope,
       logger: this.logger,
-      shared: { maxConnections },
+      shared: { maxConnections: () => maxConnections ?? this.entry.maxConnections ?? defaultMaxConnections },
       onUnknown: () => (this.#isUnknown = true),
     }))
     await sidecar.start()

@@ -9,7 +9,6 @@ import { createRegistry, Gauge, type MetricsJson } from '../../lib/metrics.ts'
 import type { HostSidecars } from '../../wire/host-sidecars.ts'
 import { startAdminServer, type AdminServer, type AdminSource } from '../admin.ts'
 import type { ProcessProxy, ProxyOptions } from '../proxy-base.ts'
-import { connectionsOfSharedSidecar } from '../quotas/descriptors.ts'
 import { ListeningSockets, scopedName, type SocketSource } from '../sockets/listening-sockets.ts'
 import { HostedSidecar, type HostParts } from './hosted-sidecar.ts'
 import { metricsText } from './metrics-text.ts'
@@ -48,7 +47,7 @@ export class SharedSidecars implements ProcessProxy {
   }
 
   private constructor(options: SharedSidecarsOptions) {
-    const { sockets, cacheDir, cachedPlan, logger, maxConnections = connectionsOfSharedSidecar() } = (this.#options = options)
+    const { sockets, cacheDir, cachedPlan, logger, maxConnections } = (this.#options = options)
     const tokens = new ServiceTokens(options.agent, options.tokenDir)
     this.#parts = { tokens, scopes: new SocketScopes(sockets), cacheDir, cachedPlan, maxConnections, logger, draining: this.#draining }
     this.#list = new SidecarList({ tokens, cacheDir, logger, onList: list => this.#reconcile(list) })

@@ -13,6 +13,8 @@ export const logWriterLimits = { flushMs: 500, retryMs: 50, reopenMs: 1000, batc
 /** Where a writer or an exporter reports what it drops. */
 export interface Losses {
   dropped: Tally
+  /** Called for each batch that is dropped. */
+  onDrop?: () => void
   failures: Pick<FailureLog, 'report'>
 }
 
@@ -156,7 +158,8 @@ export class LogWriter {
   }
 
   #drop(bytes: Buffer, why: string): void {
-    const { dropped, failures } = this.#losses
+    const { dropped, failures, onDrop } = this.#losses
+    onDrop?.()
     for (let at = bytes.indexOf(LF); at >= 0; at = bytes.indexOf(LF, at + 1)) dropped.count += 1
     failures.report('warn', '', `dropping lines of the access log ${this.#path}: ${why}`)
   }

@@ -11,6 +11,7 @@ import { names, type Self, type UpstreamName, type UpstreamResource } from '../.
 import { CallerUsage } from './caller-usage.ts'
 import { GuestReport } from './guest-report.ts'
 import { HostRefusals } from './host-refusals.ts'
+import { LimitReport } from './limit-report.ts'
 import { bucketOf, durationBoundsMs, registerDurations, type Durations } from './durations.ts'
 import type { Outcome } from '../http1/request-handler.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
@@ -79,6 +80,7 @@ export class ProxyMetrics {
   readonly keyFailures = new Set<KeyFailure>()
   readonly hostRefusals = new HostRefusals()
   readonly guests = new GuestReport()
+  readonly limits = new LimitReport((limit, peer) => this.#tally('isthmus_proxy_limit_reached_total', { limit, peer }))
   readonly durations = new Map<string, Durations>()
   /** For traffic reports: the last failure of each series of isthmus_proxy_failures_total, keyed by that series' counter. */
   readonly #lastFailures = new Map<Tally, LastFailure>()
@@ -159,6 +161,7 @@ export class ProxyMetrics {
       ['door', 'via'],
     )
     this.#counter('isthmus_proxy_refused_total', 'Connections refused before any data was forwarded.', ['door', 'reason'])
+    this.#counter('isthmus_proxy_limit_reached_total', 'Times that a limit has refused, slowed or dropped something.', ['limit', 'peer'])
     this.#counter('isthmus_proxy_dials_total', 'Connection attempts to endpoints.', ['upstream', 'outcome'])
     this.#counter('isthmus_proxy_ejections_total', 'Ejections of endpoints.', ['upstream', 'cause'])
     this.#counter('isthmus_proxy_overflow_total', 'Requests and connections rejected by a circuit breaker limit.', ['upstream', 'limit'])

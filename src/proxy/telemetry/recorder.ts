@@ -16,7 +16,7 @@ import type { InternalClient } from '../../api-client/internal-client.ts'
 import { FailureLog } from './failure-log.ts'
 import type { ProxyMetrics } from './metrics.ts'
 import { Calls } from './call-facts.ts'
-import { LogWriter } from './log-writer.ts'
+import { LogWriter, type Losses } from './log-writer.ts'
 import { isMalformedInMesh, isOtherProtocol, malformedText } from './protocol-mismatch.ts'
 import { RecordedConnection, type Cause, type RequestRecord, type RecordedSocket, type TlsFacts } from './request-record.ts'
 import { TapReports } from './tap-reports.ts'
@@ -63,13 +63,13 @@ export class Recorder {
 
   update(plan: Plan): void {
     const { self } = plan
-    const { metrics, logger } = this.#options
+    const { logger } = this.#options
     this.#calls = new Calls(plan)
     this.#updateLog(plan)
     if (this.#changes('tracing', [self.tracing, self.tracingProblem, self.service])) {
       if (self.tracingProblem !== undefined) logger.warn(self.tracingProblem)
       void this.tracer?.close(closeMs)
-      this.tracer = self.tracing && new Tracer(self.tracing, self, { dropped: metrics.dropped('span'), failures: this.#failures })
+      this.tracer = self.tracing && new Tracer(self.tracing, self, this.#lossesOf('span'))
     }
     this.#updateActive()
   }
@@ -165,7 +165,7 @@ export class Recorder {
   }
 
   #updateLog(plan: Plan): void {
-    const { metrics, logger } = this.#options
+    const { logger } = this.#options
     const { accessLogs, partition } = plan.self
     const settings = accessLogs && { ...accessLogs, partition }
     const secrets = new Secrets(plan.kind === 'sidecar' ? plan.jwtProviders.values() : [])
@@ -177,10 +177,12 @@ export class Recorder {
     const path = settings && (settings.type === 'file' ? (settings.path ?? '') : settings.type === 'stderr' ? '/dev/stderr' : '/dev/stdout')
     if (!this.#changes('path', [path])) return
     void this.#writer?.close(closeMs)
-    this.#writer =
-      path === undefined
-        ? undefined
-        : new LogWriter(path, { dropped: metrics.dropped('access-log'), failures: this.#failures }, () => this.#writeLines())
+    this.#writer = path === undefined ? undefined : new LogWriter(path, this.#lossesOf('access-log'), () => this.#writeLines())
+  }
+
+  #lossesOf(kind: 'access-log' | 'span'): Losses {
+    const { metrics } = this.#options
+    return { dropped: metrics.dropped(kind), failures: this.#failures, onDrop: () => metrics.limits.reached(kind, '') }
   }
 
   #writeLines(): void {

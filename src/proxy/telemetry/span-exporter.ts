@@ -191,6 +191,7 @@ export class SpanExporter {
 
   #drop(count: number, why: string): void {
     this.#losses.dropped.count += count
+    this.#losses.onDrop?.()
     this.#losses.failures.report('warn', '', `dropping spans for the collector at ${this.#url.origin}${this.#url.pathname}: ${why}`)
   }
 }

@@ -21,6 +21,7 @@ import { ServiceDialer } from './service-dialer.ts'
 import { ServiceSubset } from './service-subset.ts'
 import { ConnectionSet } from '../io/connection-set.ts'
 import { retireLimits } from '../io/retire.ts'
+import type { PartnerLimits } from '../quotas/partner-limits.ts'
 import type { QuotaCounters } from '../quotas/quota-counters.ts'
 import type { EarliestTime } from '../identity/tls-server.ts'
 
@@ -32,6 +33,7 @@ export interface LinkedServiceOptions extends EarliestTime {
   metrics: ProxyMetrics
   recorder: Recorder
   quotaCounters: QuotaCounters
+  partners: PartnerLimits
   logger: Logger
   /** Called when `missing` may have changed. */
   onProgress: () => void
@@ -71,6 +73,7 @@ export class LinkedService {
       // No drain waits for this set, because the gateway already tracks the same connections.
       connections: new ConnectionSet(),
       quotaCounters: options.quotaCounters,
+      partners: options.partners,
       earliestMs: options.earliestMs,
       outsideOf: serverName => this.#byServerName.get(serverName),
       onDefaultDecision: caller => {

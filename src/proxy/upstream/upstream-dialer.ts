@@ -55,6 +55,8 @@ export interface OutsideDialer {
 export interface DialerParts {
   outside?: OutsideDialer
   cpuBudget?: CpuBudget | undefined
+  /** Charges each connection to the buffer budget of its peer. */
+  partners?: { charge(peer: string, socket: Socket): void } | undefined
   contexts: ClientContexts
   metrics: ProxyMetrics
   logger: Logger | undefined
@@ -75,6 +77,7 @@ export class UpstreamDialer {
   gateways: UpstreamGateways | undefined
   readonly cpuBudget: CpuBudget | undefined
   readonly #owner: DialerOwner
+  readonly #partners: DialerParts['partners']
   readonly #contexts: ClientContexts
   readonly #outside: OutsideDialer | undefined
   readonly #dateWarning: DateWarning
@@ -92,6 +95,7 @@ export class UpstreamDialer {
     const { contexts, metrics, logger, outside, cpuBudget } = parts
     const { name } = plan
     this.#owner = owner
+    this.#partners = parts.partners
     this.#outside = outside
     this.cpuBudget = cpuBudget
     this.#contexts = contexts
@@ -207,8 +211,10 @@ export class UpstreamDialer {
     const mayWait = this.#plan.isReverse && this.#owner.isCold() && performance.now() - this.#dialedAtMs >= linkLimits.quietMs
     const dialled = await dialTls(endpoint, target, alpn, Math.max(connectTimeoutMs, mayWait ? linkLimits.redialWaitMs : 0))
     this.#dialedAtMs = performance.now()
-    if (dialled.ok) this.cpuBudget?.add(dialled.stream)
-    else if (dialled.dateFault) this.#dateWarning.warn(this.#plan, addressOf(endpoint), dialled.dateFault)
+    if (dialled.ok) {
+      this.cpuBudget?.add(dialled.stream)
+      this.#partners?.charge(this.#plan.resource.peer, dialled.stream)
+    } else if (dialled.dateFault) this.#dateWarning.warn(this.#plan, addressOf(endpoint), dialled.dateFault)
     if (alpn === tcpProtocols && (dialled.ok ? alpnOf(dialled.stream) !== tcpMuxProtocol : dialled.cause === noCommonProtocol)) {
       const untilMs = performance.now() + plainTcpMs
       if (this.gateways) this.#plainTcpUntilMs = untilMs

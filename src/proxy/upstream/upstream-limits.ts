@@ -25,6 +25,8 @@ export const overflow: ConnectFailure = { reset: 'overflow' }
 /** The response to a request that exceeds the limit on concurrent requests. */
 export const tooMany: Refused = { ok: false, status: 503, body: resetText(overflow.reset), reason: 'overflow' }
 
+const circuitFields = { connections: 'maxConnections', pending: 'maxPendingRequests', requests: 'maxConcurrentRequests' } as const
+
 const ejectionWords: Readonly<Record<EjectionCause, string>> = {
   unreachable: 'no connection can be opened',
   'app-unreached': 'a sidecar there cannot reach its app',
@@ -39,10 +41,12 @@ export class UpstreamLimits implements UpstreamShare {
   readonly #overflows: Readonly<Record<CircuitLimit, Tally>>
   readonly #ejections: Readonly<Record<EjectionCause, Tally>>
   readonly #log: EndpointLog
+  readonly #report: ProxyMetrics['limits']
   #plan: UpstreamPlan
 
   constructor(plan: UpstreamPlan, metrics: ProxyMetrics, logger: Logger | undefined) {
     this.#log = new EndpointLog(logger)
+    this.#report = metrics.limits
     const { name } = plan
     this.#plan = plan
     this.circuit = new Circuit(plan.limits)
@@ -80,6 +84,8 @@ export class UpstreamLimits implements UpstreamShare {
 
   over(limit: CircuitLimit): ConnectFailure {
     this.#overflows[limit].count += 1
+    const { resource, limits } = this.#plan
+    this.#report.reached(`upstream-${limit}`, resource.peer, limits[circuitFields[limit]])
     return overflow
   }
 

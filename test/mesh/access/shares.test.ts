@@ -71,7 +71,7 @@ t.test('whatever peers hold, each gets its reserve, and the capacity is never ex
     fc.integer({ min: 6, max: 40 }),
     fc.array(fc.constantFrom(...peers), { minLength: 40 }),
     (capacity, takers) => {
-      const fair = Object.assign(new FairShare(), { peers })
+      const fair = new FairShare(() => peers)
       const used: Record<string, number> = { east: 0, north: 0 }
       const reserve = Math.floor(capacity / 6)
       for (const peer of takers.toSorted()) {

@@ -19,6 +19,7 @@ import {
   wanBindKey,
   wanBindPortKey,
   followsFileMeta,
+  maxConnectionsMeta,
 } from '../../../mesh/catalog/single-host.ts'
 
 /** In the order of starting. */
@@ -41,6 +42,8 @@ export interface Settings {
   /** The address of the Prometheus target. */
   metrics?: HostPort | undefined
   backupDir?: string | undefined
+  /** The connection limit of each sidecar, for each direction. */
+  maxConnections?: number | undefined
   /** The absolute path of the file that the host follows. */
   apply?: string | undefined
   /** Set with `--dns`. Without root, the host only answers queries at this port, and is not `isHostWide`. */
@@ -231,6 +234,7 @@ export class Host {
       listen,
       metrics,
       backupDir,
+      maxConnections,
       apply,
       dns,
       public: wan = { host: noAddress, port: gatewayPort, bind },
@@ -243,6 +247,7 @@ export class Host {
         [sidecarsTokenMeta]: this.accessors.sidecars,
         [followsFileMeta]: apply && 'true',
         [dnsAddressMeta]: dns && hostPort(this.dnsHost, dns.port),
+        [maxConnectionsMeta]: maxConnections?.toString(),
         [hostWideMeta]: dns?.isHostWide ? 'true' : undefined,
       },
       bind_addr: bind,

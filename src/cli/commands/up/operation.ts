@@ -1,4 +1,4 @@
-/** The flags of `isthmus up` for operating a host: metrics, the access log and daily backups. */
+/** The flags of `isthmus up` for operating a host: metrics, the access log, daily backups and the connection limit. */
 import type { Command } from 'commander'
 import { existsSync, mkdirSync, readdirSync, statSync, realpathSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
@@ -7,7 +7,7 @@ import { type HostPort, hostPort, isLoopbackHost } from '../../../lib/net/addres
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { parseHostPort } from '../../address.ts'
-import { parsePort } from '../../command.ts'
+import { parseConnectionCount, parsePort } from '../../command.ts'
 import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
 import { converge } from './converge.ts'
@@ -20,6 +20,7 @@ export interface OperationFlags {
   metrics?: HostPort | boolean
   accessLog?: boolean
   backupDir?: string | false
+  maxConnections?: number | false
 }
 
 const metricsPort = 9102
@@ -37,13 +38,20 @@ export function withOperationFlags(command: Command): Command {
     .option('--no-access-log', 'log only denied and failed calls again')
     .option('--backup-dir <dir>', 'keep seven daily backups in this directory; they hold all keys of the host')
     .option('--no-backup-dir', 'stop the daily backups, and keep their files')
+    .option(
+      '--max-connections <n>',
+      'limit for each shared app, and for all imports; default: 4096 for each GiB of memory, up to 16384',
+      parseConnectionCount,
+    )
+    .option('--no-max-connections', 'use the default limit again')
 }
 
 /** Changes the settings in memory. */
-export function applyOperationFlags(host: Host, { metrics, backupDir }: OperationFlags): void {
+export function applyOperationFlags(host: Host, { metrics, backupDir, maxConnections }: OperationFlags): void {
   const at = metrics === true ? (host.settings.metrics ?? { host: '', port: metricsPort }) : metrics
   if (at && at.port === 0) throw new UserError(`--metrics needs a fixed port, such as ${metricsPort}.`)
   if (at !== undefined) host.settings.metrics = at ? { host: at.host || host.loopback, port: at.port } : undefined
+  if (maxConnections !== undefined) host.settings.maxConnections = maxConnections || undefined
   if (backupDir !== undefined) host.settings.backupDir = backupDir === false ? undefined : checkedDirectory(host, backupDir)
 }
 

@@ -180,6 +180,7 @@ export class GuestTerminator {
       isExported: () => this.#isExported(service),
     }
     useSharedBuffer(socket)
+    if (identity) this.#options.partners?.charge(this.#name, socket)
     this.#budgets[identity ? 'identified' : 'refused'].add(socket)
     const guard = identity && routeGuard(() => this.#plan, service, { name: identity.caller, peer: this.#name, isGuest: true })
     const client = { address, xfcc: undefined, isIsthmus: false, connection, guard }

@@ -24,6 +24,8 @@ export interface DialledOptions {
   /** Returns the certificate, roots and TLS contexts of the current plan. */
   tls: () => PeerTls
   outageToleranceMs: () => number | undefined
+  /** Called with the connection of each session, before the session is created. */
+  onSocket?: (socket: TLSSocket) => void
   onStream: (stream: MuxStream) => void
   /** Called once, when this set of sessions is closed, or is retired and its last session has ended. */
   onEnd: () => void
@@ -193,6 +195,7 @@ export class DialledSessions implements Watched {
 
   #add(socket: TLSSocket, number: number, validUntilMs: number): void {
     const { timers, onStream, outageToleranceMs } = this.#options
+    this.#options.onSocket?.(socket)
     const session = new MuxSession(socket, {
       role: 'server',
       isReplaceable: true,

@@ -20,6 +20,7 @@ import { ClientContexts, type ProxyIdentity } from '../../identity/tls.ts'
 import { TimerWheel } from '../../io/timer-wheel.ts'
 import type { ProxyMetrics } from '../../telemetry/metrics.ts'
 import type { MuxStream } from '../../mux/stream.ts'
+import type { PartnerLimits } from '../../quotas/partner-limits.ts'
 import type { Recorder } from '../../telemetry/recorder.ts'
 import { useSharedBuffer } from '../../../lib/node-internals/socket-reads.ts'
 import { HandshakeQueue } from '../handshake-queue.ts'
@@ -33,6 +34,7 @@ export interface ReverseOptions {
   metrics: ProxyMetrics
   recorder: Recorder
   logger: Logger
+  partners?: PartnerLimits
   /** False in every worker but the first. The other workers pass incoming sessions, and the connections that need one, to the first. */
   acceptsSessions: boolean
   /** A peer has opened a stream on a session that this gateway dialled. */
@@ -225,6 +227,7 @@ export class ReverseSessions {
           tls: () => this.#tlsOf(peer),
           outageToleranceMs: () => this.#outageToleranceMs,
           onStream: stream => this.#options.onStream(stream, name),
+          onSocket: socket => this.#options.partners?.charge(name, socket),
           onEnd: () => dialled.delete(address),
         })
       dialled.set(address, sessions)
@@ -253,10 +256,14 @@ export class ReverseSessions {
     const name = parseReverseServerName(normalizedServerName(socket.servername), this.#trustDomain)
     if (peer.accepted === undefined || name === undefined || socket.alpnProtocol !== sessionProtocol)
       return refuse('this cluster accepts none from it')
+    this.#options.partners?.charge(peer.plan.roots.peer, socket)
     const session = peer.accepted.sessions.add(useSharedBuffer(socket), name, fault => {
       if (fault !== '') this.#failures.report('warn', '', `a reverse session of peer ${peer.plan.roots.peer} failed: ${fault}`)
     })
-    if (session === undefined) return refuse(`it has ${reverseLimits.sessionsPerPeer} already`, 'limit')
+    if (session === undefined) {
+      this.#options.metrics.limits.reached('reverse-sessions', peer.plan.roots.peer, reverseLimits.sessionsPerPeer)
+      return refuse(`it has ${reverseLimits.sessionsPerPeer} already`, 'limit')
+    }
     this.#handshakes.get(remoteOf(socket))?.()
     peer.accepted.finder.start()
     // Quiet peers are asked over some time, so that those with calls reach the next process first.

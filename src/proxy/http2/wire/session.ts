@@ -9,6 +9,7 @@ import { systemClock, type Clock } from '../../../lib/clock.ts'
 import { TokenBucket } from '../../../lib/time/token-bucket.ts'
 import type { SharedBufferReader } from '../../../lib/node-internals/read-buffer.ts'
 import { readUint32 } from '../../io/uint32.ts'
+import { chargeSession, type BufferAccount } from '../../io/buffer-budget.ts'
 import { LinkMonitor } from '../../link/link-monitor.ts'
 import { WindowTuner } from '../../link/window-tuner.ts'
 import { FrameReader, type FrameSink } from './frame-reader.ts'
@@ -63,6 +64,7 @@ export class Http2Session implements FrameSink {
   readonly receiving: ReceiveWindow
   readonly link: LinkMonitor
   readonly tuner: WindowTuner
+  readonly account: BufferAccount | undefined
   private readonly role: 'client' | 'server'
   private readonly owner: SessionOwner
   private readonly limits: WireLimits
@@ -101,8 +103,9 @@ export class Http2Session implements FrameSink {
       measured: () => this.tuner.measured(),
     }
     this.link = new LinkMonitor(transport, clock)
-    this.tuner = new WindowTuner(this.link, (id, increment) => this.sendWindowUpdate(id, increment))
-    this.receiving = new ReceiveWindow(limits, this.tuner)
+    this.account = chargeSession(socket, this)
+    this.tuner = new WindowTuner(this.link, (id, increment) => this.sendWindowUpdate(id, increment), this.account)
+    this.receiving = new ReceiveWindow(limits, this.tuner, this.account)
     this.reader = new FrameReader(this, role === 'server')
     const reader: Duplex & SharedBufferReader = socket
     reader.acceptsSharedBuffer = true
@@ -188,6 +191,14 @@ export class Http2Session implements FrameSink {
   /** Bytes that were not sent yet. */
   get backlog(): number {
     return this.sending.unsent + this.writer.pending
+  }
+
+  get bufferedBytes(): number {
+    return this.backlog + this.receiving.held
+  }
+
+  reviewBackPressure(): void {
+    this.receiving.reopen()
   }
 
   // Called by streams.

@@ -73,6 +73,7 @@ export class Http2Stream {
     if (this.unsent !== undefined) {
       this.unsent.push(bytes)
       this.session.sending.unsent += length
+      this.session.account?.queued(length)
       this.endsBehind = end
       return 0
     }

@@ -2,6 +2,7 @@
 import { createHash } from 'node:crypto'
 import { dedicatedKey, httpProxyPortKey, portOf } from '../../../../mesh/config/proxy-settings.ts'
 import { listenAddress, type NodeService } from '../../../../mesh/catalog/service.ts'
+import { maxConnectionsMeta } from '../../../../mesh/catalog/single-host.ts'
 import { hostSidecarsPath, type HostSidecar } from '../../../../wire/host-sidecars.ts'
 import { blockUntil, hashParams } from '../../blocking.ts'
 import { filtered } from '../../needs.ts'
@@ -14,7 +15,8 @@ async function hostSidecars(call: Call): Promise<Reply> {
   const read = () => {
     const all = [...localAgent.services().values()].filter(each => each.kind === 'connect-proxy')
     const readable = call.caller.only(all, each => call.caller.may('service', 'read', each.service))
-    const sidecars = readable.map(each => entryOf(each, config.advertiseAddr))
+    const maxConnections = Number(config.nodeMeta[maxConnectionsMeta]) || undefined
+    const sidecars = readable.map(each => ({ ...entryOf(each, config.advertiseAddr), maxConnections }))
     const list = { trustDomain: config.isServer ? ca.trustDomain : undefined, isComplete: readable.length === all.length, sidecars }
     const hash = createHash('sha256').update(JSON.stringify(list)).digest('hex')
     return { ...call.unfiltered.nodeServices(config.nodeName), value: { ...list, hash } }

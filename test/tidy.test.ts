@@ -235,7 +235,12 @@ const table: Row[] = [
     why: 'what the operator wrote, in any of its languages, and what its keys mean',
   },
   { at: 'src/agent', src: [...everyMesh, 'src/wire', 'src/agent'], packages: ['node:*'], why: 'the wiring of servers and client agents' },
-  { at: 'src/proxy/io', src: ['src/lib'], packages: ['node:*'], why: 'buffers, writers and timers of the codecs: knows no protocol' },
+  {
+    at: 'src/proxy/io',
+    src: ['src/lib', 'src/mesh/balance/fair-share.ts'],
+    packages: ['node:*'],
+    why: 'buffers, writers and timers of the codecs: knows no protocol',
+  },
   { at: 'src/proxy/link', src: ['src/lib'], packages: [], why: 'round-trip time, liveness and window sizes: knows no framing' },
   {
     at: 'src/proxy/http1',

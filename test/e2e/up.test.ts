@@ -2,7 +2,7 @@
 // plain scenario, and scripts/systemd-hosts.sh runs it under systemd.
 import { once } from 'node:events'
 import { appendFileSync, chmodSync, cpSync, existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { createServer } from 'node:http'
+import { createServer, request as httpRequest, type IncomingMessage } from 'node:http'
 import { dirname, join } from 'node:path'
 import t from 'tap'
 import { accessors } from '../../src/cli/commands/up/host.ts'
@@ -123,6 +123,38 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
       'all processes are new',
     )
     t.same(traffic.failures, [], 'no call has failed')
+  })
+
+  await t.test('a reached connection limit is reported, and the advised command raises it without a restart', async t => {
+    t.match(await vendor.run('up --max-connections 0'), refused(/from 1 to/), 'a limit of 0 is refused')
+    const [, ...proxies] = vendor.pids()
+    await vendor.up('--max-connections', '4')
+    const holdCalls = async (count: number) => {
+      const uploads = Array.from({ length: count }, () => httpRequest({ host: '127.0.0.1', port, method: 'POST', agent: false }))
+      const statuses = uploads.map(each =>
+        once(each, 'response').then(([response]) => (response as IncomingMessage).resume().statusCode, String),
+      )
+      for (const each of uploads) each.write('x')
+      const end = () => {
+        for (const each of uploads) each.end()
+        return Promise.all(statuses)
+      }
+      return { end }
+    }
+    const advised = await until('status names the limit', async () => {
+      const calls = await holdCalls(6)
+      const { stdout } = await vendor.run('status')
+      await calls.end()
+      return /limit of 4 inbound connections in calls with acme.*?isthmus up (--max-connections \d+)/s.exec(stdout)?.[1]
+    })
+    await vendor.up(...advised.split(' '))
+    await until('six calls pass at once', async () => {
+      const calls = await holdCalls(6)
+      await vendor.run('version')
+      return (await calls.end()).every(status => status === 200)
+    })
+    await vendor.up('--no-max-connections')
+    t.same(vendor.pids().slice(1), proxies, 'the proxies have kept running')
   })
 
   await t.test('a release at another path is refused before anything changes', async t => {

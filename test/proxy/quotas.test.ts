@@ -7,6 +7,7 @@ import type { GatewayPlan, GatewayRoute } from '../../src/mesh/plan/plan.ts'
 import { GatewayQuotas } from '../../src/proxy/quotas/gateway-quotas.ts'
 import { quotaKeyOf, QuotaCounters } from '../../src/proxy/quotas/quota-counters.ts'
 import type { Siblings } from '../../src/proxy/sockets/siblings.ts'
+import { LimitReport } from '../../src/proxy/telemetry/limit-report.ts'
 import { until } from '../support/until.ts'
 
 t.test('a worker is charged what another one uses, until that one is gone', async t => {
@@ -47,6 +48,7 @@ t.test('a connection counts from its handshake until the server closes it', asyn
   quotas.update({
     self: { peerLimits: [{ peer: 'east', maxConnections: 1 }] },
     wan: new Map([['', east]]),
+    lan: new Map(),
     guests: new Map(),
   } as unknown as GatewayPlan)
   const refused: number[] = []
@@ -68,7 +70,12 @@ t.test('a gateway reserves connections for each peer, and paces each direction',
   const [east, north] = ['east', 'north'].map(peer => ({ scope: 'exported', peer })) as [GatewayRoute, GatewayRoute]
   const quotas = new GatewayQuotas(new QuotaCounters(), 60)
   const update = (peerLimits: object[]) =>
-    quotas.update({ self: { peerLimits }, wan: new Map(Object.entries({ east, north })), guests: new Map() } as unknown as GatewayPlan)
+    quotas.update({
+      self: { peerLimits },
+      wan: new Map(Object.entries({ east, north })),
+      lan: new Map(),
+      guests: new Map(),
+    } as unknown as GatewayPlan)
   const fill = (route: GatewayRoute) =>
     Array.from({ length: 100 }, () => new EventEmitter()).filter(each => quotas.admit(route, each, true))
   update([])
@@ -91,10 +98,23 @@ t.test('a gateway reserves connections for each peer, and paces each direction',
   t.strictSame([pace(600_000, true, 0), pace(1000, false, 0), quotas.paceOf(north, client)(1e9, true, 0)].map(Math.round), [500, 0, 0])
 })
 
+t.test("a gateway's connections to one peer leave the other one's reserve", async t => {
+  const [east, north] = ['east', 'north'].map(peer => ({ scope: 'imported', peer })) as [GatewayRoute, GatewayRoute]
+  const reached = new LimitReport(() => ({ count: 0 }))
+  const quotas = new GatewayQuotas(new QuotaCounters(), 60, reached)
+  const self = { peerLimits: [{ peer: '*', maxConnections: 1 }] }
+  quotas.update({ self, wan: new Map(), lan: new Map(Object.entries({ east, north })), guests: new Map() } as unknown as GatewayPlan)
+  const fill = (route: GatewayRoute) =>
+    Array.from({ length: 100 }, () => quotas.admit(route, new EventEmitter(), false)).filter(Boolean).length
+  t.equal(fill(east), 40, 'the first peer gets its reserve and the common half, whatever its quota for inbound calls')
+  t.match(reached.read()[0], { limit: 'process-connections', peer: 'east', value: 60 }, 'the refusal is reported')
+  t.equal(fill(north), 10, 'the other gets its reserve')
+})
+
 t.test('one address may use all connections to the servers, until another needs room', async t => {
   const servers = { scope: 'server', peer: '' } as GatewayRoute
   const quotas = new GatewayQuotas(new QuotaCounters(), 60)
-  quotas.update({ self: {}, wan: new Map([['', servers]]), guests: new Map() } as unknown as GatewayPlan)
+  quotas.update({ self: {}, wan: new Map([['', servers]]), lan: new Map(), guests: new Map() } as unknown as GatewayPlan)
   const evicted: unknown[] = []
   const from = (remoteAddress: string) => Object.assign(new EventEmitter(), { remoteAddress })
   const admit = (client: EventEmitter) => quotas.admit(servers, client, false, other => evicted.push(other))

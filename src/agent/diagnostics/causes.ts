@@ -29,9 +29,12 @@ export function withoutConsequences(problems: readonly Problem[], { tables, peer
   const isGatewayDown = byPeer.get('')?.some(each => each.kind === 'gateway-down' || each.kind === 'gateway-silent')
   const closed = new Set(problems.flatMap(each => (each.kind === 'upstream-closed' ? nameKey(each.destination) : [])))
   const downImports = new Set(problems.flatMap(each => (each.kind === 'import-down' ? nameKey(each.destination) : [])))
+  const limited = new Set(problems.flatMap(each => (each.kind === 'limit-reached' ? each.service : [])))
   const outages = new Map([...byPeer].map(([peer, own]) => [peer, peerOutages.find(kind => own.some(each => each.kind === kind))]))
   const isConsequence = ({ kind, peer, service, destination, cause }: Problem): boolean => {
     const [peering, target, isCall] = [byName.get(peer), nameKey(destination), failedCalls.includes(kind)]
+    // Without a destination, the calls are denied by a quota.
+    if (kind === 'calls-denied') return destination === '' && limited.has(service)
     if (kind === 'app-failing') return down.has(nameKey(service))
     if (isCall && (down.has(target) || downImports.has(target))) return true
     if ((kind === 'import-down' || kind === 'import-unshared') && closed.has(target)) return true

@@ -160,7 +160,7 @@ function timedOutTargets(services: readonly ServiceRows[]): Set<string> {
   )
 }
 
-function* ofApp({ traffic: all, usage, failures, isEdge }: ServiceRows, timedOut: ReadonlySet<string>): Generator<Found> {
+function* ofApp({ traffic: all, usage, failures, isEdge, reports }: ServiceRows, timedOut: ReadonlySet<string>): Generator<Found> {
   // Errors and delays behind an ingress or API gateway are reported for the services that cause them, not for the gateway.
   const traffic = isEdge ? { ...all, errors: 0 } : all
   const { service, kind } = traffic
@@ -169,6 +169,8 @@ function* ofApp({ traffic: all, usage, failures, isEdge }: ServiceRows, timedOut
   // `connections` already includes the failed ones, because the sidecar accepts a connection before it fails to forward it.
   const share = failedShare(traffic, failures.inbound, traffic.connections)
   const { reason } = failures.inbound
+  // The app is not at fault for calls that a limit has refused. limit-problems.ts reports those.
+  const isAtLimit = reason === 'overflow' && isByProxy(traffic, failures.inbound) && reports?.some(each => each.limits?.length) === true
   const isCutShort =
     share > problemLimits.errorFraction && isByProxy(traffic, failures.inbound) && (reason === 'timeout' || reason === 'client-abort')
   if (!isEdge && !isCutShort && (traffic.p90Ms ?? 0) > slowMs) {
@@ -192,7 +194,7 @@ function* ofApp({ traffic: all, usage, failures, isEdge }: ServiceRows, timedOut
       text: `${service} refuses ${percent(share)} of its connections: their callers are over a quota.`,
       advice: `Raise the quota, or have the callers open fewer connections. To see it: isthmus why CALLER ${shellWord(service)}`,
     }
-  } else if (share > problemLimits.errorFraction) {
+  } else if (share > problemLimits.errorFraction && !isAtLimit) {
     const text = `${service} fails ${percent(share)} of its ${traffic.requests > 0 ? 'requests' : 'connections'}`
     const cause = isByProxy(traffic, failures.inbound) ? withCause(text, explainFailures(failures.inbound)) : { text: `${text}.` }
     yield { kind: 'app-failing', severity: severityOf(share), advice, ...cause }

@@ -116,7 +116,10 @@ export class ProxyRequests implements RequestHandler {
       this.#resolver.recorded(this.#key ?? '', this.#socket).refused('no-route', resolved.text, { head, status: refused.status })
       return refused
     }
-    if ((this.#release ??= resolved.admit()) === undefined) return tooMany
+    if ((this.#release ??= resolved.admit()) === undefined) {
+      this.#resolver.recorded(this.#key ?? '', this.#socket).refused('connection-refused', 'limit', { head, status: tooMany.status })
+      return tooMany
+    }
     if (scheme === 'https' && resolved.protocol === 'tcp') {
       const refused = resolved.refusal()
       if (refused) return refused

@@ -318,7 +318,7 @@ export class Outbound {
   }
 
   #add(planned: ListenerPlan): OpenListener {
-    const { logger, sockets, metrics, partners, countConnection, hasSpares = false } = this.#options
+    const { logger, sockets, metrics, recorder, partners, countConnection, hasSpares = false } = this.#options
     const { name, protocol, listen } = planned
     const connections = this.#options.connections.group<ClientSocket>('outbound')
     const http2 = isHttp2(protocol)
@@ -331,6 +331,7 @@ export class Outbound {
       const release = open.admit()
       if (release === undefined) {
         metrics.refused('outbound', 'limit').count += 1
+        recorder.connection('outbound', name, socket).refused('connection-refused', 'limit')
         return resetStream(socket)
       }
       socket.once('close', release)

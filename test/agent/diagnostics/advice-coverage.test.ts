@@ -10,13 +10,13 @@ const kinds = {
     access-orphaned agent-lost backup-partial certificate-expired certificate-expiring certificate-source certificate-staged
     entry-dormant gateway-down guest-certificate guest-unserved host-rejected member-mismatch not-enforced restore-partial server-down
     upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-pending peer-silent share-down
-    share-ended share-expiring share-mismatch trust-refused file-failed file-waiting`),
+    share-ended share-expiring share-mismatch trust-refused file-failed file-waiting limit-reached`),
   /** test/kubernetes/adoption.test.ts applies their fixes. */
   ofPods: words('drain-lost intention-missing name-shared plaintext-allowed plaintext-refused port-closed'),
   /** Their advice has no command, or one that changes nothing. */
   withoutCommands: words(`
     app-down app-failing app-slow calls-denied certificate-shared clock-skew gateway-silent guest-failing guest-refused keys-unavailable
-    cache-stale import-down import-expiring update-lost
+    cache-stale import-down import-expiring update-lost memory-small
     proxy-detached proxy-down proxy-silent server-replaced server-silent sessions-missing store-failing store-member-down
     token-refused upstream-failover upstream-refusing upstream-slow`),
 }

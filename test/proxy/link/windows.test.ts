@@ -1,6 +1,7 @@
 /** Receive windows follow the bandwidth-delay product: they fill a long link, keep its queue short, and stay within the memory budget. */
 import t from 'tap'
-import { windowBudget, windowLimits } from '../../../src/proxy/link/stream-window.ts'
+import { StreamWindow, windowBudget, windowLimits } from '../../../src/proxy/link/stream-window.ts'
+import type { WindowTuner } from '../../../src/proxy/link/window-tuner.ts'
 import { initialWindow } from '../../../src/proxy/mux/frames.ts'
 import { setLimits } from '../../support/limits.ts'
 import { ack, encode, hand, syn, window } from '../mux/wire.ts'
@@ -124,4 +125,20 @@ t.test('a peer cannot enlarge the budget by giving back a window that it never h
   await server.hear(window(syn, 1), encode(2, ack, 1, 100_000))
   t.equal(server.session.fault, 'window exceeded', 'the session fails')
   t.equal(windowBudget.used, 0, 'the budget is unchanged')
+})
+
+t.test("one partner's stalled readers leave half of the budget to the others", async t => {
+  setLimits(t, windowLimits, { budgetBytes: 16 * 1024 * 1024 })
+  const grow = (partner: { grownBytes: number }) => {
+    const tuner = { partner, grownBytes: 0, announce() {} } as unknown as WindowTuner
+    for (let id = 0; id < 50; id++) {
+      const window = new StreamWindow(tuner, id, initialWindow)
+      Reflect.set(window, 'target', windowLimits.maxBytes)
+      window.update()
+    }
+    t.teardown(() => (windowBudget.used -= partner.grownBytes))
+    return partner.grownBytes / windowLimits.budgetBytes
+  }
+  t.equal(grow({ grownBytes: 0 }), 1 / 2, 'the first partner gets half')
+  t.equal(grow({ grownBytes: 0 }), 1 / 4, 'the next gets half of the rest')
 })

@@ -1,16 +1,17 @@
 # For each alert a case in which it fires; for most also a similar one in which it must not.
 rule_files: [alerts.yml]
-evaluation_interval: 10s
+# Samples are a minute apart, as by default. As in a real server, evaluations do not coincide with them.
+evaluation_interval: 59s
 
 tests:
   - name: Problem, not one with its own alert
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_problems{kind="peer-copied", severity="critical", peer="acme"}', values: 1+0x40 }
       - { series: 'isthmus_problems{kind="peer-silent", severity="critical", peer="west"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusProblem
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, kind: peer-copied, peer: acme }
             exp_annotations:
@@ -18,13 +19,13 @@ tests:
               description: isthmus status --problems has the cause and its repair.
 
   - name: CacheStale, not a current one
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_proxy_cache_stale{instance="h1"}', values: 1+0x40 }
       - { series: 'isthmus_proxy_cache_stale{instance="h2"}', values: 0+0x40 }
     alert_rule_test:
       - alertname: IsthmusCacheStale
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, instance: h1 }
             exp_annotations:
@@ -32,13 +33,13 @@ tests:
               description: isthmus status --problems has the cause and its repair.
 
   - name: ProxySilent, one of two
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_host_proxy_scraped{instance="h1", proxy="a"}', values: 1+0x40 }
       - { series: 'isthmus_host_proxy_scraped{instance="h1", proxy="b"}', values: 0+0x40 }
     alert_rule_test:
       - alertname: IsthmusProxySilent
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, instance: h1 }
             exp_annotations:
@@ -46,13 +47,13 @@ tests:
               description: isthmus status --problems has the cause and its repair.
 
   - name: GatewayDown, only a cluster without any gateway
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_problems{kind="gateway-down", severity="critical", datacenter="east"}', values: 1+0x40 }
       - { series: 'isthmus_problems{kind="gateway-down", severity="warning", datacenter="west"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusGatewayDown
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, datacenter: east }
             exp_annotations:
@@ -60,13 +61,13 @@ tests:
               description: isthmus status says how to start one.
 
   - name: PeerGatewayDown, not the own one
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_problems{kind="gateway-down", severity="critical", peer="west"}', values: 1+0x40 }
       - { series: 'isthmus_problems{kind="gateway-down", severity="critical", service="gateway"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusPeerGatewayDown
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, peer: west }
             exp_annotations:
@@ -74,7 +75,7 @@ tests:
               description: Tell its operator.
 
   - name: ReverseSessionsMissing, only where they are needed
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_proxy_reverse_sessions{peer="west"}', values: 0+0x40 }
       - { series: 'isthmus_peering_outgoing_reverse{peer="west"}', values: 1+0x40 }
@@ -82,7 +83,7 @@ tests:
       - { series: 'isthmus_peering_outgoing_reverse{peer="north"}', values: 0+0x40 }
     alert_rule_test:
       - alertname: IsthmusReverseSessionsMissing
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, peer: west }
             exp_annotations:
@@ -90,12 +91,12 @@ tests:
               description: Read the logs of the gateways on both sides.
 
   - name: ProxiesDown, one of several gateways
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_mesh_gateways{datacenter="east", state="down"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusProxiesDown
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, datacenter: east }
             exp_annotations:
@@ -103,13 +104,13 @@ tests:
               description: isthmus top names them.
 
   - name: CertificateExpired, not a gateway without a certificate
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_proxy_leaf_expiry_seconds{service="api"}', values: -5+0x40 }
       - { series: 'isthmus_proxy_leaf_expiry_seconds{service="gateway"}', values: 0+0x40 }
     alert_rule_test:
       - alertname: IsthmusCertificateExpired
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, service: api }
             exp_annotations:
@@ -117,13 +118,13 @@ tests:
               description: Read its log; check its agent, its token and the clock of its host.
 
   - name: CertificateNotRenewed, not a certificate with a short life
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_proxy_leaf_expiry_seconds{service="api"}', values: 259200 20000-10x40 }
       - { series: 'isthmus_proxy_leaf_expiry_seconds{service="web"}', values: 3600-10x40 }
     alert_rule_test:
       - alertname: IsthmusCertificateNotRenewed
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, service: api }
             exp_annotations:
@@ -131,14 +132,14 @@ tests:
               description: Read its log; check its agent, its token and the clock of its host.
 
   - name: ClockSkew, in either direction, not a few seconds
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_peering_clock_skew_seconds{peer="west"}', values: -75+0x40 }
       - { series: 'isthmus_peering_clock_skew_seconds{peer="north"}', values: 3+0x40 }
       - { series: 'isthmus_node_clock_skew_seconds{node="app-1"}', values: 90+0x40 }
     alert_rule_test:
       - alertname: IsthmusClockSkew
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, peer: west }
             exp_annotations:
@@ -150,13 +151,13 @@ tests:
               description: Enable NTP on both; calls may fail when they differ by more than 30 minutes.
 
   - name: RootExpiring, the root of a peer
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_peering_root_expiry_seconds{peer="west"}', values: 86400+0x40 }
       - { series: 'isthmus_ca_root_expiry_seconds', values: 300000000+0x40 }
     alert_rule_test:
       - alertname: IsthmusRootExpiring
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, peer: west }
             exp_annotations:
@@ -170,7 +171,7 @@ tests:
       - { series: 'isthmus_guest_certificate_expiry_seconds{guest="globex"}', values: 30000000+0x10 }
     alert_rule_test:
       - alertname: IsthmusGuestCertificateExpiring
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, guest: acme }
             exp_annotations:
@@ -183,7 +184,7 @@ tests:
       - { series: 'isthmus_ca_problems{datacenter="west"}', values: 1+0x20 }
     alert_rule_test:
       - alertname: IsthmusCaNeedsAttention
-        eval_time: 16m
+        eval_time: 18m
         exp_alerts:
           - exp_labels: { severity: warning, datacenter: west }
             exp_annotations:
@@ -191,12 +192,12 @@ tests:
               description: isthmus check names the cause, such as an issuer that is not renewed.
 
   - name: AgentCertificateExpiring, an hour is left
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_agent_tls_cert_expiry_seconds{instance="s1"}', values: 3600+0x40 }
     alert_rule_test:
       - alertname: IsthmusAgentCertificateExpiring
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, instance: s1 }
             exp_annotations:
@@ -204,13 +205,13 @@ tests:
               description: Replace its files, or read its log.
 
   - name: IntentionMissing, not a caller that an intention denies
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_proxy_denials_total{service="api", caller="web", peer="west", reason="denied-by-default"}', values: 0+5x40 }
       - { series: 'isthmus_proxy_denials_total{service="api", caller="job", reason="denied"}', values: 0+5x40 }
     alert_rule_test:
       - alertname: IsthmusIntentionMissing
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, service: api, caller: web, peer: west }
             exp_annotations:
@@ -218,7 +219,7 @@ tests:
               description: isthmus why web@west api says what to write.
 
   - name: AppSlow, not a fast or an idle service
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_proxy_request_duration_seconds_bucket{door="inbound", service="api", le="0.5"}', values: 0+5x40 }
       - { series: 'isthmus_proxy_request_duration_seconds_bucket{door="inbound", service="api", le="1"}', values: 0+10x40 }
@@ -231,22 +232,23 @@ tests:
       - { series: 'isthmus_proxy_request_duration_seconds_bucket{door="inbound", service="idle", le="+Inf"}', values: 0+0x40 }
     alert_rule_test:
       - alertname: IsthmusAppSlow
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, service: api }
             exp_annotations:
               summary: More than one request in ten to api takes over 500 ms.
               description: Look at the app and at what it calls.
 
-  - name: CallsFailing, not for 4xx
-    interval: 10s
+  - name: CallsFailing, not for 4xx or one burst
+    interval: 1m
     input_series:
+      - { series: 'isthmus_proxy_requests_total{door="outbound", service="web", upstream="db", class="5xx"}', values: 1+0x4 90+0x20 }
       - { series: 'isthmus_proxy_requests_total{door="outbound", service="web", upstream="api?peer=west", class="2xx"}', values: 0+9x40 }
       - { series: 'isthmus_proxy_requests_total{door="outbound", service="web", upstream="api?peer=west", class="5xx"}', values: 0+1x40 }
       - { series: 'isthmus_proxy_requests_total{door="outbound", service="web", upstream="shop", class="4xx"}', values: 0+9x40 }
     alert_rule_test:
       - alertname: IsthmusCallsFailing
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, service: web, upstream: 'api?peer=west' }
             exp_annotations:
@@ -254,7 +256,7 @@ tests:
               description: isthmus top names the cause, if a proxy knows it.
 
   - name: CallsUnreachable, not for a caller that gives up, nor for a lost peer
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_problems{kind="peer-silent", severity="critical", peer="north"}', values: 1+0x40 }
       - { series: 'isthmus_proxy_failures_total{service="web", upstream="db?peer=north", reason="gateway-unreachable"}', values: 0+1x40 }
@@ -263,7 +265,7 @@ tests:
       - { series: 'isthmus_proxy_failures_total{service="web", upstream="api", reason="client-abort"}', values: 0+1x40 }
     alert_rule_test:
       - alertname: IsthmusCallsUnreachable
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, service: web, upstream: 'db?peer=west', reason: gateway-unreachable }
             exp_annotations:
@@ -275,14 +277,14 @@ tests:
               description: isthmus top and the log of the proxy have the address and the error.
 
   - name: UpstreamClosed, by a peer or by a port that is taken
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_problems{kind="upstream-closed", severity="critical", peer="west"}', values: 1+0x40 }
       - { series: 'isthmus_proxy_unbound_upstreams{service="web"}', values: 1+0x40 }
       - { series: 'isthmus_proxy_unbound_upstreams{service="api"}', values: 0+0x40 }
     alert_rule_test:
       - alertname: IsthmusUpstreamClosed
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, peer: west }
             exp_annotations:
@@ -294,12 +296,12 @@ tests:
               description: isthmus top names them and the cause.
 
   - name: PeerSilent, also while the server restarts
-    interval: 10s
+    interval: 1m
     input_series:
-      - { series: 'isthmus_problems{kind="peer-silent", severity="critical", peer="west"}', values: 1+0x30 stale }
+      - { series: 'isthmus_problems{kind="peer-silent", severity="critical", peer="west"}', values: 1+0x6 stale }
     alert_rule_test:
       - alertname: IsthmusPeerSilent
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, peer: west }
             exp_annotations:
@@ -307,13 +309,13 @@ tests:
               description: isthmus status says why.
 
   - name: PeerFrozen, not a lost peer
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_problems{kind="peer-silent", severity="warning", peer="west"}', values: 1+0x40 }
       - { series: 'isthmus_problems{kind="peer-silent", severity="critical", peer="north"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusPeerFrozen
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, peer: west }
             exp_annotations:
@@ -321,12 +323,12 @@ tests:
               description: isthmus status says why.
 
   - name: ProxyDetached, an old snapshot
-    interval: 10s
+    interval: 1m
     input_series:
-      - { series: 'isthmus_proxy_snapshot_age_seconds{service="api"}', values: 0+10x40 }
+      - { series: 'isthmus_proxy_snapshot_age_seconds{service="api"}', values: 0+60x40 }
     alert_rule_test:
       - alertname: IsthmusProxyDetached
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, service: api }
             exp_annotations:
@@ -334,12 +336,12 @@ tests:
               description: Read its log; check its agent, its token and the clock of its host.
 
   - name: StoreFailing, a single failed write
-    interval: 10s
+    interval: 1m
     input_series:
-      - { series: 'isthmus_agent_store_errors_total{instance="s1"}', values: 0+0x20 1+0x20 }
+      - { series: 'isthmus_agent_store_errors_total{instance="s1"}', values: 0+0x4 1+0x20 }
     alert_rule_test:
       - alertname: IsthmusStoreFailing
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, instance: s1 }
             exp_annotations:
@@ -347,14 +349,14 @@ tests:
               description: Its log says why; check its disk, or etcd.
 
   - name: ServersUnhealthy, one alert for all servers
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'consul_autopilot_healthy{datacenter="east", instance="s1"}', values: 0+0x40 }
       - { series: 'consul_autopilot_healthy{datacenter="east", instance="s2"}', values: 0+0x40 }
       - { series: 'consul_autopilot_healthy{datacenter="west"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusServersUnhealthy
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical, datacenter: east }
             exp_annotations:
@@ -362,12 +364,12 @@ tests:
               description: isthmus top and isthmus operator autopilot state name it.
 
   - name: EtcdCertificateExpiring, a day is left
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_agent_store_cert_expiry_seconds{instance="s1"}', values: 86400-10x40 }
     alert_rule_test:
       - alertname: IsthmusEtcdCertificateExpiring
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, instance: s1 }
             exp_annotations:
@@ -375,14 +377,14 @@ tests:
               description: Put a new one in place of store.etcd.cert_file; nothing renews it.
 
   - name: ApiSlow, answers take seconds
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_agent_http_request_duration_seconds_bucket{instance="s1", le="1"}', values: 0+1x40 }
       - { series: 'isthmus_agent_http_request_duration_seconds_bucket{instance="s1", le="2.5"}', values: 0+9x40 }
       - { series: 'isthmus_agent_http_request_duration_seconds_bucket{instance="s1", le="+Inf"}', values: 0+9x40 }
     alert_rule_test:
       - alertname: IsthmusApiSlow
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, instance: s1 }
             exp_annotations:
@@ -390,12 +392,12 @@ tests:
               description: Check its CPU and the write latency of its store.
 
   - name: NodesFailed, a lost host
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_agent_members{datacenter="east", state="failed"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusNodesFailed
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, datacenter: east }
             exp_annotations:
@@ -403,12 +405,12 @@ tests:
               description: isthmus members names them.
 
   - name: TargetDown, an agent that has ended
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'up{job="isthmus-agent", instance="s1"}', values: 0+0x40 }
     alert_rule_test:
       - alertname: IsthmusTargetDown
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, job: isthmus-agent, instance: s1 }
             exp_annotations:
@@ -416,7 +418,7 @@ tests:
               description: Its other alerts cannot fire. Start it, or open its port.
 
   - name: ProxiesNotScraped, not a cluster with targets or without sidecars
-    interval: 10s
+    interval: 1m
     input_series:
       - { series: 'isthmus_mesh_sidecars{datacenter="east", state="up"}', values: 4+0x40 }
       - { series: 'isthmus_mesh_sidecars{datacenter="west", state="up"}', values: 4+0x40 }
@@ -424,7 +426,7 @@ tests:
       - { series: 'up{job="isthmus-proxy", datacenter="west"}', values: 1+0x40 }
     alert_rule_test:
       - alertname: IsthmusProxiesNotScraped
-        eval_time: 6m
+        eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: warning, datacenter: east }
             exp_annotations:

@@ -1,6 +1,7 @@
 # Alert rules for the jobs of prometheus.yml. Tested by: promtool test rules alerts-check.yml
 # Alerts of another admin partition than default have the label `partition`: route them to its team by that.
 # keep_firing_for bridges a restart of the server, and needs Prometheus 2.42.
+# The rules need a scrape and an evaluation at least once a minute, which is the default of Prometheus.
 groups:
   - name: isthmus
     rules:
@@ -12,6 +13,59 @@ groups:
         expr: |
           label_replace(count by (datacenter, partition, upstream) (isthmus_proxy_failures_total), "peer", "$1", "upstream", ".*[?]peer=([^&]+).*")
             and on (datacenter, partition, peer) (isthmus:peer_outages or isthmus_problems{kind=~"import-down|upstream-closed"})
+
+      - record: isthmus:scrapes:count5m
+        expr: max by (job, instance) (sum_over_time(up{job=~"isthmus-.*"}[5m]))
+
+      # These counters have no series until they count something, and rate() ignores the first value of a series. So each rule uses that
+      # value for three minutes, if the series is new or has been reset, and a recent scrape of its target lacked it.
+      - record: isthmus:requests:rate3m
+        expr: |
+          sum by (datacenter, partition, service, door, upstream, class) (
+            (isthmus_proxy_requests_total unless isthmus_proxy_requests_total >= last_over_time(isthmus_proxy_requests_total[1h] offset 3m)) / 180
+              and count_over_time(isthmus_proxy_requests_total[5m]) < on (job, instance) group_left isthmus:scrapes:count5m
+              or rate(isthmus_proxy_requests_total[3m])
+          )
+
+      - record: isthmus:request_durations:rate3m
+        expr: |
+          sum by (datacenter, partition, service, door, upstream, le) (
+            (isthmus_proxy_request_duration_seconds_bucket unless isthmus_proxy_request_duration_seconds_bucket >= last_over_time(isthmus_proxy_request_duration_seconds_bucket[1h] offset 3m)) / 180
+              and count_over_time(isthmus_proxy_request_duration_seconds_bucket[5m]) < on (job, instance) group_left isthmus:scrapes:count5m
+              or rate(isthmus_proxy_request_duration_seconds_bucket[3m])
+          )
+
+      - record: isthmus:denials:rate3m
+        expr: |
+          sum by (datacenter, partition, service, caller, caller_partition, peer, reason) (
+            (isthmus_proxy_denials_total unless isthmus_proxy_denials_total >= last_over_time(isthmus_proxy_denials_total[1h] offset 3m)) / 180
+              and count_over_time(isthmus_proxy_denials_total[5m]) < on (job, instance) group_left isthmus:scrapes:count5m
+              or rate(isthmus_proxy_denials_total[3m])
+          )
+
+      - record: isthmus:failures:rate3m
+        expr: |
+          sum by (datacenter, partition, service, upstream, reason) (
+            (isthmus_proxy_failures_total unless isthmus_proxy_failures_total >= last_over_time(isthmus_proxy_failures_total[1h] offset 3m)) / 180
+              and count_over_time(isthmus_proxy_failures_total[5m]) < on (job, instance) group_left isthmus:scrapes:count5m
+              or rate(isthmus_proxy_failures_total[3m])
+          )
+
+      - record: isthmus:dials:rate3m
+        expr: |
+          sum by (datacenter, partition, service, upstream, outcome) (
+            (isthmus_proxy_dials_total unless isthmus_proxy_dials_total >= last_over_time(isthmus_proxy_dials_total[1h] offset 3m)) / 180
+              and count_over_time(isthmus_proxy_dials_total[5m]) < on (job, instance) group_left isthmus:scrapes:count5m
+              or rate(isthmus_proxy_dials_total[3m])
+          )
+
+      - record: isthmus:api_durations:rate3m
+        expr: |
+          sum by (datacenter, instance, method, route, le) (
+            (isthmus_agent_http_request_duration_seconds_bucket unless isthmus_agent_http_request_duration_seconds_bucket >= last_over_time(isthmus_agent_http_request_duration_seconds_bucket[1h] offset 3m)) / 180
+              and count_over_time(isthmus_agent_http_request_duration_seconds_bucket[5m]) < on (job, instance) group_left isthmus:scrapes:count5m
+              or rate(isthmus_agent_http_request_duration_seconds_bucket[3m])
+          )
 
       # The problems of isthmus status that have no alert of their own, with the severity that it gives them.
       - alert: IsthmusProblem
@@ -141,7 +195,7 @@ groups:
           description: Replace its files, or read its log.
 
       - alert: IsthmusIntentionMissing
-        expr: sum by (datacenter, partition, service, caller, caller_partition, peer) (rate(isthmus_proxy_denials_total{reason="denied-by-default"}[1m])) > 0
+        expr: sum by (datacenter, partition, service, caller, caller_partition, peer) (isthmus:denials:rate3m{reason="denied-by-default"}) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -149,19 +203,20 @@ groups:
           description: 'isthmus why {{ $labels.caller }}{{ with $labels.peer }}@{{ . }}{{ end }} {{ $labels.service }} says what to write.'
 
       - alert: IsthmusAppSlow
-        expr: histogram_quantile(0.9, sum by (datacenter, partition, service, le) (rate(isthmus_proxy_request_duration_seconds_bucket{door="inbound"}[1m]))) > 0.5
+        expr: histogram_quantile(0.9, sum by (datacenter, partition, service, le) (isthmus:request_durations:rate3m{door="inbound"})) > 0.5
         for: 30s
         labels: { severity: warning }
         annotations:
           summary: 'More than one request in ten to {{ $labels.service }} takes over 500 ms.'
           description: Look at the app and at what it calls.
 
+      # This alert and the next wait as long as their rates look back, so that one burst of failures does not fire them.
       - alert: IsthmusCallsFailing
         expr: |
-          sum by (datacenter, partition, service, upstream) (rate(isthmus_proxy_requests_total{door="outbound", class=~"5xx|none"}[1m]))
-            / sum by (datacenter, partition, service, upstream) (rate(isthmus_proxy_requests_total{door="outbound"}[1m])) > 0.05
+          sum by (datacenter, partition, service, upstream) (isthmus:requests:rate3m{door="outbound", class=~"5xx|none"})
+            / sum by (datacenter, partition, service, upstream) (isthmus:requests:rate3m{door="outbound"}) > 0.05
             unless on (datacenter, partition, upstream) isthmus:explained_upstreams
-        for: 1m
+        for: 3m
         labels: { severity: critical }
         annotations:
           summary: 'Over 5% of the calls from {{ $labels.service }} to {{ reReplaceAll "[?]peer=" "@" $labels.upstream }} fail.'
@@ -170,9 +225,9 @@ groups:
       - alert: IsthmusCallsUnreachable
         expr: |
           # TCP, too. The upstream is empty where a sidecar cannot reach its own app.
-          sum by (datacenter, partition, service, upstream, reason) (rate(isthmus_proxy_failures_total{reason=~".*unreachable.*|no-.*|certificate-.*|wrong-.*"}[1m])) > 0
+          sum by (datacenter, partition, service, upstream, reason) (isthmus:failures:rate3m{reason=~".*unreachable.*|no-.*|certificate-.*|wrong-.*"}) > 0
             unless on (datacenter, partition, upstream) isthmus:explained_upstreams
-        for: 2m
+        for: 3m
         labels: { severity: critical }
         annotations:
           summary: 'The proxy of {{ $labels.service }} cannot reach {{ or (reReplaceAll "[?]peer=" "@" $labels.upstream) "its app" }}: {{ $labels.reason }}.'
@@ -238,7 +293,7 @@ groups:
           description: Put a new one in place of store.etcd.cert_file; nothing renews it.
 
       - alert: IsthmusApiSlow
-        expr: histogram_quantile(0.9, sum by (datacenter, instance, le) (rate(isthmus_agent_http_request_duration_seconds_bucket[5m]))) > 1
+        expr: histogram_quantile(0.9, sum by (datacenter, instance, le) (isthmus:api_durations:rate3m)) > 1
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -1,6 +1,6 @@
 // examples/monitoring with Prometheus' own tools. Five incidents happen, and `isthmus top` and an alert must find each.
 import { spawnSync } from 'node:child_process'
-import { readFileSync, writeFileSync } from 'node:fs'
+import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
@@ -17,6 +17,11 @@ import { withTokens } from '../../support/test-tokens.ts'
 import { peer } from '../../support/scenes/two-clusters.ts'
 
 const read = (name: string) => readFileSync(join(monitoringExample, name), 'utf8')
+
+function dashboardQueries() {
+  const { panels } = JSON.parse(read('dashboard.json')) as { panels: { title: string; targets?: { expr: string; interval?: string }[] }[] }
+  return panels.flatMap(({ title, targets = [] }) => targets.map(each => ({ title, ...each })))
+}
 
 /** In east, which Prometheus scrapes, web calls each of `called` five times a second. The sidecar of `job` reaches its agent through a relay. */
 async function startScene(t: Test, called: string[], interval?: string) {
@@ -64,13 +69,66 @@ t.test('promtool accepts the configuration and the rules, and each rule has a te
   t.same(unknown, [], 'the rules name only metrics that exist')
 })
 
+/** The metrics that have a series from the start, at 0. */
+const startAtZero = /^(?:process_cpu|isthmus_agent_(?:store_|http_requests)|isthmus_peering_repairs)/
+
+t.test('every query suits a scrape once a minute, and counters that appear above zero', async t => {
+  const root = join(monitoringExample, '../..')
+  const paths = ['deploy', 'docs', 'examples']
+    .flatMap(folder => readdirSync(join(root, folder), { recursive: true, encoding: 'utf8' }).map(name => join(folder, name)))
+    .filter(path => /\.(?:md|ya?ml|json|tpl)$/.test(path) && !path.includes('node_modules'))
+  const texts = paths.map(path => readFileSync(join(root, path), 'utf8'))
+  const shortRanges = texts.flatMap(text => text.match(/\S*\[(?:\d+s|[12]m|\$__interval)[\]:]/g) ?? [])
+  t.same(shortRanges, [], 'each range has two samples even if a scrape fails')
+  const blind = texts.flatMap(text =>
+    [...text.matchAll(/\b(?:i?rate|increase)\(\s*(\w+)[{[].*/g)]
+      .filter(
+        ({ 1: metric, index }) =>
+          !startAtZero.test(metric!) && !text.slice(Math.max(0, index - 400), index + 200).includes(`unless ${metric} `),
+      )
+      .map(([query]) => query),
+  )
+  t.same(blind, [], 'no query ignores the first value of a series; use a recorded rate')
+  const tooFine = dashboardQueries().filter(({ expr, interval }) => expr.includes('$__rate_interval') && interval !== '1m')
+  t.same(tooFine, [], 'Grafana is told the scrape interval, because it assumes 15 s')
+  t.same(new Set(read('alerts-check.yml').match(/(?<= interval: ).*/g)), new Set(['1m']), 'each alert is tested at that interval')
+})
+
+t.test('a recorded rate counts the first value of a new series, but not that of an old one', { skip: lacksPrometheus }, async t => {
+  const cases = [
+    { name: 'new', up: '1x9', values: '_x6 180x3', rate: 1 },
+    { name: 'new, soon after Prometheus has started', up: '_x6 1x3', values: '_x7 180x2', rate: 1 },
+    { name: 'new after a restart', up: '1x9', values: '900 stale _x5 180x2', rate: 1 },
+    { name: 'older than Prometheus', up: '_x6 1x3', values: '_x6 180x3', rate: 0 },
+    { name: 'back after its proxy was silent', up: '1x9', values: '180 stale _x4 180x3', rate: 0 },
+    { name: 'rising', up: '1x9', values: '60+60x9', rate: 1 },
+  ]
+  const rules = [...read('alerts.yml').matchAll(/record: (\S+:rate3m)[^]*?rate\((\w+)/g)]
+  t.ok(rules.length > 0, 'the rules are found')
+  const tests = rules.flatMap(([, rule, metric]) =>
+    cases.map(({ name, up, values, rate }) => ({
+      name: `${rule}: ${name}`,
+      interval: '1m',
+      input_series: [
+        { series: 'up{job="isthmus-host"}', values: up },
+        { series: `${metric}{job="isthmus-host"}`, values },
+      ],
+      promql_expr_test: [{ expr: `round(${rule}, 0.5)`, eval_time: '8m', exp_samples: [{ labels: '{}', value: rate }] }],
+    })),
+  )
+  const cwd = t.testdir({
+    'rates.json': JSON.stringify({ rule_files: [join(monitoringExample, 'alerts.yml')], evaluation_interval: '59s', tests }),
+  })
+  const { status, stdout, stderr } = spawnSync('promtool', ['test', 'rules', 'rates.json'], { cwd, encoding: 'utf8' })
+  t.equal(status, 0, 'promtool computes each rate', { stdout, stderr })
+})
+
 t.test('every query of the dashboard has data', { skip: lacksPrometheus }, async t => {
   const { east, prometheus } = await startScene(t, ['api'], '1s')
   await until('web has called api', async () => (await call(east.adminPort('web'), '/metrics')).text.includes('class="2xx"'))
   await east.api('DELETE', '/v1/config/service-intentions/api')
-  const { panels } = JSON.parse(read('dashboard.json')) as { panels: { title: string; targets?: { expr: string }[] }[] }
-  for (const { title, expr } of panels.flatMap(({ title, targets = [] }) => targets.map(each => ({ title, ...each })))) {
-    const query = expr.replaceAll('$__rate_interval', '1m').replaceAll('$datacenter', 'east').replaceAll('$service', '(api|web)')
+  for (const { title, expr } of dashboardQueries()) {
+    const query = expr.replaceAll('$__rate_interval', '4m').replaceAll('$datacenter', 'east').replaceAll('$service', '(api|web)')
     const hasData = async () => {
       await east.api('PUT', '/v1/kv/written', String(Math.random()))
       return (await prometheus.query(query)).some(({ value }) => Number.isFinite(Number(value[1])))

@@ -113,7 +113,7 @@ t.test('inside one cluster', async t => {
     const { Live } = await why('web', 'api', '--live')
     return Live!.status === 504 && Live!
   })
-  t.match(late, { verdict: 'unreachable', outcome: /^answered with 504: the request timed out \(change RequestTimeout / })
+  t.match(late, { verdict: 'unreachable', outcome: /^answered with 504: the request timed out$/, differs: /\(change RequestTimeout / })
   await write('service-resolver', 'api', {})
   await until('there is time again', async () => (await call(apiPort, '/')).status === 200)
 
@@ -258,7 +258,18 @@ t.test('a tcp service whose endpoint stays silent is unreachable, although the s
   await sidecar('web')
   const { stdout } = await cli('why', 'web', 'db', '--live')
   t.match(stdout, /\n {2}DIFFERS: expected allow .* but the result is unreachable; /)
-  t.match(stdout, `\nnext: check that the sidecar listens on 127.0.0.1:${port}, and that firewalls`)
+  t.match(stdout, `\nnext: check that the sidecar listens on 127.0.0.1:${port}\n`, 'no firewall is suspected on loopback')
+})
+
+t.test('a tcp service whose app is stopped', async t => {
+  const { put, why, sidecar } = await scene(t)
+  const [LocalBindPort, Port] = (await freePorts(2)) as [number, number]
+  await put('/v1/agent/service/register', { Name: 'db', Port, Connect: { SidecarService: up } })
+  const Upstreams = [{ DestinationName: 'db', LocalBindPort }]
+  await put('/v1/agent/service/register', { Name: 'web', Port: 9, Connect: { SidecarService: { Proxy: { Upstreams } } } })
+  await Promise.all([sidecar('db'), sidecar('web')])
+  const differs = await until('the connection is closed', async () => (await why('web', 'db', '--live')).Live!.differs)
+  t.match(differs, `the sidecar answers, so the app at 127.0.0.1:${Port} is down`)
 })
 
 t.test('a server that is not who it should be', async t => {

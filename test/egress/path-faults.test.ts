@@ -9,6 +9,7 @@ const skip = missingForNetwork() ?? (spawnSync('openssl', ['version']).error !==
 
 const expected: [Fault, code: string, text: string][] = [
   ['resetName', 'connection-reset', 'a firewall on the way resets them by their TLS server name'],
+  ['resetBySidecar', 'wrong-sni', 'cannot reach an instance'],
   ['inspection', 'tls-intercepted', 'a certificate from "CN=Inspector"'],
   ['drop', 'gateway-unreachable', 'a firewall drops the packets silently'],
   ['mtu1450', 'path-mtu', 'MTU black hole'],

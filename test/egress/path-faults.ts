@@ -73,17 +73,20 @@ writeFileSync(
 )
 await cli('east', `services register ${join(directory, 'web.json')}`)
 
-// A firewall that reads server names, and one that inspects TLS.
-createServer(client => {
-  client
-    .on('error', () => {})
-    .once('data', hello => {
-      if (hello.includes('.consul')) return void client.resetAndDestroy()
-      const gateway = connect(8443, west).on('error', () => client.resetAndDestroy())
-      gateway.write(hello)
-      client.pipe(gateway).pipe(client)
-    })
-}).listen(8444, west)
+// A firewall that reads server names, a gateway whose sidecars reset connections, and a firewall that inspects TLS.
+const resetting = (names: RegExp) =>
+  createServer(client => {
+    client
+      .on('error', () => {})
+      .once('data', hello => {
+        if (names.test(hello.toString('latin1'))) return void client.resetAndDestroy()
+        const gateway = connect(8443, west).on('error', () => client.resetAndDestroy())
+        gateway.write(hello)
+        client.pipe(gateway).pipe(client)
+      })
+  })
+resetting(/\.consul/).listen(8444, west)
+resetting(/[^.](?:api|books)\.default/).listen(8446, west)
 const pem = execSync('openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=Inspector -keyout -', {
   stdio: 'pipe',
 })
@@ -100,6 +103,7 @@ const faults = {
   reject: rule('forward', 'tcp dport 8443 reject with tcp reset'),
   resetData: rule('forward', 'tcp dport 8443 tcp flags & psh == psh reject with tcp reset'),
   resetName: rule('prerouting', `tcp dport 8443 dnat to ${west}:8444`),
+  resetBySidecar: rule('prerouting', `tcp dport 8443 dnat to ${west}:8446`),
   inspection: rule('prerouting', `tcp dport 8443 dnat to ${west}:8445`),
   mtu1450: blackHole(1450),
   mtu700: blackHole(700),

@@ -81,7 +81,9 @@ function* ofReverseSessions(gateways: readonly ServiceRows[], { peerings }: Traf
       severity: 'critical',
       peer,
       text: `Calls ${isCalled ? 'to' : 'from'} ${peer} need reverse sessions, but no mesh gateway has one.`,
-      advice: `The log of ${isCalled ? "the peer's" : 'your'} mesh gateway says why it cannot connect.`,
+      advice: isCalled
+        ? "Ask its operator whether its mesh gateway runs. If so, that gateway's log says why it cannot connect."
+        : 'The log of your mesh gateway says why it cannot connect.',
     }
   }
 }

@@ -1,6 +1,6 @@
 /** Finds out why a peer's server cannot be reached. gRPC reports only a message, so this repeats the attempt with a plain TLS handshake. */
 import type { Clock } from '../../lib/clock.ts'
-import { type DialFault, connectFault, inspectionAdvice, isNotTls, issuerOf } from '../../lib/dial/dial-fault.ts'
+import { type DialFault, connectFault, inspectionAdvice, isNotTls, issuerOf, unlessLoopback } from '../../lib/dial/dial-fault.ts'
 import { handshake, type Handshake } from '../../lib/dial/handshake.ts'
 import { splitHostPort } from '../../lib/net/address.ts'
 import { trustOnly } from '../../lib/tls/tls-trust.ts'
@@ -26,7 +26,7 @@ export async function probeServer({ address, serverName, caPems }: Target): Prom
   return {
     step: 'tls',
     text: `the port accepts connections, but the TLS handshake ${result.end === 'silent' ? 'gets no answer' : 'is cut off'}`,
-    advice: `ask its operator to run isthmus status, and let firewalls pass TLS to ${address} with server names that end in .consul`,
+    advice: `ask its operator to run isthmus status${unlessLoopback(address, `, and let firewalls pass TLS to ${address} with server names that end in .consul`)}`,
   }
 }
 

@@ -53,9 +53,9 @@ export function wanEndpoints(instances: readonly CheckServiceNode[]): Endpoints 
   return endpointsOf(instances, wanAddress)
 }
 
-/** Returns a copy with every endpoint marked unhealthy. */
-export function allDown({ endpoints }: Endpoints): Endpoints {
-  return { endpoints: endpoints.map(endpoint => ({ ...endpoint, healthy: false })) }
+/** Returns a copy with every endpoint marked unhealthy. The other members stay, because they tell whose gateways these are. */
+export function allDown({ endpoints, ...rest }: Endpoints): Endpoints {
+  return { ...rest, endpoints: endpoints.map(endpoint => ({ ...endpoint, healthy: false })) }
 }
 
 const subsets = new WeakMap<readonly CheckServiceNode[], Map<string, Endpoints>>()

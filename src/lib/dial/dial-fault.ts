@@ -1,7 +1,7 @@
 /** Names the step at which a connection to another cluster fails. */
 import type { X509Certificate } from 'node:crypto'
 import { dialSteps } from '../errors.ts'
-import { splitHostPort } from '../net/address.ts'
+import { isLoopbackHost, splitHostPort } from '../net/address.ts'
 import { visible } from '../text/escaped-text.ts'
 import type { Handshake } from './handshake.ts'
 
@@ -28,20 +28,25 @@ export function connectFault({ cause, proxyProblem }: Extract<Handshake, { end: 
       text: code === 'ENOTFOUND' ? 'that name has no address in DNS' : 'no DNS server answers for that name',
       advice: 'check the name and the resolver of this host; if it reaches the internet only through a proxy, set HTTPS_PROXY for isthmus',
     }
-  const text = tcpFaults[code ?? 'ETIMEDOUT'] ?? `the TCP connection fails with ${code}`
+  const text = tcpFaults(at)[code ?? 'ETIMEDOUT'] ?? `the TCP connection fails with ${code}`
   return {
     step: 'tcp',
     text: proxyProblem === undefined ? text : `${text}; the ${proxyProblem}`,
-    advice: `ask its operator whether isthmus runs at that address, and check that firewalls let this host connect to ${at}`,
+    advice: `ask its operator whether isthmus runs at that address${unlessLoopback(at, `, and check that firewalls let this host connect to ${at}`)}`,
   }
 }
 
-const tcpFaults: Record<string, string> = {
-  ECONNREFUSED: 'the connection is refused, so isthmus does not run there, or a firewall rejects the port',
+/** Returns `clause`, which suspects the network, unless the address `at` is on loopback. */
+export function unlessLoopback(at: string, clause: string): string {
+  return isLoopbackHost(splitHostPort(at)?.host ?? '') ? '' : clause
+}
+
+const tcpFaults = (at: string): Record<string, string> => ({
+  ECONNREFUSED: `the connection is refused, so isthmus does not run there${unlessLoopback(at, ', or a firewall rejects the port')}`,
   ENETUNREACH: 'this host has no route to that address',
   EHOSTUNREACH: 'this host has no route to that address, or the other host is off',
-  ETIMEDOUT: 'nothing answers, so a firewall drops the port, the host is off, or the address is wrong',
-}
+  ETIMEDOUT: `nothing answers${unlessLoopback(at, ', so a firewall drops the port, the host is off, or the address is wrong')}`,
+})
 
 export function inspectionAdvice(at: string): string {
   return `exempt ${at} from TLS inspection, and let load balancers pass TCP through`

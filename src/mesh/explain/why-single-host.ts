@@ -7,7 +7,7 @@ import type { ServiceName, WhyStep } from './why-report.ts'
 
 /** Returns undefined if the step's own advice applies. */
 export function singleHostAdvice(
-  { code, next = '' }: WhyStep,
+  { step, code, next = '', isLocalGateway }: WhyStep,
   { source, destination }: Record<'source' | 'destination', ServiceName>,
 ): string | undefined {
   const peer = source.peer || destination.peer
@@ -27,7 +27,7 @@ export function singleHostAdvice(
     case 'no-endpoint':
     case 'no-healthy-endpoint':
     case 'gateway-route-missing':
-      return source.peer
+      return source.peer || (step === 'gateway' && isLocalGateway)
         ? 'for the cause and its repair: isthmus status'
         : `see isthmus status ${peer}, and ask the operator of ${peer} to run isthmus status there`
     case 'not-exported':

@@ -83,7 +83,7 @@ const definitions = {
     call: { flag: 'UF', cause: 'the mesh gateway cannot be reached', advice: checkNetwork },
   },
   'packets-dropped': { why: 'the mesh gateway accepts connections, but no data passes (`--live`)' },
-  'connection-reset': { why: 'a firewall resets the connections to the mesh gateway (`--live`)' },
+  'connection-reset': { why: 'a firewall, or a load balancer without a running mesh gateway, resets the connections (`--live`)' },
   'path-mtu': { why: 'small packets reach the endpoint, and large ones are lost (`--live`)' },
   'tls-intercepted': { why: 'TLS inspection or a load balancer answers in place of the service (`--live`)' },
   'no-endpoint': { why: 'the service has no instances', call: { flag: 'UH', cause: 'the service has no instance in the mesh' } },
@@ -162,7 +162,11 @@ const definitions = {
   'exporter-decides': { why: 'the intentions of the peer decide' },
   timeout: {
     why: 'a sidecar ends the request at its timeout (`--live`)',
-    call: { flag: 'UT', cause: 'a timeout of the proxy is reached', advice: 'If the calls need that long, raise this timeout.' },
+    call: {
+      flag: 'UT',
+      cause: 'a timeout of the proxy is reached',
+      advice: 'If the calls need that long, raise this timeout. Otherwise the app or a proxy hangs; isthmus why --live tests the proxies.',
+    },
   },
   overflow: {
     call: {

@@ -4,9 +4,9 @@
  */
 import type { X509Certificate } from 'node:crypto'
 import type { ConnectionOptions } from 'node:tls'
-import { connectFault, inspectionAdvice, isNotTls, issuerOf } from '../../lib/dial/dial-fault.ts'
+import { connectFault, inspectionAdvice, isNotTls, issuerOf, unlessLoopback } from '../../lib/dial/dial-fault.ts'
 import { type Handshake, handshake, resetsAnyData } from '../../lib/dial/handshake.ts'
-import { hostPort } from '../../lib/net/address.ts'
+import { hostPort, isLoopbackHost } from '../../lib/net/address.ts'
 import { isHttp2 } from '../../mesh/config/protocol.ts'
 import type { WhyProbe } from '../../mesh/explain/why-report.ts'
 import type { WhyCode } from '../../mesh/records/failure-reasons.ts'
@@ -96,14 +96,14 @@ class Probe {
     if (isGateway && step !== 'tcp') return { code: 'gateway-unreachable', text: `cannot be reached: ${text}`, next: advice }
     const meaning =
       cause === undefined
-        ? `no response ${silence}, so a firewall drops the packets silently, or the host is down`
+        ? `no response ${silence}${unlessLoopback(this.at, ', so a firewall drops the packets silently, or the host is down')}`
         : cause === 'ECONNREFUSED'
-          ? `${cause}, so nothing listens there, or a firewall answers with a reset`
+          ? `${cause}, so nothing listens there${unlessLoopback(this.at, ', or a firewall answers with a reset')}`
           : cause
     return {
       code: isGateway ? 'gateway-unreachable' : 'endpoint-unreachable',
       text: `cannot be reached: ${meaning}`,
-      next: `check that the ${isGateway ? 'mesh gateway' : 'sidecar'} listens on ${this.at}, and that firewalls let this host connect to that port`,
+      next: this.#checkListener,
     }
   }
 
@@ -118,11 +118,11 @@ class Probe {
     if (!isAnswer(unnamed))
       return {
         code: 'packets-dropped',
-        text: `accepts connections, but answers no data ${silence}: a firewall drops it silently, or the gateway hangs`,
-        next: `check the firewalls and load balancers on the way to ${this.at}, and then the gateway`,
+        text: `accepts connections, but answers no data ${silence}: the gateway hangs${unlessLoopback(this.at, ', or a firewall drops the data silently')}`,
+        next: `check the gateway at ${this.at}${unlessLoopback(this.at, ', and the firewalls and load balancers on the way')}`,
       }
     const suspects = this.#target.leavesCluster
-      ? 'the gateway gets no answer from the sidecars, or a firewall drops TLS by its server name'
+      ? `the gateway gets no answer from the sidecars${unlessLoopback(this.at, ', or a firewall drops TLS by its server name')}`
       : `the local gateway gets no answer from ${this.#target.peer}`
     return {
       code: 'endpoint-unreachable',
@@ -138,14 +138,26 @@ class Probe {
         text: 'does not answer with TLS: a web filter or another program responds in place of the gateway',
         next: this.#exempt,
       }
-    if (!isReset || !this.#target.leavesCluster) return this.#refused(probeRefusal.code.test(cause) ? 'refused by the gateway' : cause)
-    const [unnamed, resetsAll] = await Promise.all([this.#try(unknownName), resetsAnyData(this.#place, limits.partialMs)])
-    const usesAlerts = unnamed.end === 'closed' && probeRefusal.code.test(unnamed.cause)
-    if (!usesAlerts && !resetsAll) return this.#refused(cause, ', or a firewall resets TLS connections')
+    if (!isReset || !this.#target.leavesCluster || isLoopbackHost(this.#place.address))
+      return this.#refused(probeRefusal.code.test(cause) ? 'refused by the gateway' : cause)
+    const [unnamed, similar, resetsAll] = await Promise.all([
+      this.#try(unknownName),
+      this.#try({ ...small, servername: `probe.${this.#target.sni}` }),
+      resetsAnyData(this.#place, limits.partialMs),
+    ])
+    const allowTls = `let the firewalls pass TLS to ${this.at}, with server names that end in .consul`
+    if (resetsAll)
+      return {
+        code: 'connection-reset',
+        text: 'accepts connections, but resets them at their first data: a load balancer or a forwarded port has no running gateway behind it, or a firewall resets them',
+        next: `${this.#askOperator}; if its gateway runs, ${allowTls}`,
+      }
+    // A gateway also passes on the reset of a sidecar. Only a firewall would reset a similar name that the gateway does not serve.
+    if (!isGatewayRefusal(unnamed) || isGatewayRefusal(similar)) return this.#refused(cause, ', or a firewall resets TLS connections')
     return {
       code: 'connection-reset',
-      text: `accepts connections, but a firewall on the way resets them ${resetsAll ? 'at their first data' : 'by their TLS server name'}`,
-      next: `let the firewalls pass TLS to ${this.at}, with server names that end in .consul`,
+      text: 'accepts connections, but a firewall on the way resets them by their TLS server name',
+      next: allowTls,
     }
   }
 
@@ -158,9 +170,9 @@ class Probe {
       return {
         code: 'endpoint-unreachable',
         text: `does not finish a TLS handshake (${what})`,
-        next: `check that the sidecar listens on ${this.at}, and that firewalls let this host connect to that port`,
+        next: this.#checkListener,
       }
-    const reasons = `(${what}): it does not serve this name, cannot reach ${leavesCluster ? 'an instance' : peer}, or limits this cluster's connections${more}`
+    const reasons = `(${what}): it does not serve this name, cannot reach ${leavesCluster ? 'an instance' : `${peer} or an instance there`}, or limits this cluster's connections${more}`
     return {
       code: 'wrong-sni',
       text: `closes the connection for server name ${sni} ${reasons}`,
@@ -191,6 +203,11 @@ class Probe {
     return { code, text, ...(mayBeInspected && { next: `if that issuer inspects TLS, ${this.#exempt}; otherwise ${this.#askOperator}` }) }
   }
 
+  get #checkListener(): string {
+    const proxy = this.#target.peer === '' ? 'sidecar' : 'mesh gateway'
+    return `check that the ${proxy} listens on ${this.at}${unlessLoopback(this.at, ', and that firewalls let this host connect to that port')}`
+  }
+
   get #exempt(): string {
     return inspectionAdvice(this.at)
   }
@@ -203,6 +220,10 @@ class Probe {
 
 function isAnswer({ end }: Handshake): boolean {
   return end === 'closed' || end === 'certificate'
+}
+
+function isGatewayRefusal(attempt: Handshake): boolean {
+  return attempt.end === 'closed' && probeRefusal.code.test(attempt.cause)
 }
 
 function checkCertificate({ trustDomain, rootPems, spiffeIds }: ProbeTarget, chain: X509Certificate[]): [string, WhyCode?] {

@@ -79,6 +79,21 @@ t.test('either side may forbid it', async t => {
   t.not(await sessions(), '0')
 })
 
+t.test('why --live suspects no firewall for a stopped app or gateway', async t => {
+  const why = async (expected: string) => {
+    const { stdout } = await east.cli('why', 'web', 'api@west', '--live')
+    return stdout.includes(expected) && stdout
+  }
+  await west.api('PUT', '/v1/agent/check/register', { Name: 'stopped', ServiceID: 'api', TTL: '1h' })
+  const withoutApp = await until('api is down', () => why('0 of 1 instances in west healthy'))
+  t.match(withoutApp, 'cannot reach west or an instance there', "the gateway is known to be east's own")
+  t.notMatch(withoutApp, 'firewall')
+  await east.proxies.get('gateway')!.stop('SIGKILL')
+  t.notMatch(await until('the gateway is down', () => why('ECONNREFUSED')), 'firewall')
+  await east.proxy('gateway', 'gateway', '--address', `127.0.0.1:${eastPort}`)
+  await until('the sessions are back', async () => Number(await sessions()) > 0, 60_000)
+})
+
 t.test('the sessions end with the peering', async t => {
   await east.api('DELETE', '/v1/peering/west')
   await t.resolves(until('none is left', async () => (await sessions()) === undefined, 60_000))

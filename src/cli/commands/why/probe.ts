@@ -59,6 +59,8 @@ interface Outcome {
   text: string
   status?: number
   isTimeout?: boolean
+  /** True if the sidecar accepted a TCP connection, and then closed it without data. */
+  isClosed?: boolean
   /** Where the request went, if not to the upstream listener. */
   at?: string
 }
@@ -101,14 +103,14 @@ export async function probe(
   const verdict = outcome.verdict === 'unknown' && isCutOff ? 'unreachable' : outcome.verdict
   const cause =
     verdict === 'unreachable'
-      ? causeOf(outcome, endpoints, facts)
+      ? causeOf(outcome, endpoints, report)
       : (faultOf(endpoints.filter(each => each.code === 'path-mtu')) ?? (await refusedHost(report, outcome, path, headers)))
   return {
     sent: at === undefined ? sent : `${isHttpLike(facts.protocol) ? sent : 'a connection'} to ${at}`,
     outcome: outcome.text,
     verdict,
     ...(outcome.status === undefined ? {} : { status: outcome.status }),
-    ...(cause === undefined ? {} : { code: cause.code }),
+    ...(cause?.code === undefined ? {} : { code: cause.code }),
     ...(cause?.next === undefined ? {} : { next: cause.next }),
     ...compareVerdicts(report, verdict, cause?.text),
     endpoints,
@@ -123,7 +125,8 @@ export function doubtForeignAnswer(live: ProbeReport, recent: readonly { kind: s
 }
 
 interface Cause {
-  code: WhyCode
+  /** Absent if the test cannot tell several causes apart. */
+  code?: WhyCode
   text: string
   next?: string | undefined
 }
@@ -162,18 +165,24 @@ async function refusedHost(
 }
 
 /** Finds the cause of an unreachable call in the results of the handshakes. */
-function causeOf({ text, isTimeout }: Outcome, endpoints: readonly EndpointProbe[], { targets }: WhyProbe): Cause | undefined {
+function causeOf({ text, isTimeout, isClosed }: Outcome, endpoints: readonly EndpointProbe[], report: WhyReport): Cause | undefined {
   // While one endpoint works, calls avoid the broken ones. The exception is an endpoint that only loses large packets, so only that fault
   // can then explain a timeout.
   const hasWorking = endpoints.some(each => each.code === undefined)
   const fault = faultOf(hasWorking && isTimeout ? endpoints.filter(each => each.code === 'path-mtu') : endpoints)
   if (fault) return fault
-  if (isTimeout) return { code: 'timeout', text: 'the endpoints answer, and a timeout of a sidecar has ended the request' }
+  if (isTimeout)
+    return {
+      code: 'timeout',
+      text: 'the endpoints answer, and a timeout of a sidecar has ended the request (change RequestTimeout of the service-router or service-resolver here, LocalRequestTimeoutMs of the service-defaults there)',
+    }
+  if (endpoints.length === 0) return undefined
   // All endpoints have valid certificates, so the failure is behind them.
-  if (endpoints.length === 0 || !text.endsWith(appFailure)) return undefined
-  const apps = targets.flatMap(({ app }) => app ?? [])
+  const apps = report.probe!.targets.flatMap(({ app }) => app ?? [])
   const app = apps.length === 1 ? `the app at ${apps[0]}` : 'the app'
-  return { code: 'app-unreachable', text: `the sidecar answers, but cannot reach ${app}` }
+  if (isClosed && report.verdict !== 'deny')
+    return { text: `the sidecar answers, so ${app} is down or closes the connection, or a sidecar denies or limits the call` }
+  return text.endsWith(appFailure) ? { code: 'app-unreachable', text: `the sidecar answers, but cannot reach ${app}` } : undefined
 }
 
 /** Compares the live verdict with the verdict that the agent predicted. An undecided prediction does not count as a difference. */
@@ -308,10 +317,8 @@ function answered(status: number, body: string, denial: string): Outcome {
   if (status === 400 && body === 'malformed request path') return { verdict: 'deny', text, status }
   if (status === 503 && /^(?:no healthy upstream$|upstream connect error)/.test(body))
     return { verdict: 'unreachable', text: `${text}: ${body}`, status }
-  if ((status === 504 && body === timeout) || denial === encodeURI(timeout)) {
-    const settings = 'RequestTimeout of the service-router or service-resolver here, LocalRequestTimeoutMs of the service-defaults there'
-    return { verdict: 'unreachable', text: `${text}: the request timed out (change ${settings})`, status, isTimeout: true }
-  }
+  if ((status === 504 && body === timeout) || denial === encodeURI(timeout))
+    return { verdict: 'unreachable', text: `${text}: the request timed out`, status, isTimeout: true }
   if (status === 429 && body.startsWith('over the limit')) return { verdict: 'allow', text: `${text}: ${body}`, status }
   return { verdict: 'allow', text, status }
 }
@@ -341,7 +348,7 @@ function sendBytes(facts: WhyProbe): Promise<Outcome> {
       timer = setTimeout(() => done(stands), limits.quietMs)
     })
     socket.on('data', () => done({ verdict: 'allow', text: 'connected, and received data' }))
-    socket.on('error', error => done(unanswered(error)))
-    socket.on('close', () => done(unanswered(new Error('the connection was closed'))))
+    socket.on('error', (error: NodeJS.ErrnoException) => done({ ...unanswered(error), isClosed: error.code === 'ECONNRESET' }))
+    socket.on('close', () => done({ ...unanswered(new Error('the connection was closed')), isClosed: true }))
   })
 }

@@ -60,14 +60,18 @@ function ruleLines({ rule, entry, index, precedence, decides, why, permissions =
   return [head, ...lines]
 }
 
-export function probeText({ sent, outcome, agrees, differs, endpoints, note, next }: ProbeReport, recent: readonly Problem[] = []): string {
+export function probeText(
+  { sent, outcome, verdict, agrees, differs, endpoints, note, next }: ProbeReport,
+  recent: readonly Problem[] = [],
+): string {
   const lines = [`live: ${sent}`, `  ${outcome}`, ...endpoints.map(({ at, text }) => `  ${at} ${text}`)]
   lines.push(differs === '' ? (agrees ? '  same result as above' : '  nothing to compare it with') : `  DIFFERS: ${differs}`)
   if (note) lines.push(`  ${note}`)
   // Show the problems that proxies reported recently only if the live test has found no cause itself.
   const others = next ? [] : recent
   lines.push(...recentLines(others).map(line => `  ${line}`))
-  const advice = next ?? others[0]?.advice
+  // A predicted failure has its own advice above, and the recent problems are only its consequences.
+  const advice = next ?? (agrees && verdict === 'unreachable' ? undefined : others[0]?.advice)
   if (advice) lines.push(`next: ${visible(advice)}`)
   return lines.join('\n')
 }

@@ -33,6 +33,7 @@ export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
   mustBeActive: z.boolean().optional(),
   members: names,
   hostHeader: z.string().optional(),
+  forwardCerts: z.boolean().optional(),
   /** Peers whose suspension is lifted (mesh/sharing/suspension.ts). Such a request has no services or callers. */
   resume: names,
 })

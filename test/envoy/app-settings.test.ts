@@ -14,6 +14,7 @@ for (const isEnvoy of [false, true]) {
     const { cluster } = host
     const app = createServer(({ headers, socket }, response) => {
       response.setHeader('location', headers['x-redirect'] ?? '/')
+      response.setHeader('set-cookie', String(headers['x-cookies'] ?? 'a=1').split('|'))
       response.end(JSON.stringify({ ...headers, from: socket.remoteAddress }))
     })
     await once(app.listen(0, '127.0.0.1').unref(), 'listening')
@@ -68,6 +69,12 @@ for (const isEnvoy of [false, true]) {
       )
       t.equal((await send({ 'x-redirect': `http://${own}/next` })).headers['location'], 'http://api.example/next')
       t.equal((await send({ 'x-redirect': 'https://login.example/' })).headers['location'], 'https://login.example/')
+      const cookies = `own=1; Domain=${own.split(':')[0]}; Path=/|shared=2; Domain=api.example|other=3; Domain=login.example`
+      t.same(
+        (await send({ 'x-cookies': cookies })).headers['set-cookie'],
+        ['own=1; Path=/', 'shared=2; Domain=api.example', 'other=3; Domain=login.example'],
+        "only a cookie for the app's host is translated",
+      )
     }
 
     await t.test('a router and a splitter set Host', async t => {
@@ -121,6 +128,16 @@ for (const isEnvoy of [false, true]) {
       t.notMatch((await cluster.cli('check')).stdout, 'earlier release', 'these proxies apply both settings')
       await share('')
       await hostBecomes('api.example')
+    })
+
+    await t.test('share --no-forward-certs shortens x-forwarded-client-cert', async t => {
+      const header = async () => String((await seen({}))['x-forwarded-client-cert'])
+      t.match(await header(), /Cert=.*Chain=/, 'a service has the certificates by default')
+      await cluster.cli('share', 'api', '--with', 'web@east', '--no-forward-certs')
+      await until('they are gone', async () => !/Cert=|Chain=/.test(await header()))
+      t.match(await header(), /^By=.*;Hash=\w{64};.*URI=spiffe:.*\/svc\/web/, 'the caller is still named')
+      await cluster.cli('share', 'api', '--with', 'web@east', '--forward-certs')
+      await until('they are back', async () => (await header()).includes('Cert='))
     })
 
     if (isEnvoy) {

@@ -7,6 +7,7 @@ import { type App, appPortOf, shownAppUrl } from '../../mesh/catalog/managed-ser
 import type { ProxyConfig } from '../../mesh/catalog/service.ts'
 import { hostService, isManaged } from '../../mesh/catalog/single-host.ts'
 import { ServiceDefaults } from '../../mesh/config/config-entry.ts'
+import { forwardCertsMeta } from '../../mesh/config/forwarded-certs.ts'
 import { derivedHostMeta, hostHeaderMeta, hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { isSameName, sidecarId } from '../../mesh/names/service-name.ts'
 import { consumersIn } from '../../mesh/routing/exported.ts'
@@ -60,7 +61,8 @@ export function commitAppShare(
   review: (next: ShareEntry[], entries: ShareEntries) => void,
 ): Promise<ShareChange[]> {
   const compute = (entries: ShareEntries) => {
-    const next = shareApp(entries, { service, app, before: presentApp(node, service, tables) }, callers, terms)
+    const hasOtherInstances = tables.connectInstances(service).value.some(each => !isSameName(each.node.node, node))
+    const next = shareApp(entries, { service, app, before: presentApp(node, service, tables), hasOtherInstances }, callers, terms)
     review(next, entries)
     demandManagedName(service, tables)
     const [other] = otherHosts(node, service, tables)
@@ -99,7 +101,7 @@ export async function forgetApp(
   const stored = tables.configEntry('service-defaults', service).value
   if (!stored || tables.connectInstances(service).value.length > 0) return
   const { kind, name, protocol, meta, modifyIndex } = stored
-  if (Object.keys(meta ?? {}).some(key => key !== hostHeaderMeta && key !== derivedHostMeta)) return
+  if (Object.keys(meta ?? {}).some(key => ![hostHeaderMeta, derivedHostMeta, forwardCertsMeta].includes(key))) return
   if (configEntries.compare(ServiceDefaults.parse({ kind, name, protocol, meta })) !== 'same') return
   await configEntries.delete(kind, name, modifyIndex).catch((error: unknown) => {
     // A route or a local intention still needs the protocol.

@@ -5,6 +5,7 @@ import { changedRules, rulesOf } from '../../mesh/access/open-access.ts'
 import { isInAuditMode } from '../../mesh/authorization/intention-sources.ts'
 import { withChangedPeers } from '../../mesh/config/changed-peers.ts'
 import { quotaText } from '../../mesh/config/quotas.ts'
+import { omitsCerts } from '../../mesh/config/forwarded-certs.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { isRevocation } from '../../mesh/sharing/share-state.ts'
 import { type ShareEntry, accessText, grantsAccess } from '../../mesh/sharing/shares.ts'
@@ -23,7 +24,11 @@ function linesOf(entry: ShareEntry): string[] {
   if (entry.kind === 'exported-services')
     return entry.services.flatMap(({ name, consumers }) => consumers.flatMap(({ peer }) => (peer ? `${name} to ${peer}` : [])))
   if (entry.kind === 'service-defaults')
-    return [`protocol ${entry.protocol || 'tcp'}`, ...(hostHeaderOf(entry) ? [`Host header ${hostHeaderOf(entry)}, for all callers`] : [])]
+    return [
+      `protocol ${entry.protocol || 'tcp'}`,
+      ...(hostHeaderOf(entry) ? [`Host header ${hostHeaderOf(entry)}, for all callers`] : []),
+      ...(omitsCerts(entry) ? ['x-forwarded-client-cert without certificates'] : []),
+    ]
   if (entry.kind === 'service-resolver') {
     const { redirect, subsets = {} } = entry
     return redirect

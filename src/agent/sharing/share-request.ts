@@ -39,6 +39,7 @@ export function readShareRequest(request: ShareTerms & { services: string[]; cal
   if (hostHeader && !isHostHeader(hostHeader))
     throw badRequest(`${JSON.stringify(hostHeader)} is not a Host header: write HOST or HOST:PORT, such as localhost:8000`)
   if (hostHeader && services.includes('*')) throw badRequest('a Host header belongs to a service: name it')
+  if (request.forwardCerts !== undefined && services.includes('*')) throw badRequest('forwarded certificates belong to a service: name it')
   return { services, callers, members }
 }
 
@@ -46,7 +47,7 @@ const httpRemedy = 'start it with --protocol http (with --app, write http://)'
 
 /** Throws if the terms need HTTP and a service is tcp. `remedy` says how to change its protocol. */
 export function demandHttp(
-  { services, paths = [], methods = [], hostHeader, protocol }: ShareTerms & Pick<Shared, 'services' | 'protocol'>,
+  { services, paths = [], methods = [], hostHeader, forwardCerts, protocol }: ShareTerms & Pick<Shared, 'services' | 'protocol'>,
   tables: Tables,
   remedy = httpRemedy,
 ): void {
@@ -55,6 +56,7 @@ export function demandHttp(
   if (paths.length + methods.length > 0)
     throw badRequest(`paths and methods need an HTTP service, and ${tcp} is tcp: ${remedy}, or share it separately`)
   if (hostHeader) throw badRequest(`a Host header needs an HTTP service, and ${tcp} is tcp: ${remedy}`)
+  if (forwardCerts) throw badRequest(`forwarded certificates need an HTTP service, and ${tcp} is tcp: ${remedy}`)
 }
 
 /** Throws if one of the callers is a guest (a partner that calls with client certificates) and could not call one of the services. */

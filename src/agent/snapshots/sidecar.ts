@@ -37,6 +37,7 @@ import { withPod } from './pod-self.ts'
 import { recordingOf } from './recording.ts'
 import { callingPartitions } from '../catalog/partition-exports.ts'
 import { clusterOf, placeOf } from './place.ts'
+import { omitsCerts } from '../../mesh/config/forwarded-certs.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { sidecarSourceAddress, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
 import { withoutHostSource } from '../../mesh/snapshot/without-host-source.ts'
@@ -142,6 +143,7 @@ function sidecarSelf(
     ...(isManaged(instance.service) && { isManaged: true }),
     ...(hostHeaderOf(defaults) && { hostHeader: hostHeaderOf(defaults) }),
     ...(hostHeaderOf(defaults) && registeredUrl(instance.service.proxy) && { isOnlyHost: true }),
+    ...(omitsCerts(defaults) && { omitsCerts: true }),
     ...(othersIpv6Ports.length > 0 && { othersIpv6Ports }),
     expose,
     ...([proxy, defaults, global].some(each => each?.expose.checks) && {

@@ -40,6 +40,7 @@ interface Flags extends QuotaFlags, AppFlags {
   replace?: boolean
   members?: string[]
   hostHeader?: string
+  forwardCerts?: boolean
   resume?: string[]
   dryRun?: boolean
   format: string
@@ -62,6 +63,7 @@ export function registerShare(program: Command, context: CliContext): void {
       Replace: flags.replace,
       Members: flags.members,
       HostHeader: flags.hostHeader,
+      ForwardCerts: flags.forwardCerts,
     }
     const Limits = quotaOf(flags)
     const app = await appFields(call)
@@ -119,6 +121,8 @@ export function registerShare(program: Command, context: CliContext): void {
       commaSeparated,
     )
     .option('--host-header <host>', "send this Host to the app, such as localhost:8000, for all callers of the service; '' removes it")
+    .option('--forward-certs', "put the caller's certificates into x-forwarded-client-cert, for all callers; about 2 kB a request")
+    .option('--no-forward-certs', 'leave them out; the default for a new --app')
   withFormat(withQuotaFlags(share))
     .option('--source-address <ip>', 'with --app: connect to the app from this loopback address; default: host, the network address')
     .option('--replace', 'discard the present terms of these callers; default: keep those that no flag changes')

@@ -3,6 +3,8 @@ import { parseAppUrl } from '../catalog/app-url.ts'
 import { type App, appPortOf, registeredUrl } from '../catalog/managed-service.ts'
 import type { ProxyConfig } from '../catalog/service.ts'
 import type { ServiceDefaults } from '../config/config-entry.ts'
+import { forwardCertsMeta, withForwardCerts } from '../config/forwarded-certs.ts'
+import { isHttpLike } from '../config/protocol.ts'
 import { derivedHostMeta, hostHeaderMeta, neverDerived } from '../match/host-rewrite.ts'
 import { isSameName } from '../names/service-name.ts'
 import { defaultsOf } from '../sharing/share-members.ts'
@@ -14,6 +16,8 @@ export interface SharedApp {
   app: App
   /** The sidecar's present settings; undefined for a new app. */
   before: ProxyConfig | undefined
+  /** True if the service has instances on other hosts. */
+  hasOtherInstances?: boolean
 }
 
 /** The service-defaults come first in the result. */
@@ -25,7 +29,10 @@ export function shareApp(
 ): [ServiceDefaults, ...ShareEntry[]] {
   const stored = defaultsOf(entries, shared.service)
   const { protocol } = parseAppUrl(shared.app.url)
-  const meta = withHost(stored.meta ?? {}, shared, terms.hostHeader)
+  // An app that already gets requests may rely on the certificates, so only a new one loses them by default.
+  const getsRequests = isHttpLike(entries.protocol(shared.service)) && (shared.before !== undefined || shared.hasOtherInstances === true)
+  const isNew = isHttpLike(protocol) && !getsRequests && stored.meta?.[forwardCertsMeta] === undefined
+  const meta = withForwardCerts(withHost(stored.meta ?? {}, shared, terms.hostHeader), terms.forwardCerts ?? (isNew ? false : undefined))
   const defaults = { ...stored, protocol, meta: Object.keys(meta).length > 0 ? meta : undefined }
   const isApp = (name: string) => isSameName(name, shared.service)
   const changed: ShareEntries = {
@@ -33,7 +40,7 @@ export function shareApp(
     defaults: name => (isApp(name) ? defaults : entries.defaults(name)),
     protocol: name => (isApp(name) ? protocol : entries.protocol(name)),
   }
-  return [defaults, ...share(changed, [shared.service], callers, { ...terms, hostHeader: undefined })]
+  return [defaults, ...share(changed, [shared.service], callers, { ...terms, hostHeader: undefined, forwardCerts: undefined })]
 }
 
 /** True for a new app, and for one at another address or site. */

@@ -9,6 +9,7 @@ import { type Access, EffectiveAccess, sourcesFrom } from '../authorization/effe
 import { isInAuditMode } from '../authorization/intention-sources.ts'
 import { ExportedServices, ServiceDefaults } from '../config/config-entry.ts'
 import { IntentionSource, ServiceIntentions, type Permission } from '../config/intention-entry.ts'
+import { withForwardCerts } from '../config/forwarded-certs.ts'
 import { hostHeaderMeta, derivedHostMeta, neverDerived } from '../match/host-rewrite.ts'
 import { isSameName } from '../names/service-name.ts'
 import { neverExported } from '../routing/exported.ts'
@@ -62,7 +63,7 @@ export function share(entries: ShareEntries, services: readonly string[], caller
     }
     return { ...entry, sources }
   })
-  const others = services.flatMap(each => [...withMembers(entries, each, terms.members ?? []), ...withHostHeader(entries, each, terms)])
+  const others = services.flatMap(each => [...withMembers(entries, each, terms.members ?? []), ...withSettings(entries, each, terms)])
   return [exports, ...intentions, ...others]
 }
 
@@ -109,12 +110,18 @@ function keptDenials(entries: ShareEntries, service: string, peer: string): Inte
   })
 }
 
-function withHostHeader(entries: ShareEntries, service: string, { hostHeader }: ShareTerms): ServiceDefaults[] {
+/** Returns the service-defaults if the terms change a setting for all callers. */
+function withSettings(entries: ShareEntries, service: string, { hostHeader, forwardCerts }: ShareTerms): ServiceDefaults[] {
   const entry = defaultsOf(entries, service)
-  const { [hostHeaderMeta]: present = '', [derivedHostMeta]: derived, ...others } = entry.meta ?? {}
-  if (hostHeader === undefined || (hostHeader === present && derived !== present)) return []
-  const meta = hostHeader ? { ...others, [hostHeaderMeta]: hostHeader } : { ...others, ...(derived && { [derivedHostMeta]: neverDerived }) }
-  return [{ ...entry, meta: Object.keys(meta).length > 0 ? meta : undefined }]
+  const before = entry.meta ?? {}
+  const meta = withForwardCerts(withHostHeader(before, hostHeader), forwardCerts)
+  return isSameJson(meta, before) ? [] : [{ ...entry, meta: Object.keys(meta).length > 0 ? meta : undefined }]
+}
+
+function withHostHeader(meta: Record<string, string>, hostHeader: string | undefined): Record<string, string> {
+  const { [hostHeaderMeta]: present = '', [derivedHostMeta]: derived, ...others } = meta
+  if (hostHeader === undefined || (hostHeader === present && derived !== present)) return meta
+  return hostHeader ? { ...others, [hostHeaderMeta]: hostHeader } : { ...others, ...(derived && { [derivedHostMeta]: neverDerived }) }
 }
 
 /**

@@ -140,7 +140,12 @@ export class Callers {
     return {
       // Only a gateway that forwards a peer's call may supply this header, so without peers the caller's value is discarded.
       forward_client_cert_details: this.#hasPeers ? 'APPEND_FORWARD' : 'SANITIZE_SET',
-      set_current_client_cert_details: { subject: true, cert: true, chain: true, dns: true, uri: true },
+      set_current_client_cert_details: {
+        subject: true,
+        ...(!this.#plan.self.omitsCerts && { cert: true, chain: true }),
+        dns: true,
+        uri: true,
+      },
     }
   }
 

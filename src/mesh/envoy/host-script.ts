@@ -50,6 +50,16 @@ local function moved(url, from, to)
   end
 end
 
+local function covers(domain, authority)
+  return ('.' .. authority:lower():gsub(':%d+$', '')):sub(-#domain - 1) == '.' .. domain
+end
+
+local function for_caller(cookie, asked)
+  local domain = cookie:lower():match('.*;%s*domain%s*=%s*%.?([^;%s]+)')
+  if not domain or not covers(domain, host) or (covers(domain, asked) and domain:find('%.')) then return cookie end
+  return (cookie:gsub(';%s*[Dd][Oo][Mm][Aa][Ii][Nn]%s*=[^;]*', ''))
+end
+
 function envoy_on_request(request)
   local headers = request:headers()
   local asked = headers:get(':authority') or ''
@@ -71,6 +81,13 @@ function envoy_on_response(response)
     local changed = url and moved(url, host, noted.asked)
     if changed then headers:replace(name, changed) end
   end
+  if not noted then return end
+  local cookies = {}
+  for name, value in pairs(headers) do
+    if name == 'set-cookie' then cookies[#cookies + 1] = for_caller(value, noted.asked) end
+  end
+  headers:remove('set-cookie')
+  for _, cookie in ipairs(cookies) do headers:add('set-cookie', cookie) end
 end
 `
 }

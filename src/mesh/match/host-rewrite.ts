@@ -4,6 +4,7 @@
  * `foreignHost`. No X-Forwarded-Host is added, because Rails and others would check it in place of Host. mesh/envoy/host-script.ts does the
  * same in an Envoy.
  */
+import { removeSecureFlags, restoreCookieDomains, type CookieHead } from './cookie-rewrite.ts'
 
 /** The key in the `Meta` of service-defaults with the Host that the service's sidecars send to the app. */
 export const hostHeaderMeta = 'isthmus-host-header'
@@ -61,8 +62,12 @@ export function removeForwardedHosts(head: Head): void {
   for (const name of ['x-forwarded-host', 'x_forwarded_host', 'forwarded']) head.remove(name)
 }
 
-/** Rewrites a redirect that points at the app's own host, so that it points at the host which the client requested. */
-export function restoreHost(response: Head, host: string, asked: string): void {
+/**
+ * Rewrites the redirects and cookies that name the app's own host, so that they apply to the host which the client requested. `isForeign`:
+ * the client belongs to a partner.
+ */
+export function restoreHost(response: CookieHead, host: string, asked: string, isForeign = false): void {
+  restoreCookieDomains(response, host, asked, isForeign)
   for (const name of responseUrlHeaders) {
     const url = response.get(name)
     const next = url && moved(url, host, asked)
@@ -75,14 +80,17 @@ export function restoreHost(response: Head, host: string, asked: string): void {
  * or take its own forms for cross-origin. Returns false if the caller uses HTTPS itself.
  */
 export function upgradeScheme(head: AddressedHead): boolean {
-  if (head.get('x-forwarded-proto') === 'https') return false
-  replace(head, 'x-forwarded-proto', 'https')
+  // The first entry of either header describes the client's own connection.
+  const usesHttps = /^https\b/i.test(head.get('x-forwarded-proto') ?? '') || /^[^,]*\bproto="?https\b/i.test(head.get('forwarded') ?? '')
+  if (head.get('x-forwarded-proto') !== 'https') replace(head, 'x-forwarded-proto', 'https')
+  if (usesHttps) return false
   replaceScheme(head, requestUrlHeaders, head.authority ?? head.get('host') ?? '', 'https:')
   return true
 }
 
-/** Undoes `upgradeScheme` in a redirect to the host that the client requested. */
-export function restoreScheme(response: Head, asked: string): void {
+/** Undoes `upgradeScheme` in cookies, and in a redirect to the host that the client requested. */
+export function restoreScheme(response: CookieHead, asked: string): void {
+  removeSecureFlags(response)
   replaceScheme(response, responseUrlHeaders, asked, 'http:')
 }
 

@@ -47,6 +47,8 @@ export interface ShareTerms {
   members?: string[] | undefined
   /** Host header for all callers of the service, so `replace` keeps it. The empty string removes it. */
   hostHeader?: string | undefined
+  /** Whether the app gets its callers' certificates (config/forwarded-certs.ts). This also applies to all callers. */
+  forwardCerts?: boolean | undefined
 }
 
 /** A changed config entry. The caller must delete an entry that has no sources or services left. */

@@ -182,6 +182,8 @@ export const Self = z.object({
   outageToleranceMs: z.number().optional(),
   /** The app gets no X-Forwarded-Client-Cert. */
   hidesClientCert: z.boolean().optional(),
+  /** True if the app gets X-Forwarded-Client-Cert without the certificates. */
+  omitsCerts: z.boolean().optional(),
   requestNormalization: RequestNormalization.optional(),
   /** Settings that only Envoy uses; absent if none is set. */
   envoy: EnvoySettings.optional(),

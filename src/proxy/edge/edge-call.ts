@@ -3,12 +3,13 @@
  * request is handled like a request from an app to its sidecar (outbound/outbound-request.ts). An HTTP/1.1 connection reuses one `EdgeCall`
  * for all its requests; HTTP/2 creates one for each request.
  */
+import type { CookieHead } from '../../mesh/match/cookie-rewrite.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { JwtRequirement } from '../../mesh/config/intention-entry.ts'
 import { admitAtEdge, applyTarget, hostOfTarget, type EdgeClient } from '../../mesh/edge/admission.ts'
 import { chooseTarget, withoutPort, type EdgeRoutes, type TargetPlan } from '../../mesh/edge/edge-routes.ts'
 import { tokenRefusal } from '../../mesh/edge/edge-tokens.ts'
-import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
+import { applyHeaderEdit } from '../../mesh/match/header-edit.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import type { RequestLimits } from '../../mesh/routing/routing.ts'
 import type { Carried, JwtVerifier } from '../../wire/jwt-verifier.ts'
@@ -19,7 +20,6 @@ import type { RequestTallies } from '../telemetry/metrics.ts'
 import { unrouted, type Admission, type AdmittedHead, type OutboundOptions } from '../outbound/outbound-request.ts'
 import { noRouter, type Router } from '../outbound/router.ts'
 import { restoreHost } from '../../mesh/match/host-rewrite.ts'
-import type { ReadableHead } from '../telemetry/request-record.ts'
 
 /** A service that the gateway's listeners route to. */
 export interface EdgeService {
@@ -111,7 +111,7 @@ export class EdgeCall implements OutboundOptions, Admission {
     return refusal && (refusal === 'bad-path' ? badPath : noWebSockets)
   }
 
-  editResponse(head: EditableHead & ReadableHead): void {
+  editResponse(head: CookieHead): void {
     const host = hostOfTarget(this.#target!)
     if (host !== undefined) restoreHost(head, host, this.#authority)
     for (const edit of this.#target!.responseHeaders) applyHeaderEdit(edit, head, this.#client.address)

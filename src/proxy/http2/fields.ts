@@ -240,6 +240,7 @@ export function readResponse({ fields, sensitive }: Head): ResponseHead | undefi
 }
 
 export interface EditableResponse extends EditableHead {
+  readonly headers: readonly string[]
   get(name: string): string | undefined
 }
 
@@ -247,6 +248,7 @@ export interface EditableResponse extends EditableHead {
 export function outgoingResponse(head: ResponseHead, edit?: (head: EditableResponse) => void): string[] {
   const { fields } = head
   edit?.({
+    headers: fields,
     get: name => valueOf(fields, name),
     remove: name => removeField(fields, name),
     append: (name, value) => addField(fields, name, value, special.get(name)),

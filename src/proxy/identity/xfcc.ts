@@ -31,6 +31,11 @@ export function guestXfccElement(by: string, leaf: X509Certificate, uri: string)
   return `By=${by};Hash=${hashOf(leaf)};URI=${uri}`
 }
 
+/** Returns the value of the header without the certificates in its elements. A percent-encoded certificate has no quotes. */
+export function withoutCertificates(xfcc: string): string {
+  return xfcc.replaceAll(/;(?:Cert|Chain)="[^"]*"/g, '')
+}
+
 function hashOf({ fingerprint256 }: X509Certificate): string {
   return fingerprint256.replaceAll(':', '').toLowerCase()
 }

@@ -15,7 +15,7 @@ import { denied, type Refused } from '../http1/request-handler.ts'
 import type { DecisionLabel } from '../telemetry/metrics.ts'
 import type { PeerIdentity } from '../identity/peer-identity.ts'
 import type { Carried } from '../../wire/jwt-verifier.ts'
-import { callerHeader, xfccElement, xfccHeader, xfccOf } from '../identity/xfcc.ts'
+import { callerHeader, withoutCertificates, xfccElement, xfccHeader, xfccOf } from '../identity/xfcc.ts'
 import type { RequestRecord } from '../telemetry/request-record.ts'
 import type { DrainingCallers } from './draining-callers.ts'
 import { asSent } from './outside-service.ts'
@@ -99,9 +99,10 @@ function newRequestId(): string {
 
 export class InboundAuthorizer {
   readonly #options: InboundAuthorizerOptions
-  /** The XFCC element for the TLS peer, and the URI of this proxy that it was built with. */
+  /** The XFCC element for the TLS peer, and the URI of this proxy and the setting that it was built with. */
   #element = ''
   #elementBy = ''
+  #omitsCerts = false
   /** The last XFCC from a gateway, and the value that the app gets for it. Joining the two again would copy kilobytes for each request. */
   #forwarded: { xfcc: string; toApp: string } | undefined
   #awaitsPlanSinceMs = -Infinity
@@ -142,13 +143,15 @@ export class InboundAuthorizer {
       if (this.#options.isInApp) nameCaller(head, identity.uri, request.xfcc === undefined ? tlsPeer.uri : forwardedUri(request.xfcc))
       return undefined
     }
-    if (this.#elementBy !== identity.uri) {
+    const { omitsCerts = false } = plan.self
+    if (this.#elementBy !== identity.uri || this.#omitsCerts !== omitsCerts) {
       this.#elementBy = identity.uri
-      this.#element = xfccElement(identity.uri, tlsPeer)
+      this.#omitsCerts = omitsCerts
+      this.#element = this.#forApp(xfccElement(identity.uri, tlsPeer))
       this.#forwarded = undefined
     }
     const { xfcc } = request
-    if (xfcc !== undefined && xfcc !== this.#forwarded?.xfcc) this.#forwarded = { xfcc, toApp: `${xfcc},${this.#element}` }
+    if (xfcc !== undefined && xfcc !== this.#forwarded?.xfcc) this.#forwarded = { xfcc, toApp: `${this.#forApp(xfcc)},${this.#element}` }
     head.append(xfccHeader, xfcc === undefined ? this.#element : this.#forwarded!.toApp)
     return undefined
   }
@@ -173,6 +176,10 @@ export class InboundAuthorizer {
     if (decision.allow) return undefined
     request.decision = countDecision(decision, request.xfcc)
     return guestDenial(decision, request.xfcc, authorizer) ?? refusalOf(decision)
+  }
+
+  #forApp(xfcc: string): string {
+    return this.#omitsCerts ? withoutCertificates(xfcc) : xfcc
   }
 
   /** Identifies a caller whose route has just been removed, so that the app does not take its last requests for local ones. */

@@ -2,6 +2,7 @@
  * One inbound request, of either HTTP version: authorizes it (inbound-authorizer.ts), sets its timeouts and records its outcome. An HTTP/1.1
  * connection reuses one object for all its requests, and HTTP/2 has one for each.
  */
+import { restoreCookieDomains, type CookieHead } from '../../mesh/match/cookie-rewrite.ts'
 import type { Principal } from '../../mesh/authorization/authorize.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
@@ -13,12 +14,11 @@ import type { RequestFields } from '../http2/fields.ts'
 import type { Admitted, QuotaGate } from '../quotas/call-quotas.ts'
 import type { FailureLog } from '../telemetry/failure-log.ts'
 import { recordRequest, type DecisionLabel, type RequestTallies } from '../telemetry/metrics.ts'
-import { RequestRecord, type ReadableHead, type RecordedConnection } from '../telemetry/request-record.ts'
+import { RequestRecord, type RecordedConnection } from '../telemetry/request-record.ts'
 import { appTimeoutCause, reportUnanswered, type AppDialer } from './app-dialer.ts'
 import type { InboundAuthorizer, RequestAuthorization } from './inbound-authorizer.ts'
 import type { InboundMeter } from './inbound-meter.ts'
 import { asSent, type OutsideService } from './outside-service.ts'
-import type { EditableHead } from '../../mesh/match/header-edit.ts'
 import { restoreHost, rewriteHost, restoreScheme, upgradeScheme, removeForwardedHosts } from '../../mesh/match/host-rewrite.ts'
 
 export interface InboundRequestOptions<Pool> {
@@ -106,10 +106,19 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     return undefined
   }
 
-  editResponse(head: EditableHead & ReadableHead): void {
+  editResponse(head: CookieHead): void {
     this.record.responded(head)
-    if (this.rewritten !== undefined) restoreHost(head, this.rewritten.host, this.rewritten.asked)
-    if (this.plaintextHost !== undefined) restoreScheme(head, this.plaintextHost)
+    const { rewritten, plaintextHost } = this
+    if (rewritten !== undefined) restoreHost(head, rewritten.host, rewritten.asked, this.isForeign)
+    if (plaintextHost === undefined) return
+    restoreScheme(head, plaintextHost)
+    // An appliance that gets the caller's Host may still set cookies for its own name or address.
+    const appName = rewritten === undefined ? this.options.binding().plan.self.app?.tls?.serverName : undefined
+    if (appName !== undefined) restoreCookieDomains(head, appName, plaintextHost, this.isForeign)
+  }
+
+  private get isForeign(): boolean {
+    return this.caller?.peer !== ''
   }
 
   reauthorize(): Refused | undefined {

@@ -3,6 +3,7 @@
  * metrics. The codec (proxy/http1 or proxy/http2) sends the request and reports how each attempt ended. The server's sidecar authorizes
  * it.
  */
+import type { CookieHead } from '../../mesh/match/cookie-rewrite.ts'
 import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
@@ -19,7 +20,7 @@ import type { Upstream } from '../upstream/upstream.ts'
 import type { PageGuard } from './foreign-page.ts'
 import type { Routed, Router } from './router.ts'
 import { isUnreached } from '../telemetry/call-facts.ts'
-import { RequestRecord, type Cause, type ReadableHead, type RecordedConnection, type RecordedHead } from '../telemetry/request-record.ts'
+import { RequestRecord, type Cause, type RecordedConnection, type RecordedHead } from '../telemetry/request-record.ts'
 import { restoreHost, rewriteHost } from '../../mesh/match/host-rewrite.ts'
 
 export const unrouted: Refused = { ok: false, status: 404, body: '', reason: 'no-route' }
@@ -78,7 +79,7 @@ export interface Admission {
   readonly limits: RequestLimits | undefined
   /** Called before the request is routed. May edit it. */
   admit(head: AdmittedHead): Refused | undefined
-  editResponse(head: EditableHead & ReadableHead): void
+  editResponse(head: CookieHead): void
   /** Returns the refusal if the current rules no longer admit the request. */
   readmit(): Refused | undefined
   /** Returns the wall-clock time at which one of the request's tokens expires. */
@@ -230,7 +231,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     return this.options.admission?.admitsUntilMs() ?? Infinity
   }
 
-  editResponse(head: EditableHead & ReadableHead & { readonly status: number }): void {
+  editResponse(head: CookieHead & { readonly status: number }): void {
     this.record.responded(head)
     const shareEnd = this.upstream?.plan.resource.shareEnd
     if (shareEnd !== undefined && head.status === 403) head.append('x-isthmus-share', shareEnd)

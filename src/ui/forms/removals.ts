@@ -5,6 +5,7 @@ const blocks: { [Kept in (typeof keptKeys)[number] as Kept['key']]: Kept['block'
   'isthmus-source-address': 'Meta',
   'isthmus-host-header': 'Meta',
   'isthmus-derived-host': 'Meta',
+  'isthmus-forward-certs': 'Meta',
   isthmus_redirect_to_https: 'Meta',
   isthmus_reverse_sessions: 'Config',
 }

@@ -8,6 +8,7 @@ import { parseAppUrl } from '../../../src/mesh/catalog/app-url.ts'
 import { withChange } from '../../../src/mesh/catalog/managed-service.ts'
 import { ProxyConfig } from '../../../src/mesh/catalog/service.ts'
 import { shareApp } from '../../../src/mesh/access/share-app.ts'
+import { forwardCertsMeta, omitsCerts } from '../../../src/mesh/config/forwarded-certs.ts'
 import { hostHeaderOf, isHostHeader } from '../../../src/mesh/match/host-rewrite.ts'
 import { runSeed, seeded } from '../../support/seeded.ts'
 
@@ -95,4 +96,20 @@ t.test('no field that an earlier release reads has the port of an https app', as
   t.equal(proxy.localServicePort, undefined, 'in the sidecar')
   t.equal(definitionOf('wiki', proxy).port, undefined, 'in the service, which is its default')
   t.has(appOf({ proxy } as any, undefined), { port: 0, tls: { port: 443 } }, 'in the snapshot')
+})
+
+t.test('only an app that got no requests before loses the certificates by default', async t => {
+  const omits = (protocol: string, shared: object, { meta, forwardCerts }: { meta?: object; forwardCerts?: boolean } = {}) => {
+    const entries = { partition: 'default', defaults: () => ({ meta }), protocol: () => protocol, intentions: () => undefined } as any
+    const app = { url: 'http://a:1', address: 'a' }
+    return omitsCerts(shareApp(entries, { service: 'wiki', app, before: undefined, ...shared }, [], { forwardCerts })[0])
+  }
+  const existing = { before: ProxyConfig.parse({}) }
+  t.ok(omits('tcp', {}), 'a new app')
+  t.ok(omits('tcp', existing), 'a tcp app that becomes HTTP')
+  t.notOk(omits('http', existing), 'an existing app')
+  t.notOk(omits('http', { hasOtherInstances: true }), 'a further instance of an existing service')
+  t.notOk(omits('tcp', {}, { meta: { [forwardCertsMeta]: 'true' } }), 'a stored choice stays')
+  t.notOk(omits('tcp', {}, { forwardCerts: true }), 'the flag keeps them')
+  t.ok(omits('http', existing, { forwardCerts: false }), 'or removes them')
 })

@@ -38,7 +38,7 @@ export interface ListedShare {
 
 export interface ListedApp {
   name: string
-  address: { URL: string; CA: string; HostHeader: string | undefined; SourceAddress: string | undefined }
+  address: { URL: string; CA: string; HostHeader: string | undefined; SourceAddress: string | undefined; ForwardCerts: boolean | undefined }
   /** The address as flags of `isthmus share`. */
   flags: string
   shares: ListedShare[]
@@ -121,9 +121,18 @@ const appItem = (directory: string) =>
       'app-ca': parsedBy(text, name => readCaFile(resolve(directory, name))).optional(),
       'host-header': text.refine(isHostHeader, 'write HOST or HOST:PORT').optional(),
       'source-address': text.refine(value => value === hostSource || isIP(value) === 4, 'write host, or an IPv4 address').optional(),
+      'forward-certs': z.enum(['true', 'false'], 'write true or false').optional(),
       shares: listOf(shareItem),
     }),
-    ({ name, app, 'app-ca': ca, 'host-header': HostHeader, 'source-address': SourceAddress, shares: groups }): ListedApp => {
+    ({
+      name,
+      app,
+      'app-ca': ca,
+      'host-header': HostHeader,
+      'source-address': SourceAddress,
+      'forward-certs': certs,
+      shares: groups,
+    }): ListedApp => {
       const shares = groups.flat()
       demandAppName(name)
       demandDistinct(shares, each => each.caller)
@@ -131,7 +140,14 @@ const appItem = (directory: string) =>
         throw new UserError(`path, method and host-header need an HTTP app, and ${name} is tcp`)
       if (ca && app.scheme !== 'https') throw new UserError('app-ca needs an app at an https:// address')
       const flags = asFlags({ app: app.url, 'app-ca': ca?.path, 'host-header': HostHeader, 'source-address': SourceAddress })
-      return { name, flags, address: { URL: app.url, CA: ca?.pems ?? '', HostHeader, SourceAddress }, shares }
+      const ForwardCerts = certs && certs === 'true'
+      const certsFlag = certs ? ` --${ForwardCerts ? '' : 'no-'}forward-certs` : ''
+      return {
+        name,
+        flags: flags + certsFlag,
+        address: { URL: app.url, CA: ca?.pems ?? '', HostHeader, SourceAddress, ForwardCerts },
+        shares,
+      }
     },
   )
 

@@ -20,7 +20,7 @@ const variants = {
 export const nodeOf = variant => process.env[`${variant.toUpperCase()}_BIN`] || join(root, '.build', variant, 'bin', 'node')
 
 /** These files choose their own ports, so they run alone unless they have a network namespace. */
-const usesFixedPorts = /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:demo|dev-servers|systemd)|examples|interop)/
+const usesFixedPorts = /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:demo|dev-servers|nginx-recipe|systemd)|examples|interop)/
 /** In a deep run, these files keep the processors busy or measure memory, so they run alone. */
 const isSoak = /dist\/test\/(?:campaign|servers\/trial|proxy\/slow-reader|edge\/memory)/
 /** These files install packages with npm or Go, so they need the machine's network, proxy and root certificates. */

@@ -1,6 +1,7 @@
 // The file of `isthmus apply`: how people save it, and their mistakes.
 import { readFileSync } from 'node:fs'
 import t from 'tap'
+import { parseAppUrl } from '../../src/mesh/catalog/app-url.ts'
 import { parseAllDocuments } from 'yaml'
 import { parseAccessFile } from '../../src/cli/commands/apply/access-file.ts'
 import { readAccessFile } from '../../src/cli/commands/apply/apply.ts'
@@ -48,4 +49,13 @@ void t.test('a mistake is named with its line', async t => {
 void t.test("the customer's two set-ups list the same", async t => {
   const [, configMap] = parseAllDocuments(readFileSync('examples/customer/kubernetes.yaml', 'utf8'))
   t.same(parse(configMap!.toJS().data['access.yaml']), await readAccessFile('examples/customer/access.yaml'))
+})
+
+void t.test('a bare port of LDAP, MQTT or SMB is refused by a command, and only warns in a file', async t => {
+  const appAt = (address: string) => parseAccessFile(`apps: [{ name: dir, app: "${address}", shares: [] }]`, 'a.yaml').apps[0]
+  for (const address of ['dc:389', 'broker:1883', 'files:445']) {
+    t.throws(() => parseAppUrl(address), new RegExp(`write tcp://${address}`), `${address} needs a scheme`)
+    t.match(appAt(address), { address: { URL: `http://${address}` }, warning: `write tcp://${address}` }, 'a file works as before')
+  }
+  t.throws(() => appAt('db:5432'), /needs a scheme/, "a database's port is refused in a file too")
 })

@@ -11,6 +11,8 @@ export interface AppUrl {
   port: number
   /** The Host header, if the URL names one site of a web server rather than a machine's port. */
   site: string | undefined
+  /** Set if a lenient parse has assumed HTTP for a port that rarely serves it. */
+  warning?: string
 }
 
 const schemes = new Map<string, { protocol: string; port?: number }>([
@@ -33,9 +35,12 @@ const aliases = new Map([
 /** The usual ports of SQL Server, Oracle, AMQP, PgBouncer, Cassandra, Kafka, memcached, CockroachDB and MongoDB. */
 const otherDatabasePorts = new Set([1433, 1521, 5672, 6432, 9042, 9092, 11_211, 26_257, 27_017])
 
+/** The usual ports of SMB, LDAP and MQTT, with and without TLS. Earlier releases assumed HTTP for them, so files may still do that. */
+const otherAppPorts = new Set([139, 389, 445, 636, 1883, 3268, 3269, 8883])
+
 const refusal = (text: string) => new MeshError('bad-request', `The app's address ${text}.`)
 
-export function parseAppUrl(given: string): AppUrl {
+export function parseAppUrl(given: string, { isLenient = false } = {}): AppUrl {
   const text = given
     .trim()
     .toLowerCase()
@@ -53,8 +58,9 @@ export function parseAppUrl(given: string): AppUrl {
   const port = Number(digits ?? known.port)
   if (!(port >= 1 && port <= 65_535)) throw refusal(`needs a port from 1 to 65535: write ${scheme}://HOST:PORT`)
   const usual = written ? undefined : usualScheme(port)
-  if (usual)
-    throw refusal(`needs a scheme, because port ${port} rarely serves HTTP: write ${usual}://${name}:${port}, or http:// if it does`)
+  const doubt =
+    usual && refusal(`needs a scheme, because port ${port} rarely serves HTTP: write ${usual}://${name}:${port}, or http:// if it does`)
+  if (doubt && !(isLenient && otherAppPorts.has(port))) throw doubt
   if (rest !== '' && rest !== '/') throw refusal(`must not have a path or a query, which would limit nothing. ${limitAdvice(scheme)}`)
   const isDnsName = !/^[\d.]+$|^\[/.test(name)
   const isSite = isDnsName && (scheme === 'https' || (scheme === 'http' && digits === undefined && name.includes('.')))
@@ -65,11 +71,13 @@ export function parseAppUrl(given: string): AppUrl {
     host: name.replaceAll(/[[\]]/g, ''),
     port,
     site: isSite ? `${name}${port === known.port ? '' : `:${port}`}` : undefined,
+    ...(doubt && { warning: doubt.message }),
   }
 }
 
 function usualScheme(port: number): string | undefined {
-  return otherDatabasePorts.has(port) ? 'tcp' : [...schemes].find(([, each]) => each.protocol === 'tcp' && each.port === port)?.[0]
+  if (otherDatabasePorts.has(port) || otherAppPorts.has(port)) return 'tcp'
+  return [...schemes].find(([, each]) => each.protocol === 'tcp' && each.port === port)?.[0]
 }
 
 function limitAdvice(scheme: string): string {

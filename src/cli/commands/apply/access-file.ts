@@ -42,6 +42,7 @@ export interface ListedApp {
   /** The address as flags of `isthmus share`. */
   flags: string
   shares: ListedShare[]
+  warning?: string
 }
 
 export interface ListedPort {
@@ -117,7 +118,7 @@ const appItem = (directory: string) =>
   parsedBy(
     mapping({
       name: text,
-      app: parsedBy(text, parseAppUrl),
+      app: parsedBy(text, url => parseAppUrl(url, { isLenient: true })),
       'app-ca': parsedBy(text, name => readCaFile(resolve(directory, name))).optional(),
       'host-header': text.refine(isHostHeader, 'write HOST or HOST:PORT').optional(),
       'source-address': text.refine(value => value === hostSource || isIP(value) === 4, 'write host, or an IPv4 address').optional(),
@@ -147,6 +148,7 @@ const appItem = (directory: string) =>
         flags: flags + certsFlag,
         address: { URL: app.url, CA: ca?.pems ?? '', HostHeader, SourceAddress, ForwardCerts },
         shares,
+        ...(app.warning && { warning: app.warning }),
       }
     },
   )

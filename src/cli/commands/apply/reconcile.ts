@@ -86,6 +86,7 @@ class Reconciliation {
     const formerKeys = Object.keys(applied.shares).filter(key => isOpenShare(this.#open, key))
     await this.#withdraw(file)
     for (const app of file.apps) {
+      if (app.warning) this.#warnings.add(`${app.name} is shared as HTTP. ${app.warning}`)
       const shares = app.shares.filter(each => !ended.shares[shareKey(app.name, each.caller)])
       const withdrawn = formerKeys.filter(key => key.startsWith(shareKey(app.name, '')) && !(key in applied.shares))
       await this.#attempt(`The app ${app.name}`, async () => {

@@ -314,6 +314,7 @@ const table: Row[] = [
       'src/wire/audit.ts',
       'src/wire/shares.ts',
       'src/wire/guests.ts',
+      'src/wire/field-names.ts',
       'src/wire/imports.ts',
       'src/wire/invitation.ts',
       'src/wire/status.ts',

@@ -3,9 +3,11 @@
  * and the preview shows its dry run.
  */
 import { useState } from 'preact/hooks'
+import { withFieldNames } from '../../wire/field-names.ts'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ShareResult, ShareRow, sharesPath as path } from '../../wire/shares.ts'
-import { api } from '../live/api.ts'
+import type { ServiceRow } from '../../wire/ui-views.ts'
+import { api, readEntry } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { finish, Form, openDialog, openLoaded, type Action } from '../parts/dialog.tsx'
 import { DiffLines } from '../parts/diff-lines.tsx'
@@ -46,10 +48,7 @@ async function preview(method: 'PUT' | 'DELETE', service: string, terms: object,
   }
 }
 
-export const addShare = (service: string, caller: ServiceName) =>
-  openDialog(<ShareForm service={service} caller={caller.service} peer={caller.peer} />)
-
-export const addApp = () => openDialog(<ShareForm service="" caller="host" peer="" isApp />)
+export const addShare = (service: string, peer: string) => openDialog(<ShareForm service={service} caller="host" peer={peer} />)
 
 export const isExpired = ({ State }: ShareRow) => State === 'expired'
 
@@ -77,29 +76,39 @@ interface ShareFormProps {
   /** The share to change. Only the terms that the user edits are sent, so the others stay exactly as they are. */
   row?: ShareRow | undefined
   renews?: boolean
-  /** The form also asks for the address of an app. */
-  isApp?: boolean
 }
 
-function ShareForm({ row, renews, isApp, ...given }: ShareFormProps) {
+function ShareForm({ row, renews, ...given }: ShareFormProps) {
   const initial = {
     paths: row?.Paths?.join(' ') ?? '',
     methods: row?.Methods?.join(' ') ?? '',
     rate: String(row?.RequestsPerSecond ?? ''),
     concurrency: String(row?.MaxConcurrentRequests ?? ''),
   }
-  const [fields, setFields] = useState({ ...given, ...initial, url: '', ca: '', host: '', source: '', ttl: renews ? '720h' : '' })
+  const [fields, setFields] = useState({
+    ...given,
+    ...initial,
+    url: '',
+    ca: '',
+    serverName: '',
+    host: '',
+    source: '',
+    ttl: renews ? '720h' : '',
+  })
   const [previewed, setPreviewed] = useState<Previewed>()
   const peers = useView('peers').value
+  const services = useView('services').value
   if (previewed) return <Review {...previewed} back={{ text: 'Back', run: () => setPreviewed(undefined) }} />
   const bind = (name: keyof typeof fields) => ({
     value: fields[name],
     onChange: (value: string) => setFields(now => ({ ...now, [name]: value })),
   })
+  const isApp = fields.url !== ''
   const isTls = /^https:/i.test(fields.url)
   const run = async () => {
     const { service, caller, peer, paths, methods, ttl, rate, concurrency } = fields
     if (service !== given.service) demandLocal(service, 'Name a service of this cluster.')
+    if (service !== given.service && !isApp) await demandKnown(service, services)
     if (!/^\d*\.?\d+$/.test(rate || '0')) throw new Error(`"${rate}" is not a rate. Write a number of requests per second, such as 100.`)
     if (!/^\d*$/.test(concurrency)) throw new Error(`"${concurrency}" is not a number of requests. Write a whole number, such as 20.`)
     const isEdited = (name: keyof typeof initial) => fields[name] !== initial[name]
@@ -121,6 +130,7 @@ function ShareForm({ row, renews, isApp, ...given }: ShareFormProps) {
       ? {
           URL: fields.url,
           CA: (isTls && fields.ca) || undefined,
+          ServerName: (isTls && fields.serverName) || undefined,
           HostHeader: fields.host || undefined,
           SourceAddress: fields.source || undefined,
         }
@@ -128,7 +138,7 @@ function ShareForm({ row, renews, isApp, ...given }: ShareFormProps) {
     setPreviewed(await preview('PUT', service, terms, app))
   }
   return (
-    <Form title={row ? `${renews ? 'Renew' : 'Edit'} share` : `Share ${isApp ? 'an app' : 'a service'}`} submit={{ text: 'Preview', run }}>
+    <Form title={row ? `${renews ? 'Renew' : 'Edit'} share` : 'New share'} submit={{ text: 'Preview', run }}>
       {row ? (
         <PresentTerms {...row} />
       ) : (
@@ -136,20 +146,26 @@ function ShareForm({ row, renews, isApp, ...given }: ShareFormProps) {
           <p class="muted">
             Exports the service to the peer and allows its caller. An existing share keeps the terms that you leave empty.
           </p>
-          {isApp ? (
+          <div class="fields">
+            <ServiceField label="Service" required placeholder="Such as api" peer="" {...bind('service')} />
+            <Field label="Address" trims placeholder="Port or URL" hint="For a new app, as seen from the agent's host." {...bind('url')} />
+          </div>
+          {isApp && (
+            <div class="fields">
+              <Field label="Host header" trims placeholder="Optional" {...bind('host')} />
+              <Field label="Source address" trims placeholder="Optional" {...bind('source')} />
+            </div>
+          )}
+          {isTls && (
             <>
-              <div class="fields">
-                <Field label="Name" required trims placeholder="Such as api" {...bind('service')} />
-                <Field label="Address" required trims placeholder="Port or URL" hint="As seen from the agent's host." {...bind('url')} />
-              </div>
-              <div class="fields">
-                <Field label="Host header" trims placeholder="Optional" {...bind('host')} />
-                <Field label="Source address" trims placeholder="Optional" {...bind('source')} />
-              </div>
-              {isTls && <Field label="CA certificates" rows={3} placeholder="PEM; default: the system's CAs" {...bind('ca')} />}
+              <Field
+                label="Trusted certificates"
+                rows={3}
+                placeholder="The app's CA or its own certificate, in PEM; default: the system's CAs"
+                {...bind('ca')}
+              />
+              <Field label="Name to verify" trims placeholder="Default: the host of the address" {...bind('serverName')} />
             </>
-          ) : (
-            <ServiceField label="Service" required peer="" {...bind('service')} />
           )}
           <div class="fields">
             <Field
@@ -177,6 +193,14 @@ function ShareForm({ row, renews, isApp, ...given }: ShareFormProps) {
   )
 }
 
+/** Throws if the name has neither instances nor a config entry. `services` is undefined if the token may not list them. */
+async function demandKnown(service: string, services: readonly ServiceRow[] | undefined): Promise<void> {
+  if (service === '*' || services?.some(each => !each.peer && !each.partition && isSame(each.service, service)) !== false) return
+  const kinds = ['service-defaults', 'service-resolver', 'service-splitter', 'service-router']
+  if ((await Promise.all(kinds.map(kind => readEntry(kind, service)))).some(Boolean)) return
+  throw new Error(`There is no service ${service} here. Correct "Service", or enter its app's port or URL in "Address".`)
+}
+
 function PresentTerms(row: ShareRow) {
   const { Service, Caller, Peer, Access, ExpiresAt, Paths } = row
   const expiry = ExpiresAt ? `${isExpired(row) ? 'expired' : 'expires'} on ${date(ExpiresAt)}` : 'does not expire'
@@ -197,7 +221,7 @@ export function Review({ service, Diff, Warnings, save, back }: Previewed & { ba
     <Form title="What would change" submit={{ text: 'Save', run: save }} other={back}>
       <DetachedProxies entries={[{ Kind: 'service-intentions', Name: service }]} calls={[]} />
       {Warnings.map(warning => (
-        <Notice tone="warn">{warning}</Notice>
+        <Notice tone="warn">{withFieldNames(warning)}</Notice>
       ))}
       {Diff.length > 0 ? <DiffLines lines={Diff} /> : <p>Nothing would change.</p>}
     </Form>

@@ -1,6 +1,6 @@
 /** Lists the apps of `share --app` with their addresses. */
 import type { AppRow } from '../../wire/apps.ts'
-import { addApp, appsPath } from '../forms/share.tsx'
+import { addShare, appsPath } from '../forms/share.tsx'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { confirmDelete } from '../parts/dialog.tsx'
@@ -24,7 +24,7 @@ export function AppsCard() {
     <Card
       title="Apps"
       actions={
-        <button type="button" onClick={addApp}>
+        <button type="button" onClick={() => addShare('', '')}>
           Share an app
         </button>
       }

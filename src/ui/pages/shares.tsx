@@ -114,7 +114,7 @@ export function SharesCard({ service, peer }: ServiceName) {
               New intention
             </button>
           )}
-          <button type="button" onClick={() => addShare(service, { service: '', peer })}>
+          <button type="button" onClick={() => addShare(service, peer)}>
             New share
           </button>
         </>

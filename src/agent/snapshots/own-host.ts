@@ -59,6 +59,11 @@ export class OwnHost {
     return replaced<Self>(resource, value => (isConfirmed ? this.#withHostSource(value) : this.#self(value)))
   }
 
+  addsOwnEndpoint(before: ReadonlyMap<string, SentResource>, after: ReadonlyMap<string, SentResource>): boolean {
+    const countIn = (resource?: SentResource) => resource?.text.split(this.#mark).length ?? 1
+    return [...after].some(([key, each]) => each.version !== before.get(key)?.version && countIn(each) > countIn(before.get(key)))
+  }
+
   /** A server before format 7 omits the source address `host`, and so does one that has not stored the new registration yet. */
   #withHostSource(self: Self): Self {
     const isOmitted = self.app?.sourceAddress !== hostSource && registersHostSource(this.#tables.serviceOf(this.#node, self.proxyId))

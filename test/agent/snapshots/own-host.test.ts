@@ -44,6 +44,17 @@ t.test('an instance that fails here is not called, whatever the server says', as
   t.same(own.correct(before, true), sent('endpoints'), 'the server sends the same later, with the same version')
 })
 
+t.test('a new instance of this host must be cached at once, unlike other changes of endpoints', async t => {
+  const snapshot = () => new Map([['endpoints/api', sent('endpoints')]])
+  const before = snapshot()
+  const proxy = { mode: '', meshGateway: {}, expose: {}, destinationServiceName: 'api' } as const
+  const sidecar = { id: 'api-3', service: 'api-sidecar-proxy', kind: 'connect-proxy', port: 22_001, proxy } as const
+  await server.service(sidecar, 'n10')
+  t.notOk(own.addsOwnEndpoint(before, snapshot()), 'on another host')
+  await server.service(sidecar, 'n1')
+  t.ok(own.addsOwnEndpoint(before, snapshot()), 'on this host')
+})
+
 t.test("a peer's node of the same name is not this host", async t => {
   own = new OwnHost(host.tables, 'gw0')
   await server.peer('east', 'east.consul')

@@ -24,6 +24,8 @@ export interface Corrections {
   onChange(listener: () => void): { close(): void }
   /** `isConfirmed` is true if the resource came from a server that is still connected. */
   correct(resource: ResourceText, isConfirmed: boolean): ResourceText
+  /** True if `after` lists an instance of this host that `before` lacks, and that `correct` cannot add. */
+  addsOwnEndpoint?(before: SnapshotText['resources'], after: SnapshotText['resources']): boolean
 }
 
 export interface SnapshotFeedOptions {
@@ -322,7 +324,7 @@ export class SnapshotFeed {
 
   #received(resources: ReadonlyMap<string, ResourceText>, revision: number, asks: Asks | undefined): void {
     if (this.#closed) return
-    const { clock } = this.#options
+    const { clock, corrections } = this.#options
     const before = this.#snapshot
     const isChanged = before === undefined || (before.resources !== resources && !isSame(before.resources, resources))
     this.#snapshot = { resources, revision, confirmedAtMs: clock.nowMs() }
@@ -330,7 +332,8 @@ export class SnapshotFeed {
     this.#backoff.reset()
     const wasConfirmed = this.#isConfirmed
     this.#isConfirmed = true
-    if (isChanged) this.#writeSoon(before !== undefined && hasNewRules(before.resources, resources))
+    const isUrgent = ({ resources: old }: SnapshotText) => hasNewRules(old, resources) || corrections.addsOwnEndpoint?.(old, resources)
+    if (isChanged) this.#writeSoon(before !== undefined && isUrgent(before) === true)
     else this.#confirm(this.#snapshot)
     const asksDiffer = !isSameJson(asks, this.#asks)
     this.#asks = asks
@@ -402,7 +405,8 @@ export class SnapshotFeed {
 
   /**
    * Schedules a write to disk. Endpoint changes are batched, because they may come many times a second. Changed rules are written at once,
-   * because after a crash of this host the cache would otherwise bring back the old rules.
+   * because after a crash of this host the cache would otherwise bring back the old rules. So are new instances of this host,
+   * which may be the only ones that run after the crash.
    */
   #writeSoon(isUrgent: boolean): void {
     const { clock, kept, owner } = this.#options

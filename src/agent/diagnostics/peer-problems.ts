@@ -2,7 +2,7 @@
 import { X509Certificate } from 'node:crypto'
 import { sentence } from '../../lib/text/sentence.ts'
 import { type PeeringHealth, refusedKeysText } from '../../mesh/peering/peering-health.ts'
-import { type StoredPeering, type TrustBundle, dialledServers, hasEnded, isAway } from '../../mesh/peering/peering.ts'
+import { type StoredPeering, type TrustBundle, hasEnded, isAway } from '../../mesh/peering/peering.ts'
 import { type PeerCondition, shortTime } from '../../mesh/records/traffic-summary.ts'
 import { namesExportedTo } from '../../mesh/routing/exported.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
@@ -113,7 +113,8 @@ function whyAway(link: Link): Pick<Found, 'text' | 'advice'> {
   if (refusal === 'replaced') return away(`It says: ${error}`, `Stop the replaced server. ${ifStolen}`)
   if (typeof fault !== 'object')
     return away(peerId && error ? `The last attempt ended with: ${error.slice(0, 300)}` : '', askOperator(link))
-  return away(`At ${dialledServers(link.stored).addresses[0]}, ${fault.text}.`, sentence(fault.advice))
+  const other = fault.acceptingAddress ? ` Its address ${fault.acceptingAddress} accepts connections, so calls may continue there.` : ''
+  return away(`At ${fault.address}, ${fault.text}.${other}`, sentence(fault.advice))
 }
 
 function ofTrust({ condition: { peer, state }, health: { refusedBundle, refusedOwnBundle }, scene }: Link): Found | undefined {

@@ -12,7 +12,7 @@ import { readHeartbeat } from '../../wire/freshness.ts'
 import { grpcCodes, typeUrls } from '../../wire/peer-stream.ts'
 import type { Link, StreamHandler } from './driver.ts'
 import { OutageLog } from './outage-log.ts'
-import { RecentProbe } from './server-probe.ts'
+import { probeServers, RecentProbe } from './server-probe.ts'
 import type { Status } from './session-state.ts'
 import type { PeerTransport, Target } from './transport.ts'
 
@@ -119,8 +119,8 @@ export class Dialer {
   /** Says why the peer cannot be reached. Call this only while it does not answer. */
   fault(): ReturnType<RecentProbe['read']> {
     const { probe } = this.#options.transport
-    const target = this.#options.targets().find(each => !each.isLocal)
-    return probe && target && this.#probe.read(() => probe(target))
+    const targets = this.#options.targets().filter(each => !each.isLocal && !each.former)
+    return probe && targets[0] && this.#probe.read(() => probeServers(targets, probe))
   }
 
   /** Call when the addresses have changed. */

@@ -4,10 +4,12 @@ import { type DialFault, connectFault, inspectionAdvice, isNotTls, issuerOf, unl
 import { handshake, type Handshake } from '../../lib/dial/handshake.ts'
 import { splitHostPort } from '../../lib/net/address.ts'
 import { trustOnly } from '../../lib/tls/tls-trust.ts'
+import type { ServerFault } from '../../mesh/peering/peering-health.ts'
 import type { Target } from './transport.ts'
 
 /** The real attempt has failed already, so this may be shorter than its timeout. */
 const timeoutMs = 3000
+const maxProbed = 4
 
 /** Returns undefined if the peer's server answers, or if the peering has no TLS. */
 export async function probeServer({ address, serverName, caPems }: Target): Promise<DialFault | undefined> {
@@ -56,25 +58,38 @@ function certificateFault(
   }
 }
 
+/**
+ * Probes several addresses of a peer. A gateway accepts connections but completes no handshake while the host of its server is off, so a
+ * fault at another step is the more likely cause. Returns undefined if a server answers.
+ */
+export async function probeServers(targets: readonly Target[], probe = probeServer): Promise<ServerFault | undefined> {
+  const probed = targets.slice(0, maxProbed)
+  const results = await Promise.all(probed.map(each => probe(each)))
+  const faults = results.flatMap((fault, i) => (fault ? { ...fault, address: probed[i]!.address } : []))
+  if (faults.length < probed.length) return undefined
+  const cause = faults.find(each => each.step !== 'tls')
+  return cause ? { ...cause, acceptingAddress: faults.find(each => each.step === 'tls')?.address } : faults[0]
+}
+
 const probeTimes = { everyMs: 5000, validMs: 15_000 }
 
 /** Probes in the background, and only while somebody asks for the result. */
 export class RecentProbe {
   readonly #clock: Clock
-  #last: { fault: DialFault | undefined; atMs: number } | undefined
+  #last: { fault: ServerFault | undefined; atMs: number } | undefined
   #isRunning = false
 
   constructor(clock: Clock) {
     this.#clock = clock
   }
 
-  read(probe: () => Promise<DialFault | undefined>): DialFault | 'pending' | undefined {
+  read(probe: () => Promise<ServerFault | undefined>): ServerFault | 'pending' | undefined {
     const ageMs = this.#clock.monotonicMs() - (this.#last?.atMs ?? -Infinity)
     if (!this.#isRunning && ageMs >= probeTimes.everyMs) void this.#run(probe)
     return ageMs < probeTimes.validMs ? this.#last!.fault : 'pending'
   }
 
-  async #run(probe: () => Promise<DialFault | undefined>): Promise<void> {
+  async #run(probe: () => Promise<ServerFault | undefined>): Promise<void> {
     this.#isRunning = true
     this.#last = { fault: await probe().catch(() => undefined), atMs: this.#clock.monotonicMs() }
     this.#isRunning = false

@@ -5,12 +5,18 @@ export interface CopyReport {
   atMs: number
 }
 
+export interface ServerFault extends DialFault {
+  address: string
+  /** Another address of the peer, which accepts connections. */
+  acceptingAddress?: string | undefined
+}
+
 export interface PeeringHealth {
   /** Why the peer refuses the stream. */
   refusal?: 'deleted' | 'secret' | 'duplicate' | 'replaced' | undefined
   /** The message with which the last stream ended. */
   error?: string | undefined
-  fault?: DialFault | 'pending' | undefined
+  fault?: ServerFault | 'pending' | undefined
   needsToken: boolean
   /** Why this cluster refuses the peer's trust bundle, and (below) why the peer refuses this cluster's. */
   refusedBundle?: string | undefined

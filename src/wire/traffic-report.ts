@@ -171,6 +171,8 @@ export const TrafficReport = z.object({
   guests: GuestsReport.optional(),
   /** The peers with which a mesh gateway has a usable reverse session. */
   reversePeers: z.array(name).optional(),
+  /** How long a mesh gateway has listened at its WAN address, as long as no connection has arrived there. */
+  unreachedMs: count.optional(),
   /** The jwt-providers whose keys cannot be read, each with the time since the first failure. */
   keyFailures: z.array(z.object({ provider: name, ageMs: count, hasKeys: z.boolean() })).optional(),
   /** Why the cache of the proxy, or of its client agent, can be neither updated nor deleted. */

@@ -31,6 +31,7 @@ import { type Found, type ClusterFacts, inOrder, problemsOf } from './problems.t
 import { runtimeProblems } from './runtime-problems.ts'
 import { type ServerFacts, replacedProblem, serverProblems, serverProblemsForTeams } from './server-problems.ts'
 import { shareProblems } from './share-problems.ts'
+import { takeoverProblems } from './takeover-problems.ts'
 import { unenforcedProblems } from './unenforced-problems.ts'
 
 export interface Facts {
@@ -94,6 +95,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
   )
   const standing = () => [
     ...(seesPartners ? [...shareProblems(facts, problems, by), ...importProblems(scene), ...fileProblems(facts.appliedFiles)] : []),
+    ...(seesPartners ? takeoverProblems(rows, scene, by) : []),
     ...(isOperator ? missingBackup(facts) : []),
     ...earlyTokenProblems(facts.earlyTokens, by),
   ]

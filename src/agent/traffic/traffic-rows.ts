@@ -66,10 +66,12 @@ export interface UpstreamFailures extends Failures {
   explained: Explained | undefined
 }
 
+type NodeReport = TrafficReport & { node: string }
+
 export interface ServiceRows {
   traffic: ServiceTraffic
   proxies: ProxyCondition[]
-  reports?: readonly TrafficReport[]
+  reports?: readonly NodeReport[]
   usage: ReportedUsage[]
   /** The failures of inbound calls, and of the calls to each upstream by its qualified name. */
   failures: { inbound: Failures; upstreams: Map<string, UpstreamFailures> }
@@ -105,7 +107,7 @@ interface Known {
 /** The proxies of one service. */
 interface Group {
   proxies: ProxyCondition[]
-  reports: TrafficReport[]
+  reports: NodeReport[]
   closed: ClosedUpstream[]
   isEdge?: boolean
   appFault?: AppFault | undefined
@@ -122,7 +124,7 @@ export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
     if (!by.allows('service', 'read', names.service) || !by.allows('node', 'read', names.node)) return
     const group = entryOf(groups, `${names.kind} ${nameKey(names.service)}`, () => ({ proxies: [], reports: [], closed: [] }))
     group.proxies.push(proxyRow(names, instance, heard, scene))
-    for (const { report } of heard?.reports.values() ?? []) group.reports.push(report)
+    for (const { report } of heard?.reports.values() ?? []) group.reports.push({ ...report, node: names.node })
     if (isEdgeKind(instance?.service.kind)) group.isEdge = true
     if (instance && group.proxies.at(-1)!.isAppDown) group.appFault ??= appFaultOf(instance, tables)
     if (instance) group.closed.push(...closedUpstreams(instance, tables, peerings))

@@ -68,6 +68,8 @@ const rows = {
   'server-silent': { section: 'agent' },
   'backup-partial': { section: 'backups' },
   'backup-missing': { section: 'backups' },
+  'address-unreached': { section: 'traffic' },
+  'app-on-one-host': { section: 'shares' },
   'peer-pending': { section: 'peer' },
   'update-lost': { section: 'peer' },
   'file-failed': { section: 'shares' },

@@ -112,7 +112,7 @@ export class TrafficReporter {
       ...counted,
       ...(gauges.isBinding() && { isBinding: true }),
       ...this.#history.report(),
-      ...(this.#options.kind === 'mesh-gateway' && { guests: guests.read(), reversePeers }),
+      ...(this.#options.kind === 'mesh-gateway' && { guests: guests.read(), reversePeers, unreachedMs: gauges.unreachedMs() }),
       limits: limits.read(),
       memoryBytes: this.#memoryBytes,
       keyFailures: Array.from(keyFailures, ({ sinceMs, ...each }) => ({ ...each, ageMs: Math.max(0, last.atMs - sinceMs) })),

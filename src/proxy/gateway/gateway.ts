@@ -150,12 +150,15 @@ export class Gateway {
    * route table `plan.shared`.
    */
   #remoteWanAddress = ''
+  /** When the WAN listener was opened. Its first connection clears this. */
+  #unreachedSinceMs: number | undefined
 
   constructor(options: GatewayOptions) {
     this.#options = options
     this.#limits = { ...gatewayLimits, ...options.limits }
     this.#balancers = new LoadBalancers(options.logger, options.proxyProtocolFrom)
     this.#accepted = options.metrics.connections('gateway')
+    options.metrics.gauges.unreachedMs = () => this.#unreachedSinceMs && performance.now() - this.#unreachedSinceMs
     const admit = (socket: Socket) => this.#verifiers.get(remoteOf((wrappedStream(socket) as Socket | undefined) ?? socket))?.() ?? true
     this.#terminator = new PeerTerminators({ ...options, admit })
     this.#guests = new GuestTerminators({ ...options, admit })
@@ -264,7 +267,10 @@ export class Gateway {
       onConnection,
       onFailure,
     })
-    listener.whenListening(() => this.#onListening())
+    listener.whenListening(() => {
+      if (table === 'wan') this.#unreachedSinceMs = performance.now()
+      this.#onListening()
+    })
     return listener
   }
 
@@ -289,6 +295,7 @@ export class Gateway {
     // A sidecar's TCP keep-alive probes end at this gateway, so only the gateway can detect that the host on its other side is gone.
     keepAlive(socket)
     this.#accepted.count += 1
+    if (table === 'wan') this.#unreachedSinceMs = undefined
     if (!this.#admit(socket)) return
     const proceed = () =>
       this.#readName(socket, (hello, sni) => {

@@ -107,6 +107,8 @@ export class ProxyMetrics {
     locality: new Map<string, () => number>(),
     /** The number of usable reverse sessions with each peer. */
     reverseSessions: new Map<string, () => number>(),
+    /** How long a gateway has listened at its WAN address, as long as no connection has arrived there. */
+    unreachedMs: (): number | undefined => undefined,
     pool: { idle: (): number => 0, busy: (): number => 0, sessions: (): number => 0 },
   }
 

@@ -244,8 +244,11 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
     leave({ mayReturn = false } = {}) {
       // Stop reporting this node's services first, because a later report would register the node again.
       reporter?.close()
+      // A stopped host of `isthmus up` stays in the catalog, so that it can take over, `status` reports it, and `unimport` closes its ports.
+      const hasProxies = snapshots.hasProxies || Boolean(hostToken)
+      const timeoutMs = hostToken ? serverPatienceMs : leaveTimeoutMs
       void connection
-        .call(nodeApi.leave, Buffer.from(JSON.stringify({ mayReturn, hasProxies: snapshots.hasProxies })), { timeoutMs: leaveTimeoutMs })
+        .call(nodeApi.leave, Buffer.from(JSON.stringify({ mayReturn, hasProxies })), { timeoutMs })
         .catch((error: unknown) => logger.warn({ error: messageOf(error) }, 'failed to notify the server that this node is leaving'))
         .finally(leave)
     },

@@ -34,6 +34,8 @@ const absentAgentMs = 1000
 
 export class AgentRegistration implements Registration {
   onRegisteredAgain: () => void = () => {}
+  /** If true, `end` leaves the service in the catalog, with a critical check that the next registration replaces. */
+  staysRegistered = false
   readonly #options: AgentRegistrationOptions
   readonly #backoff = new Backoff({ firstMs: 250, maxMs: 10_000, jitter: 0.5 })
   #retry: NodeJS.Timeout | undefined
@@ -113,13 +115,16 @@ export class AgentRegistration implements Registration {
     this.#closed = true
     clearTimeout(this.#retry)
     const { client, serviceId } = this.#options
-    await client.call('PUT', apiPath`/v1/agent/service/deregister/${serviceId}`, {}, [404]).catch(() => undefined)
+    const ending = this.staysRegistered
+      ? this.#register({ ...this.#body, Check: { CheckID: `service:${serviceId}:stopped`, Name: 'Stopped', TTL: '1h' } })
+      : client.call('PUT', apiPath`/v1/agent/service/deregister/${serviceId}`, {}, [404])
+    await ending.catch(() => undefined)
   }
 
-  #register(): Promise<Answer> {
+  #register(body: object = this.#body): Promise<Answer> {
     // Replace existing checks: an earlier version of the service may have crashed and left checks that this version would never pass.
     const query = { 'replace-existing-checks': 'true' }
-    return this.#options.client.call('PUT', '/v1/agent/service/register', { query, body: this.#body })
+    return this.#options.client.call('PUT', '/v1/agent/service/register', { query, body })
   }
 }
 

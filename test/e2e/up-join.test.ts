@@ -48,7 +48,9 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
   t.match(await first.run('join-token create --host second'), { code: 1, stderr: /isthmus evict second/ }, 'a name is given once')
 
   await acme.must('share db --app tcp://localhost:3000 --with vendor')
+  t.match(await second.must('status'), 'Only the host vendor has api', 'status warns of an app that one host has')
   await second.must('share api --app 3000 --with acme')
+  t.notMatch(await second.must('status'), 'Only the host', 'until the other has it, too')
   for (const host of [first, second]) {
     t.match(await host.must('import db@acme --listen auto'), `:${port} leads to db@acme`, 'both hosts choose the same port')
     const isNamed = (await second.must('status')).includes(`:${port} on vendor`)
@@ -102,6 +104,24 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     await t.resolves(callsPassThrough(second, 'second'), 'and serves again')
     t.match(await second.run('resolve db@acme'), { code: 0, stdout: `127.0.0.1:${port}` }, 'a port is resolved')
     t.match(await second.run('unshare api --with acme'), { code: 1, stderr: /isthmus down/ }, 'a revocation fails, and names the remedy')
+    await first.up()
+  })
+
+  await t.test('a host that was stopped while the first one ran takes over', async t => {
+    await callsPassThrough(first, 'first')
+    await until('the second host has a server', async () => (await second.run('status')).code === 0, 90_000)
+    await second.must('down')
+    await until('acme still tries it', async () => (await acme.run('check')).stdout.includes('10.0.0.2:8443 cannot be reached'), 90_000)
+    await first.must('down')
+    await second.up()
+    await t.resolves(callsPassThrough(second, 'second'), 'calls pass in both directions')
+    t.match(
+      (await acme.run('check')).stdout,
+      /not connected\. At 10\.0\.0\.1:8443, .*10\.0\.0\.2:8443 accepts/,
+      'check blames the first host',
+    )
+    second.shell(`rm ${second.directory}/sidecars/*.leaf.json`)
+    t.match(await second.run('up --foreground'), { code: 1, stderr: /calls of api, host.* fail/ }, 'up fails without certificates')
     await first.up()
   })
 

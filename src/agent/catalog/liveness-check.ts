@@ -5,6 +5,7 @@
 import { aggregateStatus, type HealthCheck } from '../../mesh/catalog/check.ts'
 import type { Node } from '../../mesh/catalog/node.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
 
 export const livenessId = 'serfHealth'
 
@@ -45,6 +46,15 @@ export function isOfLostAgent({ checkId, name, status, output }: HealthCheck, is
 export function exportedOutput(checks: readonly HealthCheck[]): string {
   const others = checks.filter(each => !isOfLostAgent(each, false))
   return others.length < checks.length && ['passing', 'warning'].includes(aggregateStatus(others)) ? lost.output : ''
+}
+
+/**
+ * Returns the checks of an instance that count for peers. A lost host of `isthmus up` may return while no server can report that, so peers
+ * keep trying its gateway and apps, although their checks failed when it shut down. Maintenance still applies.
+ */
+export function exportedChecks({ node, checks }: CheckServiceNode): readonly HealthCheck[] {
+  if (!isHostOfUp(node.meta) || !isNodeLost(checks)) return checks
+  return checks.filter(each => each.checkId === livenessId || aggregateStatus([each]) === 'maintenance')
 }
 
 /** Counts the instances that receive traffic (`healthy`), and how many of those are on a node whose agent no server can reach (`lost`). */

@@ -15,7 +15,7 @@ import { PeeringServerAddresses, PeeringTrustBundle } from '../../wire/gen/peeri
 import { ExportedService, ExportedServiceList } from '../../wire/gen/peerstream.ts'
 import { CheckServiceNode as WireInstance } from '../../wire/gen/service.ts'
 import { readChain } from '../catalog/entries/chains.ts'
-import { servingInstances } from '../catalog/liveness-check.ts'
+import { exportedChecks, servingInstances } from '../catalog/liveness-check.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import type { Changed, Reading, Tables } from '../catalog/tables/tables.ts'
 import { exportable, exportedNames } from './exported-names.ts'
@@ -382,7 +382,7 @@ export class Exporter {
           EnterpriseMeta: {},
           SocketPath: service.socketPath ?? '',
         },
-        Checks: flatten(gateway.checks, node.node, id, name + sidecarSuffix),
+        Checks: flatten(exportedChecks(gateway), node.node, id, name + sidecarSuffix),
       })
     })
   }

@@ -5,7 +5,7 @@
 import { aggregateStatus, type HealthCheck } from '../../mesh/catalog/check.ts'
 import { isTypical, type CheckServiceNode, type ServiceAddress } from '../../mesh/catalog/service.ts'
 import * as wire from '../../wire/gen/service.ts'
-import { exportedOutput } from '../catalog/liveness-check.ts'
+import { exportedChecks, exportedOutput } from '../catalog/liveness-check.ts'
 
 export type Read<T> = { ok: true; value: T } | { ok: false; message: string }
 
@@ -32,7 +32,7 @@ export function toWire(instance: CheckServiceNode, sharedIds: ReadonlySet<string
       SocketPath: service.socketPath ?? '',
       Locality: localityToWire(service.locality),
     },
-    Checks: flatten(instance.checks, node.node, service.id, service.service),
+    Checks: flatten(exportedChecks(instance), node.node, service.id, service.service),
   })
 }
 

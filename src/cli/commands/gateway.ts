@@ -1,6 +1,8 @@
 /** `isthmus gateway`: registers a gateway of any kind, runs it, and deregisters it on a normal exit. */
 import { randomUUID } from 'node:crypto'
+import { existsSync } from 'node:fs'
 import { isIP } from 'node:net'
+import { basename, join } from 'node:path'
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { hostPort, splitHostPort, type HostPort } from '../../lib/net/address.ts'
 import { parseNetwork } from '../../lib/net/network.ts'
@@ -55,6 +57,8 @@ export function registerGateway(program: Command, context: CliContext): void {
       service === undefined
         ? await fromFlags(flags, client)
         : await chooseRegistration({ file: service, kind, inherits: inheritsSockets() }, { ...flags, address: undefined }, client, context)
+    // Without a server, a host that returns cannot announce its gateway, so partners and cached snapshots must still list it.
+    if (registration instanceof AgentRegistration) registration.staysRegistered = service !== undefined && isFileOfUp(service)
     await runProxy(flags, {
       name: `gateway ${registration.proxyId}${address ? ` on ${hostPort(address.host, address.port)}` : ''}`,
       registration,
@@ -106,6 +110,11 @@ export function registerGateway(program: Command, context: CliContext): void {
       )
       .option('--lan-on-wan', 'serve internal and imported names on the WAN address too'),
   )
+}
+
+/** True for the gateway's file in a data directory of `isthmus up`. A new flag would turn the hot restart of an upgrade into a restart. */
+function isFileOfUp(path: string): boolean {
+  return basename(path) === 'gateway.json' && existsSync(join(path, '..', 'agent.d', '00-up.json'))
 }
 
 function addNetworks(text: string, before: string[] = []): string[] {

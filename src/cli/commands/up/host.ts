@@ -263,9 +263,6 @@ export class Host {
         join_token: `@${this.path('agent', 'join-token')}`,
         retry_max: 3,
         retry_interval: '1s',
-        // A stopped host stays in the catalog, so that `status` reports it, and `unimport` closes its ports.
-        leave_on_terminate: false,
-        skip_leave_on_interrupt: true,
       }),
     }
     const service = {

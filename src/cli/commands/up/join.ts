@@ -4,6 +4,7 @@ import { rmSync } from 'node:fs'
 import { AgentClient } from '../../../api-client/client.ts'
 import { isNothingAnswers, responseOf, statusOf } from '../../../api-client/errors.ts'
 import { messageOf } from '../../../lib/errors.ts'
+import { silentLogger } from '../../../lib/log.ts'
 import { isLoopbackHost, splitHostPort } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { joinedHostOf, sidecarsTokenMeta } from '../../../mesh/catalog/single-host.ts'
@@ -105,6 +106,14 @@ export async function reachesServer(host: Host): Promise<boolean> {
   if ((await statusAt(host.agentUrl)) === 200) return true
   if ((await statusAt(joined.serverUrl)) !== 403) return false
   throw new UserError(`${name} was removed from ${joined.cluster}. To add it again, ${rejoinSteps(name)}.`)
+}
+
+/** Returns the services whose sidecars cannot serve without a server, because their cached certificates have expired or are missing. */
+export async function uncertifiedServices(host: Host): Promise<string[]> {
+  const { cachedProxies, ProxyCache } = await import('../../../proxy/control/cache.ts')
+  const directory = host.path('sidecars')
+  const expiryMs = (proxyId: string) => new ProxyCache(directory, proxyId, silentLogger()).loadLeaf()?.validBeforeMs ?? 0
+  return cachedProxies(directory).flatMap(each => (expiryMs(each.proxyId) <= Date.now() ? each.serviceId : []))
 }
 
 /** Removes the node and the tokens of a joined host from its cluster. Returns a warning if that fails. */

@@ -5,6 +5,7 @@
 import type { Command } from 'commander'
 import { messageOf } from '../../../lib/errors.ts'
 import { whileStarting } from '../../../lib/host/starting-host.ts'
+import { listed } from '../../../lib/text/listed.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { parseHostPort } from '../../address.ts'
 import { say } from '../../command.ts'
@@ -16,7 +17,7 @@ import { followedFileStep, unappliedExitCode } from './followed-file.ts'
 import { Foreground } from './foreground.ts'
 import type { Host } from './host.ts'
 import { invitationStep } from './invitation.ts'
-import { joinStep, undoJoin } from './join.ts'
+import { joinStep, uncertifiedServices, undoJoin } from './join.ts'
 import { dnsStep } from './names/dns-step.ts'
 import { endNames } from './names/keeper.ts'
 import { operationStep, parseListenAddress, withOperationFlags } from './operation.ts'
@@ -114,6 +115,13 @@ async function bringUp({ host, runner, fail }: Up<Flags>, phases: Phases[], stop
   stopped.throwIfAborted()
   const reports: Report[] = [{ lines: [`${host.settings.name} is up${hasChanged ? '' : ' already'}. ${reachText(host.settings)}`] }]
   for (const each of phases) reports.push((await each.activate?.()) ?? {})
+  const uncertified = hasServer ? [] : await uncertifiedServices(host)
+  if (uncertified.length > 0) {
+    const text = `${host.settings.name} runs, but the calls of ${listed(uncertified.sort())} fail: no server is reachable to renew their certificates.`
+    const next = 'Next: start the first host. The calls then resume.'
+    fail(new UserError(`${text}\n${next}`))
+    return []
+  }
   if (hasServer) for (const each of phases) reports.push((await each.verify?.()) ?? {})
   else {
     const text = 'No server is reachable, so this host serves with its last rules and addresses, unless it was removed.'

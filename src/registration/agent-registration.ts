@@ -10,6 +10,7 @@ import { UserError } from '../lib/user-error.ts'
 import type { UserStreams } from '../lib/host/user-input.ts'
 import { dedicatedKey } from '../mesh/config/proxy-settings.ts'
 import { listenAddress, ServiceDefinition } from '../mesh/catalog/service.ts'
+import { stoppedCheckName } from '../mesh/catalog/single-host.ts'
 import { isNothingAnswers, isOutOfDate, statusOf, doing } from '../api-client/errors.ts'
 import { apiPath } from '../api-client/api-path.ts'
 import { type AgentClient, type Answer, warnOf } from '../api-client/client.ts'
@@ -116,7 +117,7 @@ export class AgentRegistration implements Registration {
     clearTimeout(this.#retry)
     const { client, serviceId } = this.#options
     const ending = this.staysRegistered
-      ? this.#register({ ...this.#body, Check: { CheckID: `service:${serviceId}:stopped`, Name: 'Stopped', TTL: '1h' } })
+      ? this.#register({ ...this.#body, Check: { CheckID: `service:${serviceId}:stopped`, Name: stoppedCheckName, TTL: '1h' } })
       : client.call('PUT', apiPath`/v1/agent/service/deregister/${serviceId}`, {}, [404])
     await ending.catch(() => undefined)
   }

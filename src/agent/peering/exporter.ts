@@ -7,6 +7,7 @@ import { selfIssued } from '../../lib/tls/self-issued.ts'
 import { limitOfPeer } from '../../mesh/config/quotas.ts'
 import { isSameName, sidecarSuffix } from '../../mesh/names/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
+import { stoppedCheckName } from '../../mesh/catalog/single-host.ts'
 import { externalSni } from '../../mesh/names/sni.ts'
 import { meshGatewayId, serviceId } from '../../mesh/names/spiffe.ts'
 import { withTerms } from '../../wire/peer-terms.ts'
@@ -351,7 +352,10 @@ export class Exporter {
   #synthetic({ name, protocol }: Row, others: readonly string[], mark: string | undefined): WireInstance[] {
     const { ca, datacenter, peer } = this.#options
     const partition = this.#options.tables.partitionName
-    return this.#gateways.value.map((gateway, i) => {
+    const gateways = this.#gateways.value
+    // A sole gateway cannot return without its server. Without it in the list, the peer's callers are told that no gateway runs.
+    if (gateways.length === 1 && gateways[0]!.checks.some(each => each.name === stoppedCheckName)) return []
+    return gateways.map((gateway, i) => {
       const id = `${name}${sidecarSuffix}-instance-${i}`
       const { node, service } = gateway
       return WireInstance.fromPartial({

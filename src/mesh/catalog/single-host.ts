@@ -59,5 +59,8 @@ export const allowedOriginsKey = 'isthmus_allowed_origins'
 export const appUrlKey = 'isthmus_app_url'
 export const appCaKey = 'isthmus_app_ca'
 
+/** The name of the critical check with which the gateway of `isthmus up` stays registered after a clean stop. */
+export const stoppedCheckName = 'Gateway stopped'
+
 /** The name of the health check that `share --app` registers. */
 export const managedCheckName = 'App listening'

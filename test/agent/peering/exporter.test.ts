@@ -4,6 +4,7 @@ import t, { type Test } from 'tap'
 import { Exporter } from '../../../src/agent/peering/exporter.ts'
 import type { ExportedResource } from '../../../src/agent/peering/outbox.ts'
 import { fromWire } from '../../../src/agent/peering/instance-codec.ts'
+import { stoppedCheckName } from '../../../src/mesh/catalog/single-host.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../../src/wire/gen/peering.ts'
 import { ExportedService, ExportedServiceList } from '../../../src/wire/gen/peerstream.ts'
 import { recordedMessages } from '../../wire/recordings.ts'
@@ -158,6 +159,17 @@ void t.test('without a gateway a mesh service is an empty virtual proxy', async 
   t.same(ids(read().services.get('api-sidecar-proxy')), [])
   t.same(ids(read().services.get('api')), ['api-1'])
   t.equal(read().services.get('api')?.Nodes[0]?.Service?.Connect, undefined)
+  const addStoppedGateway = (node: string) =>
+    cluster.catalog.register({
+      node,
+      address: '10.0.0.1',
+      service: { id: 'gateway', service: 'gateway', kind: 'mesh-gateway', port: 8443 },
+      check: { checkId: 'stopped', name: stoppedCheckName, status: 'critical', serviceId: 'gateway' },
+    })
+  await addStoppedGateway('first')
+  t.same(ids(read().services.get('api-sidecar-proxy')), [], 'also if the only gateway is stopped')
+  await addStoppedGateway('second')
+  t.equal(ids(read().services.get('api-sidecar-proxy'))?.length, 2, 'of several stopped gateways, any may return')
 })
 
 void t.test('an id that two nodes have is not sent: a real importer would forget the first of them', async t => {
